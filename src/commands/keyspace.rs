@@ -162,11 +162,19 @@ impl OwnedValue {
         }
     }
 
-    /// Stores the value under a key, in place of any other.
-    pub fn store(self, keys: &mut dyn KeyspaceMut, key: &[u8], deadline: Option<LogTimeMs>) {
+    /// Stores the value under a key, in place of any other. Only a string has attributes.
+    pub fn store(
+        self,
+        keys: &mut dyn KeyspaceMut,
+        key: &[u8],
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
         match self {
-            OwnedValue::String(bytes) => keys.set(key, &bytes, deadline),
-            OwnedValue::Shared(bytes) => keys.set_shared(key, &bytes, deadline),
+            OwnedValue::String(bytes) => {
+                keys.set_with_attributes(key, &bytes, deadline, attributes)
+            }
+            OwnedValue::Shared(bytes) => keys.set_shared(key, &bytes, deadline, attributes),
             OwnedValue::Collection(collection) => keys.put(key, collection, deadline),
         }
     }
@@ -194,6 +202,8 @@ impl<'a> Found<'a> {
 }
 
 /// The metadata that Memcached's clients keep with a string. The default takes no memory.
+///
+/// A write of the value replaces or clears them. A new expiry time or lease keeps them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
     /// The client's flags, which describe the value.
@@ -285,9 +295,7 @@ pub trait Keyspace {
     fn find(&self, key: &[u8]) -> Option<Found<'_>>;
 
     /// Like [`find`](Keyspace::find), with the key's attributes.
-    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
-        self.find(key).map(|found| (found, Attributes::default()))
-    }
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)>;
 
     /// Returns the string at `key` in constant time, if it is long enough to be shared.
     fn share(&self, key: &[u8]) -> Option<SharedString> {
@@ -422,35 +430,40 @@ pub trait Keyspace {
 
 /// Write access to the state. Every change gets the index of its log entry as its version.
 pub trait KeyspaceMut: Keyspace {
-    /// Stores a value with an optional expiry time.
-    fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>);
+    /// Stores a value with an optional expiry time, and without attributes.
+    fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
+        self.set_with_attributes(key, value, deadline, Attributes::default());
+    }
 
-    /// Like [`set`](Self::set), which clears the attributes.
+    /// Like [`set`](Self::set), with attributes.
     fn set_with_attributes(
         &mut self,
         key: &[u8],
         value: &[u8],
         deadline: Option<LogTimeMs>,
         attributes: Attributes,
-    ) {
-        let _ = attributes;
-        self.set(key, value, deadline);
-    }
+    );
 
     /// Replaces the expiry time and the attributes of a string that exists.
     fn set_metadata(&mut self, key: &[u8], deadline: Option<LogTimeMs>, attributes: Attributes) {
-        let _ = attributes;
-        self.set_deadline(key, deadline);
+        if let Some(OwnedValue::String(bytes)) = self.find(key).map(|found| found.value.to_owned())
+        {
+            self.set_with_attributes(key, &bytes, deadline, attributes);
+        }
     }
 
     /// Sets or cancels the later time at which the selected database is flushed.
-    fn schedule_flush(&mut self, time: Option<LogTimeMs>) {
-        let _ = time;
-    }
+    fn schedule_flush(&mut self, time: Option<LogTimeMs>);
 
-    /// Like [`set`](Self::set), without copying the value.
-    fn set_shared(&mut self, key: &[u8], value: &SharedString, deadline: Option<LogTimeMs>) {
-        self.set(key, value, deadline);
+    /// Like [`set_with_attributes`](Self::set_with_attributes), without copying the value.
+    fn set_shared(
+        &mut self,
+        key: &[u8],
+        value: &SharedString,
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
+        self.set_with_attributes(key, value, deadline, attributes);
     }
 
     /// Changes the collection at `key`, which must be absent or of this kind. An absent one starts
@@ -464,7 +477,7 @@ pub trait KeyspaceMut: Keyspace {
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>);
 
     /// Overwrites a string from offset `at`, padding it with zeros as needed. A missing key counts
-    /// as an empty value. Keeps the expiry time.
+    /// as an empty value. Keeps the expiry time, and clears the attributes.
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]);
 
     /// Applies several [patches](Self::patch) and sets the expiry time, as one change.

@@ -28,8 +28,9 @@ const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` inc
 ///
 /// Writes a point-in-time copy of each group, one object per line: {"key":"k","value":"v"}. Bytes
 /// that are not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is
-/// in "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
-/// unless --include-leased is given. The etcd keyspace is always omitted.
+/// in "database", and an expiry time in "expires_at_ms". A Memcached item can have "flags" and
+/// "stale". Locks and other leased keys are omitted unless --include-leased is given. The etcd
+/// keyspace is always omitted.
 ///
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
 /// data that the RDB format cannot represent. Arrays need --redis-version 8.8.

@@ -45,7 +45,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
     each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => writer.function(code),
-            Exported::Key { database, name, expires_at, value } => {
+            Exported::Key { database, name, expires_at, value, .. } => {
                 let loss = writer.key(database, name, expires_at, value);
                 if loss == Some(Loss::Arrays) && !flags.skip_unsupported {
                     let what = format!(

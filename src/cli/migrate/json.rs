@@ -169,6 +169,15 @@ fn add_commands(pair: &Pair, keeps: bool, writes: &mut TransactionBuilder) {
         (Content::String(value), Some(Expiry::At(ms))) => {
             add(&[b"SET", &pair.key, value, b"PXAT", ms.to_string().as_bytes()]);
         }
+        (Content::Item { value, flags, is_stale }, expiry) => {
+            add(&[b"MCSET", &pair.key, value, b"FLAGS", flags.to_string().as_bytes()]);
+            if *is_stale {
+                add(&[b"MCDEL", &pair.key, b"INVALIDATE"]);
+            }
+            if let Some(expiry) = expiry {
+                expiry.set(&pair.key, &mut add);
+            }
+        }
         (Content::Collection(part), expiry) => {
             add(&[b"DEL", &pair.key]);
             part.create(&pair.key, &mut add);
@@ -281,7 +290,7 @@ impl Import<'_> {
             return Ok(());
         }
         let bytes = match &pair.value {
-            Content::String(value) => value.len(),
+            Content::String(value) | Content::Item { value, .. } => value.len(),
             Content::Collection(part) => part.bytes(&pair.key),
         };
         if bytes > PIPELINED_BYTES_MAX {

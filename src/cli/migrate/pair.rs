@@ -49,6 +49,12 @@ pub(super) struct Pair {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Content {
     String(Vec<u8>),
+    /// A string with the attributes of a Memcached item.
+    Item {
+        value: Vec<u8>,
+        flags: u32,
+        is_stale: bool,
+    },
     Collection(Part),
 }
 
@@ -119,6 +125,7 @@ impl<'de> Visitor<'de> for PairVisitor {
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Pair, M::Error> {
         let (mut key, mut value, mut database, mut expiry) = (None, None, None, None);
         let (mut part, mut offset, mut total) = (None, None, None);
+        let (mut flags, mut is_stale) = (None, None);
         while let Some(name) = map.next_key::<String>()? {
             let (place, is_encoded) = match name.as_str() {
                 "key" => (&mut key, false),
@@ -143,6 +150,16 @@ impl<'de> Visitor<'de> for PairVisitor {
                         && expiry.replace(parsed).is_some()
                     {
                         return Err(M::Error::custom("more than one expiry field"));
+                    }
+                    continue;
+                }
+                "flags" | "stale" => {
+                    let is_duplicate = match name.as_str() {
+                        "flags" => flags.replace(map.next_value::<u32>()?).is_some(),
+                        _ => is_stale.replace(map.next_value::<bool>()?).is_some(),
+                    };
+                    if is_duplicate {
+                        return Err(M::Error::custom(format_args!("duplicate {name}")));
                     }
                     continue;
                 }
@@ -201,6 +218,11 @@ impl<'de> Visitor<'de> for PairVisitor {
                 Content::Collection(part)
             }
         };
+        let value = match (value, flags.unwrap_or(0), is_stale.unwrap_or(false)) {
+            (value, 0, false) => value,
+            (Content::String(value), flags, is_stale) => Content::Item { value, flags, is_stale },
+            _ => return Err(M::Error::custom("only a string can have flags or be stale")),
+        };
         Ok(Pair { database: database.unwrap_or(0), key, value, expiry })
     }
 }
@@ -236,7 +258,8 @@ mod tests {
             at in proptest::option::of(1..i64::MAX),
         ) {
             let (mut line, expires_at) = (Vec::new(), at.map(|at| LogTimeMs(at.unsigned_abs())));
-            Line { database, key: &key, value: &value, expires_at }.write(&mut line).unwrap();
+            let pair = Line { database, key: &key, value: &value, expires_at, ..Line::default() };
+            pair.write(&mut line).unwrap();
             prop_assert!(line.len() <= PAIR_BYTES_MAX);
             let (value, expiry) = (Content::String(value), at.map(Expiry::At));
             prop_assert_eq!(parse_pair(&line), Ok(Pair { database, key, value, expiry }));
@@ -279,6 +302,8 @@ mod tests {
             (br#"{"key":"k"}"#, "missing value"),
             (br#"{"value":"v"}"#, "missing key"),
             (br#"{"key":"k","value":"v","offset":0}"#, "a string cannot have an offset"),
+            (br#"{"key":"k","set":[],"flags":1}"#, "only a string can have flags"),
+            (br#"{"key":"k","value":"v","flags":4294967296}"#, "expected u32"),
             (br#"{"key":"k","set":[],"total":0}"#, "missing offset"),
             (br#"{"key":"k","stream":[{"id":"*","fields":[["a","b"]]}]}"#, "element 1 of stream"),
             (br#"{"key":"k","stream":[{"id":"1-0","fields":[]}]}"#, "element 1 of stream"),

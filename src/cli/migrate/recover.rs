@@ -230,12 +230,33 @@ impl Source {
 }
 
 /// Passes a key or a library to the target. Returns the reason if it is unsupported.
-fn put(target: &mut Target, exported: &Exported<'_>) -> Result<Option<target::Error>, Error> {
+fn put(
+    flags: &RecoverFlags,
+    target: &mut Target,
+    exported: &Exported<'_>,
+) -> Result<Option<target::Error>, Error> {
     let stored = match *exported {
         Exported::Function(code) => {
             target.record(Record::Function { offset: 0, code: code.to_vec() })
         }
-        Exported::Key { database, name, expires_at, value } => {
+        // A payload has no flags. An item over the limits takes the next arm, which reports it.
+        Exported::Key {
+            database,
+            name,
+            expires_at,
+            value: Value::String(value),
+            flags: bits @ 1..,
+        } if name.len() <= target.limits().key_bytes_max
+            && value.len() <= target.limits().value_bytes_max =>
+        {
+            let [bits, at] =
+                [bits, expires_at.unwrap_or(0).div_ceil(1000)].map(|it| it.to_string());
+            let mut words = vec![&b"MCSET"[..], name, value, b"FLAGS", bits.as_bytes()];
+            words.extend([&b"EXPIRY"[..], at.as_bytes()]);
+            words.extend((!flags.overwrite).then_some(&b"ADD"[..]));
+            target.key_command(database, &words).map_err(Into::into)
+        }
+        Exported::Key { database, name, expires_at, value, .. } => {
             let dumped = rdb::dump(value, Dialect::Redis8_8, usize::MAX).expect("it has no limit");
             target.restore(database, name, expires_at, &dumped.0)
         }
@@ -309,7 +330,7 @@ fn plan(
         if let Exported::Key { name, .. } = exported {
             unmatched.retain(|pattern| !matches(pattern, name));
         }
-        if let Some(error) = put(&mut target, &exported)? {
+        if let Some(error) = put(flags, &mut target, &exported)? {
             if !flags.skip_unsupported {
                 let what = format!("{error}; use --skip-unsupported to recover the rest");
                 return Err(Error::Command(what.into()));
@@ -419,7 +440,7 @@ fn store(flags: &RecoverFlags, source: &mut Source, mut target: Target) -> Resul
         }
         progress.at(keys, None);
         // The first pass has reported what is unsupported.
-        put(&mut target, &exported).map(drop)
+        put(flags, &mut target, &exported).map(drop)
     });
     let stored = stored.and_then(|_| {
         target

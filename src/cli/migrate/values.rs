@@ -24,7 +24,7 @@ pub(crate) enum Exported<'a> {
     /// The code of a library of functions.
     Function(&'a [u8]),
     /// A key that has not expired. A hash has no fields that have.
-    Key { database: u8, name: &'a [u8], expires_at: Option<u64>, value: Value<'a> },
+    Key { database: u8, name: &'a [u8], expires_at: Option<u64>, value: Value<'a>, flags: u64 },
 }
 
 pub(super) type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>;
@@ -35,25 +35,27 @@ pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Er
     let snapshot = Snapshot::open(flags, None)?;
     let (now, mut all) = (snapshot.now, Shared::default());
     snapshot.each_group(|reader, map, release| {
-        let mut leases = HashMap::new();
-        if flags.include_leased {
-            // A lease can come after its keys in the file.
-            each_item(reader.reopen()?, |item| {
-                if item.fields.database == LEASES {
-                    leases.extend(id_of(item.key).zip(item.fields.deadline));
-                }
-                Ok(())
-            })?;
-        }
+        let (mut leases, mut flushes) = (HashMap::new(), HashMap::new());
+        // A lease or a scheduled flush can come after its keys in the file.
+        each_item(reader.reopen()?, |item| {
+            if flags.include_leased && item.fields.database == LEASES {
+                leases.extend(id_of(item.key).zip(item.fields.deadline));
+            }
+            flushes.extend(item.scheduled_flush());
+            Ok(())
+        })?;
         release();
         let values = Values::new(reader.head(), map, now, &|_, _| true, &mut all, &mut *visit);
-        let mut values = Values { omits_expiry: flags.no_expiry, leases, ..values };
+        let mut values = Values { omits_expiry: flags.no_expiry, leases, flushes, ..values };
         each_item(reader, |item| values.item(item))?;
         values.finish_large()
     })?;
     if all.leased > 0 {
         let keys = counted(all.leased, "lock or leased key", "locks or leased keys");
         warn(format_args!("omitted {keys}, because Redis has no leases; see --include-leased"));
+    }
+    if all.flagged > 0 {
+        warn(format_args!("{} ({})", rdb::Loss::Flags, counted(all.flagged, "key", "keys")));
     }
     if all.etcd > 0 {
         warn("omitted the data of the etcd API, which Redis cannot represent");
@@ -97,6 +99,8 @@ pub(super) struct Shared {
     pub(super) leased: u64,
     pub(super) expired: u64,
     pub(super) etcd: u64,
+    /// The number of strings with Memcached flags.
+    flagged: u64,
 }
 
 /// The export of one group.
@@ -111,6 +115,8 @@ pub(super) struct Values<'a> {
     slots: Option<SlotSet>,
     /// When each lease expires. Empty unless leased keys are exported.
     leases: HashMap<LogIndex, LogTimeMs>,
+    /// The times of scheduled flushes, by store index. They count as TTLs.
+    flushes: HashMap<u8, LogTimeMs>,
     /// The collection whose pieces are being read. Other items can come between them.
     large: Option<(Place, Vec<u8>, Large)>,
     all: &'a mut Shared,
@@ -136,6 +142,7 @@ impl<'a> Values<'a> {
             time,
             slots,
             leases,
+            flushes: HashMap::new(),
             large: None,
             all,
             visit,
@@ -152,7 +159,17 @@ impl<'a> Values<'a> {
             _ if fields.database == FUNCTIONS && rdb::is_library_key(key) => {
                 return self.library(key, value);
             }
-            (Form::String, Some(place)) => return self.key(place, key, Value::String(value)),
+            (Form::String, Some((database, expires_at))) => {
+                let (value, flags) = (Value::String(value), fields.attributes.unpack().flags);
+                self.all.flagged += u64::from(flags != 0);
+                return (self.visit)(Exported::Key {
+                    database,
+                    name: key,
+                    expires_at,
+                    value,
+                    flags,
+                });
+            }
             (Form::Packed(kind), Some(place)) => {
                 return self.collection(place, key, CollectionRef::Packed(kind, value));
             }
@@ -198,7 +215,9 @@ impl<'a> Values<'a> {
             self.all.leased += 1;
             return None;
         }
-        let expires_at = fields.deadline.into_iter().chain(lease_expiry.flatten()).min();
+        let flush = self.flushes.get(&fields.database).copied();
+        let expires_at =
+            fields.deadline.into_iter().chain(flush).chain(lease_expiry.flatten()).min();
         let is_live = expires_at.is_none_or(|at| at > self.time);
         self.all.expired += u64::from(!is_live);
         is_live.then(|| (database, expires_at.filter(|_| !self.omits_expiry).map(|at| at.0)))
@@ -234,6 +253,12 @@ impl<'a> Values<'a> {
     }
 
     fn key(&mut self, place: Place, name: &[u8], value: Value<'_>) -> Result<(), Error> {
-        (self.visit)(Exported::Key { database: place.0, name, expires_at: place.1, value })
+        (self.visit)(Exported::Key {
+            database: place.0,
+            name,
+            expires_at: place.1,
+            value,
+            flags: 0,
+        })
     }
 }

@@ -50,7 +50,7 @@ pub(crate) struct FindFlags {
     #[arg(long = "command", value_name = "NAME", value_delimiter = ',')]
     #[arg(value_parser = command_name)]
     commands: Vec<String>,
-    /// Only commands on this key or glob-style pattern, and FLUSHALL, FLUSHDB and SWAPDB
+    /// Only commands on this key or glob-style pattern, and FLUSHALL, FLUSHDB, MCFLUSH and SWAPDB
     #[arg(long, value_name = "PATTERN")]
     key: Option<OsString>,
     #[arg(long, value_name = "TIME", value_parser = parse_time,

@@ -118,7 +118,7 @@ impl Routed<'_> {
         let result = match () {
             () if is(&["dbsize"]) => self.count(call),
             () if is(&["keys"]) => self.keys(call),
-            () if is(&["flushall", "flushdb"]) => self.flush(call, &mut has_begun),
+            () if is(&["flushall", "flushdb", "mcflush"]) => self.flush(call, &mut has_begun),
             () if is(&PER_GROUP) => self.at_each_group(call, &mut has_begun),
             () => return None,
         };

@@ -23,7 +23,7 @@ pub(crate) enum Reach {
 const ROOT: Reach = Reach::Group(kvorum_protocol::shards::ROOT);
 
 /// The commands on all slots.
-const KEYSPACE: [&str; 11] = [
+const KEYSPACE: [&str; 12] = [
     "dbsize",
     "export",
     "flushall",
@@ -32,6 +32,7 @@ const KEYSPACE: [&str; 11] = [
     "lease list",
     "list",
     "locks",
+    "mcflush",
     "randomkey",
     "scan",
     "swapdb",

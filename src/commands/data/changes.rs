@@ -95,6 +95,8 @@ pub enum Content {
     Absent,
     /// The bytes are the string.
     String,
+    /// Like `String`, for one with Memcached's flags. The record omits them.
+    FlaggedString,
     /// The bytes are the packed collection.
     Packed(CollectionKind),
     /// The following chunks apply to an empty collection, and not to the reader's copy.
@@ -141,6 +143,7 @@ impl<'a> Change<'a> {
             Content::Chunk => [5, 0],
             Content::End => [6, 0],
             Content::Forget => [7, 0],
+            Content::FlaggedString => [8, 0],
         };
         out.extend([content, kind, self.database]);
         out.extend(self.expires_at.unwrap_or(0).to_le_bytes());
@@ -168,6 +171,7 @@ impl<'a> Change<'a> {
             5 => Content::Chunk,
             6 => Content::End,
             7 => Content::Forget,
+            8 => Content::FlaggedString,
             _ => return None,
         };
         let expires_at = Some(number(input)?).filter(|at| *at > 0);

@@ -252,10 +252,10 @@ fn move_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
     }
     let moved = copied(key, keys).filter(|_| keys.of(there).find(key).is_none());
     let is_moved = moved.is_some();
-    if let Some((value, deadline)) = moved {
+    if let Some((value, deadline, attributes)) = moved {
         keys.remove(key);
         keys.select(there);
-        value.store(keys, key, deadline);
+        value.store(keys, key, deadline, attributes);
         keys.select(here);
         keys.notify(Class::Generic, "move_from", key);
         keys.select(there);

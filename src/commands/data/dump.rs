@@ -10,7 +10,7 @@ use super::budget::SEARCH_VISITS;
 use super::collection::{charge, put_element};
 use super::keys::{READ, delete_one};
 use crate::command_error::{Checked, CommandError};
-use crate::keyspace::{Keyspace, KeyspaceMut, OwnedValue, Value};
+use crate::keyspace::{Attributes, Keyspace, KeyspaceMut, OwnedValue, Value};
 use crate::rdb::{self, Budget};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -142,7 +142,7 @@ fn restore(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
     let deadline = deadline(args.get(2), options.ttl_unit, now)?;
     match without_expired_fields(decode(args.get(3), reply)?, keys.expiry_time()) {
         Some(value) if deadline.is_none_or(|deadline| deadline > keys.expiry_time()) => {
-            value.store(keys, key, deadline);
+            value.store(keys, key, deadline, Attributes::default());
             if !is_free {
                 // Redis deletes the key before it creates it again.
                 keys.notify(Class::New, "new", key);

@@ -10,7 +10,7 @@ use kvorum_protocol::types::LogTimeMs;
 use super::requests::{key, keys, logged_keys, read, write};
 use crate::command_error::{Checked, CommandError};
 use crate::effects::Action;
-use crate::keyspace::{Keyspace, KeyspaceMut, OwnedValue};
+use crate::keyspace::{Attributes, Keyspace, KeyspaceMut, OwnedValue};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
@@ -129,11 +129,16 @@ fn kind(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Chec
     Ok(())
 }
 
-/// Returns a copy of a key's value, and its expiry time. A large value is shared.
-pub(crate) fn copied(key: &[u8], keys: &dyn Keyspace) -> Option<(OwnedValue, Option<LogTimeMs>)> {
-    let found = keys.find(key)?;
+/// Returns a copy of a key's value, with the expiry time and the attributes for another name.
+/// A large value is shared.
+pub(crate) fn copied(
+    key: &[u8],
+    keys: &dyn Keyspace,
+) -> Option<(OwnedValue, Option<LogTimeMs>, Attributes)> {
+    let (found, attributes) = keys.find_with_attributes(key)?;
     let value = keys.share(key).map_or_else(|| found.value.to_owned(), OwnedValue::Shared);
-    Some((value, found.deadline))
+    // The other name may have had another value with the same token.
+    Some((value, found.deadline, Attributes { token: None, has_winner: false, ..attributes }))
 }
 
 /// `COPY source destination [DB database] [REPLACE]`.
@@ -156,9 +161,9 @@ fn copy(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     let is_free = keys.of(there).find(destination).is_none();
     let copied = copied(source, keys).filter(|_| is_free || replaces);
     let is_copied = copied.is_some();
-    if let Some((value, deadline)) = copied {
+    if let Some((value, deadline, attributes)) = copied {
         keys.select(there);
-        value.store(keys, destination, deadline);
+        value.store(keys, destination, deadline, attributes);
         notify_overwrite(keys, is_free, destination);
         keys.notify(Class::Generic, "copy_to", destination);
         keys.select(here);
@@ -191,11 +196,12 @@ fn renamenx(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
 
 fn rename_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut) -> Checked {
     let (key, name) = (args.get(1), args.get(2));
-    let (value, deadline) = copied(key, keys).ok_or(CommandError::Words("ERR no such key"))?;
+    let (value, deadline, attributes) =
+        copied(key, keys).ok_or(CommandError::Words("ERR no such key"))?;
     if key != name {
         let is_free = keys.find(name).is_none();
         keys.remove(key);
-        value.store(keys, name, deadline);
+        value.store(keys, name, deadline, attributes);
         notify_overwrite(keys, is_free, name);
         keys.notify(Class::Generic, "rename_from", key);
         keys.notify(Class::Generic, "rename_to", name);

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use kvorum_commands::key_order::{self, Visit, position};
-use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, OwnedValue, SharedString};
+use kvorum_commands::keyspace::{Attributes, Found, KeyCount, Keyspace, OwnedValue, SharedString};
 use kvorum_commands::table_work;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::Rules;
@@ -36,6 +36,14 @@ impl<'a> Layer<'a> {
             Content::Draft(_) => self.state.find(key)?.value,
         };
         Some(Found { value, version: self.version, created, deadline })
+    }
+
+    pub(super) fn find_with_attributes(self, key: &[u8]) -> Option<(Found<'a>, Attributes)> {
+        match self.pending.get(key) {
+            Some(change) => Some((self.find(key)?, change.as_ref()?.attributes)),
+            None if self.pending.is_flushed => None,
+            None => self.state.find_with_attributes(key),
+        }
     }
 
     /// Looks up a key that the script has not changed.

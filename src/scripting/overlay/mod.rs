@@ -13,7 +13,7 @@ use std::ops::{ControlFlow, Deref};
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_commands::keyspace::{
-    self, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, ShardGroup, SharedString,
+    self, Attributes, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, ShardGroup, SharedString,
 };
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::hash::mix;
@@ -167,17 +167,21 @@ impl<'a> WriteOverlay<'a> {
                 if !is_flushed && change.as_ref().is_none_or(|value| value.is_new) {
                     state.remove(key);
                 }
-                let Some(Value { content, deadline, is_update, .. }) = change else { return };
+                let Some(Value { content, deadline, attributes, is_update, .. }) = change else {
+                    return;
+                };
                 let mut value = match content {
                     Content::Draft(draft) => return draft.commit(*state, key, deadline),
                     Content::Owned(value) => value,
                 };
                 match &mut value {
-                    OwnedValue::String(bytes) => state.set(key, bytes, deadline),
+                    OwnedValue::String(bytes) => {
+                        state.set_with_attributes(key, bytes, deadline, attributes);
+                    }
                     OwnedValue::Collection(new) if is_update => {
                         state.update(key, new.as_ref().kind(), &mut |old| std::mem::swap(old, new));
                     }
-                    _ => return value.store(*state, key, deadline),
+                    _ => return value.store(*state, key, deadline, attributes),
                 }
                 self.spares.keep(value);
             });
@@ -234,9 +238,15 @@ impl<'a> WriteOverlay<'a> {
     }
 
     /// Records a new value.
-    fn store(&mut self, key: &[u8], value: OwnedValue, deadline: Option<LogTimeMs>) {
+    fn store(
+        &mut self,
+        key: &[u8],
+        value: OwnedValue,
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
         let (located, bytes) = (self.locate(key), value.as_ref().size());
-        self.change(key, located, Some((Content::Owned(value), bytes, deadline)));
+        self.change(key, located, Some((Content::Owned(value), bytes, deadline, attributes)));
     }
 
     /// Records the state's value of a key that the script has not changed. Returns its slot, or
@@ -245,7 +255,8 @@ impl<'a> WriteOverlay<'a> {
         if self.pending().is_flushed {
             return None;
         }
-        let Found { value, created, deadline, .. } = self.state.find(key)?;
+        let (Found { value, created, deadline, .. }, attributes) =
+            self.state.find_with_attributes(key)?;
         let content = match value {
             keyspace::Value::String(bytes) if bytes.len() >= DRAFT_BYTES_MIN => {
                 Content::Draft(Draft::new(bytes.len()))
@@ -260,7 +271,8 @@ impl<'a> WriteOverlay<'a> {
             keyspace::Value::Collection(_) => Content::Owned(value.to_owned()),
         };
         let bytes = content.effort(value.size());
-        Some(self.change(key, (None, Some((created, deadline))), Some((content, bytes, deadline))))
+        let change = Some((content, bytes, deadline, attributes));
+        Some(self.change(key, (None, Some((created, deadline))), change))
     }
 
     /// Returns the slot of a key's value, and whether it was just copied from the state. An absent
@@ -273,7 +285,8 @@ impl<'a> WriteOverlay<'a> {
         };
         existing.unwrap_or_else(|| {
             let content = Content::Owned(empty(self.spares.copy(&[])));
-            (self.change(key, (slot, None), Some((content, 0, None))), false)
+            let change = Some((content, 0, None, Attributes::default()));
+            (self.change(key, (slot, None), change), false)
         })
     }
 
@@ -283,14 +296,14 @@ impl<'a> WriteOverlay<'a> {
         &mut self,
         key: &[u8],
         (slot, before): (Option<usize>, Metadata),
-        change: Option<(Content, usize, Option<LogTimeMs>)>,
+        change: Option<(Content, usize, Option<LogTimeMs>, Attributes)>,
     ) -> usize {
         let pending = &mut self.changed[self.db_index()];
         let is_new = slot.is_some_and(|slot| pending.at(slot).as_ref().is_none_or(|it| it.is_new));
-        let value = change.map(|(content, bytes, deadline)| {
+        let value = change.map(|(content, bytes, deadline, attributes)| {
             self.effort.update(|effort| effort + content.effort(bytes));
             let created = before.map_or(self.version, |(created, _)| created);
-            Value { content, bytes, deadline, created, is_new, is_update: false }
+            Value { content, bytes, deadline, created, attributes, is_new, is_update: false }
         });
         let had_deadline = before.is_some_and(|(_, deadline)| deadline.is_some());
         let has_deadline = value.as_ref().is_some_and(|value| value.deadline.is_some());
@@ -342,6 +355,10 @@ impl Keyspace for WriteOverlay<'_> {
         self.layer().find(key)
     }
 
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        self.layer().find_with_attributes(key)
+    }
+
     fn share(&self, key: &[u8]) -> Option<SharedString> {
         self.layer().share(key)
     }
@@ -382,17 +399,29 @@ impl Keyspace for WriteOverlay<'_> {
 }
 
 impl KeyspaceMut for WriteOverlay<'_> {
-    fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
+    fn set_with_attributes(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
         let value = OwnedValue::String(self.spares.copy(value));
-        self.store(key, value, deadline);
+        self.store(key, value, deadline, attributes);
     }
 
-    fn set_shared(&mut self, key: &[u8], value: &SharedString, deadline: Option<LogTimeMs>) {
-        self.store(key, OwnedValue::Shared(value.clone()), deadline);
+    fn set_shared(
+        &mut self,
+        key: &[u8],
+        value: &SharedString,
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
+        self.store(key, OwnedValue::Shared(value.clone()), deadline, attributes);
     }
 
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
-        self.store(key, OwnedValue::Collection(collection), deadline);
+        self.store(key, OwnedValue::Collection(collection), deadline, Attributes::default());
     }
 
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
@@ -419,7 +448,9 @@ impl KeyspaceMut for WriteOverlay<'_> {
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
         let (slot, _) = self.edit(key, OwnedValue::String);
         let change = self.changed[self.db_index()].at(slot);
-        let Value { content, bytes: len, .. } = change.as_mut().expect("it was just recorded");
+        let Value { content, bytes: len, attributes, .. } =
+            change.as_mut().expect("it was just recorded");
+        *attributes = Attributes::default();
         let growth = (at + bytes.len()).saturating_sub(*len);
         *len += growth;
         content.patch(self.state.writer(), key, at, bytes);
@@ -455,6 +486,10 @@ impl KeyspaceMut for WriteOverlay<'_> {
         let pending = &mut self.changed[usize::from(db_index)];
         pending.drain(|_, _| {});
         pending.is_flushed = true;
+    }
+
+    fn schedule_flush(&mut self, _: Option<LogTimeMs>) {
+        unreachable!("scripts cannot call MCFLUSH");
     }
 
     fn select(&mut self, database: u8) {
@@ -541,6 +576,10 @@ impl Keyspace for OtherDatabase<'_, '_> {
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         self.layer().find(key)
+    }
+
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        self.layer().find_with_attributes(key)
     }
 
     fn count(&self, database: u8) -> KeyCount {

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use kvorum_collections::Collection;
 use kvorum_commands::key_order::position;
-use kvorum_commands::keyspace::{KeyspaceMut, OwnedValue};
+use kvorum_commands::keyspace::{Attributes, KeyspaceMut, OwnedValue};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::draft::Draft;
@@ -27,6 +27,7 @@ pub(super) struct Value {
     pub(super) bytes: usize,
     pub(super) deadline: Option<LogTimeMs>,
     pub(super) created: LogIndex,
+    pub(super) attributes: Attributes,
     /// The script removed the key before it wrote this value, so the state's key must go first.
     pub(super) is_new: bool,
     /// The script only changed the elements of the state's collection, which keeps its lease.

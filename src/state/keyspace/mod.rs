@@ -15,8 +15,8 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::key_order::{Visit, pick};
 use kvorum_commands::keyspace::{
-    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, ShardGroup,
-    SharedString,
+    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
+    ShardGroup, SharedString, Target,
 };
 use kvorum_commands::{HELD_HASH_SUFFIX, IMPORT_RECORD};
 use kvorum_protocol::hash::mix;
@@ -29,11 +29,14 @@ use crate::history::History;
 use crate::import::{is_holding, is_read_only};
 use crate::metadata::StateMetadata;
 use crate::settings;
-use crate::store::{Buffer, Item, KeyHash, Store};
+use crate::store::{Buffer, Fields, Item, KeyHash, PackedAttributes, Store};
 
 pub use reader::KeyspaceReader;
 use reader::{Announced, announced_hash, found, next_random, shared};
 pub use steps::Steps;
+
+/// A scheduled flush is postponed by this much while slots are handed over.
+const FLUSH_RETRY_MS: u64 = 1000;
 
 /// Write access for the commands of one entry. The table's order differs between nodes, so methods
 /// that return several keys sort them.
@@ -97,10 +100,15 @@ impl<'a> KeyspaceWriter<'a> {
         }
     }
 
-    /// Removes the hash fields that have expired at the entry's log time.
+    /// Removes the hash fields that have expired at the entry's log time, and executes the flushes
+    /// that are due.
     pub(super) fn expire_fields(&mut self) {
         let time = self.store.time();
         while let Some((db_index, key)) = self.store.take_hash_with_expired_fields() {
+            if db_index == SETTINGS {
+                self.flush_on_schedule(&key);
+                continue;
+            }
             self.hold_hash(db_index, &key);
             let (hash, name) = (self.store.table.hash_in(db_index, &key), (db_index, &*key));
             let mut expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
@@ -114,6 +122,18 @@ impl<'a> KeyspaceWriter<'a> {
             if !exists {
                 self.notify(Class::Generic, "del", &key);
             }
+        }
+    }
+
+    /// Executes the flush whose record has this key.
+    fn flush_on_schedule(&mut self, key: &[u8]) {
+        let record = self.store.item(SETTINGS, key).and_then(|it| it.encoded().scheduled_flush());
+        let Some((db_index, _)) = record else { return };
+        let is_fenced = self.group().is_some_and(|group| !group.serves(Target::Flush, true));
+        let retry = is_fenced.then(|| LogTimeMs(self.time().0 + FLUSH_RETRY_MS));
+        self.store.schedule_flush(self.version, db_index, retry);
+        if !is_fenced && self.store.databases.has_items(db_index) {
+            self.flush(self.metadata.database_at(db_index).expect("it is a clients' database"));
         }
     }
 
@@ -201,6 +221,24 @@ impl<'a> KeyspaceWriter<'a> {
         self.store.item_hashed(self.hash(key), self.db_index(), key)
     }
 
+    /// Like `item`, for a command that uses the key and may write it next.
+    #[inline(always)]
+    fn read(&self, key: &[u8]) -> Option<&Item> {
+        let hash = self.hash(key);
+        self.store.item_for_write(hash, self.db_index(), key).inspect(|_| self.store.note_use(hash))
+    }
+
+    /// Changes the fields of a key, and returns whether it exists.
+    fn update_fields(&mut self, key: &[u8], change: impl FnOnce(&mut Fields)) -> bool {
+        self.has_written = true;
+        let exists = self.store.update_fields(self.version, self.db_index(), key, change);
+        self.note_lapse(key);
+        if exists {
+            self.note_item(key, true);
+        }
+        exists
+    }
+
     /// Stores `value`, or shares the `buffer` that holds it.
     #[inline(always)]
     fn set_string(
@@ -208,10 +246,11 @@ impl<'a> KeyspaceWriter<'a> {
         key: &[u8],
         (value, buffer): (&[u8], Option<&Buffer>),
         deadline: Option<LogTimeMs>,
+        attributes: PackedAttributes,
     ) {
         let hash = self.hash(key);
         self.write(key, |store, version, db_index| {
-            store.put_hashed(hash, version, (db_index, key), deadline, (value, buffer));
+            store.put_hashed(hash, version, (db_index, key), deadline, (value, buffer), attributes);
         });
         if self.database < DATABASES {
             let db_index = self.db_index();
@@ -288,10 +327,11 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        let hash = self.hash(key);
-        let item = self.store.item_for_write(hash, self.db_index(), key)?;
-        self.store.note_use(hash);
-        Some(found(item))
+        self.read(key).map(found)
+    }
+
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        self.read(key).map(|item| (found(item), item.attributes().unpack()))
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedString> {
@@ -396,12 +436,36 @@ impl Keyspace for KeyspaceWriter<'_> {
 
 impl KeyspaceMut for KeyspaceWriter<'_> {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
-        self.set_string(key, (value, None), deadline);
+        self.set_string(key, (value, None), deadline, PackedAttributes::NONE);
     }
 
-    fn set_shared(&mut self, key: &[u8], value: &SharedString, deadline: Option<LogTimeMs>) {
+    fn set_with_attributes(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
+        self.set_string(key, (value, None), deadline, attributes.into());
+    }
+
+    fn set_metadata(&mut self, key: &[u8], deadline: Option<LogTimeMs>, attributes: Attributes) {
+        self.update_fields(key, |it| (it.deadline, it.attributes) = (deadline, attributes.into()));
+    }
+
+    fn schedule_flush(&mut self, time: Option<LogTimeMs>) {
+        self.store.schedule_flush(self.version, self.db_index(), time);
+    }
+
+    fn set_shared(
+        &mut self,
+        key: &[u8],
+        value: &SharedString,
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
         let bytes: &dyn Any = &*value.0;
-        self.set_string(key, (value, bytes.downcast_ref()), deadline);
+        self.set_string(key, (value, bytes.downcast_ref()), deadline, attributes.into());
     }
 
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
@@ -442,13 +506,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {
-        self.has_written = true;
-        let exists = self.store.set_deadline(self.version, self.db_index(), key, deadline);
-        self.note_lapse(key);
-        if exists {
-            self.note_item(key, true);
-        }
-        exists
+        self.update_fields(key, |fields| fields.deadline = deadline)
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kvorum_commands::key_order::Visit;
 use kvorum_commands::keyspace::{
-    ChangesRefusal, ChangesRequest, Found, KeyCount, KeyUsage, Keyspace, Lease, LeaseDirectory,
-    LeaseOwner, RoundEnd, Script, ShardGroup, SharedString, Value,
+    Attributes, ChangesRefusal, ChangesRequest, Found, KeyCount, KeyUsage, Keyspace, Lease,
+    LeaseDirectory, LeaseOwner, RoundEnd, Script, ShardGroup, SharedString, Value,
 };
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -78,6 +78,14 @@ impl<'a> KeyspaceReader<'a> {
         }
     }
 
+    /// Returns the item of a key, and counts its use.
+    #[inline(always)]
+    fn read(&self, key: &[u8]) -> Option<&'a Item> {
+        let hash = announced_hash(self.announced, self.db_index(), key)
+            .unwrap_or_else(|| self.store.table.hash_in(self.db_index(), key));
+        self.store.read(hash, self.db_index(), key)
+    }
+
     fn db_index(&self) -> u8 {
         self.metadata.db_index(self.database)
     }
@@ -118,9 +126,12 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        let hash = announced_hash(self.announced, self.db_index(), key)
-            .unwrap_or_else(|| self.store.table.hash_in(self.db_index(), key));
-        self.store.read(hash, self.db_index(), key).map(found)
+        self.read(key).map(found)
+    }
+
+    #[inline]
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        self.read(key).map(|item| (found(item), item.attributes().unpack()))
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedString> {

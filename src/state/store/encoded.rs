@@ -19,12 +19,16 @@
 //! 5 stream). A continuation repeats the key and the metadata, follows the earlier pieces in the
 //! file, and does not count as a key. The crate `kvorum-collections` specifies packed values and
 //! pieces.
+//!
+//! From cluster version 9 on, bit 4 announces the [attributes](super::attributes) of a string,
+//! which come just before the key.
 
 use kvorum_collections::{Piece, Summary, check_packed};
 use kvorum_protocol::limits::{DATABASES, ETCD, LEASES, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::digest::{self, KeyPrint};
+use crate::store::attributes::PackedAttributes;
 use crate::store::fields::{Fields, Flags, Form};
 use crate::store::item::Item;
 use crate::store::leases::are_sound;
@@ -48,7 +52,9 @@ impl<'a> EncodedItem<'a> {
     /// Returns the size of the encoding.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
-        HEADER_BYTES + self.fields.flags(self.version).bytes() + self.key.len() + self.value.len()
+        let mut bytes = HEADER_BYTES + self.fields.flags(self.version).bytes();
+        self.fields.attributes.encode(|part| bytes += part.len());
+        bytes + self.key.len() + self.value.len()
     }
 
     /// Appends the item in the layout above.
@@ -74,16 +80,13 @@ impl<'a> EncodedItem<'a> {
         let (value_word, rest) = rest.split_first_chunk::<4>().ok_or(DecodeError::Truncated)?;
         let (word, value_word) = (u64::from_le_bytes(*word), u32::from_le_bytes(*value_word));
         let (flags, value_len) = (Flags::of_word(value_word), Flags::value_len(value_word));
-        if !flags.are_known() {
-            return Err(DecodeError::Invalid("flags of an item"));
-        }
         if value_len > VALUE_BYTES_MAX {
             return Err(DecodeError::TooLarge { what: "value", limit: VALUE_BYTES_MAX });
         }
         let version = LogIndex(word >> 16);
-        let (fields, rest) = match flags.bytes() {
-            0 => (Fields::plain(version), rest),
-            _ => decode_fields(flags, version, rest)?,
+        let (fields, rest) = match flags.is_empty() {
+            true => (Fields::plain(version), rest),
+            false => decode_fields(flags, version, rest)?,
         };
         let key_len = (word & 0xffff) as usize;
         let (key, rest) = rest.split_at_checked(key_len).ok_or(DecodeError::Truncated)?;
@@ -103,7 +106,7 @@ impl<'a> EncodedItem<'a> {
 
     fn check_collection(&self) -> Result<(), DecodeError> {
         let is_valid = match self.fields.form {
-            _ if self.fields.database >= DATABASES => false,
+            _ if self.fields.database >= DATABASES || self.fields.attributes.is_some() => false,
             Form::Packed(kind) => check_packed(kind, self.value).is_ok(),
             _ => self.piece().is_some(),
         };
@@ -184,6 +187,9 @@ fn decode_fields(
         fields.database = number;
         fields.form = Form::from_code(form).ok_or(DecodeError::Invalid("type of an item"))?;
     }
+    if flags.has_attributes() {
+        (fields.attributes, rest) = PackedAttributes::decode(rest)?;
+    }
     Ok((fields, rest))
 }
 
@@ -215,6 +221,7 @@ impl Item {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_commands::keyspace::Attributes;
     use proptest::prelude::*;
 
     use super::*;
@@ -227,13 +234,19 @@ mod tests {
             deadline in proptest::option::of(any::<u64>()),
             lease in proptest::option::of(any::<u64>()),
             database in 0u8..LEASES,
+            flags in prop_oneof![Just(0u64), 0u64..1 << 32, any::<u64>()],
+            token in proptest::option::of((1u64..1 << 48).prop_map(LogIndex)),
+            (is_stale, has_winner) in any::<(bool, bool)>(),
             key in proptest::collection::vec(any::<u8>(), 0..300),
             value in proptest::collection::vec(any::<u8>(), 0..300),
             following in proptest::collection::vec(any::<u8>(), 0..20),
         ) {
             let (created, version) = (LogIndex(created.min(version)), LogIndex(version));
             let (deadline, lease) = (deadline.map(LogTimeMs), lease.map(LogIndex));
-            let fields = Fields { created, deadline, lease, database, form: Form::String };
+            let unpacked = Attributes { flags, token, is_stale, has_winner };
+            let (form, attributes) = (Form::String, PackedAttributes::from(unpacked));
+            prop_assert_eq!(attributes.unpack(), unpacked);
+            let fields = Fields { created, deadline, lease, database, form, attributes };
             let mut bytes = Vec::new();
             Item::new(version, &fields, &key, &value).encoded().encode(&mut bytes);
             for length in 0..bytes.len() {

@@ -2,9 +2,11 @@
 //!
 //! Expired fields are removed before the first entry whose log time has reached their deadline is
 //! applied. Commands therefore never see one, and all nodes remove them at the same index.
+//! A [scheduled flush](super::scheduled_flush) is indexed and executed in the same way.
 
 use std::collections::BTreeSet;
 
+use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::{Item, Name, Store, name_of};
@@ -33,19 +35,28 @@ pub(super) fn first_deadline(item: &Item) -> Option<u64> {
     item.collection()?.first_deadline()
 }
 
+/// Returns the time of an item's entry.
+#[inline]
+fn due_time(item: &Item) -> Option<u64> {
+    match item.database() {
+        SETTINGS => item.encoded().scheduled_flush().map(|(_, time)| time.0),
+        _ => first_deadline(item),
+    }
+}
+
 fn entry_of(item: &Item, deadline: u64) -> Entry {
     (LogTimeMs(deadline), item.database(), item.key().into())
 }
 
 impl FieldExpiry {
     pub(super) fn insert(&mut self, item: &Item) {
-        if first_deadline(item).is_some_and(|it| self.entries.insert(entry_of(item, it))) {
+        if due_time(item).is_some_and(|it| self.entries.insert(entry_of(item, it))) {
             self.bytes += ENTRY_BYTES + item.key().len();
         }
     }
 
     pub(super) fn remove(&mut self, item: &Item) {
-        self.remove_at(item, first_deadline(item));
+        self.remove_at(item, due_time(item));
     }
 
     /// Moves the entry of a hash whose earliest deadline was `former`.
@@ -75,7 +86,7 @@ impl FieldExpiry {
         self.bytes
     }
 
-    /// Whether a hash field has expired by `time` and is not removed yet.
+    /// Whether a hash field has expired by `time` and is not removed yet, or a flush is due.
     #[inline]
     #[must_use]
     pub fn has_expired(&self, time: LogTimeMs) -> bool {
@@ -85,11 +96,15 @@ impl FieldExpiry {
 
 impl Store {
     /// Takes the next hash with fields that have expired at the state's log time: the store index
-    /// of its database, and its key. The caller must remove these fields.
+    /// of its database, and its key. The caller must remove these fields. A key in [`SETTINGS`] is
+    /// the record of a flush that is due.
     pub fn take_hash_with_expired_fields(&mut self) -> Option<(u8, Box<[u8]>)> {
         while self.field_expiry.has_expired(self.clock.time) {
             let (_, database, key) = self.field_expiry.entries.pop_first()?;
             self.field_expiry.bytes -= ENTRY_BYTES + key.len();
+            if database == SETTINGS {
+                return Some((database, key));
+            }
             if self.slots.is_hidden(database, &key) {
                 self.field_expiry.parked.insert(name_of(database, &key));
             } else if self.item(database, &key).is_some() {

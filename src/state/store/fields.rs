@@ -5,6 +5,7 @@ use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use super::PackedAttributes;
 use crate::digest::{KeyPrint, PI};
 
 const VALUE_LENGTH_BITS: u32 = 27;
@@ -77,7 +78,7 @@ impl Flags {
     const CREATED: u32 = 2;
     const DATABASE: u32 = 4;
     const LEASE: u32 = 8;
-    const ALL: u32 = 15;
+    const ATTRIBUTES: u32 = 16;
 
     /// Extracts the flags from the upper bits of the value length word.
     #[inline]
@@ -85,9 +86,9 @@ impl Flags {
         Flags(word >> VALUE_LENGTH_BITS)
     }
 
-    /// Whether this release supports all flags that are set.
-    pub(super) fn are_known(self) -> bool {
-        self.0 & !Flags::ALL == 0
+    #[inline]
+    pub(super) fn is_empty(self) -> bool {
+        self.0 == 0
     }
 
     /// Combines the flags with a value length into one word.
@@ -123,11 +124,16 @@ impl Flags {
         self.0 & Flags::DATABASE != 0
     }
 
-    /// How many bytes the fields take.
+    #[inline]
+    pub(super) fn has_attributes(self) -> bool {
+        self.0 & Flags::ATTRIBUTES != 0
+    }
+
+    /// How many bytes the fields before the attributes take.
     #[inline]
     pub(super) fn bytes(self) -> usize {
         const BYTES: [usize; 16] = [0, 8, 8, 16, 4, 12, 12, 20, 8, 16, 16, 24, 12, 20, 20, 28];
-        BYTES[(self.0 & Flags::ALL) as usize]
+        BYTES[(self.0 & (Flags::ATTRIBUTES - 1)) as usize]
     }
 }
 
@@ -145,13 +151,16 @@ pub struct Fields {
     pub database: u8,
     /// The type and the representation of the value.
     pub form: Form,
+    /// The attributes of a string.
+    pub attributes: PackedAttributes,
 }
 
 impl Fields {
     /// Returns the fields of a string without a TTL that entry `version` creates in database 0.
     #[inline]
     pub fn plain(version: LogIndex) -> Fields {
-        Fields { created: version, deadline: None, lease: None, database: 0, form: Form::String }
+        let (form, attributes) = (Form::String, PackedAttributes::NONE);
+        Fields { created: version, deadline: None, lease: None, database: 0, form, attributes }
     }
 
     #[inline]
@@ -160,7 +169,8 @@ impl Fields {
             (u32::from(self.deadline.is_some()) * Flags::DEADLINE)
                 | (u32::from(self.created != version) * Flags::CREATED)
                 | (u32::from(self.database != 0 || self.form != Form::String) * Flags::DATABASE)
-                | (u32::from(self.lease.is_some()) * Flags::LEASE),
+                | (u32::from(self.lease.is_some()) * Flags::LEASE)
+                | (u32::from(self.attributes.is_some()) * Flags::ATTRIBUTES),
         )
     }
 
@@ -179,6 +189,7 @@ impl Fields {
         if flags.has_database() {
             put(&[self.database, self.form.code(), 0, 0]);
         }
+        self.attributes.encode(put);
     }
 
     /// Returns their term in the state hash, or 0 for a plain item. It does not change when only
@@ -192,6 +203,7 @@ impl Fields {
         let form = u64::from(self.form.code());
         let db_index = form << 56 | self.created.0 << 8 | u64::from(self.database);
         let lease = self.lease.map_or(0, |lease| mix(key.0 ^ lease.0, PI[1]));
-        mix(key.0 ^ deadline, db_index ^ PI[3]).wrapping_add(lease)
+        let optional = lease.wrapping_add(self.attributes.term(key));
+        mix(key.0 ^ deadline, db_index ^ PI[3]).wrapping_add(optional)
     }
 }

@@ -16,6 +16,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::digest::Sum;
 
+pub use attributes::PackedAttributes;
 pub(crate) use buffer::Buffer;
 pub use databases::Databases;
 pub use deadlines::{Clock, Deadlines, Expiry};
@@ -43,6 +44,7 @@ use table::bucket_of;
 use walk::Walk;
 use writes::Scratch;
 
+mod attributes;
 mod bucket;
 mod buffer;
 mod census;
@@ -65,6 +67,7 @@ mod order;
 mod positions;
 pub mod published;
 mod scan;
+mod scheduled_flush;
 mod size_class;
 mod slots;
 mod table;
@@ -329,7 +332,7 @@ impl Store {
     /// As [`set`](Store::set), with the hash that was computed for the prefetch.
     #[inline]
     pub fn set_hashed(&mut self, hash: KeyHash, version: LogIndex, key: &[u8], value: &[u8]) {
-        self.put_string(hash, version, (0, key), None, (value, None));
+        self.put_string(hash, version, (0, key), None, (value, None), PackedAttributes::NONE);
     }
 
     /// Removes a key, and gives its item back if it existed.

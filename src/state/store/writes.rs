@@ -8,7 +8,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use super::census::Count;
 use super::field_expiry::first_deadline;
 use super::hasher::KeyHash;
-use super::{Buffer, Fields, Form, Item, Store};
+use super::{Buffer, Fields, Item, PackedAttributes, Store};
 use crate::digest;
 
 /// Reusable memory for changing collections.
@@ -73,11 +73,19 @@ impl Store {
         value: &[u8],
     ) {
         let hash = self.table.hash_in(database, key);
-        self.put_hashed(hash, version, (database, key), deadline, (value, None));
+        self.put_hashed(
+            hash,
+            version,
+            (database, key),
+            deadline,
+            (value, None),
+            PackedAttributes::NONE,
+        );
     }
 
-    /// As [`put`](Store::put), with the hash that was computed for the prefetch.
-    #[inline]
+    /// As [`put`](Store::put), with the hash that was computed for the prefetch, and
+    /// attributes.
+    #[inline(always)]
     pub(crate) fn put_hashed(
         &mut self,
         hash: KeyHash,
@@ -85,12 +93,27 @@ impl Store {
         (database, key): (u8, &[u8]),
         deadline: Option<LogTimeMs>,
         source: Source<'_>,
+        attributes: PackedAttributes,
     ) {
         match (database, deadline, source) {
-            // The same code, compiled for the common case.
+            _ if attributes.is_some() => {
+                self.put_string(hash, version, (database, key), deadline, source, attributes);
+            }
+            // The same code, compiled for the common cases.
             (0, None, (value, None)) => self.set_hashed(hash, version, key, value),
-            _ => self.put_string(hash, version, (database, key), deadline, source),
+            _ => self.put_plain(hash, version, (database, key), deadline, source),
         }
+    }
+
+    fn put_plain(
+        &mut self,
+        hash: KeyHash,
+        version: LogIndex,
+        name: (u8, &[u8]),
+        deadline: Option<LogTimeMs>,
+        source: Source<'_>,
+    ) {
+        self.put_string(hash, version, name, deadline, source, PackedAttributes::NONE);
     }
 
     /// Stores a string in place of any value.
@@ -102,6 +125,7 @@ impl Store {
         (database, key): (u8, &[u8]),
         deadline: Option<LogTimeMs>,
         source @ (value, buffer): Source<'_>,
+        attributes: PackedAttributes,
     ) {
         self.note_use(hash);
         if self.watches_changes() {
@@ -111,6 +135,7 @@ impl Store {
         let item = match self.table.find_mut(hash, database, key) {
             Some(item)
                 if item.is_string()
+                    && item.has_attributes() == attributes.is_some()
                     && item.lease().is_none()
                     && database != LEASES
                     && item.deadline().is_some() == deadline.is_some()
@@ -123,14 +148,18 @@ impl Store {
                 let before =
                     if other.is_some() { self.take_out(hash, database, key) } else { None };
                 let fields = self.fields(version, database, before.as_ref(), deadline);
+                let fields = Fields { attributes, ..fields };
                 return self.insert(hash, string_item(version, &fields, key, source));
             }
         };
         let former_deadline = deadline.and(item.deadline());
-        let former =
+        let mut former =
             Fields { deadline: former_deadline, database, ..Fields::plain(item.created()) };
+        if attributes.is_some() {
+            former.attributes = item.attributes();
+        }
         let created = if self.keeps_creation { former.created } else { version };
-        let fields = Fields { created, deadline, ..former };
+        let fields = Fields { created, deadline, attributes, ..former };
         let (print, former_version) = (digest::key(key), item.version());
         totals.digest.subtract(digest::item(print, former_version, item.value()));
         totals.digest.add(digest::item(print, version, value));
@@ -152,7 +181,7 @@ impl Store {
 
     /// Changes the item of a key within its cell of the table, and updates all counters and
     /// indexes. `change` gets the item, to change its value, and the fields that it will have.
-    /// These keep the deadline, and the lease only of a lock.
+    /// These keep the deadline and the attributes, and the lease only of a lock.
     ///
     /// Returns `None` if the key does not exist. The caller may then [insert](Store::insert) it.
     #[inline(always)]
@@ -218,18 +247,7 @@ impl Store {
     ) -> Fields {
         let created = before.filter(|_| self.keeps_creation).map_or(version, Item::created);
         let lease = before.and_then(|before| self.leases.holder_of(before));
-        Fields { created, deadline, lease, database, form: Form::String }
-    }
-
-    /// Sets or clears a key's deadline, and returns whether the key exists.
-    pub fn set_deadline(
-        &mut self,
-        version: LogIndex,
-        database: u8,
-        key: &[u8],
-        deadline: Option<LogTimeMs>,
-    ) -> bool {
-        self.update_fields(version, database, key, |fields| fields.deadline = deadline)
+        Fields { deadline, lease, database, ..Fields::plain(created) }
     }
 
     /// Attaches a key to a lease until its next write, and returns whether the key exists.
@@ -266,6 +284,9 @@ impl Store {
             assert!(item.is_string(), "the caller checks the type of the key");
             let len = item.value().len();
             fields.deadline = retime(fields.deadline);
+            if !patches.is_empty() {
+                fields.attributes = PackedAttributes::NONE;
+            }
             apply(item);
             item.value().len() > len
         });

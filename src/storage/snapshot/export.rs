@@ -4,6 +4,7 @@
 //! {"key":"greeting","value":"hello"}
 //! {"key":"picture","value_base64":"iVBORw0KGgo="}
 //! {"key":"session","value":"Ada","database":3,"expires_at_ms":1800000000000}
+//! {"key":"page","value":"<p>","flags":16,"stale":true,"database":15}
 //! {"key":"user","hash":[["name","Ada"],["code","17",1800000000000]]}
 //! {"key":"tags","set":["red",{"base64":"/w=="}]}
 //! {"key":"scores","zset":[["ada",1.5],["bob","inf"]]}
@@ -14,7 +15,8 @@
 //! ```
 //!
 //! Bytes that are not UTF-8 are written in base64 (RFC 4648, with padding). `database` is left out
-//! for database 0, and `expires_at_ms` for a key without a TTL.
+//! for database 0, and `expires_at_ms` for a key without a TTL. A scheduled flush counts as a TTL
+//! of each key in its database. Memcached's `flags` and `stale` appear only if they are set.
 //!
 //! A large collection has one line per piece, whose `offset` counts the elements on the earlier
 //! lines. Other keys can come between these lines, but not another large collection. A collection
@@ -29,6 +31,7 @@ use base64::prelude::BASE64_STANDARD;
 use kvorum_collections::stream::{ConsumerKey, GroupKey, Metadata, Part};
 use kvorum_collections::{CollectionRef, Element, Field, Kind, Piece};
 use kvorum_commands::ExportOptions;
+use kvorum_commands::keyspace::Attributes;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
@@ -51,6 +54,10 @@ pub struct Line<'a> {
     pub value: &'a [u8],
     /// When the key expires.
     pub expires_at: Option<LogTimeMs>,
+    /// The flags of a Memcached client.
+    pub flags: u64,
+    /// Whether a Memcached client has invalidated the value.
+    pub is_stale: bool,
 }
 
 impl Line<'_> {
@@ -63,6 +70,12 @@ impl Line<'_> {
         write_field("key", self.key, out)?;
         out.write_all(b",")?;
         write_field("value", self.value, out)?;
+        if self.flags != 0 {
+            write!(out, ",\"flags\":{}", exact(self.flags))?;
+        }
+        if self.is_stale {
+            out.write_all(b",\"stale\":true")?;
+        }
         self.write_end(out)
     }
 
@@ -186,6 +199,8 @@ pub struct Export<'a> {
     slots: Option<SlotSet>,
     /// When each lease expires. Empty unless leased keys are exported.
     leases: HashMap<LogIndex, LogTimeMs>,
+    /// The times of scheduled flushes, by store index.
+    flushes: HashMap<u8, LogTimeMs>,
     /// The totals of the remaining large collections. Empty unless they were requested.
     totals: VecDeque<usize>,
     /// The current large collection.
@@ -220,14 +235,16 @@ impl<'a> Export<'a> {
         let (metadata, time) = (reader.head().metadata, reader.head().end.time);
         let time = time.max(now.unwrap_or_default());
         let (mut leases, mut totals, mut slots) = (HashMap::new(), VecDeque::new(), None);
+        let mut flushes = HashMap::new();
         if options.includes_leased || options.includes_totals || metadata.rules().has_shards {
-            // A lease or the slot map can come after the keys, and no piece states a total.
+            // A lease or a record can come after the keys, and no piece states a total.
             let mut first_pass = reader.reopen()?;
             while let Some(chunk) = first_pass.next_chunk()? {
                 for item in items(&chunk) {
                     if options.includes_leased && item.fields.database == LEASES {
                         leases.extend(id_of(item.key).zip(item.fields.deadline));
                     }
+                    flushes.extend(item.scheduled_flush());
                     if let Some(record) = record_in(&item) {
                         slots = Some(record.map.slots_of(record.map.own));
                     }
@@ -239,7 +256,18 @@ impl<'a> Export<'a> {
             }
         }
         let (progress, names) = Default::default();
-        Ok(Export { reader, metadata, options, time, slots, leases, totals, progress, names })
+        Ok(Export {
+            reader,
+            metadata,
+            options,
+            time,
+            slots,
+            leases,
+            flushes,
+            totals,
+            progress,
+            names,
+        })
     }
 
     /// Appends the lines of the next chunk, which may be none. Returns false after the last chunk.
@@ -262,12 +290,14 @@ impl<'a> Export<'a> {
                 Some(None) => continue,
                 lease => lease.flatten().copied(),
             };
-            let expires_at = fields.deadline.into_iter().chain(lease_expiry).min();
+            let flush = self.flushes.get(&fields.database).copied();
+            let expires_at = fields.deadline.into_iter().chain(lease_expiry).chain(flush).min();
             if expires_at.is_some_and(|at| at <= self.time) {
                 continue;
             }
             let expires_at = expires_at.filter(|_| !self.options.omits_expiry);
-            let line = Line { database, key, value, expires_at };
+            let Attributes { flags, is_stale, .. } = fields.attributes.unpack();
+            let line = Line { database, key, value, expires_at, flags, is_stale };
             let Some(kind) = fields.form.kind() else {
                 line.write(out).expect("writing to a Vec cannot fail");
                 continue;

@@ -4,8 +4,8 @@
 //! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
 //! as if they had expired. Before version 9, there is no position of a followed export, no class of
 //! events for arrays, and no count of repeated Lock calls. A snapshot cannot be converted if it has
-//! a type that the version lacks, a pending entry without a consumer, or if the etcd keyspace has
-//! been used.
+//! a type that the version lacks, a pending entry without a consumer, attributes or a scheduled
+//! flush, or if the etcd keyspace has been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
@@ -123,6 +123,9 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
         Some(kvorum_collections::Kind::Stream) => rules.has_streams,
         Some(kvorum_collections::Kind::Array) => rules.has_arrays,
         Some(_) => rules.has_collections,
+        None if item.fields.attributes.is_some() || item.scheduled_flush().is_some() => {
+            rules.has_attributes
+        }
         None => rules.has_etcd || item.fields.database != ETCD,
     }
 }

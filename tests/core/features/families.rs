@@ -27,6 +27,10 @@ const STRINGS: &[Row] = &[
     ("SET K V PX T", |model, words| {
         set(model, words[1], words[2], Some(model.time + number::<u64>(words[4])))
     }),
+    ("MCSET K V FLAGS T", |model, words| match model.is_script {
+        true => Err(()),
+        false => set(model, words[1], words[2], None),
+    }),
     ("MSET K V K V", |model, words| {
         set(model, words[1], words[2], None).and(set(model, words[3], words[4], None))
     }),

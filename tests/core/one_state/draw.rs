@@ -54,6 +54,13 @@ const COMMANDS: &[&str] = &[
     "DEL K K",
     "DELEX K IFEQ V",
     "CAS K 0 V",
+    "MCSET K V FLAGS N EXPIRY D",
+    "MCSET K V FLAGS N",
+    "MCSET K V APPEND",
+    "MCGAT D K K",
+    "MCGETADD K CREATE D CLAIM",
+    "MCDEL K INVALIDATE",
+    "MCINCR K",
     "RANDOMKEY",
     "KEYS *",
     "LIST key LIMIT N",
@@ -170,8 +177,15 @@ const SCRIPTS: &[&str] = &[
 ];
 
 /// Commands with large effects, which are drawn less often.
-const LARGE: &[&str] =
-    &["SCRIPT FLUSH", "FUNCTION FLUSH", "FLUSHDB", "FLUSHALL", "SWAPDB D D", "SWAPDB 0 D"];
+const LARGE: &[&str] = &[
+    "SCRIPT FLUSH",
+    "FUNCTION FLUSH",
+    "FLUSHDB",
+    "FLUSHALL",
+    "SWAPDB D D",
+    "SWAPDB 0 D",
+    "MCFLUSH EXPIRY D",
+];
 
 struct Draw {
     rng: SmallRng,

@@ -259,7 +259,7 @@ pub(crate) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => destination.function(code),
-            Exported::Key { database, name, expires_at, value } => {
+            Exported::Key { database, name, expires_at, value, .. } => {
                 keys += 1;
                 progress.at(keys, None);
                 destination.key(database, name, expires_at, value)

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, Kind};
-use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, Value};
+use kvorum_commands::keyspace::{
+    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, Value,
+};
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DB_SLOTS;
@@ -17,6 +19,7 @@ struct Item {
     version: LogIndex,
     created: LogIndex,
     deadline: Option<LogTimeMs>,
+    attributes: Attributes,
 }
 
 /// All databases, and the clock that the test sets.
@@ -58,7 +61,13 @@ impl Model {
 
     fn insert(&mut self, key: &[u8], value: OwnedValue, deadline: Option<LogTimeMs>) {
         let created = self.find(key).map_or(self.version, |found| found.created);
-        let item = Item { value, version: self.version, created, deadline };
+        let item = Item {
+            value,
+            version: self.version,
+            created,
+            deadline,
+            attributes: Attributes::default(),
+        };
         self.databases[usize::from(self.database)].insert(key.to_vec(), item);
     }
 
@@ -91,7 +100,7 @@ impl Model {
 }
 
 fn found(item: &Item) -> Found<'_> {
-    let Item { value, version, created, deadline } = item;
+    let Item { value, version, created, deadline, .. } = item;
     Found { value: value.as_ref(), version: *version, created: *created, deadline: *deadline }
 }
 
@@ -119,6 +128,10 @@ impl Keyspace for Model {
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         let item = self.databases[usize::from(self.database)].get(key)?;
         self.is_there(item).then(|| found(item))
+    }
+
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        Some((self.find(key)?, self.databases[usize::from(self.database)][key].attributes))
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -184,6 +197,10 @@ impl Keyspace for View<'_> {
         self.model.items(self.database).find(|(other, _)| *other == key).map(|(_, found)| found)
     }
 
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        Some((self.find(key)?, self.model.databases[usize::from(self.database)][key].attributes))
+    }
+
     fn count(&self, database: u8) -> KeyCount {
         self.model.count(database)
     }
@@ -222,9 +239,19 @@ impl Keyspace for View<'_> {
 }
 
 impl KeyspaceMut for Model {
-    fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
+    fn set_with_attributes(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
         self.insert(key, OwnedValue::String(value.to_vec()), deadline);
+        self.change(key, |item| item.attributes = attributes);
     }
+
+    /// No test of the model waits for the time.
+    fn schedule_flush(&mut self, _: Option<LogTimeMs>) {}
 
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
         assert!(!collection.as_ref().is_empty());
@@ -259,6 +286,7 @@ impl KeyspaceMut for Model {
             let OwnedValue::String(value) = &mut item.value else { panic!("not a string") };
             value.resize(value.len().max(end), 0);
             value[at..end].copy_from_slice(bytes);
+            item.attributes = Attributes::default();
         });
     }
 

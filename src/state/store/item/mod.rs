@@ -16,6 +16,9 @@
 //! A string or a packed collection is stored in the item if it is short. Otherwise the value is an
 //! aligned reference that the item owns: a [`Buffer`], or the [`Large`] of a large collection.
 //!
+//! A string's attributes are a *trailer* at the end of the allocation, so they affect no offset.
+//! The two high bits of `form` select its size.
+//!
 //! A `Box<[u8]>` would avoid `unsafe`, but its fat pointer doubles the size of the table: 80 to 160
 //! MB more at ten million keys.
 
@@ -30,6 +33,7 @@ use kvorum_collections::{CollectionRef, Large, prefetch};
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use super::attributes::PackedAttributes;
 use super::buffer::Buffer;
 use super::fields::{Fields, Form};
 use super::size_class::size_class;
@@ -47,6 +51,11 @@ const AGE_AT: usize = 8;
 /// The offsets of the high bytes in a wide header.
 const HIGH_VERSION_AT: usize = 16;
 const HIGH_KEY_LEN_AT: usize = 17;
+
+/// The bits of `form` for a trailer that is a `u32`, and for one that is a `u128`.
+const SHORT_TRAILER: u8 = 0x40;
+const LONG_TRAILER: u8 = 0x80;
+const TRAILER: u8 = SHORT_TRAILER | LONG_TRAILER;
 
 /// Exclusive upper bound of versions. Reaching it takes nine years at a million entries per second.
 pub const VERSION_END: LogIndex = LogIndex(1 << (LOW_VERSION_BITS + u8::BITS));
@@ -161,7 +170,7 @@ impl Item {
     ) -> (Item, *mut u8) {
         assert!(key.len() <= KEY_BYTES_MAX);
         let shape = Shape::new(version, fields, key.len(), value);
-        let layout = layout(shape, key.len());
+        let layout = layout(allocated_bytes(shape, key.len(), trailer_of(fields)));
         // SAFETY: the layout is not empty, and is that of the shape.
         unsafe {
             let Some(header) = NonNull::new(alloc(layout)) else { handle_alloc_error(layout) };
@@ -183,7 +192,28 @@ impl Item {
     #[inline(always)]
     pub fn fields(&self) -> Fields {
         let (created, deadline, lease) = (self.created(), self.deadline(), self.lease());
-        Fields { created, deadline, lease, database: self.database(), form: self.form() }
+        let (database, form, attributes) = (self.database(), self.form(), self.attributes());
+        Fields { created, deadline, lease, database, form, attributes }
+    }
+
+    /// Whether the item is a string with attributes.
+    #[inline(always)]
+    pub(super) fn has_attributes(&self) -> bool {
+        self.trailer() != 0
+    }
+
+    /// Returns the attributes of a string.
+    #[inline(always)]
+    pub fn attributes(&self) -> PackedAttributes {
+        let at = || self.own_bytes() - trailer_bytes(self.trailer());
+        // SAFETY: the bits select the type that `write_header` has written.
+        unsafe {
+            match self.trailer() {
+                0 => PackedAttributes::NONE,
+                SHORT_TRAILER => PackedAttributes(self.read::<u32>(at()).into()),
+                _ => PackedAttributes(self.read(at())),
+            }
+        }
     }
 
     /// The log time at which the key expires.
@@ -224,13 +254,14 @@ impl Item {
     /// Returns the type and the representation of the value.
     #[inline]
     pub fn form(&self) -> Form {
-        Form::from_code(self.database_and_form()[1]).expect("`write_header` stored a form")
+        Form::from_code(self.database_and_form()[1] & !TRAILER)
+            .expect("`write_header` stored a form")
     }
 
     /// Whether the value is a string.
     #[inline]
     pub fn is_string(&self) -> bool {
-        self.database_and_form()[1] == 0
+        self.database_and_form()[1] & !TRAILER == 0
     }
 
     /// Returns the value if it is a collection.
@@ -321,7 +352,7 @@ impl Item {
     fn rewrite_header(&mut self, version: LogIndex, fields: &Fields, value: Storage) -> bool {
         let key_len = self.key_len();
         let shape = Shape::new(version, fields, key_len, value);
-        let fits = shape.has_layout_of(self.shape());
+        let fits = shape.has_layout_of(self.shape()) && trailer_of(fields) == self.trailer();
         if fits {
             // SAFETY: the layout stays the same.
             unsafe { write_header(self.header, shape, (version, fields), key_len) }
@@ -372,7 +403,7 @@ impl Item {
             return None;
         }
         let (shape, former_len) = (former.with_storage(Storage::inline(len)), former.value_len());
-        if len != former_len && allocated_bytes(shape, key_len) != allocated_bytes(former, key_len)
+        if len != former_len && allocated_bytes(shape, key_len, self.trailer()) != self.own_bytes()
         {
             return None;
         }
@@ -390,7 +421,7 @@ impl Item {
     /// counts in full.
     #[inline(always)]
     pub fn bytes(&self) -> usize {
-        let own = allocated_bytes(self.shape(), self.key_len());
+        let own = self.own_bytes();
         match (self.large(), self.buffer()) {
             (Some(large), _) => own + large.heap_bytes(),
             (_, Some(buffer)) => own + buffer.heap_bytes(),
@@ -440,6 +471,16 @@ impl Item {
     fn database_and_form(&self) -> [u8; 2] {
         // SAFETY: this is the type of the field.
         unsafe { self.field(TYPED) }.unwrap_or_default()
+    }
+
+    #[inline(always)]
+    fn trailer(&self) -> u8 {
+        self.database_and_form()[1] & TRAILER
+    }
+
+    #[inline(always)]
+    fn own_bytes(&self) -> usize {
+        allocated_bytes(self.shape(), self.key_len(), self.trailer())
     }
 
     #[inline(always)]
@@ -498,15 +539,16 @@ impl Drop for Item {
             } else if let Some(large) = self.slot::<Large>() {
                 large.drop_in_place();
             }
-            dealloc(self.header.as_ptr(), layout(self.shape(), self.key_len()));
+            dealloc(self.header.as_ptr(), layout(self.own_bytes()));
         }
     }
 }
 
-/// Writes everything before the key.
+/// Writes everything before the key, and the trailer.
 ///
 /// # Safety
-/// `shape` must be made of the other arguments, and `header` must be writable with its layout.
+/// `shape` must be made of the other arguments, and `header` must be writable with its layout
+/// and the trailer of `fields`.
 #[inline(always)]
 unsafe fn write_header(
     header: NonNull<u8>,
@@ -533,8 +575,34 @@ unsafe fn write_header(
             header.add(shape.offset(LEASE)).cast::<LogIndex>().write_unaligned(lease);
         }
         if shape.has(TYPED) {
-            header.add(shape.offset(TYPED)).cast().write([fields.database, fields.form.code()]);
+            let (trailer, PackedAttributes(attributes)) = (trailer_of(fields), fields.attributes);
+            let form = fields.form.code() | trailer;
+            header.add(shape.offset(TYPED)).cast().write([fields.database, form]);
+            let at = || allocated_bytes(shape, key_len, trailer) - trailer_bytes(trailer);
+            match trailer {
+                0 => {}
+                SHORT_TRAILER => header.add(at()).cast::<u32>().write_unaligned(attributes as u32),
+                _ => header.add(at()).cast::<u128>().write_unaligned(attributes),
+            }
         }
+    }
+}
+
+#[inline(always)]
+fn trailer_of(fields: &Fields) -> u8 {
+    match fields.attributes.0 {
+        0 => 0,
+        1..=0xffff_ffff => SHORT_TRAILER,
+        _ => LONG_TRAILER,
+    }
+}
+
+#[inline(always)]
+fn trailer_bytes(trailer: u8) -> usize {
+    match trailer {
+        0 => 0,
+        SHORT_TRAILER => size_of::<u32>(),
+        _ => size_of::<u128>(),
     }
 }
 
@@ -546,13 +614,13 @@ fn value_at(shape: Shape, key_len: usize) -> usize {
 
 /// Returns the size of the allocation. It fills its size class, so a value can grow within it.
 #[inline(always)]
-fn allocated_bytes(shape: Shape, key_len: usize) -> usize {
-    size_class(value_at(shape, key_len) + shape.value_len())
+fn allocated_bytes(shape: Shape, key_len: usize, trailer: u8) -> usize {
+    size_class(value_at(shape, key_len) + shape.value_len() + trailer_bytes(trailer))
 }
 
 #[inline(always)]
-fn layout(shape: Shape, key_len: usize) -> Layout {
-    Layout::from_size_align(allocated_bytes(shape, key_len), ALIGN).expect("bounded by the shape")
+fn layout(bytes: usize) -> Layout {
+    Layout::from_size_align(bytes, ALIGN).expect("bounded by the shape")
 }
 
 #[cfg(test)]

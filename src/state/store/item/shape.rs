@@ -16,7 +16,7 @@ use crate::store::fields::{Fields, Form};
 pub(super) const WIDE: u64 = 1;
 pub(super) const DEADLINE: u64 = 2;
 pub(super) const LEASE: u64 = 4;
-/// The database or the form is not 0.
+/// The database or the form is not 0, or the item has attributes.
 pub(super) const TYPED: u64 = 8;
 /// The item holds a reference instead of the value. The value length is that of the reference.
 pub(super) const INDIRECT: u64 = 16;
@@ -62,10 +62,12 @@ impl Shape {
     pub(super) fn new(version: LogIndex, fields: &Fields, key_len: usize, value: Storage) -> Shape {
         let (key_len, age) = (key_len as u64, version.0.wrapping_sub(fields.created.0));
         let is_wide = version.0 >> LOW_VERSION_BITS | key_len >> u8::BITS | age >> u32::BITS != 0;
+        let is_typed =
+            fields.database != 0 || fields.form != Form::String || fields.attributes.is_some();
         let flags = (u64::from(is_wide) * WIDE)
             | (u64::from(fields.deadline.is_some()) * DEADLINE)
             | (u64::from(fields.lease.is_some()) * LEASE)
-            | (u64::from(fields.database != 0 || fields.form != Form::String) * TYPED);
+            | (u64::from(is_typed) * TYPED);
         Shape(version.0 << VERSION_SHIFT | (key_len & 0xff) << KEY_SHIFT | value.0 | flags)
     }
 

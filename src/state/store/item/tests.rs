@@ -7,14 +7,15 @@ fn all_metadata() -> impl Iterator<Item = (LogIndex, Fields)> {
     let last = VERSION_END.0 - 1;
     let versions = [(5, 5), (1 << 32, 1), (1 << 32, 0), (1 << 40, 1 << 40), (last, 3), (3, 9)];
     versions.into_iter().flat_map(|(version, created)| {
-        (0..8).map(move |combination| {
-            let has = |bit: u32| combination & bit != 0;
+        (0..24).map(move |combination| {
+            let has = |bit: usize| combination & bit != 0;
             let fields = Fields {
                 form: Form::String,
                 created: LogIndex(created),
                 deadline: has(1).then_some(LogTimeMs(u64::MAX)),
                 lease: has(2).then_some(LogIndex(5)),
                 database: if has(4) { 15 } else { 0 },
+                attributes: PackedAttributes([0, u32::MAX.into(), u128::MAX][combination / 8]),
             };
             (LogIndex(version), fields)
         })

@@ -171,6 +171,7 @@ impl Session {
         };
         let expires_at = item.deadline().map(|deadline| deadline.0);
         let (content, bytes) = match item.collection() {
+            None if item.attributes().unpack().flags != 0 => (Content::FlaggedString, item.value()),
             None => (Content::String, item.value()),
             Some(CollectionRef::Packed(kind, bytes)) => (Content::Packed(kind), bytes),
             Some(CollectionRef::Large(large)) => {

@@ -63,7 +63,7 @@ impl Writer {
                     applied.has_writes = true;
                 }
                 Content::Absent => applied.keys += 1,
-                Content::String | Content::Packed(_) | Content::End => {
+                Content::String | Content::FlaggedString | Content::Packed(_) | Content::End => {
                     (applied.keys, applied.has_writes) = (applied.keys + 1, true);
                 }
                 Content::Begin(_) | Content::Chunk | Content::Forget => {}
@@ -91,6 +91,10 @@ impl Writer {
             Content::Forget => return Ok(()),
             Content::Absent => return redis.remove(database, key),
             Content::String => Value::String(bytes),
+            Content::FlaggedString => {
+                redis.count_loss(Loss::Flags, key);
+                Value::String(bytes)
+            }
             Content::Packed(kind) => {
                 check_packed(kind, bytes).map_err(invalid)?;
                 Value::Collection(CollectionRef::Packed(kind, bytes))

@@ -1,0 +1,47 @@
+//! The times at which databases will be flushed.
+//!
+//! Each is a record in [`SETTINGS`]. It names a store index, so it stays with its keys through
+//! `SWAPDB`, as their TTLs do. The record has an entry in [`FieldExpiry`](super::FieldExpiry),
+//! which entries, reads and the leader's timer already check.
+
+use kvorum_protocol::limits::{DATABASES, SETTINGS};
+use kvorum_protocol::{LogIndex, LogTimeMs};
+
+use super::{EncodedItem, Item, Store};
+
+/// The key of a record, before the byte of the store index. The value is the time, as a `u64`.
+const PREFIX: &[u8] = b"flush:";
+
+impl EncodedItem<'_> {
+    /// Returns a store index and the time of its flush, if the item is such a record.
+    #[must_use]
+    pub fn scheduled_flush(&self) -> Option<(u8, LogTimeMs)> {
+        match (self.fields.database, self.key.strip_prefix(PREFIX)?) {
+            (SETTINGS, &[db_index]) if db_index < DATABASES => {
+                Some((db_index, LogTimeMs(u64::from_le_bytes(self.value.try_into().ok()?))))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Store {
+    /// Sets or cancels the time at which the database at a store index is flushed.
+    pub(crate) fn schedule_flush(
+        &mut self,
+        version: LogIndex,
+        db_index: u8,
+        at: Option<LogTimeMs>,
+    ) {
+        let key = [PREFIX, &[db_index]].concat();
+        if let Some(former) = self.remove(SETTINGS, &key) {
+            self.field_expiry.remove(&former);
+        }
+        if let Some(LogTimeMs(ms)) = at {
+            let fields = self.fields(version, SETTINGS, None, None);
+            let record = Item::new(version, &fields, &key, &ms.to_le_bytes());
+            self.field_expiry.insert(&record);
+            self.insert(self.table.hash_of(&record), record);
+        }
+    }
+}
