@@ -22,7 +22,7 @@ pub struct SettingFlags {
     #[arg(long, value_name = "actual|master", help_heading = "Network")]
     pub report_role: Option<String>,
 
-    /// Port for Memcached clients, usually 11211 [default: none]
+    /// Address for Memcached clients, usually with port 11211 [default: none]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
     pub memcached_listen: Option<String>,
 

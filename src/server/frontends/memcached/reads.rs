@@ -111,6 +111,7 @@ impl MemcachedFrontend {
         }
         let is_covered = self.barrier.is_own
             || self.barrier.covered_bytes >= exchange.length
+                && exchange.turn.node.applied() >= exchange.client.last_write
                 && !is_expiring
                 && !is_fenced(exchange.turn.node);
         if !is_covered {
