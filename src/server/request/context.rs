@@ -223,15 +223,20 @@ impl GroupContext {
         self.snapshot_requests.drain(..)
     }
 
-    /// Logs a warning the first time that `--memory-max`, which is `limit`, refuses a write.
+    /// Logs a warning the first time that `--memory-max` refuses a write.
     #[cold]
-    pub(super) fn warn_about_memory_limit(&mut self, limit: u64) {
-        if !std::mem::replace(&mut self.has_logged_memory_limit, true) {
-            log::warn!(
-                "the data has reached --memory-max {limit}: writes that need more memory are \
-                 refused (MEMORY_LIMIT), reads and deletes still work; delete keys, or restart \
-                 this node with a larger --memory-max"
-            );
+    pub(super) fn warn_about_memory_limit(&mut self, node: &Node) {
+        if std::mem::replace(&mut self.has_logged_memory_limit, true) {
+            return;
         }
+        let (limit, owner) = match (&node.config().memory_pool, node.config().memory_max) {
+            (None, Some(limit)) => (limit.to_string(), "this node"),
+            _ => ("on a server of this group".into(), "the full server"),
+        };
+        log::warn!(
+            "the data has reached --memory-max {limit}: writes that need more memory are refused \
+             (MEMORY_LIMIT), reads and deletes still work; delete keys, or restart {owner} with a \
+             larger --memory-max"
+        );
     }
 }

@@ -412,8 +412,7 @@ impl ClientState {
             },
             WriteOutcome::Refused(refusal) => {
                 if refusal == Refusal::MemoryLimit {
-                    let limit = turn.node.config().memory_total().unwrap_or_default();
-                    turn.group.warn_about_memory_limit(limit);
+                    turn.group.warn_about_memory_limit(turn.node);
                 }
                 refusal
             }
