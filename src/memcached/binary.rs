@@ -13,7 +13,7 @@ use kvorum_protocol::limits::{BYTES_BEFORE_LOGIN_MAX, MEMCACHED_KEY_BYTES_MAX};
 
 use crate::line::{number, put};
 use crate::outcome::{Failure, Outcome, VERSION};
-use crate::request::{Action, Context, Decoded, Form, Keys, Request, Style, Verb, first_word};
+use crate::request::{Action, Context, Decoded, Form, Keys, Request, Style, Verb};
 
 pub(crate) const REQUEST_MAGIC: u8 = 0x80;
 const RESPONSE_MAGIC: u8 = 0x81;
@@ -144,7 +144,7 @@ pub(crate) fn decode(input: &[u8], context: Context) -> Decoded<'_> {
         Command::Flush => Action::on(Verb::Flush, Keys::Words(b""), options),
         Command::Noop | Command::Version | Command::Mechanisms => Action::Reply(Outcome::Done(0)),
         Command::Quit => Action::Close(Outcome::Done(0)),
-        Command::Stats => Action::Stats(first_word(key).unwrap_or_default().0),
+        Command::Stats => Action::Stats(Keys::Words(key)),
         Command::Authenticate => decode_login(key, value),
         Command::Unknown => Action::Reply(Outcome::Failed(Failure::UnknownCommand)),
     };

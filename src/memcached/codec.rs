@@ -2,7 +2,9 @@
 
 use kvorum_commands::memcached::Item;
 use kvorum_protocol::ErrorCode;
-use kvorum_protocol::limits::{MEMCACHED_GET_LINE_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX};
+use kvorum_protocol::limits::{
+    MEMCACHED_GET_LINE_BYTES_MAX, MEMCACHED_KEY_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX,
+};
 
 use crate::binary::{self, Packet, REQUEST_MAGIC};
 use crate::line::{Line, Stop, put};
@@ -130,6 +132,18 @@ impl Encoder<'_> {
                 );
             }
             _ => put(self.out, [b"STAT ", name, b" ", value, b"\r\n"]),
+        }
+    }
+
+    /// Appends a line of `stats cachedump`, unless the protocol cannot represent the key.
+    pub fn listed_key(&mut self, key: &[u8], value_bytes: usize, expiry_s: u64) {
+        let is_word = (1..=MEMCACHED_KEY_BYTES_MAX).contains(&key.len())
+            && key.iter().all(|byte| *byte > b' ');
+        if is_word && !matches!(self.style.form, Form::Binary { .. }) {
+            put(
+                self.out,
+                [b"ITEM ", key, format!(" [{value_bytes} b; {expiry_s} s]\r\n").as_bytes()],
+            );
         }
     }
 

@@ -16,6 +16,7 @@ pub struct Context {
 
 /// The start of the input.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum Decoded<'a> {
     /// A complete request.
     Request(Request<'a>),
@@ -47,8 +48,8 @@ pub enum Action<'a> {
     Reply(Outcome<'static>),
     /// Replies, and closes the connection.
     Close(Outcome<'static>),
-    /// Lists the statistics of this group.
-    Stats(&'a [u8]),
+    /// Lists the statistics that these words select.
+    Stats(Keys<'a>),
     /// Authenticates with this user name and password.
     LogIn(&'a [u8], &'a [u8]),
 }

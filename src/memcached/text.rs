@@ -87,7 +87,7 @@ fn command<'a>(line: &mut Line<'a>, name: &[u8], rest: &'a [u8]) -> Result<Actio
         }
         (b"stats", _) => {
             reply_with(Form::Word(if words[0] == b"reset" { "RESET" } else { "END" }), false);
-            Action::Stats(words[0])
+            Action::Stats(Keys::Words(rest))
         }
         (b"version", _) => {
             reply_with(Form::Word("VERSION "), false);

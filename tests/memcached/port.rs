@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::harness::{ask, node};
 use crate::support::certificates::Certificates;
 use crate::support::client::Raw;
-use crate::support::process::Process;
+use crate::support::process::{Process, output_of};
 use crate::support::resources::resident_bytes_max;
 use crate::support::resp::{self, Resp};
 
@@ -28,6 +28,7 @@ fn items_are_the_strings_of_one_database() {
         resp::ask(&mut redis, line);
     }
     assert_eq!(ask(&mut client, "get k list"), "VALUE k 0 5|items|END");
+    assert_eq!(output_of(Command::new("memcdump").args(["--servers", &address])).trim(), "k");
     let on_list = "add list 0 0 1|x|append list 0 0 1|x|delete list|mg list N9|touch list -1";
     assert_eq!(ask(&mut client, on_list), "NOT_STORED|NOT_STORED|NOT_FOUND|EN|NOT_FOUND");
     assert!(resp::ask(&mut redis, "TYPE list").contains("list"));

@@ -225,7 +225,7 @@ impl GroupContext {
 
     /// Logs a warning the first time that `--memory-max` refuses a write.
     #[cold]
-    pub(super) fn warn_about_memory_limit(&mut self, node: &Node) {
+    pub(super) fn warn_about_memory_limit(&mut self, node: &kvorum_core::Node) {
         if std::mem::replace(&mut self.has_logged_memory_limit, true) {
             return;
         }

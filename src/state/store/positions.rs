@@ -181,7 +181,7 @@ mod tests {
     fn a_range_is_sorted_on_demand_and_keeps_its_changes_until_then() {
         let mut store = Store::new(7);
         let mut keys = 0..3 * RANGE_KEYS;
-        keys.clone().for_each(|key| _ = store.set(LogIndex(1), &key.to_be_bytes(), b"v"));
+        keys.clone().for_each(|key| store.set(LogIndex(1), &key.to_be_bytes(), b"v"));
         // The first round stays in the backlogs, and the second one fills them.
         for (changes, sorted) in [(100, 1), (2 * RANGE_KEYS, 4)] {
             store.orders.positions.take();

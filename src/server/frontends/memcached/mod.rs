@@ -241,7 +241,7 @@ impl MemcachedFrontend {
             }
             // These depend on the effects of all earlier requests.
             Action::Stats(_) | Action::LogIn(..) if !self.replies.is_empty() => Err(Pause::Replies),
-            Action::Stats(group) => self.stats(exchange, group, scratch),
+            Action::Stats(words) => self.stats(exchange, *words, scratch),
             Action::LogIn(user, password) => log_in(exchange, user, password),
         }
     }

@@ -1,28 +1,38 @@
 //! The `stats` command, which describes this node under memcached's names.
 
 use kvorum_commands::keyspace::Keyspace;
-use kvorum_memcached::{Encoder, Failure, Outcome, VERSION};
+use kvorum_memcached::{Encoder, Failure, Keys, Outcome, VERSION};
 use kvorum_protocol::command::CallBuilder;
+use kvorum_protocol::limits::KEYS_PER_REQUEST_MAX;
 use kvorum_protocol::request::Read;
+use kvorum_protocol::resp::parse_integer;
 use kvorum_protocol::{ErrorCode, Request};
 
 use super::{Exchange, MemcachedFrontend};
 use crate::request::{Pause, Turn, refusal_response};
 
+/// The size at which `stats cachedump` ends, as in memcached.
+const DUMP_BYTES_SOFT: usize = 2 << 20;
+
 impl MemcachedFrontend {
-    /// Lists a group of statistics, which needs the permission for `INFO`. No request is pending.
+    /// Lists a group of statistics, which needs the permission for `INFO`, or for `SCAN` if it
+    /// has keys. No request is pending.
     #[cold]
     pub(super) fn stats(
         &mut self,
         exchange: &mut Exchange<'_, '_>,
-        group: &[u8],
+        mut words: Keys<'_>,
         scratch: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let info = Request::Read(Read::Call(CallBuilder::new(0, b"INFO", scratch).finish()));
+        let group = words.next().unwrap_or_default();
+        let mut call =
+            CallBuilder::new(0, if group == b"cachedump" { b"SCAN" } else { b"INFO" }, scratch);
+        call.push(b"0");
+        let request = Request::Read(Read::Call(call.finish()));
         let mut message = String::new();
         let (turn, client) = (&mut *exchange.turn, &*exchange.client);
         if let Some(denial) =
-            client.access.is_restricted.then(|| client.authorize_request(turn, &info)).flatten()
+            client.access.is_restricted.then(|| client.authorize_request(turn, &request)).flatten()
         {
             refusal_response(&denial, &mut message);
             return self.refuse(exchange, ErrorCode::Denied, &message);
@@ -37,12 +47,31 @@ impl MemcachedFrontend {
                 encoder.statistic("item_size_max", turn.server.limits().value_bytes_max);
                 encoder.statistic("cas_enabled", "yes");
             }
+            // All items are in the first slab class.
+            b"cachedump" if words.next() == Some(b"1") => {
+                let count = words.next().and_then(parse_integer).filter(|count| *count > 0);
+                self.list_keys(turn, count.unwrap_or(i64::MAX), &mut encoder);
+            }
             b"reset" => self.port.statistics.reset(),
             b"items" | b"slabs" | b"sizes" | b"conns" | b"extstore" | b"detail" | b"cachedump" => {}
             _ => outcome = Outcome::Failed(Failure::UnknownCommand),
         }
         self.reply(exchange, outcome);
         Ok(())
+    }
+
+    fn list_keys(&self, turn: &Turn<'_>, mut count: i64, encoder: &mut Encoder<'_>) {
+        let (view, end) =
+            (turn.node.state().view(self.port.database), encoder.out.len() + DUMP_BYTES_SOFT);
+        view.scan(0, KEYS_PER_REQUEST_MAX, &mut |key, found| {
+            if let Some(value) = found.value.as_string()
+                && count > 0
+                && encoder.out.len() < end
+            {
+                encoder.listed_key(key, value.len(), found.deadline.map_or(0, |it| it.0 / 1000));
+                count -= 1;
+            }
+        });
     }
 
     fn describe_node(&self, turn: &Turn<'_>, encoder: &mut Encoder<'_>) {
