@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kvorum_commands::CommandNumber;
-use kvorum_core::Instant;
+use kvorum_core::{Instant, Node};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
@@ -225,7 +225,7 @@ impl GroupContext {
 
     /// Logs a warning the first time that `--memory-max` refuses a write.
     #[cold]
-    pub(super) fn warn_about_memory_limit(&mut self, node: &kvorum_core::Node) {
+    pub(super) fn warn_about_memory_limit(&mut self, node: &Node) {
         if std::mem::replace(&mut self.has_logged_memory_limit, true) {
             return;
         }

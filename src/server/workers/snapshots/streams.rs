@@ -227,6 +227,7 @@ fn has_newer_types() -> StreamReply {
     StreamReply::Failed(ErrorCode::BadRequest, message.to_owned())
 }
 
+#[expect(clippy::large_enum_variant, reason = "each stream has one")]
 enum Source<'a> {
     Export(Export<'a>),
     Downgrade(Downgrade<'a>),
