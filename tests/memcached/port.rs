@@ -83,6 +83,23 @@ fn a_reply_over_the_limit_is_an_error_and_changes_nothing() {
 }
 
 #[test]
+fn a_pipeline_that_touches_large_items_waits_for_its_client_to_read() {
+    let (server, address) = node(&[]);
+    let (mut other, value) = (Raw::connect(&address), "v".repeat(1_000_000));
+    assert_eq!(ask(&mut other, &format!("set k 0 0 1000000|{value}")), "STORED");
+    let before = resident_bytes_max(server.pid());
+    for request in ["gat 0 k\r\n", "mg k v T0\r\n"] {
+        let mut client = Raw::connect(&address);
+        client.send(request.repeat(300).as_bytes());
+        // The connection resumes after each pause.
+        (0..30).for_each(|_| assert!(client.line_bytes().is_some()));
+        // This entry follows all that the node has admitted.
+        assert_eq!(ask(&mut other, "touch k 0"), "TOUCHED");
+        assert!(resident_bytes_max(server.pid()) < before + (100 << 20), "{request}");
+    }
+}
+
+#[test]
 fn full_memory_is_reported_even_with_noreply() {
     let (_server, address) = node(&["--memory-max=2mb"]);
     let (mut client, value) = (Raw::connect(&address), "v".repeat(100_000));

@@ -491,12 +491,7 @@ impl ClientState {
                 timeout: options.timeout,
             },
         };
-        if self.unapplied_value_bytes > 0
-            && turn.node.applied() >= self.last_write
-            && !turn.node.has_forwarded_writes(self.id)
-        {
-            self.unapplied_value_bytes = 0;
-        }
+        let unapplied_bytes = self.largest_unapplied_value(turn);
         if turn.node.is_full_of_reads(reader.after) {
             return Ok(ReadOutcome::Later);
         }
@@ -505,12 +500,24 @@ impl ClientState {
             Ok(ReadOutcome::Later) => return outcome,
             Ok(ReadOutcome::Waiting { value_bytes }) => {
                 let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
-                self.waiting_bytes += value_bytes + values * self.unapplied_value_bytes;
+                self.waiting_bytes += value_bytes + values * unapplied_bytes;
             }
             _ => {}
         }
         self.admission_deadline = None;
         outcome
+    }
+
+    /// Returns an upper bound on the length of any value in the connection's unapplied writes.
+    #[inline(always)]
+    pub fn largest_unapplied_value(&mut self, turn: &Turn<'_>) -> usize {
+        if self.unapplied_value_bytes > 0
+            && turn.node.applied() >= self.last_write
+            && !turn.node.has_forwarded_writes(self.id)
+        {
+            self.unapplied_value_bytes = 0;
+        }
+        self.unapplied_value_bytes
     }
 
     /// Whether an authorized read of named keys may run on the state, without a request. The first

@@ -287,6 +287,7 @@ impl MemcachedFrontend {
             Verb::Get => Request::Read(Read::Call(call)),
             _ => Request::Write(Command::new(Op::Call(call))),
         };
+        let fetched_bytes = self.fetched_bytes(exchange, operation);
         let Exchange { client, turn, out, style, echo, .. } = exchange;
         let (kind, keys) = (Kind::of(operation), operation.keys.count());
         let mut pending = Pending { style: *style, kind, keys, echo: None };
@@ -301,6 +302,9 @@ impl MemcachedFrontend {
                     .reply(out, |out| stays_open = pending.answer(response, echo, statistics, out));
             });
         let waits = outcome == request::Outcome::Waiting;
+        if waits {
+            client.waiting_bytes += fetched_bytes;
+        }
         if waits && !echo.is_empty() {
             pending.echo = Some(self.echoes.insert((*echo).into()));
             self.echo_bytes += echo.len();

@@ -90,11 +90,11 @@ impl MemcachedFrontend {
         scratch: &mut Vec<u8>,
     ) -> Result<bool, Pause> {
         let read = operation.as_read();
-        if !self.permits(exchange, &read, scratch) {
+        // The call is refused, or retried until the snapshot is loaded or the request times out.
+        if !self.permits(exchange, &read, scratch) || exchange.turn.node.machine().is_loading() {
             return self.call(exchange, &read, scratch).map(|()| true);
         }
-        let machine = exchange.turn.node.machine();
-        if machine.is_loading() || machine.is_midway() {
+        if exchange.turn.node.machine().is_midway() {
             return Err(Pause::Backlog);
         }
         let view = exchange.turn.node.state().view(self.port.database);
@@ -178,6 +178,23 @@ impl MemcachedFrontend {
             observe_request(turn, client, PROTOCOL, &request, false);
         }
         true
+    }
+
+    /// Estimates the value bytes in the reply to a write. The core does so only for reads.
+    #[inline]
+    pub(super) fn fetched_bytes(
+        &self,
+        Exchange { client, turn, .. }: &mut Exchange<'_, '_>,
+        Operation { verb, keys, options, .. }: &Operation<'_>,
+    ) -> usize {
+        if !matches!(verb, Verb::GetAndTouch | Verb::Fetch) || options.omits_value {
+            return 0;
+        }
+        let (state, unapplied_bytes) = (turn.node.state(), client.largest_unapplied_value(turn));
+        let db_index = state.metadata.db_index(self.port.database);
+        let items = keys.filter_map(|key| state.store.item(db_index, key));
+        let sizes = items.filter(|item| item.is_string()).map(|item| item.value().len());
+        sizes.sum::<usize>() + unapplied_bytes
     }
 
     /// Records the duration of a read.
