@@ -8,6 +8,7 @@ use crate::support::ports::free_address;
 use crate::support::process::Run as _;
 use crate::support::resp::{self, Resp};
 use crate::support::server::{Server, kvorum};
+use crate::support::store::Store;
 use crate::support::until;
 
 /// Runs commands, separated by `|`, in Memcached's database, and returns the last reply.
@@ -126,6 +127,39 @@ fn items_survive_failover_restart_restore_and_import() {
         "HD f4294967295 t-1|HD f2|HD f9"
     );
     assert_ne!(redis(&copy, "TTL touched"), ":-1");
+}
+
+#[test]
+fn a_copy_does_not_make_a_stale_item_or_a_placeholder_valid() {
+    let ((server, address), temp) = (node(&[]), tempfile::tempdir().unwrap());
+    let mut client = Raw::connect(&address);
+    ask(&mut client, "set valid 1 0 1|a|set stale 0 0 1|b|md stale I|mg placeholder N9000");
+    run(&server, temp.path(), "backup backup");
+    run(&server, temp.path(), "export lines");
+    ask(&mut client, "flush_all|set valid 9 0 1|c");
+    run(&server, temp.path(), "recover backup");
+    assert_eq!(ask(&mut client, "mg valid f|mg stale f|mg placeholder f"), "HD f9|EN|EN");
+    ask(&mut client, "flush_all");
+    run(&server, temp.path(), "import lines");
+    assert_eq!(ask(&mut client, "mg stale f|mg placeholder f"), "HD f0 X W|HD f0 X W");
+}
+
+#[test]
+fn slots_move_with_attributes_but_not_before_a_scheduled_flush() {
+    let store = Store::start(&[1, 1]);
+    // This is the slot of the key `b`.
+    let slot = "3300";
+    for group in [1, 2] {
+        let mut client = store.group(group).cluster_client();
+        assert_eq!(resp::ask(&mut client, "MCFLUSH EXPIRY 9000"), "+OK");
+        let output = store.try_shard(&["move", slot, "--to", "2", "--yes", "--force"]);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains("database 0 has a delayed flush_all"), "{text}");
+        assert_eq!(resp::ask(&mut client, "MCFLUSH"), "+OK");
+    }
+    let item = redis(store.group(1).node(1), "MCSET b v FLAGS 7 EXPIRY 900|MCGAT 0 b");
+    store.move_slots(slot, 2);
+    assert_eq!(redis(store.group(2).node(1), "MCGET b"), item);
 }
 
 #[test]

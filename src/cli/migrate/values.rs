@@ -46,7 +46,8 @@ pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Er
         })?;
         release();
         let values = Values::new(reader.head(), map, now, &|_, _| true, &mut all, &mut *visit);
-        let mut values = Values { omits_expiry: flags.no_expiry, leases, flushes, ..values };
+        let mut values =
+            Values { omits_expiry: flags.no_expiry, omits_stale: false, leases, flushes, ..values };
         each_item(reader, |item| values.item(item))?;
         values.finish_large()
     })?;
@@ -106,6 +107,8 @@ pub(super) struct Shared {
 /// The export of one group.
 pub(super) struct Values<'a> {
     omits_expiry: bool,
+    /// Counts stale Memcached items as expired, because their copies would appear valid.
+    omits_stale: bool,
     /// Returns whether to export the key with this database and name.
     selects: &'a dyn Fn(u8, &[u8]) -> bool,
     metadata: StateMetadata,
@@ -124,7 +127,7 @@ pub(super) struct Values<'a> {
 }
 
 impl<'a> Values<'a> {
-    /// Begins an export that keeps expiry times and omits leased keys.
+    /// Begins an export that keeps expiry times and omits leased and stale keys.
     pub(super) fn new(
         head: &SnapshotHead,
         map: Option<&Map>,
@@ -137,6 +140,7 @@ impl<'a> Values<'a> {
         let (slots, leases) = (map.map(|map| map.slots_of(map.own)), HashMap::new());
         Values {
             omits_expiry: false,
+            omits_stale: true,
             selects,
             metadata,
             time,
@@ -218,7 +222,8 @@ impl<'a> Values<'a> {
         let flush = self.flushes.get(&fields.database).copied();
         let expires_at =
             fields.deadline.into_iter().chain(flush).chain(lease_expiry.flatten()).min();
-        let is_live = expires_at.is_none_or(|at| at > self.time);
+        let is_live =
+            expires_at.is_none_or(|at| at > self.time) && !(self.omits_stale && item.is_stale());
         self.all.expired += u64::from(!is_live);
         is_live.then(|| (database, expires_at.filter(|_| !self.omits_expiry).map(|at| at.0)))
     }

@@ -16,6 +16,7 @@ use kvorum_commands::keyspace::Attributes;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::{DecodeError, LogIndex};
 
+use super::EncodedItem;
 use crate::digest::{KeyPrint, PI};
 
 /// The bit of each field in a snapshot, and its bytes in the packed number.
@@ -104,6 +105,15 @@ impl PackedAttributes {
         let attributes = PackedAttributes(u128::from_le_bytes(packed));
         let is_valid = attributes.is_some() && attributes.first_byte() == first;
         is_valid.then_some((attributes, rest)).ok_or(DecodeError::Invalid("attributes of an item"))
+    }
+}
+
+impl EncodedItem<'_> {
+    /// Whether the value is invalidated, or is the placeholder of one that a client is computing.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        let Attributes { is_stale, has_winner, .. } = self.fields.attributes.unpack();
+        is_stale || has_winner && self.value.is_empty()
     }
 }
 

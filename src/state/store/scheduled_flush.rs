@@ -25,7 +25,16 @@ impl EncodedItem<'_> {
     }
 }
 
+fn key_of(db_index: u8) -> Vec<u8> {
+    [PREFIX, &[db_index]].concat()
+}
+
 impl Store {
+    /// Whether the database at a store index has a scheduled flush.
+    pub(crate) fn has_scheduled_flush(&self, db_index: u8) -> bool {
+        self.item(SETTINGS, &key_of(db_index)).is_some()
+    }
+
     /// Sets or cancels the time at which the database at a store index is flushed.
     pub(crate) fn schedule_flush(
         &mut self,
@@ -33,7 +42,7 @@ impl Store {
         db_index: u8,
         at: Option<LogTimeMs>,
     ) {
-        let key = [PREFIX, &[db_index]].concat();
+        let key = key_of(db_index);
         if let Some(former) = self.remove(SETTINGS, &key) {
             self.field_expiry.remove(&former);
         }

@@ -31,7 +31,6 @@ use base64::prelude::BASE64_STANDARD;
 use kvorum_collections::stream::{ConsumerKey, GroupKey, Metadata, Part};
 use kvorum_collections::{CollectionRef, Element, Field, Kind, Piece};
 use kvorum_commands::ExportOptions;
-use kvorum_commands::keyspace::Attributes;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
@@ -56,7 +55,7 @@ pub struct Line<'a> {
     pub expires_at: Option<LogTimeMs>,
     /// The flags of a Memcached client.
     pub flags: u64,
-    /// Whether a Memcached client has invalidated the value.
+    /// Whether a Memcached client has to compute the value again.
     pub is_stale: bool,
 }
 
@@ -296,7 +295,7 @@ impl<'a> Export<'a> {
                 continue;
             }
             let expires_at = expires_at.filter(|_| !self.options.omits_expiry);
-            let Attributes { flags, is_stale, .. } = fields.attributes.unpack();
+            let (flags, is_stale) = (fields.attributes.unpack().flags, item.is_stale());
             let line = Line { database, key, value, expires_at, flags, is_stale };
             let Some(kind) = fields.form.kind() else {
                 line.write(out).expect("writing to a Vec cannot fail");

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use kvorum_commands::deleted_libraries;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::Rules;
-use kvorum_protocol::limits::{KEY_BYTES_MAX, USER_BYTES_MAX, USERS, USERS_MAX};
+use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::peer::SECRET_BYTES_MIN;
 use kvorum_protocol::shards::{
     Announcement, Envelope, Invitation, Map, Message as _, Publications, ROOT, Record, Step,
@@ -167,6 +167,17 @@ impl<'w, 'a> Steps<'w, 'a> {
 
     fn is_importing(&self) -> bool {
         is_holding(self.keys.store, self.keys.store.time())
+    }
+
+    /// Returns the reason to refuse a move if a flush is scheduled. A flush stays in its group, so
+    /// it would miss the keys that leave, and remove those that arrive.
+    fn flush_refusal(&self) -> Option<String> {
+        let database = (0..DATABASES)
+            .find(|it| self.keys.store.has_scheduled_flush(self.keys.metadata.db_index(*it)))?;
+        Some(format!(
+            "database {database} has a delayed flush_all; wait for it, or empty the database now \
+             with MCFLUSH"
+        ))
     }
 
     fn join(&mut self, Invitation { map, secret }: Invitation) -> Stepped {

@@ -60,6 +60,8 @@ impl Steps<'_, '_> {
             format!("group {source} does not own the slots; make the plan again")
         } else if self.is_importing() {
             format!("group {source} is following an import; finish the import first")
+        } else if let Some(reason) = self.flush_refusal() {
+            reason
         } else {
             let started_ms = self.keys.store.time().0;
             let departure = Departure { order, started_ms, ..Departure::default() };
@@ -111,14 +113,18 @@ impl Steps<'_, '_> {
         let Some(departure) = record.departure.as_mut().filter(is_due) else {
             return refused(OTHER_PHASE);
         };
+        let number = departure.order.number;
+        if let Some(reason) = self.flush_refusal() {
+            self.abort(&mut record, Verdict { number, failure: Some(reason) });
+            return self.save(record);
+        }
         if self.is_extended() && libraries_version(self.keys) > LogIndex(fence) {
             // The target may not have the change, because the fence holds only the writes to keys.
-            let number = departure.order.number;
             return self.lift(record, number);
         }
         self.enter(departure, Phase::Given);
         let handover = departure.handover();
-        let Move { number, target, ref slots, .. } = handover.order;
+        let Move { target, ref slots, .. } = handover.order;
         record.map.assign(slots, target, number);
         if self.is_extended() {
             let copy = HeldCopy { number, peer: target, slots: slots.clone(), is_arrival: false };

@@ -58,6 +58,9 @@ impl Steps<'_, '_> {
         if self.is_importing() {
             return refused("it is following an import; finish the import first");
         }
+        if let Some(reason) = self.flush_refusal() {
+            return refused(reason);
+        }
         self.make_way(&mut record, attempt.number);
         // A later move of a slot shows that the earlier one has ended.
         let overlaps = |copy: &HeldCopy| copy.slots.iter().any(|slot| slots.contains(slot));
