@@ -1,7 +1,5 @@
 //! The parts that the text and the meta protocol share.
 
-use std::str::FromStr;
-
 use kvorum_commands::memcached::Options;
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::limits::MEMCACHED_KEY_BYTES_MAX;
@@ -37,7 +35,7 @@ pub(crate) struct Line<'a> {
 
 impl<'a> Line<'a> {
     /// Adds the data block whose size is `word` to the request, and returns that size.
-    #[inline]
+    #[inline(always)]
     pub fn announce(&mut self, word: &[u8]) -> Result<usize, Failure<'static>> {
         let size = number::<usize>(word)
             .filter(|size| *size <= i32::MAX as usize - 2)
@@ -47,14 +45,14 @@ impl<'a> Line<'a> {
     }
 
     /// Returns the announced data block.
-    #[inline]
+    #[inline(always)]
     pub fn block(&self, size: usize, error: &'static str) -> Result<&'a [u8], Stop> {
         let block = self.input.get(self.length - size - 2..self.length).ok_or(Stop::NeedMore)?;
         Ok(block.strip_suffix(b"\r\n").ok_or(Failure::Invalid(error))?)
     }
 
     /// Returns the action that stores the announced data block.
-    #[inline]
+    #[inline(always)]
     pub fn store(
         &mut self,
         key: &'a [u8],
@@ -67,7 +65,7 @@ impl<'a> Line<'a> {
         Ok(Action::store(key, self.block(size, "bad data chunk")?, options, self.context))
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn finish(self, action: Result<Action<'a>, Stop>) -> Decoded<'a> {
         let action = match action {
             Ok(action) => action,
@@ -83,12 +81,22 @@ impl<'a> Line<'a> {
     }
 }
 
-#[inline]
-pub(crate) fn number<T: FromStr>(word: &[u8]) -> Option<T> {
+#[inline(always)]
+pub(crate) fn number<T: TryFrom<i128>>(word: &[u8]) -> Option<T> {
+    let push = |sum: u64, byte: &u8| {
+        byte.is_ascii_digit().then(|| sum.wrapping_mul(10).wrapping_add((byte & 15).into()))
+    };
+    let short = (1..20).contains(&word.len()).then(|| word.iter().try_fold(0, push)).flatten();
+    short.map(i128::from).or_else(|| unusual_number(word))?.try_into().ok()
+}
+
+/// Parses a number that has a sign, white space or many digits.
+#[cold]
+fn unusual_number(word: &[u8]) -> Option<i128> {
     str::from_utf8(word.trim_ascii()).ok()?.parse().ok()
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn checked_key(key: &[u8]) -> Result<&[u8], Failure<'static>> {
     if key.len() <= MEMCACHED_KEY_BYTES_MAX { Ok(key) } else { Err(BAD_FORMAT) }
 }

@@ -122,7 +122,7 @@ pub enum Keys<'a> {
 impl<'a> Iterator for Keys<'a> {
     type Item = &'a [u8];
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
         let (key, rest) = match *self {
             Keys::One(key) => (key, &[][..]),
@@ -131,13 +131,34 @@ impl<'a> Iterator for Keys<'a> {
         *self = Keys::Words(rest);
         Some(key)
     }
+
+    #[inline(always)]
+    fn count(self) -> usize {
+        if let Keys::One(_) = self { 1 } else { self.fold(0, |count, _| count + 1) }
+    }
 }
 
 /// Splits a line after its first word.
-#[inline]
+#[inline(always)]
 pub(crate) fn first_word(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let line = &line[line.iter().position(|byte| *byte != b' ')?..];
-    Some(line.split_at(memchr::memchr(b' ', line).unwrap_or(line.len())))
+    Some(line.split_at(word_bytes(line)))
+}
+
+/// Returns the bytes before the first space. Words are too short for `memchr` to pay.
+#[inline(always)]
+fn word_bytes(line: &[u8]) -> usize {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let (chunks, rest) = line.as_chunks::<8>();
+    for (at, chunk) in chunks.iter().enumerate() {
+        // A space becomes 0, and the first such byte is the first to get its top bit by a borrow.
+        let bytes = u64::from_le_bytes(*chunk) ^ u64::from_le_bytes([b' '; 8]);
+        let spaces = bytes.wrapping_sub(ONES) & !bytes & (ONES << 7);
+        if spaces != 0 {
+            return 8 * at + spaces.trailing_zeros() as usize / 8;
+        }
+    }
+    8 * chunks.len() + rest.iter().position(|byte| *byte == b' ').unwrap_or(rest.len())
 }
 
 /// A request for data.
@@ -161,7 +182,7 @@ impl<'a> Action<'a> {
     }
 
     /// Returns the operation that stores a value.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn store(
         key: &'a [u8],
         value: &'a [u8],
@@ -215,7 +236,9 @@ impl<'a> Operation<'a> {
         if let (Verb::GetAndTouch, Some(expiry)) = (self.verb, self.options.expiry()) {
             call.push(itoa::Buffer::new().format(expiry.0).as_bytes());
         }
-        self.keys.for_each(|key| call.push(key));
+        for key in self.keys {
+            call.push(key);
+        }
         if self.verb == Verb::Set {
             call.push(self.value);
         }

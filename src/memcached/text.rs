@@ -13,7 +13,7 @@ const DELETE_USAGE: &str = "bad command line format.  Usage: delete <key> [norep
 const DONE: Outcome<'_> = Outcome::Done(0);
 
 /// Decodes the command `name`, whose arguments are `rest`.
-#[inline]
+#[inline(always)]
 pub(crate) fn decode<'a>(
     line: &mut Line<'a>,
     name: &[u8],
@@ -47,6 +47,7 @@ fn expiring(word: &[u8]) -> Result<Options, Failure<'static>> {
     Ok(Options::expiring(Expiry(number(word).ok_or(Failure::Invalid("invalid exptime argument"))?)))
 }
 
+#[inline(always)]
 fn command<'a>(line: &mut Line<'a>, name: &[u8], rest: &'a [u8]) -> Result<Action<'a>, Stop> {
     let mut words = [&[][..]; WORDS_MAX];
     let count = words.iter_mut().zip(Keys::Words(rest)).map(|(slot, word)| *slot = word).count();
@@ -102,6 +103,7 @@ fn command<'a>(line: &mut Line<'a>, name: &[u8], rest: &'a [u8]) -> Result<Actio
     })
 }
 
+#[inline(always)]
 fn storage<'a>(
     line: &mut Line<'a>,
     name: &[u8],
@@ -165,6 +167,7 @@ pub(crate) fn encode_outcome(out: &mut Vec<u8>, form: Form, echo: &[u8], outcome
         (Outcome::NotFound | Outcome::Found(0), _) => put(out, [b"NOT_FOUND\r\n"]),
         (Outcome::NotStored, _) => put(out, [b"NOT_STORED\r\n"]),
         (Outcome::Exists, _) => put(out, [b"EXISTS\r\n"]),
+        (_, Form::Word("STORED")) => put(out, [b"STORED\r\n"]),
         (_, Form::Word(word)) => put(out, [word.as_bytes(), echo, b"\r\n"]),
         _ => {}
     }

@@ -121,10 +121,11 @@ impl Options {
     ) -> Result<Options, CommandError<'static>> {
         let (mut options, mut words, mut seen) = (Options::default(), args.from(first), 0_u32);
         while let Some(word) = words.next() {
-            let mut unseen = known.iter().enumerate().filter(|(at, _)| seen >> at & 1 == 0);
-            let (at, name) = unseen
-                .find_map(|(at, it)| Some((at, it.token.filter(|name| is(word, name))?)))
-                .ok_or(CommandError::Syntax)?;
+            // The Memcached port writes upper case, which is faster to compare.
+            let is_named = |name: &str| word == name.as_bytes() || is(word, name);
+            let at = known.iter().position(|it| it.token.is_some_and(is_named));
+            let at = at.filter(|at| seen >> at & 1 == 0).ok_or(CommandError::Syntax)?;
+            let name = known[at].token.unwrap_or_default();
             seen |= 1 << at;
             let mut next = || words.next().ok_or(CommandError::Syntax);
             let unsigned = |word| number(word).ok_or(CommandError::NotAnInteger);
@@ -168,14 +169,12 @@ impl Options {
                 Step::Report => put(&["TTL"]),
             }
         }
-        let mut put_number = |name, number: Option<u64>| {
-            number.inspect(|number| put(&[name, digits.format(*number)]));
-        };
-        put_number("FLAGS", (self.flags != 0).then_some(self.flags.into()));
-        put_number("CAS", self.token);
-        put_number("MAXLEN", self.length_max);
-        put_number("BY", self.delta);
-        put_number("INITIAL", (self.initial != 0).then_some(self.initial));
+        let mut put_number = |name, number: u64| put(&[name, digits.format(number)]);
+        (self.flags != 0).then(|| put_number("FLAGS", self.flags.into()));
+        self.token.inspect(|token| put_number("CAS", *token));
+        self.length_max.inspect(|length| put_number("MAXLEN", *length));
+        self.delta.inspect(|delta| put_number("BY", *delta));
+        (self.initial != 0).then(|| put_number("INITIAL", self.initial));
         let mut put_if = |is_set: bool, name| _ = is_set.then(|| put(&[name]));
         put_if(self.mode == Mode::Add, "ADD");
         put_if(self.mode == Mode::Replace, "REPLACE");
