@@ -41,6 +41,16 @@ fn items_are_the_strings_of_one_database() {
 }
 
 #[test]
+fn a_set_on_the_client_port_stores_nothing() {
+    let (server, _) = node(&[]);
+    let mut client = server.raw();
+    client.send(b"set k 1 2 5\r\nget k\r\nset k 0 0 5 noreply\r\nhello\r\n");
+    let replies = String::from_utf8(client.rest()).unwrap();
+    assert!(replies.starts_with("OK") && replies.contains("--memcached-listen"), "{replies}");
+    assert_eq!(server.text().ask("GET k"), "VALUE 1 2 5");
+}
+
+#[test]
 fn bad_input_takes_bounded_memory_and_harms_no_other_client() {
     let (server, address) = node(&["--value-bytes-max=1000"]);
     let mut client = Raw::connect(&address);
@@ -139,6 +149,11 @@ fn users_authenticate_and_keep_to_their_permissions() {
     }
     client.send(b"delete public noreply\r\nmn\r\n");
     assert_eq!(client.rest(), b"");
+
+    let mut anonymous = Raw::connect(&address);
+    anonymous.send(b"set k 0 0 12\r\nprivate data\r\n");
+    assert!(anonymous.line().unwrap().contains("authentication failure"));
+    assert!(!resp::ask(&mut admin, "ACL LOG").contains("private"));
 
     assert_eq!(binary(&mut Raw::connect(&address), 0x00, "app:1", "").0, 0x20);
     let mut client = Raw::connect(&address);

@@ -126,13 +126,14 @@ fn choose_database(client: &Client, chosen: Option<u8>, notify: Notify<'_>) -> R
         (None, None) => {
             let database = DATABASES - 1;
             notify(&format!(
-                "no member reports a Memcached port in INFO; using database {database}, the \
-                 default of --memcached-database"
+                "no member reports a Memcached port to this user in INFO; using database \
+                 {database}, the default of --memcached-database"
             ));
             Ok(database)
         }
         _ => Err(Error::fatal(format!(
-            "the target's Memcached ports serve database {}; set --memcached-database accordingly",
+            "the target's Memcached ports serve database {}; give all nodes and this command the \
+             same --memcached-database",
             all.iter().map(u8::to_string).collect::<Vec<_>>().join(" and ")
         ))),
     }

@@ -260,7 +260,10 @@ impl Source {
 
     fn unexpected(&self, command: &str, line: &str) -> Error {
         let line = Name(line.as_bytes());
-        self.error(format_args!("replied to `{command}` with {line}; is it a memcached 1.6?"))
+        self.error(format_args!(
+            "replied to `{command}` with {line}; is it a memcached 1.6, or does it need TLS \
+             (memcacheds://)?"
+        ))
     }
 }
 

@@ -2,6 +2,8 @@
 
 use kvorum_commands::acl::Refusal;
 use kvorum_commands::command_of;
+use kvorum_memcached::{Action, Context, Decoded, Decoder};
+use kvorum_protocol::limits::Limits;
 use kvorum_protocol::text::{self, Call, Line, Shape, StreamError};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Request, Response};
 use kvorum_state::store::Item;
@@ -16,6 +18,9 @@ use crate::request::{
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Connection: close\r\n\r\nThis is the client port of a kvorum server, not a web server.\n";
+
+const MEMCACHED: &str = "this looks like a Memcached client, and its `set` was not applied; \
+    connect it to the port of --memcached-listen";
 
 /// The text protocol state of a connection.
 #[derive(Debug)]
@@ -127,6 +132,11 @@ impl TextFrontend {
                 self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
                 return Served { consumed: input.len(), pause: Pause::Close };
             }
+            if is_memcached_set(rest, length, &limits) {
+                let error = Response::Error { code: ErrorCode::BadRequest, message: MEMCACHED };
+                self.replies.reply(out, |out| text::encode(out, Shape::Done, &error));
+                return Served { consumed: input.len(), pause: Pause::Close };
+            }
             // A paused line is parsed again from its start.
             self.scanned = 0;
             let with_collections =
@@ -225,6 +235,17 @@ impl TextFrontend {
         let outcome = client.execute(turn, tag, request, options, emit);
         self.replies.settle(outcome, shape)
     }
+}
+
+/// Whether the first `length` bytes are Memcached's `set`, and its value follows and is no request.
+fn is_memcached_set(input: &[u8], length: usize, limits: &Limits) -> bool {
+    let context = Context { value_bytes_max: usize::MAX, needs_login: false };
+    input.starts_with(b"set ")
+        && matches!(
+        Decoder::default().decode(input, context, &mut Vec::new()),
+        Decoded::Request(request) if matches!(request.action, Action::Operate(_))
+        )
+        && !matches!(text::parse(&input[length..], 0, limits), Ok(Some((Ok(_), _))))
 }
 
 /// Returns the error for a piped file of Redis commands, in RESP so that redis-cli shows it.

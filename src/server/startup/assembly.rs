@@ -75,6 +75,10 @@ impl Prepared {
     pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
         let Settings { base: config, hold_cluster_version: held_version, redis, etcd, .. } =
             settings;
+        // memcached's `-m 64` means megabytes.
+        if let Some(bytes @ ..65_536) = config.memory_bytes_max {
+            log::warn!("--memory-max is only {bytes} bytes; for megabytes, write {bytes}mb");
+        }
         // A single node reports its listen address, and a member its advertised address.
         let address = match &config.advertise {
             None if !self.addresses.has_peer_address() => self

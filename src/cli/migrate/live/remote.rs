@@ -56,7 +56,11 @@ impl RemoteFlags {
         let (given, rest) = url.split_once("://").unwrap_or_default();
         let has_tls = match given.to_ascii_lowercase().strip_prefix(scheme) {
             Some(suffix @ ("" | "s")) => suffix == "s",
-            _ => return Err(usage(&format!("expected {scheme}[s]://[USER:PASSWORD@]HOST[:PORT]"))),
+            _ => {
+                let others = if flag == "--from" { ", memcached[s]:// or etcd[s]://" } else { "" };
+                let form = format!("{scheme}[s]://[USER:PASSWORD@]HOST[:PORT]{others}");
+                return Err(usage(&format!("expected {form}")));
+            }
         };
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));

@@ -8,6 +8,7 @@ mod stats;
 
 use std::rc::Rc;
 
+use kvorum_commands::acl::DEFAULT;
 use kvorum_commands::{CommandNumber, command_of};
 use kvorum_memcached::{
     Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, Outcome, Statistics,
@@ -327,6 +328,9 @@ impl Drop for MemcachedFrontend {
 
 /// Authenticates a client that has no pending request.
 fn log_in(exchange: &mut Exchange<'_, '_>, user: &[u8], password: &[u8]) -> Result<(), Pause> {
+    // A client without credentials sends its first value here, which must stay out of the logs.
+    let exists = |name| name == DEFAULT || exchange.turn.server.users.get(name).is_some();
+    let user = if str::from_utf8(user).is_ok_and(exists) { user } else { b"an unknown user" };
     let request = Request::Auth { user, password: Password(password) };
     let encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
     let emit = |response: &Response<'_>, _: Option<&Item>| {
