@@ -29,7 +29,7 @@ pub use host::{Client, Endpoint, Host};
 /// The state of all connections of one port. Its methods run in the reactor, and must not block.
 pub trait Service {
     /// Whether TLS offers HTTP/2 and HTTP/1.1 on this port.
-    fn uses_http(&self) -> bool;
+    fn offers_http_2(&self) -> bool;
 
     /// Serves the requests in `input`, and appends responses to `out`. It is also called without
     /// input, after the connection was [woken](Service::take_woken).

@@ -161,6 +161,10 @@ impl Prepared {
             let local = console.as_mut().and_then(|console| console.etcd.take());
             services.push((Rc::new(RefCell::new(Etcd::new(etcd.limits()))), listener, local));
         }
+        if let Some(listener) = ports.consul {
+            let service = super::consul::service(&settings.consul, &listener, &server)?;
+            services.push((Rc::new(RefCell::new(service)), listener, None));
+        }
         for (number, (service, listener, local)) in (0..).zip(services) {
             let handle = ServiceHandle { number, service };
             listeners.push((Port::Service(handle.clone()), listener));

@@ -31,6 +31,7 @@ pub struct EarlyPorts {
     sentinel: Option<Listener>,
     etcd: Option<Listener>,
     memcached: Option<Listener>,
+    consul: Option<Listener>,
     http: Option<HttpPorts>,
 }
 
@@ -48,6 +49,8 @@ pub struct Ports {
     pub etcd: Option<Listener>,
     /// The port for Memcached clients.
     pub memcached: Option<Listener>,
+    /// The port for Consul clients.
+    pub consul: Option<Listener>,
     /// The Unix socket.
     pub unix: Option<Listener>,
     /// The monitoring endpoint and the console.
@@ -69,12 +72,14 @@ impl EarlyPorts {
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
         let memcached = settings.memcached.as_ref().map(|port| port.listen.as_str());
+        let consul = settings.consul.listen.as_deref();
         Ok(EarlyPorts {
             clients: bind_clients_early(config).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
             memcached: memcached.map(|at| bind("--memcached-listen", at)).transpose()?,
+            consul: consul.map(|at| bind("--consul-listen", at)).transpose()?,
             http: HttpPorts::open(settings, certificates)?,
         })
     }
@@ -84,7 +89,7 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, sentinel, etcd, memcached, http } = self;
+        let EarlyPorts { clients, resp, sentinel, etcd, memcached, consul, http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
@@ -108,7 +113,7 @@ impl EarlyPorts {
             })
         });
         let unix = unix.transpose()?;
-        Ok(Ports { clients, resp, cluster, sentinel, etcd, memcached, unix, http, peers })
+        Ok(Ports { clients, resp, cluster, sentinel, etcd, memcached, consul, unix, http, peers })
     }
 }
 
@@ -153,7 +158,8 @@ impl Ports {
 
     /// Whether a client port is reachable from other machines.
     pub fn are_exposed(&self) -> bool {
-        let others = [&self.resp, &self.cluster, &self.sentinel, &self.etcd, &self.memcached];
+        let others =
+            [&self.resp, &self.cluster, &self.sentinel, &self.etcd, &self.memcached, &self.consul];
         let listeners = std::iter::once(&self.clients).chain(others.into_iter().flatten());
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
         addresses.any(|address| !address.ip().to_canonical().is_loopback())

@@ -1,0 +1,21 @@
+//! Internal crate, no stable API. Consul's HTTP API, without I/O.
+//!
+//! A [`Route`] turns a [`Request`] into an [`Action`]: a read of the state, or a call of `CONSUL`
+//! or `CATALOG`, which [`kvorum_state::consul`] applies. `api` has the routes, `fields` reads their
+//! JSON bodies and [`filter`] their filters. [`Waits`] decides when a blocking query returns, and
+//! [`target`] which addresses a check may connect to.
+
+mod action;
+mod api;
+mod fields;
+pub mod filter;
+mod request;
+mod response;
+pub mod target;
+mod waits;
+
+pub use action::{Action, Context, Need, Read, Settings, Write};
+pub use api::Route;
+pub use request::{Request, parse_duration};
+pub use response::Response;
+pub use waits::{Subject, Waits};
