@@ -1,7 +1,7 @@
 //! Responses and their encoding.
 
 use http::StatusCode;
-use kvorum_state::consul::{NOT_FOUND, TOO_LARGE};
+use kvorum_state::consul::{INVALID, NOT_FOUND, TOO_LARGE};
 use serde::Serialize;
 
 /// The error is the response to send instead.
@@ -55,6 +55,7 @@ impl Response {
     /// Converts the text of an error reply.
     pub(crate) fn of_error(error: impl AsRef<str>) -> Response {
         match error.as_ref().split_once(' ').unwrap_or_default() {
+            (INVALID, cause) => Response::invalid(cause),
             (NOT_FOUND, cause) => Response::text(404, cause),
             (TOO_LARGE, cause) => Response::text(413, cause),
             ("NOPERM", cause) => Response::denied(cause),

@@ -178,7 +178,9 @@ pub fn service_checks(context: &Context<'_>) -> Checked<Action> {
     query(context, named_service(context)?, |query| {
         let checks =
             query.registry.instances(query.argument).flat_map(|it| query.registry.checks_of(&it));
-        query.checks(checks.filter(|check| !check.service.is_empty()))
+        let mut checks: Vec<_> = checks.filter(|check| !check.service.is_empty()).collect();
+        checks.sort_by_key(|it| (&it.record.node, &it.record.id));
+        query.checks(checks.into_iter())
     })
 }
 

@@ -1,5 +1,7 @@
 //! The writes of `/v1/agent/` and `/v1/catalog/`.
 
+use core::net::IpAddr;
+
 use http::{HeaderName, HeaderValue, Method};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::CONSUL_CHECKS_MAX;
@@ -9,6 +11,7 @@ use kvorum_state::consul::{
     maintenance_id,
 };
 use prost::Message;
+use serde_json::Value;
 
 use super::check_datacenter;
 use crate::action::{Action, Context};
@@ -19,6 +22,9 @@ use crate::target::{Target, is_own_machine};
 /// Consul's shortest interval, and its default timeout.
 const INTERVAL_MS_MIN: u64 = 1000;
 const TIMEOUT_MS_DEFAULT: u64 = 10_000;
+
+/// Consul keeps a critical instance for at least this long.
+const CONSUL_DEREGISTER_MS_MIN: u64 = 60_000;
 
 /// The fields of the checks that need an agent on the client's machine, or another protocol.
 const UNSUPPORTED_CHECKS: [&str; 10] = [
@@ -121,7 +127,14 @@ fn status(name: &str) -> Checked<i32> {
 
 /// Whether a field has anything but Go's zero values.
 fn is_set(it: Field<'_>) -> bool {
-    it.exists() && it.value != "" && !it.value.as_array().is_some_and(Vec::is_empty)
+    match it.value {
+        Value::Null => false,
+        Value::Bool(flag) => *flag,
+        Value::Number(number) => number.as_u64() != Some(0),
+        Value::String(text) => !text.is_empty(),
+        Value::Array(elements) => !elements.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+    }
 }
 
 /// Returns the objects in `Check` and `Checks`, except for empty ones.
@@ -167,12 +180,13 @@ fn active_check(context: &Context<'_>, it: Field<'_>) -> Checked<Check> {
         ttl_ms == 0 || probe.is_none(),
         "Invalid check: Interval and TTL cannot both be specified",
     )?;
-    Ok(Check {
-        ttl_ms,
-        probe,
-        deregister_ms: it.ms("DeregisterCriticalServiceAfter")?,
-        ..stored_check(it)?
-    })
+    let deregister_ms = match (it.ms("DeregisterCriticalServiceAfter")?, &probe) {
+        // Clients rely on Consul's minimum, and send less than the interval. A single failure, as
+        // during their startup, must not remove them.
+        (ms @ 1.., Some(probe)) => ms.max(CONSUL_DEREGISTER_MS_MIN.min(3 * probe.interval_ms)),
+        (ms, _) => ms,
+    };
+    Ok(Check { ttl_ms, probe, deregister_ms, ..stored_check(it)? })
 }
 
 fn probe(context: &Context<'_>, it: Field<'_>) -> Checked<Option<Probe>> {
@@ -225,6 +239,21 @@ fn headers(all: Field<'_>) -> Checked<Vec<String>> {
     Ok(lines)
 }
 
+/// Adds the tagged addresses that Consul's agent derives from an IP address.
+fn tag_address(service: &mut Service) {
+    let tags = match service.address.parse() {
+        Ok(IpAddr::V4(_)) => ["lan_ipv4", "wan_ipv4"],
+        Ok(IpAddr::V6(_)) => ["lan_ipv6", "wan_ipv6"],
+        Err(_) => return,
+    };
+    for tag in tags {
+        if service.tagged_addresses.iter().all(|it| it.tag != tag) {
+            let (address, port) = (service.address.clone(), service.port);
+            service.tagged_addresses.push(TaggedAddress { tag: tag.into(), address, port });
+        }
+    }
+}
+
 pub fn add_service(context: &Context<'_>) -> Checked<Action> {
     let body = fields::parse(&context.request.body)?;
     let (mut service, listed) =
@@ -232,6 +261,7 @@ pub fn add_service(context: &Context<'_>) -> Checked<Action> {
     if !service.address.is_empty() && is_own_machine(&service.address) {
         service.address = context.caller.to_string();
     }
+    tag_address(&mut service);
     let mut checks = Vec::new();
     for (number, it) in (1..).zip(&listed) {
         let id = match it.text("CheckID")? {
@@ -291,8 +321,10 @@ pub fn maintain(context: &Context<'_>) -> Checked<Action> {
         return submit_update(context, EndMaintenance, Update::default());
     }
     let (title, kind) = if service.is_empty() { ("Node", "node") } else { ("Service", "service") };
-    let default =
-        format!("Maintenance mode is enabled for this {kind}, but no reason was provided.");
+    let default = format!(
+        "Maintenance mode is enabled for this {kind}, but no reason was provided. This is a \
+         default message."
+    );
     let check = Check {
         id: maintenance_id(&service),
         name: format!("{title} Maintenance Mode"),
@@ -300,7 +332,7 @@ pub fn maintain(context: &Context<'_>) -> Checked<Action> {
         service,
         ..Check::default()
     };
-    submit_registration(&of_agent(context, vec![check]))
+    submit_registration(&Registration { only_adds: true, ..of_agent(context, vec![check]) })
 }
 
 fn node_name(context: &Context<'_>, body: Field<'_>) -> Checked<String> {
@@ -329,9 +361,13 @@ pub fn register(context: &Context<'_>) -> Checked<Action> {
         .filter(|it| it.exists())
         .map(|it| service(it, "Service"))
         .transpose()?;
-    let checks: Vec<_> =
-        listed_checks(it)?.into_iter().map(stored_check).collect::<Checked<_>>()?;
-    require(checks.iter().all(|check| !check.id.is_empty()), "Missing check name")?;
+    let mut checks = Vec::new();
+    for listed in listed_checks(it)? {
+        let (check, owner) = (stored_check(listed)?, listed.text("Node")?);
+        require(!check.id.is_empty(), "Missing check name")?;
+        require(owner.is_empty() || owner == node.name, "Invalid check: Node names another node")?;
+        checks.push(check);
+    }
     submit_registration(&Registration {
         node,
         keeps_node,

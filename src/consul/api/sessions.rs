@@ -1,5 +1,6 @@
 //! `/v1/session/`.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -80,10 +81,13 @@ fn lock_delay_ns(body: Field<'_>) -> Checked<u64> {
 }
 
 fn checks(body: Field<'_>) -> Checked<Vec<SessionCheck>> {
-    let ids = match body.get("Checks")?.exists() || body.get("NodeChecks")?.exists() {
+    let mut ids = match body.get("Checks")?.exists() || body.get("NodeChecks")?.exists() {
         true => [body.texts("Checks")?, body.texts("NodeChecks")?].concat(),
         false => vec![SERF_HEALTH.into()],
     };
+    // A client for several releases of Consul sends both fields.
+    let mut seen = BTreeSet::new();
+    ids.retain(|id| seen.insert(id.clone()));
     let check = |id, is_of_service| Ok(SessionCheck { node: String::new(), id, is_of_service });
     let of_services = body.get("ServiceChecks")?.elements()?.map(|it| check(it.text("ID")?, true));
     ids.into_iter().map(|id| check(id, false)).chain(of_services).collect()

@@ -94,8 +94,7 @@ impl Writer<'_, '_> {
             if is_agent && let Some(old) = self.registry().get::<Check>(&name, &check.id) {
                 (check.status, check.output) = (old.status, old.output.clone());
             }
-            self.set_timer(Timer::Ttl, &Check::name_of(&name, &check.id), check.ttl_ms);
-            self.put_check(Check { node: name.clone(), ..check });
+            self.define_check(Check { node: name.clone(), ..check });
         }
         Ok(())
     }
@@ -125,7 +124,7 @@ impl Writer<'_, '_> {
             ..Check::default()
         });
         self.put(node);
-        check.into_iter().for_each(|check| self.put(check));
+        check.into_iter().for_each(|check| self.define_check(check));
     }
 
     pub(super) fn update(&mut self, update: Update) -> Checked {
@@ -180,6 +179,12 @@ impl Writer<'_, '_> {
                 Ok(check.ok_or_else(|| unknown("check", id))?.node.clone())
             }
         }
+    }
+
+    /// Adds or replaces a check, and starts its TTL.
+    fn define_check(&mut self, check: Check) {
+        self.set_timer(Timer::Ttl, &Check::name_of(&check.node, &check.id), check.ttl_ms);
+        self.put_check(check);
     }
 
     /// Stores a check, and draws the consequences of its status.

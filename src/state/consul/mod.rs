@@ -28,6 +28,9 @@ use crate::keyspace::KeyspaceWriter;
 use crate::store::leases::{CONSUL_TIMER, Terms};
 pub use crate::store::registry::*;
 
+/// The code of an error reply about invalid input.
+pub const INVALID: &str = "INVALID";
+
 /// The code of an error reply about a missing record.
 pub const NOT_FOUND: &str = "NOTFOUND";
 
@@ -72,7 +75,7 @@ fn check_limit(what: &str, size: usize, limit: usize) -> Checked {
 fn check_names<'n>(names: impl IntoIterator<Item = &'n String>, checks: usize) -> Checked {
     check_limit("the number of checks", checks, CONSUL_CHECKS_MAX)?;
     names.into_iter().try_for_each(|name| match name.is_empty() || name.contains('\0') {
-        true => Err("ERR a name or an id is empty, or has a zero byte".into()),
+        true => Err(format!("{INVALID} a name or an id is empty, or has a zero byte")),
         false => check_limit("the length of a name or an id", name.len(), CONSUL_NAME_BYTES_MAX),
     })
 }

@@ -20,7 +20,7 @@ impl Writer<'_, '_> {
     pub(super) fn create_session(&mut self, mut session: Session, caller: &str) -> Checked {
         let (registry, own) = (self.registry(), self.registry().agent_at(caller));
         if session.node.is_empty() {
-            session.node = own;
+            session.node.clone_from(&own);
         } else if session.node != own && registry.node(&session.node).is_none() {
             return Err("ERR Missing node registration".into());
         }
@@ -30,14 +30,13 @@ impl Writer<'_, '_> {
         }
         for check in &mut session.checks {
             let (node, id) = (&session.node, &check.id);
-            let found = match id.as_str() {
-                SERF_HEALTH => registry.get::<Check>(node, id),
-                _ => Some(
-                    registry
-                        .find_check(node, id)
-                        .ok_or(format!("ERR Missing check '{id}' registration"))?,
-                ),
+            let found = match *node == own && id != SERF_HEALTH {
+                true => registry.find_check(node, id),
+                false => registry.get::<Check>(node, id),
             };
+            if found.is_none() && id != SERF_HEALTH {
+                return Err(format!("ERR Missing check '{id}' registration"));
+            }
             if found.is_some_and(|found| found.status() == Status::Critical) {
                 return Err(format!("ERR Check '{id}' is in critical state"));
             }
@@ -61,7 +60,8 @@ impl Writer<'_, '_> {
         };
         // Only the initial `default` user is not stored.
         if let Some(user) = self.keys.store.item(USERS, user).map(|it| User::parse(it.value())) {
-            for lock in self.registry().linked::<Lock>(Link::LocksOf(id)) {
+            let locks = self.registry().linked::<Lock>(Link::LocksOf(id));
+            for lock in locks.filter(|lock| self.key_of(lock).is_some()) {
                 let unlock = Operation {
                     verb: Verb::Unlock,
                     key: (&lock.key).into(),
