@@ -1,5 +1,7 @@
 //! Tests of Consul's API and DNS, beside a real Consul and with its clients.
 
+mod catalog;
+mod differential;
 mod harness;
 mod keys;
 
