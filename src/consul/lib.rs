@@ -3,12 +3,13 @@
 //! A [`Route`] turns a [`Request`] into an [`Action`]: a read of the state, or a call of `CONSUL`
 //! or `CATALOG`, which [`kvorum_state::consul`] applies. `api` has the routes, `fields` reads their
 //! JSON bodies and [`filter`] their filters. [`Waits`] decides when a blocking query returns, and
-//! [`target`] which addresses a check may connect to.
+//! [`target`] which addresses a check may connect to. [`probe`] has the protocol of a check.
 
 mod action;
 mod api;
 mod fields;
 pub mod filter;
+pub mod probe;
 mod request;
 mod response;
 pub mod target;

@@ -1,7 +1,7 @@
 //! The addresses that a check may connect to: that of the client that has registered it, and those
 //! in `--consul-check-networks`. Otherwise any client could use the server to reach other hosts.
 
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use http::Uri;
@@ -40,6 +40,16 @@ impl Networks {
             "a check registered from {source} may not connect to {target}; add its network to \
              --consul-check-networks"
         ))
+    }
+
+    /// Returns those addresses of a host that a check from `source` may connect to.
+    ///
+    /// # Errors
+    /// The refusal of the first address, if all are refused.
+    pub fn select(&self, source: IpAddr, mut all: Vec<IpAddr>) -> Result<Vec<IpAddr>, String> {
+        let first = all.first().map_or(Ok(()), |it| self.permit(source, *it));
+        all.retain(|it| self.permit(source, *it).is_ok());
+        if all.is_empty() { first.map(|()| all) } else { Ok(all) }
     }
 }
 
@@ -85,6 +95,17 @@ impl Target {
             [("http", 80), ("https", 443)].into_iter().find(|it| url.scheme_str() == Some(it.0))?.1;
         let port = url.port_u16().or(authority.ends_with(host).then_some(default))?;
         Some(Target { host: host.trim_matches(['[', ']']).into(), port, url: Some(url) })
+    }
+
+    /// Returns the addresses on the client's own machine, if the host means that machine.
+    #[must_use]
+    pub fn loopback(&self) -> Option<Vec<IpAddr>> {
+        let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+        is_own_machine(&self.host).then(|| match self.host.parse() {
+            Ok(IpAddr::V4(_)) => vec![v4],
+            Ok(IpAddr::V6(_)) => vec![v6],
+            Err(_) => vec![v4, v6],
+        })
     }
 
     /// Returns the address for a check from `source`, unless the host must be resolved.

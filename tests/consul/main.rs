@@ -2,6 +2,7 @@
 
 mod catalog;
 mod differential;
+mod checks;
 mod harness;
 mod keys;
 

@@ -9,6 +9,7 @@ use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::ErrorCode;
 use kvorum_state::consul::{self, Check, Session, Status};
 
+use super::checks::Checks;
 use super::connection::Connection;
 use super::exchange::{Shared, is_readable};
 use super::queue::Queue;
@@ -21,6 +22,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 pub struct Consul {
     connections: HashMap<u64, Connection>,
     shared: Shared,
+    checks: Checks,
     /// The connections that the reactor must serve.
     woken: Vec<u64>,
     /// The timer of each connection that has one.
@@ -44,6 +46,7 @@ impl Consul {
                 responses: BTreeMap::new(),
                 is_draining: false,
             },
+            checks: Checks::default(),
             woken: Vec::new(),
             timers: BTreeSet::new(),
             sweep_at: Instant::default(),
@@ -120,6 +123,7 @@ impl Service for Consul {
     }
 
     fn on_applied(&mut self, node: &Node) {
+        self.checks.follow(node);
         if is_readable(node) {
             self.shared.waits.follow(node.state(), &mut self.woken);
         }
@@ -136,6 +140,7 @@ impl Service for Consul {
 
     fn advance(&mut self, host: &mut Host<'_>) {
         let (now, has_leader) = (host.now(), host.node().leader().is_some());
+        self.checks.advance(host, &mut self.shared);
         self.shared.queue.submit_barrier(host);
         self.deliver();
         self.on_applied(host.node());
@@ -159,7 +164,7 @@ impl Service for Consul {
         if self.is_searching || !self.woken.is_empty() {
             return Instant::default();
         }
-        self.timers.first().map_or(Instant::NEVER, |(timer, _)| *timer)
+        self.timers.first().map_or(Instant::NEVER, |(timer, _)| *timer).min(self.checks.deadline())
     }
 
     fn drain(&mut self) {
@@ -169,6 +174,7 @@ impl Service for Consul {
     }
 
     fn report(&self, node: &Node, report: &mut ServiceReport) {
+        self.checks.report(report);
         report.watch_bytes += self.shared.waits.bytes();
         for ((method, route, status), count) in &self.shared.responses {
             let labels = format!(
