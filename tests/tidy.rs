@@ -296,7 +296,8 @@ fn the_top_modules_of_a_crate_form_no_cycle() {
 #[test]
 fn a_service_uses_only_the_service_interface() {
     let mut sources = sources();
-    let services = ["src/server/frontends/etcd/", "src/server/frontends/consul/"];
+    let services =
+        ["src/server/frontends/etcd/", "src/server/frontends/consul/", "src/server/frontends/dns/"];
     sources.retain(|source| services.iter().any(|it| source.path.starts_with(it)));
     assert!(!sources.is_empty(), "the services have moved");
     let mut breaches = Vec::new();

@@ -1,4 +1,4 @@
-//! Internal crate, no stable API. Consul's HTTP API, without I/O.
+//! Internal crate, no stable API. Consul's HTTP API and [DNS](dns), without I/O.
 //!
 //! A [`Route`] turns a [`Request`] into an [`Action`]: a read of the state, or a call of `CONSUL`
 //! or `CATALOG`, which [`kvorum_state::consul`] applies. `api` has the routes, `fields` reads their
@@ -7,6 +7,7 @@
 
 mod action;
 mod api;
+pub mod dns;
 mod fields;
 pub mod filter;
 pub mod probe;

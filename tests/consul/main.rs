@@ -3,6 +3,7 @@
 mod catalog;
 mod differential;
 mod checks;
+mod dns;
 mod harness;
 mod keys;
 

@@ -11,8 +11,9 @@ use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
 use crate::admin::{MachineMonitor, MonitorHandle, StatusResponder};
-use crate::config::{Config, PortAddresses, Settings, is_wildcard};
+use crate::config::{Config, ConsulSettings, PortAddresses, Settings, is_wildcard};
 use crate::console::{Console, Guard};
+use crate::frontends::dns::Dns;
 use crate::listener::Listener;
 use crate::{admin, console, discovery};
 
@@ -32,6 +33,7 @@ pub struct EarlyPorts {
     etcd: Option<Listener>,
     memcached: Option<Listener>,
     consul: Option<Listener>,
+    dns: Option<Dns>,
     http: Option<HttpPorts>,
 }
 
@@ -51,6 +53,8 @@ pub struct Ports {
     pub memcached: Option<Listener>,
     /// The port for Consul clients.
     pub consul: Option<Listener>,
+    /// The DNS port.
+    pub dns: Option<Dns>,
     /// The Unix socket.
     pub unix: Option<Listener>,
     /// The monitoring endpoint and the console.
@@ -60,7 +64,7 @@ pub struct Ports {
 }
 
 impl EarlyPorts {
-    /// Binds the ports. HTTP is served from now on, also during recovery.
+    /// Binds the ports. HTTP and DNS are served from now on, also during recovery.
     ///
     /// # Errors
     /// An address cannot be bound.
@@ -80,6 +84,7 @@ impl EarlyPorts {
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
             memcached: memcached.map(|at| bind("--memcached-listen", at)).transpose()?,
             consul: consul.map(|at| bind("--consul-listen", at)).transpose()?,
+            dns: open_dns(&settings.consul)?,
             http: HttpPorts::open(settings, certificates)?,
         })
     }
@@ -89,7 +94,7 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, sentinel, etcd, memcached, consul, http } = self;
+        let EarlyPorts { clients, resp, sentinel, etcd, memcached, consul, dns, http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
@@ -113,7 +118,19 @@ impl EarlyPorts {
             })
         });
         let unix = unix.transpose()?;
-        Ok(Ports { clients, resp, cluster, sentinel, etcd, memcached, consul, unix, http, peers })
+        Ok(Ports {
+            clients,
+            resp,
+            cluster,
+            sentinel,
+            etcd,
+            memcached,
+            consul,
+            dns,
+            unix,
+            http,
+            peers,
+        })
     }
 }
 
@@ -201,6 +218,18 @@ pub fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
             Ok(listener) => return Ok(listener),
         }
     }
+}
+
+/// Starts serving DNS, if it is configured.
+fn open_dns(settings: &ConsulSettings) -> Result<Option<Dns>, ServeError> {
+    let (flag, Some(address)) = ("--dns-listen", &settings.dns_listen) else { return Ok(None) };
+    let listener = bind(flag, address)?;
+    let local = listener.local_addrs().map_err(ServeError::system("read the DNS port"))?;
+    let dns = Dns::start(listener, &local, settings.datacenter.clone()).map_err(|source| {
+        ServeError::Listen { flag, address: format!("{address} (UDP)"), source }
+    })?;
+    local.iter().for_each(|local| log::info!("DNS at {local}"));
+    Ok(Some(dns))
 }
 
 /// Checks that `address`, which `flag` sets, is free.
