@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use kvorum_protocol::command::CallBuilder;
 use kvorum_protocol::limits::LOCK_VALUE_BYTES_MAX;
+use kvorum_protocol::resp::Arguments;
 
 /// The kind of an operation in Consul's transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,6 +86,25 @@ impl Operation<'_> {
     pub(crate) fn needs_memory(&self) -> bool {
         matches!(self.verb, Verb::Set | Verb::Cas | Verb::Lock)
             || self.value.len() > LOCK_VALUE_BYTES_MAX
+    }
+
+    /// Parses the arguments that [`encode_all`](Self::encode_all) writes.
+    #[must_use]
+    pub fn parse_all(args: Arguments<'_>) -> Option<Vec<Operation<'_>>> {
+        const WORDS: usize = 6;
+        let parse = |start: usize| {
+            let args = Some(args.rest(start)).filter(|args| args.len() >= WORDS)?;
+            let text = |at| str::from_utf8(args.get(at)).ok();
+            Some(Operation {
+                verb: Verb::parse(args.get(0))?,
+                key: text(1)?.into(),
+                value: args.get(2).into(),
+                flags: text(3)?.parse().ok()?,
+                index: text(4)?.parse().ok()?,
+                session: text(5)?.into(),
+            })
+        };
+        (2..args.len()).step_by(WORDS).map(parse).collect()
     }
 
     /// Returns the encoded call that executes some operations.

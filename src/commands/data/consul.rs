@@ -7,7 +7,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::string::VALUE;
 use crate::command_error::Checked;
 use crate::command_error::CommandError::Words;
-use crate::consul::{Operation, Verb, Write};
+use crate::consul::{Operation, Write};
 use crate::keyspace::{Keyspace, KeyspaceMut, Target};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -50,7 +50,7 @@ const CATALOG: About = About {
     flags: &[Flag::NoScript],
     categories: &["@slow", "@dangerous"],
     arguments: &[argument("message", Kind::String)],
-    role: Role::Plain,
+    role: Role::WritesCatalog,
     // The headers of a check may have credentials.
     secrets: Some(Secrets::From(2)),
     ..SESSION
@@ -105,24 +105,11 @@ const CATALOG_ROWS: &[CommandSpec] = &[
         .flags(&[Flag::Loading, Flag::Stale]),
 ];
 
-fn operation(args: Arguments<'_>) -> Option<Operation<'_>> {
-    let text = |at| str::from_utf8(args.get(at)).ok();
-    Some(Operation {
-        verb: Verb::parse(args.get(0)).filter(|_| args.len() >= OPERATION.len())?,
-        key: text(1)?.into(),
-        value: args.get(2).into(),
-        flags: text(3)?.parse().ok()?,
-        index: text(4)?.parse().ok()?,
-        session: text(5)?.into(),
-    })
-}
-
 fn operations(args: Arguments<'_>) -> Checked<Vec<Operation<'_>>> {
-    let starts = (2..args.len()).step_by(OPERATION.len());
-    if starts.len() > CONSUL_OPERATIONS_MAX {
+    if args.len() > 2 + CONSUL_OPERATIONS_MAX * OPERATION.len() {
         return Err(Words("ERR the transaction has too many operations"));
     }
-    starts.map(|at| operation(args.rest(at)).ok_or(Words("ERR syntax error"))).collect()
+    Operation::parse_all(args).ok_or(Words("ERR syntax error"))
 }
 
 fn transact(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {

@@ -44,6 +44,8 @@ pub enum Role {
     UsesKeysByVerb,
     /// Creates, renews or ends a session of a Consul client.
     UsesConsulSession,
+    /// Changes Consul's catalog. `-@write` denies it, although `+@write` does not grant it.
+    WritesCatalog,
 }
 
 /// The parts of a sharded store that a command touches.

@@ -197,6 +197,9 @@ impl Selector {
 
     pub(super) fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
         let last = self.rules.iter().rev().find_map(|rule| {
+            if row.about.role == Role::WritesCatalog && &**rule == "-@write" {
+                return Some(false);
+            }
             let (sign, name) = rule.split_at(1);
             rule_matches(name, row, args).then_some(sign == "+")
         });
