@@ -5,7 +5,7 @@
 //! as if they had expired. Before version 9, there is no position of a followed export, no class of
 //! events for arrays, and no count of repeated Lock calls. A snapshot cannot be converted if it has
 //! a type that the version lacks, a pending entry without a consumer, attributes or a scheduled
-//! flush, or if the etcd keyspace has been used.
+//! flush, or if the etcd keyspace or Consul's catalog or sessions have been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
