@@ -5,6 +5,8 @@ mod differential;
 mod checks;
 mod dns;
 mod harness;
+mod import;
 mod keys;
+mod tools;
 
 use kvorum_test_support as support;
