@@ -4,6 +4,7 @@ mod catalog;
 mod differential;
 mod checks;
 mod dns;
+mod console;
 mod harness;
 mod import;
 mod keys;
