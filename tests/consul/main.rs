@@ -1,10 +1,10 @@
 //! Tests of Consul's API and DNS, beside a real Consul and with its clients.
 
 mod catalog;
-mod differential;
 mod checks;
-mod dns;
 mod console;
+mod differential;
+mod dns;
 mod harness;
 mod import;
 mod keys;

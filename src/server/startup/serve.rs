@@ -19,7 +19,7 @@ use super::data::{self, directory, outvoted};
 use super::error::ServeError;
 use super::ports::EarlyPorts;
 use crate::config::{Config, LogFormat, Relaxed, Settings};
-use crate::frontends::consul;
+use crate::frontends::{consul, dns};
 use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
 use crate::service_manager::ServiceManager;
@@ -207,7 +207,8 @@ fn raise_descriptor_limit(settings: &Settings, others: usize) -> usize {
     let http = config.http_listen.as_ref().map_or(0, |_| kvorum_http::CONNECTIONS_MAX as u64);
     let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
     let checks = settings.consul.listen.as_ref().map_or(0, |_| consul::descriptors() as u64);
-    let reserved = RESERVED_DESCRIPTORS + peer::descriptors(others) + http + console + checks;
+    let dns = settings.consul.dns_listen.as_ref().map_or(0, |_| dns::CONNECTIONS_MAX as u64);
+    let reserved = RESERVED_DESCRIPTORS + peer::descriptors(others) + http + console + checks + dns;
     let wanted = connections_max as u64 + reserved;
     let mut limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);

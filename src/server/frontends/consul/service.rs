@@ -11,9 +11,9 @@ use kvorum_state::consul::{self, Check, Session, Status};
 
 use super::checks::Checks;
 use super::connection::Connection;
-use super::exchange::{Shared, is_readable};
+use super::exchange::Shared;
 use super::queue::Queue;
-use crate::service::{Client, Host, Served, Service, ServiceReport};
+use crate::service::{Client, Host, Served, Service, ServiceReport, is_readable};
 
 /// The subject of a blocking query is remembered for at least this long after the query.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
@@ -71,10 +71,6 @@ impl Consul {
 }
 
 impl Service for Consul {
-    fn offers_http_2(&self) -> bool {
-        false
-    }
-
     fn serve(
         &mut self,
         host: &mut Host<'_>,

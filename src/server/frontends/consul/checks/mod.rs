@@ -24,9 +24,9 @@ use kvorum_state::consul::{Action, Change, Check, Probe, Status, Update, Version
 use prost::Message as _;
 use rustix::process::{Resource, getrlimit};
 
-use super::exchange::{Shared, is_readable};
+use super::exchange::Shared;
 use super::queue::Queue;
-use crate::service::{Host, ServiceReport, monotonic};
+use crate::service::{Host, ServiceReport, is_readable, monotonic};
 use prober::{Finished, Job, Key, Prober};
 
 /// The most descriptors of checks. A fifth is for name lookups, and the rest for connections.
