@@ -38,8 +38,11 @@ pub enum Subject {
 struct Watched {
     /// Every change after this index is reflected in `changed`, or will be.
     since: u64,
-    /// An own index of the subject, for which the same holds.
-    confirmed: u64,
+    /// The subject's own index when it was added, for which the same holds. It does not lower
+    /// `since`, because an index between the two may be one that a restore has lost.
+    initial: Option<u64>,
+    /// The number of the last pass of the search that it needs.
+    pass: u64,
     /// No known change is later.
     changed: u64,
     /// The connections that wait.
@@ -75,6 +78,8 @@ pub struct Waits {
     position: Option<Position>,
     /// The pass over older entries that new subjects share, and its last entry.
     search: Option<(Position, LogIndex)>,
+    /// The number of that pass, from 1.
+    pass: u64,
     /// The start of the next pass.
     next_search: Option<Position>,
 }
@@ -148,7 +153,8 @@ impl Waits {
         if !table.contains_key(name) {
             let new = Watched {
                 since: applied.0,
-                confirmed: 0,
+                initial: own,
+                pass: 0,
                 changed: 0,
                 waiters: BTreeSet::new(),
                 is_used: true,
@@ -156,21 +162,19 @@ impl Waits {
             table.insert(name.to_vec(), new);
             self.bytes += SUBJECT_BYTES + name.len();
         }
-        let (watched, mut search) =
-            (self.table(subject).0.get_mut(name).expect("it was added"), None);
-        if own == Some(index) {
-            watched.confirmed = index;
-        } else {
+        let (next_pass, mut search) = (self.pass + 1, None);
+        let watched = self.table(subject).0.get_mut(name).expect("it was added");
+        if own != Some(index) {
             if index > applied.0 || watched.changed > index {
                 return false;
             }
-            if index < watched.since && index != watched.confirmed {
+            if index < watched.since && Some(index) != watched.initial {
                 // An index from before a restore is not in the history.
                 search = state.history.position(LogIndex(index), applied);
                 if search.is_none() || own > Some(index) {
                     return false;
                 }
-                watched.since = index;
+                (watched.since, watched.pass) = (index, next_pass);
             }
         }
         watched.waiters.insert(connection);
@@ -220,18 +224,27 @@ impl Waits {
             return;
         }
         if followed != applied {
-            match self.position.or_else(|| state.history.position(followed, applied)) {
-                Some(position) => self.position = self.read(state, position, usize::MAX, woken),
-                None => self.mark_all_keys(applied, woken),
+            let position = self.position.or_else(|| state.history.position(followed, applied));
+            self.position = position.and_then(|it| self.read(state, it, usize::MAX, woken));
+            if self.position.is_none() {
+                self.mark_all_keys(applied, woken);
             }
         }
-        if let Some((position, last)) =
-            self.search.or_else(|| Some((self.next_search.take()?, applied)))
+        self.continue_search(state, woken);
+    }
+
+    fn continue_search(&mut self, state: &State, woken: &mut Vec<u64>) {
+        if self.search.is_none()
+            && let Some(start) = self.next_search.take()
         {
-            let next = self.read(state, position, SEARCHED_MAX, woken);
-            self.search = next
-                .filter(|next| *next != position && next.delivered() < last)
-                .map(|next| (next, last));
+            (self.search, self.pass) = (Some((start, self.followed)), self.pass + 1);
+        }
+        let Some((position, last)) = self.search.take() else { return };
+        if let Some(next) = self.read(state, position, SEARCHED_MAX, woken) {
+            self.search = (next != position && next.delivered() < last).then_some((next, last));
+        } else {
+            let all = self.keys.values_mut().chain(self.prefixes.values_mut());
+            all.filter(|it| it.pass >= self.pass).for_each(|it| it.mark(last, woken));
         }
     }
 
@@ -266,10 +279,7 @@ impl Waits {
             match state.read_whole_history(&mut position, applied, |it| self.mark(it, woken)) {
                 Step::Entry => {}
                 Step::End => break,
-                Step::Lost => {
-                    self.mark_all_keys(applied, woken);
-                    return None;
-                }
+                Step::Lost => return None,
             }
         }
         Some(position)
