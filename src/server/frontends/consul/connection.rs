@@ -35,6 +35,8 @@ struct Current {
     keeps_alive: bool,
     /// Whether the client waits for `100 Continue`.
     expects_continue: bool,
+    /// Whether its token waits for a barrier.
+    awaits_users: bool,
     /// Its user, once the token is checked.
     access: Option<Access>,
     /// Present once the body is complete.
@@ -94,8 +96,11 @@ impl Connection {
     }
 
     pub fn on_reply(&mut self, reply: Reply) {
-        if let Some(exchange) = self.current.as_mut().and_then(|it| it.exchange.as_mut()) {
-            exchange.on_reply(reply);
+        let Some(current) = &mut self.current else { return };
+        match &mut current.exchange {
+            Some(exchange) => exchange.on_reply(reply),
+            // Without a quorum the applied users decide, so that stale reads still work.
+            None => current.awaits_users = false,
         }
     }
 
@@ -118,7 +123,7 @@ impl Connection {
         self.timer = Instant::NEVER;
         let Some(mut current) = self.current.take() else {
             return if out.len() < client.output_end(host) {
-                self.begin(host, shared, input, out)
+                self.begin(host, client.id(), shared, input, out)
             } else {
                 Err(Pause::Output)
             };
@@ -148,6 +153,7 @@ impl Connection {
     fn begin(
         &mut self,
         host: &mut Host<'_>,
+        id: u64,
         shared: &mut Shared,
         input: &mut &[u8],
         out: &mut Vec<u8>,
@@ -173,6 +179,11 @@ impl Connection {
                 return respond(shared, None, &response, keeps_alive, out);
             }
         };
+        let awaits_users =
+            !route.is_public() && self.credentials.needs_barrier(host, &request.token);
+        if awaits_users {
+            shared.queue.barrier(id);
+        }
         self.current = Some(Box::new(Current {
             route,
             request,
@@ -180,6 +191,7 @@ impl Connection {
             began: host.now(),
             keeps_alive: head.keeps_alive,
             expects_continue: head.lists("expect", "100-continue") && !head.is_http_1_0,
+            awaits_users,
             access: route.is_public().then(|| host.users().anonymous_access()),
             exchange: None,
             stamp: None,
@@ -196,6 +208,9 @@ impl Connection {
         input: &mut &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Step, Response> {
+        if current.awaits_users {
+            return Ok(Step::Wait(Pause::Replies, Instant::NEVER));
+        }
         if !current.route.is_public()
             && !current.exchange.as_ref().is_some_and(Exchange::is_submitted)
         {
