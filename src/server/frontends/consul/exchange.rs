@@ -119,11 +119,11 @@ fn class_of(action: &Action) -> AuditClass {
 }
 
 /// Go's client retries only the status 500.
-fn failure(refusal: Refusal) -> Response {
+fn failure(node: &Node, refusal: Refusal) -> Response {
     match refusal.code() {
         ErrorCode::Denied => Response::denied(refusal.message()),
         ErrorCode::TooLarge => Response::text(413, refusal.message()),
-        ErrorCode::NoLeader => {
+        code if code == ErrorCode::NoLeader || node.leader().is_none() => {
             Response::text(500, format!("No cluster leader: {}", refusal.message()))
         }
         _ => Response::text(500, refusal.message()),
@@ -151,6 +151,9 @@ struct Progress {
     deadline: Instant,
     /// The end of a blocking query's wait, once it has begun.
     wait_end: Option<Instant>,
+    /// The earliest time of its next barrier. With a numeric read quorum, a barrier can succeed
+    /// without a leader.
+    next_barrier: Instant,
 }
 
 impl Exchange {
@@ -172,7 +175,12 @@ impl Exchange {
             }
             _ => Submission::Unsent,
         };
-        let progress = Progress { submission, deadline: scope.quorum_deadline(), wait_end: None };
+        let progress = Progress {
+            submission,
+            deadline: scope.quorum_deadline(),
+            wait_end: None,
+            next_barrier: scope.host.now(),
+        };
         authorized.map(|()| Exchange {
             action,
             progress,
@@ -243,7 +251,7 @@ impl Progress {
             Ok(false) if scope.host.now() < self.deadline => {
                 Ok(Step::Wait(Pause::Backlog, self.deadline))
             }
-            Ok(false) => Err(failure(Refusal::Busy)),
+            Ok(false) => Err(failure(scope.host.node(), Refusal::Busy)),
             Err(refusal) => self.retry(scope, refusal, false),
         }
     }
@@ -264,7 +272,7 @@ impl Progress {
         let may_pass = matches!(refusal.code(), ErrorCode::NoLeader | ErrorCode::Busy)
             || is_read && refusal == Refusal::LeaderChanged;
         if !may_pass || scope.host.now() >= self.deadline || scope.shared.is_draining {
-            return Err(failure(refusal));
+            return Err(failure(scope.host.node(), refusal));
         }
         self.submission = Submission::Unsent;
         Ok(scope.poll())
@@ -289,12 +297,15 @@ impl Progress {
                 .then_some(index);
             if unchanged.is_some() && !shared.is_draining {
                 // The holder of a lock must learn that its member is cut off.
-                if !has_leader && !read.is_stale {
+                let barrier =
+                    if has_leader || read.is_stale { Instant::NEVER } else { self.next_barrier };
+                if now >= barrier {
+                    self.next_barrier = now.after(node.config().election_timeout);
                     self.deadline = scope.quorum_deadline();
                     return self.confirm(scope);
                 }
                 if now < end {
-                    return Step::Wait(Pause::NeedMore { at_least: 1 }, end);
+                    return Step::Wait(Pause::NeedMore { at_least: 1 }, end.min(barrier));
                 }
             }
         }
