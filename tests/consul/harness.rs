@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, Place};
+use crate::support::http::metric;
 use crate::support::ports::free_address;
 use crate::support::process::Process;
 use crate::support::server::Server;
@@ -28,6 +29,50 @@ pub fn cluster(flags: &[&str]) -> (Cluster, [Api; 3]) {
     }
     cluster.leader();
     (cluster, apis)
+}
+
+/// Starts voters that also serve metrics. They keep both ports when they restart.
+pub fn monitored<const N: usize>(flags: &[&str]) -> (Cluster, [Member; N]) {
+    let members =
+        [(); N].map(|()| Member { api: Api::at(&free_address()), monitor: free_address() });
+    let places = members.iter().map(|Member { api, monitor }| Place {
+        arguments: vec![
+            format!("--consul-listen={}", api.address),
+            format!("--http-listen={monitor}"),
+        ],
+        ..Place::free()
+    });
+    let mut cluster = Cluster::prepare_at(places.collect(), N, flags);
+    (1..=N).for_each(|id| cluster.start_node(id));
+    cluster.leader();
+    (cluster, members)
+}
+
+/// The Consul port and the monitoring endpoint of a node.
+pub struct Member {
+    pub api: Api,
+    monitor: String,
+}
+
+impl Member {
+    /// Waits for the value of a metric, whose name omits `kvorum_consul_`.
+    pub fn await_metric(&self, name: &str, value: u32) {
+        let name = format!("kvorum_consul_{name}");
+        until(&format!("{name} is {value}"), || {
+            (metric(&self.monitor, &name) == Some(value.into())).then_some(())
+        });
+    }
+
+    /// Sends the node's only blocking queries, and returns once all wait. Each path has a `?`.
+    pub fn block<const N: usize>(&self, paths: [&str; N]) -> [Pending; N] {
+        self.await_metric("blocking_queries", 0);
+        let queries = paths.map(|path| {
+            let path = format!("{path}&index={}", self.api.get(path).index);
+            self.api.begin("GET", &path, "").unwrap()
+        });
+        self.await_metric("blocking_queries", N.try_into().unwrap());
+        queries
+    }
 }
 
 /// A real Consul server, whose node has the name that kvorum gives to 127.0.0.1.
@@ -88,20 +133,25 @@ impl Api {
         Api { host, ..self.clone() }
     }
 
-    /// Sends a request, without waiting for its response.
-    pub fn begin(&self, method: &str, path: &str, body: impl ToString) -> Option<Pending> {
+    /// Opens a connection, and sends any text.
+    pub fn open(&self, text: &str) -> Option<Pending> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         if self.host != 1 {
             socket.bind(&SocketAddr::from(([127, 0, 0, self.host], 0)).into()).unwrap();
         }
         socket.connect(&self.address.parse::<SocketAddr>().unwrap().into()).ok()?;
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        let (mut stream, body) = (TcpStream::from(socket), body.to_string());
+        (&socket).write_all(text.as_bytes()).ok()?;
+        Some(Pending(BufReader::new(socket.into())))
+    }
+
+    /// Sends a request, without waiting for its response.
+    pub fn begin(&self, method: &str, path: &str, body: impl ToString) -> Option<Pending> {
+        let body = body.to_string();
         // HTTP/1.0 keeps Consul from sending chunks.
         let (headers, length) = (&self.headers, body.len());
         let head = format!("{method} /v1/{path} HTTP/1.0\r\n{headers}Content-Length: {length}");
-        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).ok()?;
-        Some(Pending(BufReader::new(stream)))
+        self.open(&format!("{head}\r\n\r\n{body}"))
     }
 
     pub fn try_call(&self, method: &str, path: &str, body: impl ToString) -> Option<Answer> {
@@ -136,6 +186,23 @@ impl Api {
 pub struct Pending(pub BufReader<TcpStream>);
 
 impl Pending {
+    pub fn send(&mut self, text: &str) {
+        self.0.get_mut().write_all(text.as_bytes()).unwrap();
+    }
+
+    /// Asserts the status of the next response, and a part of its body.
+    #[track_caller]
+    pub fn assert_next(&mut self, status: u16, part: &str) {
+        let answer = self.answer().expect("a response arrives");
+        assert!(answer.status == status && answer.body.contains(part), "{answer:?}");
+    }
+
+    /// Asserts that the server closes the connection without further output.
+    #[track_caller]
+    pub fn assert_closed(mut self) {
+        assert_eq!(self.0.fill_buf().unwrap(), b"");
+    }
+
     /// Reads the next response. Returns `None` if the connection fails.
     pub fn answer(&mut self) -> Option<Answer> {
         let (mut head, mut body) = (String::new(), Vec::new());

@@ -5,9 +5,14 @@ mod checks;
 mod console;
 mod differential;
 mod dns;
+mod blocking;
 mod harness;
 mod import;
 mod keys;
 mod tools;
+mod locks;
+mod port;
+mod state;
+mod users;
 
 use kvorum_test_support as support;
