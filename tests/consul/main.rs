@@ -6,6 +6,7 @@ mod console;
 mod differential;
 mod dns;
 mod blocking;
+mod clients;
 mod harness;
 mod import;
 mod keys;
