@@ -22,8 +22,8 @@ pub mod cli {
 /// The settings of a node.
 pub mod config {
     pub use kvorum_server::config::{
-        CgroupLimits, Config, ConfigError, EtcdSettings, Evict, FollowerWrites, Fsync,
-        LISTEN_DEFAULT, LogFormat, MemcachedSettings, Origin, PortAddresses, RawConfig,
+        CgroupLimits, Config, ConfigError, ConsulSettings, EtcdSettings, Evict, FollowerWrites,
+        Fsync, LISTEN_DEFAULT, LogFormat, MemcachedSettings, Origin, PortAddresses, RawConfig,
         RedisSettings, Relaxed, ServeFlags, SettingFlags, Settings, ShareLimits, TlsMode,
         closest_name, is_wildcard, redacted, setting_of_redis,
     };

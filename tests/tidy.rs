@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 12] = [
+const PURE: [&str; 13] = [
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
@@ -18,6 +18,7 @@ const PURE: [&str; 12] = [
     "src/replica/",
     "src/placement/",
     "src/memcached/",
+    "src/consul/",
     "src/scripting/",
 ];
 
@@ -295,15 +296,23 @@ fn the_top_modules_of_a_crate_form_no_cycle() {
 #[test]
 fn a_service_uses_only_the_service_interface() {
     let mut sources = sources();
-    sources.retain(|source| source.path.starts_with("src/server/frontends/etcd/"));
-    assert!(!sources.is_empty(), "the etcd frontend has moved");
+    let services =
+        ["src/server/frontends/etcd/", "src/server/frontends/consul/", "src/server/frontends/dns/"];
+    sources.retain(|source| services.iter().any(|it| source.path.starts_with(it)));
+    assert!(!sources.is_empty(), "the services have moved");
     let mut breaches = Vec::new();
     for mut source in sources {
-        source.text = source.text.replace("crate::frontends::etcd::", "");
+        source.text = source
+            .text
+            .replace("crate::frontends::etcd::", "")
+            .replace("crate::frontends::consul::", "");
         let others = source.root_names().into_iter().filter(|name| name != "service");
         breaches.extend(others.map(|name| format!("{} uses {name}", source.path)));
     }
-    breaches.extend(naming(&["src/server/reactor/", "src/server/connection/"], &["etcd", "Etcd"]));
+    breaches.extend(naming(
+        &["src/server/reactor/", "src/server/connection/"],
+        &["etcd", "Etcd", "Consul"],
+    ));
     report("services and the reactor meet only in src/server/service", &breaches);
 }
 

@@ -51,8 +51,11 @@ pub const SETTINGS: u8 = DATABASES + 4;
 /// Holds the etcd keyspace, from cluster version 7 on.
 pub const ETCD: u8 = DATABASES + 5;
 
+/// Holds Consul's catalog, sessions and locks, from cluster version 9 on.
+pub const CONSUL: u8 = DATABASES + 6;
+
 /// The number of databases in a store, including the internal ones.
-pub const DB_SLOTS: usize = ETCD as usize + 1;
+pub const DB_SLOTS: usize = CONSUL as usize + 1;
 
 /// The most commands of one transaction before cluster version 9.
 pub const TRANSACTION_CALLS_MAX: usize = 1 << 17;
@@ -219,6 +222,27 @@ pub const RESP_INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The longest name that a RESP client may give itself or its library; a node keeps them.
 pub const RESP_NAME_BYTES_MAX: usize = 256;
+
+/// The most operations in a transaction of a Consul client.
+pub const CONSUL_OPERATIONS_MAX: usize = 16_384;
+
+/// The most operations on whole prefixes in such a transaction.
+pub const CONSUL_TREE_OPERATIONS_MAX: usize = 128;
+
+/// Longest body of such a transaction, unless a single value needs more.
+pub const CONSUL_TRANSACTION_BYTES_MAX: usize = 32 << 20;
+
+/// Longest body of any other Consul request, except for a value.
+pub const CONSUL_BODY_BYTES_MAX: usize = 1 << 20;
+
+/// Longest name or id in Consul's catalog, and longest key of a lock.
+pub const CONSUL_NAME_BYTES_MAX: usize = 4096;
+
+/// The most checks in one registration or session.
+pub const CONSUL_CHECKS_MAX: usize = 256;
+
+/// The output of a check is truncated to this length.
+pub const CONSUL_OUTPUT_BYTES_MAX: usize = 4096;
 
 /// Longest key of a Memcached client.
 pub const MEMCACHED_KEY_BYTES_MAX: usize = 250;

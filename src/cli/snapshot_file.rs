@@ -16,7 +16,7 @@ pub(crate) fn verify_file(file: &Path) -> Result<Vec<Verified>, SnapshotError> {
 
 /// Prints one line for each snapshot.
 pub(crate) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Result<()> {
-    for Verified { summary, map, etcd, .. } in snapshots {
+    for Verified { summary, map, etcd, consul_records, .. } in snapshots {
         let Summary { index, term, keys, sessions, bytes, cluster, cluster_version } = summary;
         let cluster = format!("{:016x}", cluster.0);
         let mut text = format!(
@@ -35,6 +35,10 @@ pub(crate) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Resu
         if let Some(kvorum_etcd::Totals { keys, revision }) = *etcd {
             text += &format!(" etcd_keys={keys} etcd_revision={revision}");
             (object["etcd_keys"], object["etcd_revision"]) = (keys.into(), revision.into());
+        }
+        if *consul_records > 0 {
+            text += &format!(" consul_records={consul_records}");
+            object["consul_records"] = json!(consul_records);
         }
         json.print(text, &object)?;
     }

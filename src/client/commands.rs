@@ -242,19 +242,24 @@ impl<'a> Calls<'a> {
         with_scratch(|scratch| {
             scratch.clear();
             Call::encode(0, words.iter().map(AsRef::as_ref), scratch);
-            let call = Call::decode(scratch)?;
-            let send = |calls: &Calls<'_>, now| match is_read(call) {
-                true => answer(calls.read_here(&Read::Call(call), now)?, ErrorKind::NotApplied),
-                false => answer(calls.write_here(Op::Call(call), now)?, UNKNOWN),
-            };
-            self.direct_or_routed(
-                |now| send(self, now),
-                |routed| match routed.everywhere(call) {
-                    Some(reply) => Ok((LogIndex(0), reply?)),
-                    None => routed.send(Reach::of_call(call), |calls| send(calls, Instant::now())),
-                },
-            )
+            self.run_call(Call::decode(scratch)?)
         })
+    }
+
+    /// Like `run`, for an encoded command in any database.
+    #[doc(hidden)]
+    pub fn run_call(&self, call: Call<'_>) -> Result<(LogIndex, Value), Error> {
+        let send = |calls: &Calls<'_>, now| match is_read(call) {
+            true => answer(calls.read_here(&Read::Call(call), now)?, ErrorKind::NotApplied),
+            false => answer(calls.write_here(Op::Call(call), now)?, UNKNOWN),
+        };
+        self.direct_or_routed(
+            |now| send(self, now),
+            |routed| match routed.everywhere(call) {
+                Some(reply) => Ok((LogIndex(0), reply?)),
+                None => routed.send(Reach::of_call(call), |calls| send(calls, Instant::now())),
+            },
+        )
     }
 }
 

@@ -201,7 +201,8 @@ impl<'a> Found<'a> {
     }
 }
 
-/// The metadata that Memcached's clients keep with a string. The default takes no memory.
+/// The metadata that Memcached's and Consul's clients keep with a string. The default takes no
+/// memory.
 ///
 /// A write of the value replaces or clears them. A new expiry time or lease keeps them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -397,6 +398,11 @@ pub trait Keyspace {
         Err(ChangesRefusal::Lost)
     }
 
+    /// Returns Consul's encoded catalog, or `None` in a log entry.
+    fn catalog(&self) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Returns the cluster as a group of a sharded store, if it is one.
     fn group(&self) -> Option<&dyn ShardGroup> {
         None
@@ -582,6 +588,15 @@ pub trait KeyspaceMut: Keyspace {
     fn apply_step(&mut self, envelope: &[u8], items: &[u8]) -> Result<Vec<u8>, StepError> {
         let _ = (envelope, items);
         Err(StepError::Refused("there are no slots here".into()))
+    }
+
+    /// Applies a write of a Consul client, and returns its encoded result.
+    ///
+    /// # Errors
+    /// The text of the error reply.
+    fn apply_consul(&mut self, write: crate::consul::Write<'_>) -> Result<Vec<u8>, String> {
+        let _ = write;
+        Err("ERR there is no catalog here".into())
     }
 
     /// Runs a script and appends its neutral reply. Returns whether the source compiled.

@@ -36,6 +36,7 @@ mod admin;
 mod classify;
 mod command_error;
 mod connection;
+pub mod consul;
 mod data;
 mod denials;
 mod dispatch;

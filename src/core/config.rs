@@ -178,7 +178,8 @@ impl NodeConfig {
     }
 
     /// Returns the read quorum of barriers, which are never local.
-    pub(crate) fn barrier_quorum(&self) -> Quorum {
+    #[must_use]
+    pub fn barrier_quorum(&self) -> Quorum {
         match self.read_quorum {
             Quorum::Count(1) => Quorum::Majority,
             quorum => quorum,

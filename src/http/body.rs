@@ -10,7 +10,7 @@ const LINE_BYTES_MAX: usize = 1 << 10;
 
 const MEMORY: &str = "writing to a Vec cannot fail";
 
-/// Decodes the body of a request as it arrives.
+/// Decodes a body as it arrives.
 #[derive(Debug)]
 pub struct Body(Part);
 
@@ -28,8 +28,17 @@ impl Body {
     /// Starts after the head of a request.
     #[must_use]
     pub fn of(head: &Request) -> Body {
-        let whole = Part::Data { left: head.body_bytes, is_chunk: false };
-        Body(if head.is_chunked { Part::ChunkSize } else { whole })
+        Body::new(if head.is_chunked { Framing::Chunks } else { Framing::Length(head.body_bytes) })
+    }
+
+    /// Starts after any head.
+    #[must_use]
+    pub fn new(framing: Framing) -> Body {
+        Body(match framing {
+            Framing::Length(left) => Part::Data { left, is_chunk: false },
+            Framing::Chunks => Part::ChunkSize,
+            Framing::Close => Part::Data { left: usize::MAX, is_chunk: false },
+        })
     }
 
     /// Whether the whole body is consumed.

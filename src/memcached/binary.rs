@@ -161,7 +161,7 @@ fn options_of(command: Command, extras: &[u8], token: Option<u64>) -> Options {
         Command::Store(mode) => {
             // With a token, `add` is a `cas`.
             let mode = if mode == Mode::Add && token.is_some() { Mode::Set } else { mode };
-            let flags = u32::from_be_bytes(field(extras, 0));
+            let flags = u32::from_be_bytes(field(extras, 0)).into();
             Options { mode, flags, token, ..Options::expiring(expiry(4)) }
         }
         Command::Delete => Options { token, ..Options::default() },
@@ -220,7 +220,7 @@ impl Packet {
             Command::Get { has_key: true, .. } => item.key,
             _ => b"",
         };
-        self.encode(out, 0, item.token, [&item.flags.to_be_bytes(), key, item.value]);
+        self.encode(out, 0, item.token, [&item.lower_flags().to_be_bytes(), key, item.value]);
         true
     }
 

@@ -46,7 +46,7 @@ impl Flags {
                 b'N' => options.push(Step::Create(expiry()?)),
                 b'R' => options.push(Step::Recache(expiry()?)),
                 b't' => options.push(Step::Report),
-                b'F' => options.flags = number(token).ok_or(BAD_FORMAT)?,
+                b'F' => options.flags = number::<u32>(token).ok_or(BAD_FORMAT)?.into(),
                 b'C' => options.token = Some(number(token).ok_or(BAD_TOKEN)?),
                 b'D' => options.delta = Some(unsigned("invalid numeric delta value")?),
                 b'J' => options.initial = unsigned("invalid numeric initial value")?,
@@ -199,7 +199,7 @@ pub(crate) fn encode_item(
     put_flags(out, echo, |out, letter| match (letter, command) {
         (b'c', _) => put_number(out, b" c", item.token),
         (b't', _) => put_number(out, b" t", item.ttl),
-        (b'f', b'g') => put_number(out, b" f", item.flags),
+        (b'f', b'g') => put_number(out, b" f", item.lower_flags()),
         (b's', b'g') => put_number(out, b" s", item.value.len()),
         (b'h', b'g') => put_number(out, b" h", u8::from(idle().is_some())),
         (b'l', b'g') => put_number(out, b" l", idle().unwrap_or(0)),

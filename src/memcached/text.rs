@@ -121,7 +121,7 @@ fn storage<'a>(
     }
     let (key, size) = (checked_key(key)?, line.announce(size)?);
     // memcached accepts wider flags, so their data block must not be read as commands.
-    options.flags = flags.try_into().map_err(|_| BAD_FORMAT)?;
+    options.flags = u32::try_from(flags).map_err(|_| BAD_FORMAT)?.into();
     line.store(key, size, options)
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn encode_item(out: &mut Vec<u8>, form: Form, item: &Item<'_>) {
     match form {
         Form::Values { has_tokens } => {
             put(out, [b"VALUE ", item.key]);
-            put_number(out, b" ", item.flags);
+            put_number(out, b" ", item.lower_flags());
             put_number(out, b" ", item.value.len());
             if has_tokens {
                 put_number(out, b" ", item.token);

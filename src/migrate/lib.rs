@@ -1,14 +1,17 @@
-//! Internal crate, no stable API. Copies data between kvorum and Redis, etcd or memcached.
+//! Internal crate, no stable API. Copies data between kvorum and Redis, etcd, memcached or Consul.
 //!
 //! [`files`] reads and writes their formats, and [`target`] writes to the [`groups`] of a store.
-//! [`redis`], [`file_import`], [`etcd`] and [`memcached`] each connect one kind of source.
+//! [`redis`], [`file_import`], [`etcd`], [`memcached`] and [`consul`] each connect one kind of
+//! source.
 
 pub mod config;
+pub mod consul;
 pub mod etcd;
 pub mod file_import;
 pub mod files;
 pub mod groups;
 pub mod memcached;
+pub mod ports;
 pub mod redis;
 mod stop;
 pub mod target;

@@ -8,7 +8,7 @@
 //! - `console`: the data browser, whose sessions are clients of this node;
 //! - `admin`: metrics, health checks and a status page, on their own thread and port;
 //! - `connection`: the table of client connections, with their sockets and backpressure;
-//! - `frontends`: the binary, text, RESP, Memcached and etcd protocols;
+//! - `frontends`: the binary, text, RESP, Memcached, etcd and Consul protocols;
 //! - `service`: the interface for a protocol with a port of its own;
 //! - `request`: the only path from a frontend to the core;
 //! - `pubsub`: subscribers and client-side cache tracking;

@@ -5,9 +5,11 @@
 //! [`outcome`] for each. Commands access the state only through `keyspace`, which also runs
 //! scripts and manages [`leases`]. [`metadata`] holds the state's metadata, [`digest`] hashes
 //! the state, and [`history`] records recent changes.
-//! `etcd` stores the keyspace of etcd's API, and [`shards`] routes the requests of a sharded store.
+//! `etcd` stores the keyspace of etcd's API, [`consul`] applies the writes of Consul's, and
+//! [`shards`] routes the requests of a sharded store.
 
 pub mod apply;
+pub mod consul;
 pub mod digest;
 mod etcd;
 pub mod history;

@@ -40,7 +40,7 @@ mod verifier;
 #[cfg(feature = "signing")]
 pub use ca::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 pub use certificate::{Concern, Role, Validity, user_of};
-pub use config::{ClientFiles, Identity, ServerFiles, trust_own_certificate};
+pub use config::{ClientFiles, Identity, ServerFiles, health_check_config, trust_own_certificate};
 pub use failure::{Failure, NO_TLS};
 pub use files::{FileError, FileStamp, stamps};
 pub use handshakes::Handshakes;

@@ -1,7 +1,9 @@
 //! Checks the certificate of the other side of a handshake, for clients, servers and peers.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
@@ -50,49 +52,47 @@ impl Verifier {
         }
         self.trust.check(role, certificate, intermediates, now)
     }
+}
 
-    fn check_tls12_signature(
-        &self,
-        message: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.trust.algorithms;
-        let Some(certificate) = parse(der).filter(|it| it.version() == X509Version::V1) else {
-            return verify_tls12_signature(message, der, signed, algorithms);
-        };
-        let is_valid = algorithms.mapping.iter().any(|(scheme, algorithms)| {
-            *scheme == signed.scheme
-                && is_signed(&certificate, algorithms, message, signed.signature())
-        });
-        match is_valid {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
-        }
-    }
-
-    fn check_tls13_signature(
-        &self,
-        message: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let certificate = parse(der).ok_or(CertificateError::BadEncoding)?;
-        let key = certificate.public_key().raw.into();
-        verify_tls13_signature_with_raw_key(message, &key, signed, &self.trust.algorithms)
+fn check_tls12_signature(
+    algorithms: &WebPkiSupportedAlgorithms,
+    message: &[u8],
+    der: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(certificate) = parse(der).filter(|it| it.version() == X509Version::V1) else {
+        return verify_tls12_signature(message, der, signed, algorithms);
+    };
+    let is_valid = algorithms.mapping.iter().any(|(scheme, algorithms)| {
+        *scheme == signed.scheme && is_signed(&certificate, algorithms, message, signed.signature())
+    });
+    match is_valid {
+        true => Ok(HandshakeSignatureValid::assertion()),
+        false => Err(CertificateError::BadSignature.into()),
     }
 }
 
-/// The methods that both verifier traits have in common.
+fn check_tls13_signature(
+    algorithms: &WebPkiSupportedAlgorithms,
+    message: &[u8],
+    der: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let certificate = parse(der).ok_or(CertificateError::BadEncoding)?;
+    let key = certificate.public_key().raw.into();
+    verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
+}
+
+/// The methods that both verifier traits have in common, given the field with the algorithms.
 macro_rules! signature_methods {
-    () => {
+    ($($field:tt).+) => {
         fn verify_tls12_signature(
             &self,
             message: &[u8],
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.check_tls12_signature(message, certificate, signed)
+            check_tls12_signature(&self.$($field).+, message, certificate, signed)
         }
 
         fn verify_tls13_signature(
@@ -101,11 +101,11 @@ macro_rules! signature_methods {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.check_tls13_signature(message, certificate, signed)
+            check_tls13_signature(&self.$($field).+, message, certificate, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.trust.algorithms.supported_schemes()
+            self.$($field).+.supported_schemes()
         }
     };
 }
@@ -130,7 +130,7 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    signature_methods!();
+    signature_methods!(trust.algorithms);
 }
 
 impl ClientCertVerifier for Verifier {
@@ -151,5 +151,26 @@ impl ClientCertVerifier for Verifier {
         self.check(certificate, intermediates, now).map(|()| ClientCertVerified::assertion())
     }
 
-    signature_methods!();
+    signature_methods!(trust.algorithms);
+}
+
+/// Accepts any certificate of a server, for health checks with `TLSSkipVerify`.
+#[derive(Debug)]
+pub(super) struct AnyServer {
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    signature_methods!(algorithms);
 }

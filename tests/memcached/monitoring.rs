@@ -102,7 +102,7 @@ fn the_console_shows_and_keeps_flags() {
     }
     assert_eq!(edit(&session, json!({ "action": "expire" })), "{}");
     assert_eq!(ask(&mut client, "mg a f t"), "HD f4294967295 t-1");
-    assert_eq!(view(&session)["flags"], u32::MAX);
+    assert_eq!(view(&session)["flags"], u32::MAX.to_string());
 }
 
 #[test]

@@ -39,6 +39,7 @@ pub mod snapshot_workload;
 pub mod store;
 pub mod strace;
 pub mod terminal;
+pub mod vault;
 pub mod witnesses;
 
 use std::io::Write as _;

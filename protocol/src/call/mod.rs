@@ -9,14 +9,15 @@
 //! ```
 //!
 //! From cluster version 7 on, a call in the log may name the database [`ETCD`], which no client can
-//! send. It holds a request of etcd's API (`src/etcd/FORMAT.md`).
+//! send. It holds a request of etcd's API (`src/etcd/FORMAT.md`). From version 9 on it may name
+//! [`CONSUL`], which marks a command whose client address or user a member has filled in.
 
 mod transaction;
 
 pub use transaction::{Check, Expected, Transaction, TransactionBuilder};
 
 use crate::error::DecodeError;
-use crate::limits::{DATABASES, ETCD, Limits, RESP_ARGS_MAX};
+use crate::limits::{CONSUL, DATABASES, ETCD, Limits, RESP_ARGS_MAX};
 
 const HEAD_BYTES: usize = 5;
 const LENGTH_BYTES: usize = 4;
@@ -85,17 +86,17 @@ impl<'a> Call<'a> {
         Call::decode_with(bytes, false)
     }
 
-    /// Like [`decode`](Call::decode), for a log entry, which may belong to the etcd keyspace.
+    /// Like [`decode`](Call::decode), for a log entry, which may name an internal database.
     #[inline]
     pub(crate) fn decode_entry(bytes: &'a [u8]) -> Result<Call<'a>, DecodeError> {
         Call::decode_with(bytes, true)
     }
 
     #[inline]
-    fn decode_with(bytes: &'a [u8], allows_etcd: bool) -> Result<Call<'a>, DecodeError> {
+    fn decode_with(bytes: &'a [u8], is_entry: bool) -> Result<Call<'a>, DecodeError> {
         let (&[database, c0, c1, c2, c3], mut rest) =
             bytes.split_first_chunk::<HEAD_BYTES>().ok_or(DecodeError::Truncated)?;
-        if database >= DATABASES && !(allows_etcd && database == ETCD) {
+        if database >= DATABASES && !(is_entry && matches!(database, ETCD | CONSUL)) {
             return Err(DecodeError::Invalid("database"));
         }
         let count = u32::from_le_bytes([c0, c1, c2, c3]) as usize;
@@ -138,6 +139,15 @@ impl<'a> Call<'a> {
         Call::encode(0, [name, message].into_iter(), out);
         out[0] = ETCD;
         Call { bytes: out }
+    }
+
+    /// Returns an encoded call in the database [`CONSUL`].
+    #[must_use]
+    pub fn encode_consul(words: &[&[u8]]) -> Vec<u8> {
+        let mut out = Vec::new();
+        Call::encode(0, words.iter().copied(), &mut out);
+        out[0] = CONSUL;
+        out
     }
 
     /// Whether the call belongs to the etcd keyspace, and not to the command table.

@@ -59,6 +59,12 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("bzpopmax", -3, Write, false, 5, &[keys(1, -2, 1)]),
     entry("bzpopmin", -3, Write, false, 5, &[keys(1, -2, 1)]),
     entry("cas", -4, Write, true, 2, &[keys(1, 1, 1)]),
+    entry("catalog", -2, Read, false, 9, &[]).with(&[
+        entry("help", 2, Read, false, 9, &[]),
+        entry("list", 2, Read, false, 9, &[]),
+        entry("register", 3, WriteAlone, true, 9, &[]),
+        entry("update", 3, WriteAlone, false, 9, &[]),
+    ]),
     entry("changes", -2, Read, false, 9, &[]).with(&[
         entry("help", 2, Read, false, 9, &[]),
         entry("keep", 5, Write, false, 9, &[]),
@@ -132,6 +138,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("resetstat", 2, Read, false, 2, &[]),
         entry("rewrite", 2, Read, false, 6, &[]),
         entry("set", -4, Read, false, 2, &[]),
+    ]),
+    entry("consul", -2, Read, false, 9, &[]).with(&[
+        entry("create", 4, WriteAlone, true, 9, &[]),
+        entry("destroy", 4, WriteAlone, false, 9, &[]),
+        entry("help", 2, Read, false, 9, &[]),
+        entry("remove", -8, WriteAlone, false, 9, &[keys(3, -1, 6)]),
+        entry("renew", 3, WriteAlone, false, 9, &[]),
+        entry("txn", -8, WriteAlone, true, 9, &[keys(3, -1, 6)]),
     ]),
     entry("copy", -3, Write, true, 2, &[keys(1, 1, 1), keys(2, 2, 1)]),
     entry("dbsize", 1, Read, false, 2, &[]),

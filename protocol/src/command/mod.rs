@@ -293,7 +293,9 @@ impl<'a> Command<'a> {
                 check_key(key, limits).and(check_value(value, limits))
             }),
             Op::DeleteMany(keys) => keys.iter().try_for_each(|key| check_key(key, limits)),
-            Op::Call(call) if call.is_etcd() => Err(DecodeError::Invalid("database")),
+            Op::Call(call) if call.database() >= crate::limits::DATABASES => {
+                Err(DecodeError::Invalid("database"))
+            }
             Op::Call(call) => crate::catalog::check_call(call, limits),
             Op::Transaction(transaction) => transaction
                 .calls(true)
@@ -443,6 +445,9 @@ impl<'a> Op<'a> {
             Op::OpenSession { .. } | Op::Membership(_) | Op::Noop => 1,
             Op::Remove(_) | Op::Raise { .. } => 2,
             Op::Call(call) if call.is_etcd() => crate::cluster_version::ETCD,
+            Op::Call(call) if call.database() == crate::limits::CONSUL => {
+                crate::cluster_version::RELEASE_0_1_3
+            }
             Op::Call(call) => cluster_version_of(*call),
             Op::Transaction(transaction) => {
                 let calls = transaction.calls(true).chain(transaction.calls(false));

@@ -7,13 +7,15 @@ use std::time::{Instant, SystemTime};
 use kvorum_client::{Connection, Reply, RequestId, Value};
 use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::Map;
-use kvorum_protocol::{ErrorCode, LogTimeMs, Request};
+use kvorum_protocol::{ErrorCode, LogTimeMs, Read, Request};
 use kvorum_storage::snapshot::{Export, Reader, Verified, verify_backup};
 
 use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, refuse_url};
 use crate::Error;
+use crate::access::USER_DEFAULT;
 use crate::backup::partial::{PartialFile, refuse_existing};
 use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
 use crate::migrate::live::export::{self as following, FollowFlags};
@@ -23,14 +25,17 @@ use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 
 const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` includes it";
+pub(super) const OMITS_CONSUL: &str =
+    "an export omits Consul's catalog and sessions; `kvorum backup` includes them";
 
 /// Export all keys and values as JSON lines, as an RDB file, or to a running Redis
 ///
 /// Writes a point-in-time copy of each group, one object per line: {"key":"k","value":"v"}. Bytes
 /// that are not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is
 /// in "database", and an expiry time in "expires_at_ms". A Memcached item can have "flags" and
-/// "stale". Locks and other leased keys are omitted unless --include-leased is given. The etcd
-/// keyspace is always omitted.
+/// "stale", and a Consul key "flags". Locks and other leased keys are omitted unless
+/// --include-leased is given. The etcd keyspace, and Consul's catalog and sessions, are always
+/// omitted.
 ///
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
 /// data that the RDB format cannot represent. Arrays need --redis-version 8.8.
@@ -227,7 +232,21 @@ fn download(
     if output.pairs == 0 && matches!(status(), Ok(Reply::Status(line)) if line.contains(" etcd=")) {
         warn(OMITS_ETCD);
     }
+    // Likewise, a named user may have no permission but `+export`.
+    let is_named = flags.options()?.login.is_some_and(|it| it.user() != USER_DEFAULT);
+    if (output.pairs == 0 || !is_named) && has_catalog(&mut connection, flags) {
+        warn(OMITS_CONSUL);
+    }
     Ok(())
+}
+
+fn has_catalog(connection: &mut Connection, flags: &ClientFlags) -> bool {
+    let mut call = Vec::new();
+    Call::encode(0, [&b"CATALOG"[..], b"LIST"].into_iter(), &mut call);
+    let request = Request::Read(Read::Call(Call::written(&call)));
+    let reply = connection.call(RequestHead::default(), &request, flags.deadline());
+    let Ok(Reply::Value { value, .. }) = reply else { return false };
+    matches!(Value::decode(&value), Some(Value::Bytes(catalog)) if !catalog.is_empty())
 }
 
 /// A verified backup file.
@@ -297,6 +316,9 @@ impl Snapshot {
 fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> Result<(), Error> {
     if snapshot.groups.iter().any(|group| group.etcd.is_some()) {
         warn(OMITS_ETCD);
+    }
+    if snapshot.groups.iter().any(|group| group.consul_records > 0) {
+        warn(OMITS_CONSUL);
     }
     let (now, mut lines) = (snapshot.now, Vec::new());
     snapshot.each_group(|reader, _, release| {

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
+use kvorum_migrate::consul::{Origin, is_export};
 use kvorum_migrate::files::Opened;
+use kvorum_migrate::ports::Options;
 use kvorum_migrate::target::{Counts, Mode};
 use kvorum_protocol::limits::DATABASES;
 
@@ -17,7 +19,7 @@ use crate::migrate::live::remote::RemoteFlags;
 use crate::output::counted;
 use crate::servers::{ClientFlags, invalid};
 
-/// Import keys from JSON, from the files of Redis or etcd, or from a running server
+/// Import keys from JSON, from the files of Redis, etcd or Consul, or from a running server
 ///
 /// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
 /// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
@@ -34,6 +36,10 @@ use crate::servers::{ClientFlags, invalid};
 ///
 /// From a running memcached, it copies the items with their flags and TTLs. It keeps existing keys,
 /// so the servers of a pool can be imported one after another.
+///
+/// From a running Consul, or from the output of `consul kv export`, it copies the keys with their
+/// flags, and keeps existing keys. Unless the URL has a prefix, it also adds the missing nodes,
+/// services and checks. The ACL token is the password, or else CONSUL_HTTP_TOKEN.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportFlags {
     #[command(flatten)]
@@ -42,7 +48,7 @@ pub(crate) struct ImportFlags {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Delete all keys and function libraries of the target before importing an AOF or a running
-    /// Redis; for memcached, delete only the keys of its database
+    /// Redis; for memcached, delete only the keys of its database; for Consul, only overwrite keys
     #[arg(long)]
     pub(crate) replace: bool,
     /// Add only missing keys and function libraries, and keep those that exist
@@ -61,14 +67,18 @@ pub(crate) struct ImportFlags {
     /// input
     #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
     file: Option<PathBuf>,
-    /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], memcached[s]://, or
-    /// etcd[s]:// with one or more comma-separated hosts
+    /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], memcached[s]://,
+    /// consul[s]://HOST[:PORT][/PREFIX], or etcd[s]:// with one or more comma-separated hosts
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "allow_truncated"])]
     from: Option<String>,
     /// Database for the items of a memcached [default: that of kvorum's Memcached port, or 15]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub(crate) memcached_database: Option<u8>,
+    /// Database for Consul's keys [default: that of kvorum's Consul port, or 0]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    pub(crate) consul_database: Option<u8>,
     #[command(flatten)]
     pub(crate) redis: RedisFlags,
     #[command(flatten)]
@@ -86,9 +96,49 @@ impl ImportFlags {
         }
     }
 
-    /// Returns the last line of a copy from a running Redis or memcached.
+    /// Returns the options for memcached or Consul, and rejects the flags of other sources.
+    pub(crate) fn port_options(
+        &self,
+        source: &str,
+        database: Option<u8>,
+    ) -> Result<Options, Error> {
+        let inapplicable = [
+            ("--follow", self.redis.follow),
+            ("--switch", self.redis.switch),
+            ("--scan", self.redis.scan),
+            ("--allow-truncated", self.allow_truncated),
+            ("--etcd-servers", !self.etcd.etcd_servers.is_empty()),
+        ];
+        if let Some((flag, _)) = inapplicable.into_iter().find(|&(_, is_set)| is_set) {
+            let reason = format!("it does not apply to an import from {source}");
+            return Err(Error::Usage(invalid(flag, &reason)));
+        }
+        Ok(Options {
+            database,
+            is_dry_run: self.dry_run,
+            replaces: self.replace,
+            ignores_memory_max: self.ignore_memory_max,
+        })
+    }
+
+    /// Fails if keys were skipped without the flag that accepts it.
+    pub(crate) fn check_unsupported(&self, unsupported: u64) -> Result<(), Error> {
+        if unsupported > 0 && !self.skip_unsupported {
+            let keys = counted(unsupported, "key", "keys");
+            let reason =
+                format!("{keys} cannot be imported; use --skip-unsupported to accept that");
+            return Err(Error::Command(reason.into()));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn verb(&self) -> &'static str {
+        if self.dry_run { "would import" } else { "imported" }
+    }
+
+    /// Returns the line about the keys of a copy from Redis, memcached or Consul.
     pub(crate) fn describe(&self, counts: Counts) -> String {
-        let verb = if self.dry_run { "would import" } else { "imported" };
+        let verb = self.verb();
         format!("{verb} {}{}", counted(counts.keys - counts.kept_keys, "key", "keys"), kept(counts))
     }
 }
@@ -103,14 +153,23 @@ pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
     {
         return Err(Error::Usage(invalid("--memcached-database", "it needs --from memcached://")));
     }
+    let not_consul = || Err(Error::Usage(invalid("--consul-database", "the source is not Consul")));
     let path = match (&flags.file, &flags.from) {
         (Some(path), _) => path,
+        (None, Some(url)) if live::consul::is_url(url) => {
+            return live::consul::import_running(flags, url);
+        }
+        _ if flags.consul_database.is_some() => return not_consul(),
         (None, Some(url)) => return live::import_from(flags, url),
         (None, None) => return live::redis::finish(flags),
     };
     refuse_url(path, "--from")?;
     let meter = Meter::default();
-    match Opened::open(path, meter.counter()).map_err(|error| Error::Command(error.into()))? {
+    let mut opened = Opened::open(path, meter.counter()).map_err(live::failed)?;
+    let is_consul = if let Opened::Other(input) = &mut opened { is_export(input) } else { false };
+    match opened {
+        Opened::Other(input) if is_consul => live::consul::import(flags, Origin::Export(input)),
+        _ if flags.consul_database.is_some() => not_consul(),
         Opened::Etcd(file) => live::etcd::import_file(flags, path, file),
         _ if !flags.etcd.etcd_servers.is_empty() => {
             Err(Error::Usage(invalid("--etcd-servers", "the file is not an etcd snapshot")))
@@ -118,7 +177,7 @@ pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
         Opened::Redis(files) => import_redis::import(flags, path, files, &meter),
         Opened::Other(_) if flags.replace => Err(Error::Usage(clap::Error::raw(
             ErrorKind::ArgumentConflict,
-            "--replace applies only to an AOF and to --from",
+            "--replace applies only to an AOF, to Consul's export and to --from",
         ))),
         Opened::Other(input) => json::import(flags, path, input),
     }

@@ -1,5 +1,5 @@
 //! `kvorum export`, `import` and `recover`: keys and values, as JSON or in Redis's formats.
-//! `live` works with a running Redis, etcd or memcached, and `config` converts a `redis.conf`.
+//! `live` works with a running server of another kind, and `config` converts a `redis.conf`.
 
 mod collections;
 pub(super) mod config;
@@ -33,9 +33,11 @@ const STANDARD: &str = "-";
 /// Rejects a server's URL in place of a file, and names the `flag` that takes one.
 fn refuse_url(file: &Path, flag: &str) -> Result<(), Error> {
     match file.to_string_lossy().split_once("://") {
-        Some(("redis" | "rediss" | "etcd" | "etcds" | "memcached" | "memcacheds", _)) => {
-            Err(Error::Usage(invalid("FILE", &format!("for a running server, use {flag} URL"))))
-        }
+        Some((
+            "redis" | "rediss" | "etcd" | "etcds" | "memcached" | "memcacheds" | "consul"
+            | "consuls",
+            _,
+        )) => Err(Error::Usage(invalid("FILE", &format!("for a running server, use {flag} URL")))),
         _ => Ok(()),
     }
 }

@@ -10,7 +10,7 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::Value;
 
 use crate::client::time;
-use crate::migrate::part::Part;
+use crate::migrate::part::{Part, unsigned};
 
 /// The longest text that can be a pair: each byte of it as `\u0000`.
 pub(super) const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 256;
@@ -49,10 +49,10 @@ pub(super) struct Pair {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Content {
     String(Vec<u8>),
-    /// A string with the attributes of a Memcached item.
+    /// A string with the attributes of a Memcached item or a Consul key.
     Item {
         value: Vec<u8>,
-        flags: u32,
+        flags: u64,
         is_stale: bool,
     },
     Collection(Part),
@@ -155,7 +155,12 @@ impl<'de> Visitor<'de> for PairVisitor {
                 }
                 "flags" | "stale" => {
                     let is_duplicate = match name.as_str() {
-                        "flags" => flags.replace(map.next_value::<u32>()?).is_some(),
+                        "flags" => {
+                            let invalid = || M::Error::custom("flags must be a number of 64 bits");
+                            flags
+                                .replace(unsigned(&map.next_value()?).ok_or_else(invalid)?)
+                                .is_some()
+                        }
                         _ => is_stale.replace(map.next_value::<bool>()?).is_some(),
                     };
                     if is_duplicate {
@@ -303,7 +308,7 @@ mod tests {
             (br#"{"value":"v"}"#, "missing key"),
             (br#"{"key":"k","value":"v","offset":0}"#, "a string cannot have an offset"),
             (br#"{"key":"k","set":[],"flags":1}"#, "only a string can have flags"),
-            (br#"{"key":"k","value":"v","flags":4294967296}"#, "expected u32"),
+            (br#"{"key":"k","value":"v","flags":-1}"#, "a number of 64 bits"),
             (br#"{"key":"k","set":[],"total":0}"#, "missing offset"),
             (br#"{"key":"k","stream":[{"id":"*","fields":[["a","b"]]}]}"#, "element 1 of stream"),
             (br#"{"key":"k","stream":[{"id":"1-0","fields":[]}]}"#, "element 1 of stream"),

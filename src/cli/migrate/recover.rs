@@ -409,6 +409,9 @@ fn warn_of(flags: &RecoverFlags, omitted: &Shared) {
         let keys = counted(omitted.leased, "lock or leased key", "locks or leased keys");
         warn(format_args!("skipped {keys}"));
     }
+    if omitted.consul > 0 && !flags.has_filter() {
+        warn("skipped Consul's catalog; kvorum restore recovers it in a new cluster");
+    }
     if omitted.etcd > 0 && !flags.has_filter() {
         warn("skipped the etcd keyspace; kvorum restore recovers it in a new cluster");
     }

@@ -7,7 +7,7 @@ use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb;
 use kvorum_core::SnapshotHead;
 use kvorum_migrate::files::Name;
-use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES};
+use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES};
 use kvorum_protocol::shards::{Map, SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 use kvorum_state::metadata::StateMetadata;
@@ -15,7 +15,7 @@ use kvorum_state::store::leases::id_of;
 use kvorum_state::store::{EncodedItem, Form};
 use kvorum_storage::snapshot::{Chunk, Reader};
 
-use super::export::{ExportFlags, Snapshot};
+use super::export::{ExportFlags, OMITS_CONSUL, Snapshot};
 use crate::Error;
 use crate::output::{counted, warn};
 
@@ -57,6 +57,9 @@ pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Er
     }
     if all.flagged > 0 {
         warn(format_args!("{} ({})", rdb::Loss::Flags, counted(all.flagged, "key", "keys")));
+    }
+    if all.consul > 0 {
+        warn(OMITS_CONSUL);
     }
     if all.etcd > 0 {
         warn("omitted the data of the etcd API, which Redis cannot represent");
@@ -100,7 +103,8 @@ pub(super) struct Shared {
     pub(super) leased: u64,
     pub(super) expired: u64,
     pub(super) etcd: u64,
-    /// The number of strings with Memcached flags.
+    pub(super) consul: u64,
+    /// The number of strings with Memcached or Consul flags.
     flagged: u64,
 }
 
@@ -208,6 +212,7 @@ impl<'a> Values<'a> {
     fn place(&mut self, item: &EncodedItem<'_>) -> Option<Place> {
         let fields = &item.fields;
         self.all.etcd += u64::from(fields.database == ETCD);
+        self.all.consul += u64::from(fields.database == CONSUL);
         let database = self.metadata.database_at(fields.database)?;
         if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(item.key)))
             || !(self.selects)(database, item.key)

@@ -116,7 +116,7 @@ fn check(store: &Store<'_>, layout: &Layout, reports: &Reports, force: bool) -> 
     let planned = layout.moves();
     check_memory(&planned, layout, reports)?;
     check_versions(store, &planned, reports, force)?;
-    if !force && !planned.is_empty() && store.map.epoch() == 0 {
+    if !force && !planned.is_empty() && !store.map.is_split() {
         check_applications(store)?;
     }
     Ok(())
@@ -373,6 +373,18 @@ fn check_applications(store: &Store<'_>) -> Result<(), Error> {
     let mut clients: Vec<String> = statuses.flat_map(|status| status.unaware_clients).collect();
     clients.sort_unstable();
     clients.dedup();
+    if clients.iter().any(|it| it.ends_with("kind=consul")) {
+        return Err(Error::Refused(
+            "group 1 has --consul-listen, whose keys and locks fail once the slots are divided; \
+             give the Consul clients a cluster of their own, or if they use only the catalog and \
+             DNS, run the `kvorum shard` command with --force"
+                .to_owned(),
+        ));
+    }
+    // The other clients have been through a split before.
+    if store.map.epoch() > 0 {
+        return Ok(());
+    }
     // The current Rust client starts to route at the split, but looks like an old one before it.
     let binary = clients.extract_if(.., |it| it.ends_with("kind=binary"));
     let host = |line: String| Some(line.strip_prefix("addr=")?.split(' ').next()?.to_owned());

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
-use kvorum_commands::{CommandNumber, Observed, Spelled, matches};
+use kvorum_commands::{CommandNumber, Observed, Spelled, consul, matches};
 use kvorum_etcd::messages::{DeleteRangeRequest, Operation, PutRequest, TxnRequest};
 use kvorum_etcd::{KeyRange, Write as EtcdWrite};
 use kvorum_protocol::command::{Call, Reason};
@@ -16,6 +16,7 @@ use kvorum_protocol::resp::{Args, Arguments};
 use kvorum_protocol::text::Escaped;
 use kvorum_protocol::{Batch, ClusterId, Command, LogIndex, LogTimeMs, Op, Request};
 use kvorum_storage::archive::{Coverage, Point, Rfc3339};
+use kvorum_storage::wal::catalog_names;
 use serde_json::{Value, json};
 
 use super::{TIME_HELP, open_catalog, parse_time, print_fields};
@@ -86,13 +87,13 @@ fn command_name(text: &str) -> Result<String, &'static str> {
 struct Action<'a> {
     /// The name in the command table, such as `acl|setuser`.
     name: &'static str,
-    /// `None` in the etcd keyspace.
+    /// `None` in the etcd keyspace, and for Consul's catalog and sessions.
     database: Option<u8>,
     /// The keys, or the users or settings that the command names.
     keys: Vec<&'a [u8]>,
     /// The SHA-1 of a script or the name of a function.
     script: Option<&'a [u8]>,
-    /// The end of the range of etcd keys that starts with the key; empty for a single key.
+    /// The end of the range of keys that starts with the key; empty for a single key.
     range_end: &'a [u8],
 }
 
@@ -121,7 +122,10 @@ impl<'a> Action<'a> {
         let name = observed.name().unwrap_or("unknown");
         let is_named = name.starts_with("evalsha") || name.starts_with("fcall");
         let script = is_named.then(|| args.get(1));
-        Action { script, ..Action::new(name, Some(database), observed.names()) }
+        Action {
+            script,
+            ..Action::new(name, Some(database).filter(|it| *it < DATABASES), observed.names())
+        }
     }
 }
 
@@ -129,6 +133,7 @@ impl<'a> Action<'a> {
 fn each_action(command: Command<'_>, args: &mut Args, visit: Visit<'_>) -> io::Result<()> {
     match command.op {
         Op::Call(call) if call.is_etcd() => each_etcd_action(call, visit),
+        Op::Call(call) => each_call_action(call, args.load(call), visit),
         Op::Transaction(transaction) => {
             let mut calls = transaction.calls(true).chain(transaction.calls(false));
             calls.try_for_each(|call| visit(&Action::of(args.load(call), call.database())))
@@ -144,6 +149,28 @@ fn each_action(command: Command<'_>, args: &mut Args, visit: Visit<'_>) -> io::R
             Spelled::Transaction(_) | Spelled::Nothing => Ok(()),
         },
     }
+}
+
+/// Calls `visit` for a command, or for each operation of a Consul transaction that can change keys.
+fn each_call_action(call: Call<'_>, args: Arguments<'_>, visit: Visit<'_>) -> io::Result<()> {
+    let action = Action::of(args, call.database());
+    if let Some(names) = catalog_names(call) {
+        return visit(&Action::new(
+            action.name,
+            None,
+            names.iter().map(String::as_bytes).collect(),
+        ));
+    }
+    if !matches!(action.name, "consul|txn" | "consul|remove") {
+        return visit(&action);
+    }
+    let operations = consul::Operation::parse_all(args).unwrap_or_default();
+    operations.iter().filter(|it| it.verb.writes()).try_for_each(|operation| {
+        let key = operation.key.as_bytes();
+        // No key of a Consul client has this byte, which is not UTF-8.
+        let end = if operation.verb.is_tree() { [key, b"\xff"].concat() } else { Vec::new() };
+        visit(&Action { keys: vec![key], range_end: &end, ..action })
+    })
 }
 
 /// Calls `visit` for each operation of an etcd request that can change keys or their history.

@@ -64,7 +64,8 @@ fn advanced_name(call: Call<'_>) -> Option<&[u8]> {
 
 /// Returns whether a command changes keys or functions. The end of a lease counts as expiry.
 pub(crate) fn changes_data(row: &CommandSpec) -> bool {
-    let is_of_leases = matches!(row.about.role, Role::GrantsLease | Role::UsesLeases(_));
+    let is_of_leases =
+        matches!(row.about.role, Role::GrantsLease | Role::UsesLeases(_) | Role::UsesConsulSession);
     let names_data = !row.about.keys.is_empty() || row.about.reach == Reach::Also(Target::Flush);
     row.has(Flag::Write) && (names_data || !(is_of_leases || row.has(Flag::Admin)))
 }

@@ -95,7 +95,7 @@ pub enum Content {
     Absent,
     /// The bytes are the string.
     String,
-    /// Like `String`, for one with Memcached's flags. The record omits them.
+    /// Like `String`, for one with Memcached or Consul flags. The record omits them.
     FlaggedString,
     /// The bytes are the packed collection.
     Packed(CollectionKind),

@@ -5,6 +5,7 @@ pub(crate) mod array;
 mod budget;
 pub mod changes;
 pub(crate) mod collection;
+pub(crate) mod consul;
 pub(crate) mod databases;
 pub(crate) mod dump;
 pub(crate) mod expiry;

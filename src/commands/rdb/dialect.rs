@@ -36,7 +36,7 @@ pub enum Loss {
     DisputedLength,
     /// The value is an array. Its payload is not valid, and the key must be left out.
     Arrays,
-    /// A string is written without its Memcached flags.
+    /// A string is written without its Memcached or Consul flags.
     Flags,
 }
 
@@ -45,7 +45,9 @@ impl fmt::Display for Loss {
         f.write_str(match self {
             Loss::FieldTtls => "hash fields lose their TTLs, which need Redis 7.4",
             Loss::Arrays => "arrays are left out, because they need Redis 8.8",
-            Loss::Flags => "Memcached items lose their flags, which Redis cannot store",
+            Loss::Flags => {
+                "Memcached items and Consul keys lose their flags, which Redis cannot store"
+            }
             Loss::DisputedLength => {
                 "a stream has a name or value of exactly 16378 or 2097146 bytes, which is written \
                  as Redis 7.0 does and crashes Redis 8.8 and Valkey 9 when they read it"

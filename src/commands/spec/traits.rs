@@ -40,6 +40,12 @@ pub enum Role {
     UsesLeases(usize),
     /// Lists the leases of the calling user.
     ListsLeases,
+    /// The argument before each key is a [`Verb`](crate::consul::Verb), which determines its use.
+    UsesKeysByVerb,
+    /// Creates, renews or ends a session of a Consul client.
+    UsesConsulSession,
+    /// Changes Consul's catalog. `-@write` denies it, although `+@write` does not grant it.
+    WritesCatalog,
 }
 
 /// The parts of a sharded store that a command touches.

@@ -198,6 +198,8 @@ pub struct LocalSettings {
     pub machine_memory: Option<MachineMemory>,
     /// The database of the Memcached port, if there is one.
     pub memcached_database: Option<u8>,
+    /// The database of the Consul port, if there is one.
+    pub consul_database: Option<u8>,
 }
 
 impl Default for LocalSettings {
@@ -208,6 +210,7 @@ impl Default for LocalSettings {
             tuning: BTreeMap::new(),
             machine_memory: None,
             memcached_database: None,
+            consul_database: None,
         }
     }
 }

@@ -108,6 +108,9 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "process_id:{}\r\n", server.process_id)?;
     write!(text, "run_id:{}\r\n", server.run_id)?;
     write!(text, "tcp_port:{}\r\n", server.tcp_port)?;
+    if let Some(database) = facts.settings.consul_database {
+        write!(text, "consul_database:{database}\r\n")?;
+    }
     if let Some(database) = facts.settings.memcached_database {
         write!(text, "memcached_database:{database}\r\n")?;
     }

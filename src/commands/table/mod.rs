@@ -73,6 +73,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     admin::sentinel::ROWS,
     data::import::ROWS,
     data::memcached::ROWS,
+    data::consul::ROWS,
     data::changes::ROWS,
     data::shards::ROWS,
     data::array::ROWS,

@@ -197,6 +197,14 @@ impl Machine {
         }
     }
 
+    /// Whether a database has an ordered index. If not, starts building it.
+    pub fn orders_keys(&mut self, database: u8) -> bool {
+        let State { store, metadata, history, .. } = &mut self.state;
+        // The client may watch from the version of its listing.
+        history.expect_watches();
+        store.order(metadata.db_index(database))
+    }
+
     /// Whether the cluster is neither sharded nor holds any data.
     #[must_use]
     pub fn is_blank(&self) -> bool {
@@ -211,13 +219,7 @@ fn credentials_of(store: &Store) -> (u64, u64) {
 }
 
 fn has_order_of(machine: &mut Machine, call: Call<'_>) -> bool {
-    if !lists_keys(call) {
-        return true;
-    }
-    let State { store, metadata, history, .. } = &mut machine.state;
-    // The client may watch from the version of this listing.
-    history.expect_watches();
-    store.order(metadata.db_index(call.database()))
+    !lists_keys(call) || machine.orders_keys(call.database())
 }
 
 // Access to the etcd keyspace. Its writes are ordinary writes.

@@ -5,18 +5,15 @@
 
 mod source;
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _};
-use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use kvorum_client::Client;
-use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 use kvorum_protocol::limits::DATABASES;
 
-use crate::files::{Bytes, Name};
-use crate::groups::Groups;
+use crate::files::Name;
+use crate::ports::{FLAGS_BYTES, Options, Port, check_memory, server_info};
 use crate::redis::{Endpoint, Error};
 use crate::target::{Counts, Mode, Target, key_memory};
 use crate::{Notify, unix_time_ms};
@@ -26,21 +23,7 @@ use source::{Fetched, Listed, Source};
 const PAGE_ITEMS: usize = 128;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// The memory for the flags of an item. The dump does not show which items have any.
-const FLAGS_BYTES: u64 = 32;
-
-/// The options of [`copy`].
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// The database, if the user has chosen one.
-    pub database: Option<u8>,
-    /// Reads and checks the items without writing them.
-    pub is_dry_run: bool,
-    /// Empties the database first. Otherwise, its keys are kept.
-    pub replaces: bool,
-    /// Imports although the target may run out of memory or evict keys.
-    pub ignores_memory_max: bool,
-}
+const PORT: Port = Port { name: "Memcached", database_default: DATABASES - 1 };
 
 /// The result of a copy. Each listed item is in one of the counts.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,8 +51,12 @@ pub fn copy(
 ) -> Result<Summary, Error> {
     let mut source = Source::connect(endpoint)?;
     let writes = source.writes()?;
-    let mut target = connect(client, options)?;
-    let database = choose_database(client, options.database, notify)?;
+    let mut target = PORT.connect(client)?;
+    if options.is_dry_run {
+        target = target.with_mode(Mode::DryRun { keeps_existing: true });
+        target.rehearse(false)?;
+    }
+    let database = PORT.database(client, options.database, notify)?;
     let (list, total) = list(&mut source, &target, options, notify)?;
     if options.replaces {
         target.command(database, &[b"MCFLUSH"])?;
@@ -90,55 +77,6 @@ pub fn copy(
     Ok(summary)
 }
 
-/// Checks that the target can serve Memcached's clients.
-fn connect(client: &Client, options: Options) -> Result<Target, Error> {
-    let groups = Groups::of(client)?;
-    if groups.map().is_some_and(|map| map.is_split()) {
-        return Err(Error::fatal(
-            "the target's keys are divided among several groups, so it cannot serve Memcached \
-             clients; import into an independent cluster",
-        ));
-    }
-    let mut target = Target::connect(groups)?;
-    let version = target.cluster_version();
-    if !Rules::of(version).includes(RELEASE_0_1_3) {
-        return Err(Error::fatal(format!(
-            "Memcached items need cluster version {RELEASE_0_1_3}, and the target has {version}; \
-             upgrade all members, and remove --hold-cluster-version"
-        )));
-    }
-    target.check_writable()?;
-    if options.is_dry_run {
-        target = target.with_mode(Mode::DryRun { keeps_existing: true });
-        target.rehearse(false)?;
-    }
-    Ok(target)
-}
-
-/// Returns the database that the Memcached ports serve. Any of the members may have one.
-fn choose_database(client: &Client, chosen: Option<u8>, notify: Notify<'_>) -> Result<u8, Error> {
-    let served = |server| server_info(client, server, "memcached_database:");
-    let members = client.members()?.members;
-    let all: BTreeSet<u8> = members.members().iter().filter_map(|it| served(&it.client)).collect();
-    match (chosen, all.first()) {
-        (Some(database), _) if all.is_empty() || all.contains(&database) => Ok(database),
-        (None, Some(&database)) if all.len() == 1 => Ok(database),
-        (None, None) => {
-            let database = DATABASES - 1;
-            notify(&format!(
-                "no member reports a Memcached port to this user in INFO; using database \
-                 {database}, the default of --memcached-database"
-            ));
-            Ok(database)
-        }
-        _ => Err(Error::fatal(format!(
-            "the target's Memcached ports serve database {}; give all nodes and this command the \
-             same --memcached-database",
-            all.iter().map(u8::to_string).collect::<Vec<_>>().join(" and ")
-        ))),
-    }
-}
-
 /// Returns the source's dump and the number of its items. Checks that they fit in the target.
 fn list(
     source: &mut Source,
@@ -151,23 +89,12 @@ fn list(
     source.dump(notify, |line, Listed { key, has_ttl, value_bytes }| {
         items += 1;
         if value_bytes <= target.limits().value_bytes_max {
+            // The dump does not show which items have flags.
             needed += key_memory(&key, has_ttl, value_bytes as u64) + FLAGS_BYTES;
         }
         writeln!(file, "{line}").map_err(spool_error)
     })?;
-    if target.capacity().memory.is_none() {
-        notify("cannot check --memory-max, because the user may not run INFO");
-    }
-    for memory in target.capacity().limited() {
-        let free = memory.max.saturating_sub(memory.used);
-        if needed > free && !options.ignores_memory_max {
-            let (needed, free) = (Bytes(needed), Bytes(free));
-            return Err(Error::fatal(format!(
-                "the items may need {needed}, but only {free} of --memory-max are free; raise \
-                 it, or use --ignore-memory-max if the target already has most of them"
-            )));
-        }
-    }
+    check_memory(target, needed, options, notify)?;
     // Seeking flushes the buffer.
     file.rewind().map_err(spool_error)?;
     Ok((file.into_parts().0, items))
@@ -235,13 +162,6 @@ fn next_page(lines: impl Iterator<Item = io::Result<String>>) -> Result<Vec<List
 fn time_of(client: &Client) -> Result<Duration, Error> {
     let time = client.leader()?.and_then(|it| server_info(client, &it, "server_time_usec:"));
     Ok(Duration::from_micros(time.unwrap_or_else(|| 1000 * unix_time_ms())))
-}
-
-/// Returns a field of `INFO server`, unless the member is unreachable or denies the command.
-fn server_info<T: FromStr>(client: &Client, server: &str, prefix: &str) -> Option<T> {
-    let info = client.ask_server(server, &["INFO", "server"]).ok()?;
-    let mut lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
-    lines.find_map(|line| line.strip_prefix(prefix)?.parse().ok())
 }
 
 fn spool_error(error: io::Error) -> Error {

@@ -30,6 +30,27 @@ pub struct SettingFlags {
     #[arg(long, value_name = "N", help_heading = "Network")]
     pub memcached_database: Option<String>,
 
+    /// Address for Consul's HTTP API, usually with port 8500 [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
+    pub consul_listen: Option<String>,
+
+    /// Address for DNS queries about services, usually with port 8600 [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
+    pub dns_listen: Option<String>,
+
+    /// Database of Consul's keys; the same on all nodes [default: 0]
+    #[arg(long, value_name = "N", help_heading = "Consul")]
+    pub consul_database: Option<String>,
+
+    /// Name of the datacenter in Consul's API and in DNS [default: dc1]
+    #[arg(long, value_name = "NAME", help_heading = "Consul")]
+    pub consul_datacenter: Option<String>,
+
+    /// Networks that HTTP and TCP checks may connect to, besides the address that registered them
+    /// [default: none]
+    #[arg(long, value_name = "CIDR,...", help_heading = "Consul")]
+    pub consul_check_networks: Option<String>,
+
     /// Let clients of --sentinel-listen find the leader without authentication [default: false]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = "Security")]
@@ -119,6 +140,7 @@ impl SettingFlags {
             hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
             etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
             machine_secret_file machine_group machine_members memcached_listen memcached_database
+            consul_listen dns_listen consul_database consul_datacenter consul_check_networks
         };
         base.into_iter().chain(own).collect()
     }

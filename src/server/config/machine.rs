@@ -69,13 +69,15 @@ impl MachineSettings {
         }
         let base = Settings::new(&raw, limits)?.base;
         let groups = count(&raw, "groups", GROUPS_MAX as u64)?.unwrap_or(1);
-        given(&raw, "memcached_listen", |_| match groups {
-            1 => Ok(()),
-            _ => Err(format!(
-                "possible with --groups {groups}, because Memcached clients cannot follow \
-                 redirects; use --groups 1, and scale with independent clusters"
-            )),
-        })?;
+        for (key, protocol) in [("memcached_listen", "Memcached"), ("consul_listen", "Consul")] {
+            given(&raw, key, |_| match groups {
+                1 => Ok(()),
+                _ => Err(format!(
+                    "possible with --groups {groups}, because {protocol} clients cannot follow \
+                     redirects; use --groups 1, and scale with independent clusters"
+                )),
+            })?;
+        }
         let repair_after = given(&raw, "repair_after", value::retention)?;
         let policy = Policy {
             groups,

@@ -26,7 +26,7 @@ pub use kvorum_storage::Fsync;
 pub use machine::{MachineSettings, Supervised};
 pub use raw::RawConfig;
 pub use relaxed::Relaxed;
-pub use settings::{EtcdSettings, MemcachedSettings, RedisSettings, Settings};
+pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};
 pub use suggest::{closest_name, setting_of_redis};
 pub use value::{is_wildcard, name as parse_name};
 
@@ -465,6 +465,8 @@ impl Config {
         let [cluster, sentinel, etcd] = [&self.cluster_port, &self.sentinel_port, &self.etcd_port]
             .map(|port| port.as_ref().map(|port| port.listen.as_str()));
         let memcached = given(raw, "memcached_listen", value::address)?;
+        let consul = given(raw, "consul_listen", value::address)?;
+        let dns = given(raw, "dns_listen", value::address)?;
         let mut used = vec![Some(listen), self.peer_listen.as_deref()];
         for (key, purpose, address) in [
             ("resp_listen", "RESP", self.resp_listen.as_deref()),
@@ -473,6 +475,8 @@ impl Config {
             ("sentinel_listen", "Sentinel clients", sentinel),
             ("etcd_listen", "etcd clients", etcd),
             ("memcached_listen", "Memcached clients", memcached.as_deref()),
+            ("consul_listen", "Consul clients", consul.as_deref()),
+            ("dns_listen", "DNS", dns.as_deref()),
             ("cluster_listen", "cluster clients", cluster.filter(|cluster| *cluster != listen)),
         ] {
             if let Some(address) = address.filter(|address| !address.ends_with(":0"))

@@ -1,5 +1,6 @@
 //! All settings of a node: the released [`Config`], and the settings added since.
 
+use kvorum_consul::target::Networks;
 use kvorum_etcd::limits::Limits;
 use kvorum_protocol::limits::{DATABASES, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
 
@@ -22,6 +23,8 @@ pub struct Settings {
     pub etcd: EtcdSettings,
     /// The settings of the Memcached port, if there is one.
     pub memcached: Option<MemcachedSettings>,
+    /// The settings for Consul clients.
+    pub consul: ConsulSettings,
     /// Whether a single node keeps less than [`Config::history_bytes`] until its first watch or
     /// `LIST`.
     pub reduces_history: bool,
@@ -75,14 +78,57 @@ pub struct MemcachedSettings {
 
 impl MemcachedSettings {
     fn new(raw: &RawConfig) -> Result<Option<MemcachedSettings>, ConfigError> {
-        let last = DATABASES - 1;
-        let parse = |word: &str| {
-            word.parse().ok().filter(|it| *it <= last).ok_or(format!("a number from 0 to {last}"))
-        };
         // `flush_all` empties the database, so the default is far from those of Redis clients.
-        let database = given(raw, "memcached_database", parse)?.unwrap_or(last);
+        let database = given(raw, "memcached_database", database)?.unwrap_or(DATABASES - 1);
         let listen = given(raw, "memcached_listen", value::address)?;
         Ok(listen.map(|listen| MemcachedSettings { listen, database }))
+    }
+}
+
+fn database(word: &str) -> Result<u8, String> {
+    word.parse()
+        .ok()
+        .filter(|it| *it < DATABASES)
+        .ok_or(format!("a number from 0 to {}", DATABASES - 1))
+}
+
+/// The settings for Consul clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsulSettings {
+    /// The address of the HTTP API.
+    pub listen: Option<String>,
+    /// The address for DNS.
+    pub dns_listen: Option<String>,
+    /// The database of the keys.
+    pub database: u8,
+    /// The name of the datacenter, in lower case.
+    pub datacenter: String,
+    pub(crate) check_networks: Networks,
+}
+
+impl Default for ConsulSettings {
+    fn default() -> ConsulSettings {
+        ConsulSettings::new(&RawConfig::default()).expect("the defaults are valid")
+    }
+}
+
+impl ConsulSettings {
+    fn new(raw: &RawConfig) -> Result<ConsulSettings, ConfigError> {
+        let label = |word: &str| {
+            let is_plain = word.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+            match is_plain && (1..64).contains(&word.len()) {
+                true => Ok(word.to_ascii_lowercase()),
+                false => Err("a name of up to 63 letters, digits, hyphens and underscores".into()),
+            }
+        };
+        Ok(ConsulSettings {
+            listen: given(raw, "consul_listen", value::address)?,
+            dns_listen: given(raw, "dns_listen", value::address)?,
+            database: given(raw, "consul_database", database)?.unwrap_or(0),
+            datacenter: given(raw, "consul_datacenter", label)?.unwrap_or("dc1".into()),
+            check_networks: given(raw, "consul_check_networks", str::parse)?.unwrap_or_default(),
+        })
     }
 }
 
@@ -143,6 +189,7 @@ impl Settings {
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
             memcached: MemcachedSettings::new(raw)?,
+            consul: ConsulSettings::new(raw)?,
             supervised,
             reduces_history: raw.get("history_bytes").is_none(),
             base,
@@ -154,13 +201,14 @@ impl Settings {
 
 impl From<Config> for Settings {
     fn from(base: Config) -> Settings {
-        let (redis, etcd) = Default::default();
+        let (redis, etcd, consul) = Default::default();
         Settings {
             base,
             hold_cluster_version: None,
             redis,
             etcd,
             memcached: None,
+            consul,
             reduces_history: false,
             supervised: None,
         }

@@ -45,9 +45,9 @@ impl Connection {
             return Some(Served { consumed: 0, pause });
         };
         self.tls_state = TlsState::Settled;
-        let uses_http = self.frontend.service().is_some_and(|it| it.borrow().uses_http());
+        let offers_http_2 = self.frontend.service().is_some_and(|it| it.borrow().offers_http_2());
         let pause = match &turn.server.tls {
-            Some(tls) if begins_tls => match tls.accept(first, uses_http) {
+            Some(tls) if begins_tls => match tls.accept(first, offers_http_2) {
                 Ok(session) => {
                     self.stream.secure(session);
                     self.tls_state = TlsState::Handshake;

@@ -61,6 +61,7 @@ const FILES: &[(&str, &str)] = page_files![
     "purge.js",
     "route.js",
     "search.js",
+    "services.js",
     "string.js",
     "text.js",
     "tree.js",
@@ -98,6 +99,8 @@ pub fn open(
         clients: to_clients,
         etcd: to_etcd,
         memcached_database: settings.memcached.as_ref().map(|port| port.database),
+        consul_database: settings.consul.listen.as_ref().map(|_| settings.consul.database),
+        has_catalog: settings.consul.listen.is_some() || settings.consul.dns_listen.is_some(),
         map: map.clone(),
         tls: tls_of(config)
             .map(|it| ClientFiles { authority: it.authority, identity: it.identity }),

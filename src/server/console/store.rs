@@ -41,6 +41,10 @@ pub struct Network {
     pub etcd: Option<LocalConnector>,
     /// The database of this node's Memcached port, if it has one.
     pub memcached_database: Option<u8>,
+    /// The database of this node's Consul port, if it has one.
+    pub consul_database: Option<u8>,
+    /// Whether this node serves Consul's catalog, by HTTP or DNS.
+    pub has_catalog: bool,
     /// The groups.
     pub map: PublishedMap,
     /// The TLS settings for other groups.

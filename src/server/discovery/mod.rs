@@ -23,8 +23,8 @@ use crate::config::{Config, is_wildcard};
 use crate::peer::Peers;
 
 pub use records::{
-    Addresses, etcd_address, full_members, has_stalled, request_transfer, store_token_key,
-    token_key,
+    Addresses, etcd_address, full_members, has_stalled, request_transfer, runs_consul_checks,
+    store_token_key, token_key,
 };
 
 /// The interval at which a node checks the records and the reachability of the other members.
@@ -55,8 +55,8 @@ pub struct Discovery {
     executed_change: LogIndex,
     /// The key for tokens that this process stores if the member has none.
     token_key: Option<u128>,
-    /// The member and the database in the last warning about `--memcached-database`.
-    other_memcached_database: Option<(NodeId, u8)>,
+    /// The member and the database in the last warning about each port's database.
+    other_databases: [Option<(NodeId, u8)>; 2],
 }
 
 impl Discovery {
@@ -129,7 +129,7 @@ pub fn check(recorder: &mut Recorder<'_>) -> Vec<Event> {
     discovery.leaderless_since = None;
     let previous = discovery.last_leader.replace(leader);
     records::advertise(recorder);
-    records::compare_memcached_databases(recorder);
+    records::compare_databases(recorder);
     records::execute_transfer(recorder);
     member_changes::execute(recorder);
     collect_events(recorder, previous)

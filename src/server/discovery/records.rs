@@ -31,6 +31,8 @@ pub struct Addresses<S = String> {
     pub etcd: Option<S>,
     /// The database of the Memcached port.
     pub memcached_database: Option<u8>,
+    /// The database of the Consul port.
+    pub consul_database: Option<u8>,
     /// Whether the member has stepped down because of its disk since it started.
     pub has_stalled: bool,
     /// Whether the member has an etcd port, and is at its memory limit.
@@ -49,6 +51,7 @@ impl<'a> Addresses<&'a str> {
             sentinel: sentinel.as_deref(),
             etcd: etcd.as_deref(),
             memcached_database: directory.discovery.own.memcached_database,
+            consul_database: directory.discovery.own.consul_database,
             has_stalled: *has_stalled,
             is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
         }
@@ -62,18 +65,28 @@ impl<'a> Addresses<&'a str> {
             sentinel: find("sentinel="),
             etcd: find("etcd="),
             memcached_database: find("memcached_database=").and_then(|it| it.parse().ok()),
+            consul_database: find("consul_database=").and_then(|it| it.parse().ok()),
             has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
         }
     }
 
+    /// Returns the flags that must be equal on all members with their port, and their values.
+    fn databases(self) -> [(&'static str, Option<u8>); 2] {
+        [
+            ("--memcached-database", self.memcached_database),
+            ("--consul-database", self.consul_database),
+        ]
+    }
+
     fn encode(self) -> String {
-        let database = self.memcached_database.map(|it| it.to_string());
+        let [memcached, consul] = self.databases().map(|(_, it)| Some(it?.to_string()));
         let fields = [
             ("cluster=", self.cluster),
             ("sentinel=", self.sentinel),
             ("etcd=", self.etcd),
-            ("memcached_database=", database.as_deref()),
+            ("memcached_database=", memcached.as_deref()),
+            ("consul_database=", consul.as_deref()),
             ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),
         ];
@@ -95,21 +108,37 @@ pub(super) fn advertise(recorder: &mut Recorder<'_>) {
     }
 }
 
-/// Warns when another member starts to serve Memcached clients from another database.
-pub(super) fn compare_memcached_databases(recorder: &mut Recorder<'_>) {
-    let Some(own) = recorder.discovery.own.memcached_database else { return };
-    let other = recorder.node.members().members().iter().find_map(|member| {
-        let database = Addresses::of(recorder.directory(), member.id).memcached_database?;
-        (database != own).then_some((member.id, database))
-    });
-    if std::mem::replace(&mut recorder.discovery.other_memcached_database, other) != other
-        && let Some((id, database)) = other
-    {
-        log::warn!(
-            "node {id} has --memcached-database {database} and this node has {own}, so their \
-             clients see different items; use the same value on all nodes"
-        );
+/// Warns when another member starts to serve Memcached or Consul clients from another database.
+pub(super) fn compare_databases(recorder: &mut Recorder<'_>) {
+    let own = Addresses::of(recorder.directory(), recorder.node.config().id).databases();
+    for (port, (flag, own)) in own.into_iter().enumerate() {
+        let Some(own) = own else { continue };
+        let other = recorder.node.members().members().iter().find_map(|member| {
+            let database = Addresses::of(recorder.directory(), member.id).databases()[port].1?;
+            (database != own).then_some((member.id, database))
+        });
+        if std::mem::replace(&mut recorder.discovery.other_databases[port], other) != other
+            && let Some((id, database)) = other
+        {
+            log::warn!(
+                "node {id} has {flag} {database} and this node has {own}, so their clients see \
+                 different keys; use the same value on all nodes"
+            );
+        }
     }
+}
+
+/// Whether this node must run the HTTP and TCP checks. The leader does if it has a Consul port, and
+/// otherwise the connected member with the lowest id that has one.
+pub fn runs_consul_checks(directory: Directory<'_>) -> bool {
+    let Some(leader) = directory.node.leader() else { return false };
+    let own = directory.node.config().id;
+    let has_port = |id: &NodeId| Addresses::of(directory, *id).consul_database.is_some();
+    let is_connected =
+        |id: &NodeId| *id == own || directory.peers.is_some_and(|it| it.is_connected(*id));
+    let members = directory.node.members().members().iter().map(|member| member.id);
+    let substitute = || members.filter(is_connected).filter(has_port).min();
+    Some(leader).filter(has_port).or_else(substitute) == Some(own)
 }
 
 /// Asks the leader of the current term to transfer leadership. Returns false if a member runs a

@@ -1,9 +1,12 @@
 //! The client protocols. A frontend only decodes requests and encodes replies: `request` executes
 //! them. [`binary`] replies in completion order, [`text`], [`resp`] and [`memcached`] in request
-//! order. [`etcd`] is a [service](crate::service), because its connections share their state.
+//! order. [`etcd`] and [`consul`] are [services](crate::service), because their connections share
+//! state. [`dns`] is a service whose sockets have their own thread.
 
 mod binary;
+pub mod consul;
 mod detect;
+pub mod dns;
 pub mod etcd;
 pub mod memcached;
 mod piped;

@@ -83,5 +83,9 @@ pub(super) fn list(turn: &Turn<'_>) -> Vec<String> {
     let closed = turn.server.closed_clients.0.iter().filter(|(_, last)| is_recent(**last));
     let clients =
         open.filter_map(|it| Client::of(&it)).chain(closed.map(|(client, _)| client.clone()));
-    clients.collect::<BTreeSet<_>>().iter().take(CLIENTS_MAX).map(Client::describe).collect()
+    let clients: BTreeSet<_> = clients.collect();
+    // A Consul client may read its keys only at its start, so the port itself counts as a client.
+    let port =
+        turn.server.control.settings.consul_database.map(|_| "addr=* name= kind=consul".into());
+    port.into_iter().chain(clients.iter().map(Client::describe)).take(CLIENTS_MAX).collect()
 }

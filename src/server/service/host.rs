@@ -2,10 +2,11 @@
 
 use kvorum_commands::AuditClass;
 use kvorum_core::{
-    Instant, Node, Options, Principal, ReadOutcome, Refusal, ReplyTo, TransferError, WriteOutcome,
+    Instant, Node, Options, Principal, ReadContext, ReadOutcome, Refusal, ReplyTo, TransferError,
+    WriteOutcome,
 };
 use kvorum_protocol::command::Call;
-use kvorum_protocol::{Change, ClusterId, Command, NodeId, Request, SnapshotRead};
+use kvorum_protocol::{Change, ClusterId, Command, LogIndex, NodeId, Read, Request, SnapshotRead};
 use kvorum_replica::Origin;
 
 use super::{Access, EtcdNeed, Histogram, Login, Unhashed};
@@ -14,6 +15,9 @@ use crate::discovery::{self, Recorder, member_changes};
 use crate::request::{ClientState, Turn};
 use crate::stats::latencies::Group;
 use crate::workers::snapshots::SnapshotRequest;
+
+/// The encoded call of a read that depends on all keys, and takes constant time.
+const DBSIZE: &[u8] = b"\0\x01\0\0\0\x06\0\0\0DBSIZE";
 
 /// The server, for one step of a service.
 ///
@@ -59,6 +63,11 @@ impl<'a> Host<'a> {
         self.turn.node.machine_mut().retain_etcd_history(revision)
     }
 
+    /// See [`kvorum_core::Machine::orders_keys`].
+    pub fn orders_keys(&mut self, database: u8) -> bool {
+        self.turn.node.machine_mut().orders_keys(database)
+    }
+
     // Requests
 
     /// The core sees the writes and the reads of a service as two clients, so that a read never
@@ -102,6 +111,16 @@ impl<'a> Host<'a> {
         self.turn.node.etcd_barrier(self.turn.now, self.address(tag, true))
     }
 
+    /// Like [`barrier`](Host::barrier), and also until the keys that have expired by now are gone.
+    pub fn key_barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
+        let options =
+            Options { quorum: Some(self.node().config().barrier_quorum()), timeout: None };
+        let context =
+            ReadContext { to: self.address(tag, true), after: LogIndex(0), hash: None, options };
+        let read = Read::Call(Call::trusted(DBSIZE));
+        self.turn.node.read(self.turn.now, &context, &read, self.turn.scratch)
+    }
+
     /// Requests a part of a snapshot, or else a new snapshot.
     pub fn snapshot(&mut self, tag: u32, read: Option<SnapshotRead>) {
         let to = self.address(tag, true);
@@ -135,6 +154,16 @@ impl<'a> Host<'a> {
     /// See [`discovery::etcd_address`].
     pub fn etcd_address(&self, member: NodeId) -> Option<&str> {
         discovery::etcd_address(self.turn.directory(), member)
+    }
+
+    /// Adds the Consul port to the record that this node stores for the other members.
+    pub fn advertise_consul(&mut self, database: u8) {
+        self.turn.server.discovery.own.consul_database = Some(database);
+    }
+
+    /// See [`discovery::runs_consul_checks`].
+    pub fn runs_consul_checks(&self) -> bool {
+        discovery::runs_consul_checks(self.turn.directory())
     }
 
     /// See [`discovery::full_members`].

@@ -27,29 +27,39 @@ pub use crate::stats::prometheus::{Kind, Samples};
 pub use host::{Client, Endpoint, Host};
 
 /// The state of all connections of one port. Its methods run in the reactor, and must not block.
+///
+/// The defaults suit a service that gets no connections from the reactor.
 pub trait Service {
     /// Whether TLS offers HTTP/2 and HTTP/1.1 on this port.
-    fn uses_http(&self) -> bool;
+    fn offers_http_2(&self) -> bool {
+        false
+    }
 
     /// Serves the requests in `input`, and appends responses to `out`. It is also called without
     /// input, after the connection was [woken](Service::take_woken).
     fn serve(
         &mut self,
-        host: &mut Host<'_>,
-        client: &mut Client<'_>,
-        input: &[u8],
-        out: &mut Vec<u8>,
-    ) -> Served;
+        _host: &mut Host<'_>,
+        _client: &mut Client<'_>,
+        _input: &[u8],
+        _out: &mut Vec<u8>,
+    ) -> Served {
+        Served { consumed: 0, pause: Pause::Abort }
+    }
 
     /// Encodes the error for a connection that is rejected before its first request, whose `first`
     /// bytes may have arrived.
-    fn rejection(&self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8>;
+    fn rejection(&self, _first: &[u8], _code: ErrorCode, _reason: &str) -> Vec<u8> {
+        Vec::new()
+    }
 
     /// Returns the input and the output that it holds for a connection, for the memory limits.
-    fn held_bytes(&self, connection: u64) -> (usize, usize);
+    fn held_bytes(&self, _connection: u64) -> (usize, usize) {
+        (0, 0)
+    }
 
     /// Cancels the requests of a connection that is closing. It may be unknown, or closed already.
-    fn close(&mut self, connection: u64);
+    fn close(&mut self, _connection: u64) {}
 
     /// Takes the outcome of the request that it has submitted under `tag`.
     fn on_reply(&mut self, tag: u32, result: Result<&Response<'_>, Refusal>);
@@ -58,11 +68,13 @@ pub trait Service {
     fn on_applied(&mut self, node: &Node);
 
     /// Whether any request waits for changes. The leader then announces each commit at once.
-    fn has_watchers(&self) -> bool;
+    fn has_watchers(&self) -> bool {
+        false
+    }
 
     /// Checks the permissions of its waiting requests again. The server closes no connection of a
     /// service for that reason.
-    fn on_users_changed(&mut self);
+    fn on_users_changed(&mut self) {}
 
     /// Runs timers and submits shared requests, before and after the connections are served.
     fn advance(&mut self, host: &mut Host<'_>);
@@ -74,10 +86,15 @@ pub trait Service {
     fn deadline(&self) -> Instant;
 
     /// Begins the shutdown: each connection that it has served finishes its requests, and closes.
-    fn drain(&mut self);
+    fn drain(&mut self) {}
 
     /// Adds its numbers to the node's metrics.
     fn report(&self, node: &Node, report: &mut ServiceReport);
+}
+
+/// Whether the state corresponds to a log index.
+pub fn is_readable(node: &Node) -> bool {
+    !node.machine().is_loading() && !node.machine().is_midway()
 }
 
 /// The numbers of all services.

@@ -28,6 +28,7 @@ use crate::config::{self, Config, Settings, TlsMode};
 use crate::frontends::Port;
 use crate::frontends::etcd::Etcd;
 use crate::frontends::memcached::MemcachedPort;
+use crate::listener::Listener;
 use crate::logging::{AuditFile, AuditLog};
 use crate::memory_pool::PoolMember;
 use crate::peer::{PeersConfig, load_known, read_password, read_secret};
@@ -160,6 +161,15 @@ impl Prepared {
         if let Some(listener) = ports.etcd {
             let local = console.as_mut().and_then(|console| console.etcd.take());
             services.push((Rc::new(RefCell::new(Etcd::new(etcd.limits()))), listener, local));
+        }
+        if let Some(listener) = ports.consul {
+            let service = super::consul::service(&settings.consul, &listener, &server)?;
+            services.push((Rc::new(RefCell::new(service)), listener, None));
+        }
+        if let Some(dns) = ports.dns {
+            // The reactor finds a service through its listener. This one gets no connections.
+            let (listener, _) = Listener::local().map_err(ServeError::system("set up DNS"))?;
+            services.push((Rc::new(RefCell::new(dns)), listener, None));
         }
         for (number, (service, listener, local)) in (0..).zip(services) {
             let handle = ServiceHandle { number, service };

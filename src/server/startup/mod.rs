@@ -8,6 +8,7 @@
 mod addresses;
 mod assembly;
 pub mod certificates;
+mod consul;
 mod data;
 mod error;
 mod ports;

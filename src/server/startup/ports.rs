@@ -11,8 +11,9 @@ use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
 use crate::admin::{MachineMonitor, MonitorHandle, StatusResponder};
-use crate::config::{Config, PortAddresses, Settings, is_wildcard};
+use crate::config::{Config, ConsulSettings, PortAddresses, Settings, is_wildcard};
 use crate::console::{Console, Guard};
+use crate::frontends::dns::Dns;
 use crate::listener::Listener;
 use crate::{admin, console, discovery};
 
@@ -31,6 +32,8 @@ pub struct EarlyPorts {
     sentinel: Option<Listener>,
     etcd: Option<Listener>,
     memcached: Option<Listener>,
+    consul: Option<Listener>,
+    dns: Option<Dns>,
     http: Option<HttpPorts>,
 }
 
@@ -48,6 +51,10 @@ pub struct Ports {
     pub etcd: Option<Listener>,
     /// The port for Memcached clients.
     pub memcached: Option<Listener>,
+    /// The port for Consul clients.
+    pub consul: Option<Listener>,
+    /// The DNS port.
+    pub dns: Option<Dns>,
     /// The Unix socket.
     pub unix: Option<Listener>,
     /// The monitoring endpoint and the console.
@@ -57,7 +64,7 @@ pub struct Ports {
 }
 
 impl EarlyPorts {
-    /// Binds the ports. HTTP is served from now on, also during recovery.
+    /// Binds the ports. HTTP and DNS are served from now on, also during recovery.
     ///
     /// # Errors
     /// An address cannot be bound.
@@ -69,12 +76,15 @@ impl EarlyPorts {
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
         let memcached = settings.memcached.as_ref().map(|port| port.listen.as_str());
+        let consul = settings.consul.listen.as_deref();
         Ok(EarlyPorts {
             clients: bind_clients_early(config).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
             memcached: memcached.map(|at| bind("--memcached-listen", at)).transpose()?,
+            consul: consul.map(|at| bind("--consul-listen", at)).transpose()?,
+            dns: open_dns(&settings.consul)?,
             http: HttpPorts::open(settings, certificates)?,
         })
     }
@@ -84,7 +94,7 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, sentinel, etcd, memcached, http } = self;
+        let EarlyPorts { clients, resp, sentinel, etcd, memcached, consul, dns, http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
@@ -108,7 +118,19 @@ impl EarlyPorts {
             })
         });
         let unix = unix.transpose()?;
-        Ok(Ports { clients, resp, cluster, sentinel, etcd, memcached, unix, http, peers })
+        Ok(Ports {
+            clients,
+            resp,
+            cluster,
+            sentinel,
+            etcd,
+            memcached,
+            consul,
+            dns,
+            unix,
+            http,
+            peers,
+        })
     }
 }
 
@@ -153,7 +175,8 @@ impl Ports {
 
     /// Whether a client port is reachable from other machines.
     pub fn are_exposed(&self) -> bool {
-        let others = [&self.resp, &self.cluster, &self.sentinel, &self.etcd, &self.memcached];
+        let others =
+            [&self.resp, &self.cluster, &self.sentinel, &self.etcd, &self.memcached, &self.consul];
         let listeners = std::iter::once(&self.clients).chain(others.into_iter().flatten());
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
         addresses.any(|address| !address.ip().to_canonical().is_loopback())
@@ -195,6 +218,18 @@ pub fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
             Ok(listener) => return Ok(listener),
         }
     }
+}
+
+/// Starts serving DNS, if it is configured.
+fn open_dns(settings: &ConsulSettings) -> Result<Option<Dns>, ServeError> {
+    let (flag, Some(address)) = ("--dns-listen", &settings.dns_listen) else { return Ok(None) };
+    let listener = bind(flag, address)?;
+    let local = listener.local_addrs().map_err(ServeError::system("read the DNS port"))?;
+    let dns = Dns::start(listener, &local, settings.datacenter.clone()).map_err(|source| {
+        ServeError::Listen { flag, address: format!("{address} (UDP)"), source }
+    })?;
+    local.iter().for_each(|local| log::info!("DNS at {local}"));
+    Ok(Some(dns))
 }
 
 /// Checks that `address`, which `flag` sets, is free.

@@ -19,6 +19,7 @@ use super::data::{self, directory, outvoted};
 use super::error::ServeError;
 use super::ports::EarlyPorts;
 use crate::config::{Config, LogFormat, Relaxed, Settings};
+use crate::frontends::{consul, dns};
 use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
 use crate::service_manager::ServiceManager;
@@ -116,7 +117,7 @@ fn run(
         true => members.members().len().max(OTHERS_EXPECTED),
         false => 0,
     };
-    let connections_max = raise_descriptor_limit(config, others);
+    let connections_max = raise_descriptor_limit(&settings, others);
     let ports = ports.complete(config, &addresses)?;
     let service = Service {
         id: config.id,
@@ -200,11 +201,14 @@ const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED_DESCRIPTORS);
 
 /// Raises the descriptor limit to fit the clients, `others` peers and the log. Returns how many
 /// client connections the limit allows.
-fn raise_descriptor_limit(config: &Config, others: usize) -> usize {
+fn raise_descriptor_limit(settings: &Settings, others: usize) -> usize {
+    let config = &settings.base;
     let connections_max = config.connections_max;
     let http = config.http_listen.as_ref().map_or(0, |_| kvorum_http::CONNECTIONS_MAX as u64);
     let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
-    let reserved = RESERVED_DESCRIPTORS + peer::descriptors(others) + http + console;
+    let checks = settings.consul.listen.as_ref().map_or(0, |_| consul::descriptors() as u64);
+    let dns = settings.consul.dns_listen.as_ref().map_or(0, |_| dns::CONNECTIONS_MAX as u64);
+    let reserved = RESERVED_DESCRIPTORS + peer::descriptors(others) + http + console + checks + dns;
     let wanted = connections_max as u64 + reserved;
     let mut limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);

@@ -52,6 +52,8 @@ impl KeyspaceWriter<'_> {
             return self.end_lease(id, true);
         } else if let Some(id) = etcd_id_of(named.key) {
             self.write_etcd(false, |writer| writer.expire(id));
+        } else {
+            self.expire_consul_timer(named.key);
         }
         0
     }

@@ -577,6 +577,13 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         Steps::of(self).step(envelope, items)
     }
 
+    fn apply_consul(
+        &mut self,
+        write: kvorum_commands::consul::Write<'_>,
+    ) -> Result<Vec<u8>, String> {
+        self.write_consul(write)
+    }
+
     fn is_memory_full(&self) -> bool {
         self.store.is_full
     }

@@ -211,6 +211,10 @@ impl Keyspace for KeyspaceReader<'_> {
         self.store.read_changes(self.metadata, request, page)
     }
 
+    fn catalog(&self) -> Option<Vec<u8>> {
+        self.random.map(|_| self.store.registry.encode_catalog())
+    }
+
     fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
         leases::owner(self.store, id)
     }

@@ -6,6 +6,7 @@ pub mod items;
 use kvorum_commands::keyspace::ShardGroup;
 use kvorum_commands::reach::{Target, each_target, only_slot};
 use kvorum_protocol::Request;
+use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{Map, Phase, ROOT, Record, SlotUsage};
 
@@ -114,5 +115,6 @@ pub fn holds_data(store: &Store) -> bool {
     store.keys() > 0
         || store.leases.has_any()
         || store.etcd.is_used()
+        || store.database(CONSUL).count().0 > 0
         || is_holding(store, store.time())
 }

@@ -24,7 +24,7 @@
 //! which come just before the key.
 
 use kvorum_collections::{Piece, Summary, check_packed};
-use kvorum_protocol::limits::{DATABASES, ETCD, LEASES, VALUE_BYTES_MAX};
+use kvorum_protocol::limits::{CONSUL, DATABASES, ETCD, LEASES, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::digest::{self, KeyPrint};
@@ -94,8 +94,10 @@ impl<'a> EncodedItem<'a> {
         if fields.database == LEASES && !are_sound(key, value) {
             return Err(DecodeError::Invalid("lease"));
         }
-        if fields.database == ETCD && (fields.deadline.is_some() || fields.lease.is_some()) {
-            return Err(DecodeError::Invalid("record of the etcd keyspace"));
+        if matches!(fields.database, ETCD | CONSUL)
+            && (fields.deadline.is_some() || fields.lease.is_some())
+        {
+            return Err(DecodeError::Invalid("record of etcd or Consul"));
         }
         let item = EncodedItem { version, fields, key, value };
         if fields.form != Form::String {
@@ -180,7 +182,8 @@ fn decode_fields(
     if flags.has_database() {
         let database;
         (database, rest) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
-        let ([number @ 1..=ETCD, form, 0, 0] | [number @ 0, form @ 1..=u8::MAX, 0, 0]) = *database
+        let ([number @ 1..=CONSUL, form, 0, 0] | [number @ 0, form @ 1..=u8::MAX, 0, 0]) =
+            *database
         else {
             return Err(DecodeError::Invalid("database of an item"));
         };

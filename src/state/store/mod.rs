@@ -66,6 +66,7 @@ mod moving;
 mod order;
 mod positions;
 pub mod published;
+pub(crate) mod registry;
 mod scan;
 mod scheduled_flush;
 mod size_class;
@@ -100,6 +101,8 @@ pub struct Store {
     pub leases: Leases,
     /// The indexes of the etcd keyspace.
     pub etcd: kvorum_etcd::Keyspace,
+    /// Consul's catalog, sessions and locks.
+    pub registry: registry::Registry,
     /// Sum of `Item::bytes` of all items.
     item_bytes: usize,
     /// The next bucket to sweep for flushed items, while any may remain.
@@ -146,6 +149,7 @@ impl Store {
             orders: Orders::default(),
             leases: Leases::default(),
             etcd: kvorum_etcd::Keyspace::default(),
+            registry: registry::Registry::default(),
             item_bytes: 0,
             sweeping: None,
             defragmenting: None,
@@ -216,7 +220,7 @@ impl Store {
     pub fn bytes(&self) -> usize {
         let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();
         let indexes = indexes + self.field_expiry.bytes() + self.etcd.index_bytes();
-        self.item_bytes + self.table.bytes + indexes + self.stray_bytes()
+        self.item_bytes + self.table.bytes + indexes + self.registry.bytes + self.stray_bytes()
     }
 
     /// Returns what [`bytes`](Store::bytes) should be. It passes over all items.
@@ -231,7 +235,7 @@ impl Store {
             item.own_deadline().into_iter().for_each(|deadline| deadlines.insert(deadline, hash));
             leases.insert(hash, item);
         }
-        bytes += self.field_expiry.bytes();
+        bytes += self.field_expiry.bytes() + self.registry.bytes;
         bytes + deadlines.bytes() + leases.bytes() + self.orders.bytes() + self.stray_bytes()
     }
 

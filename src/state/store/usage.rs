@@ -160,6 +160,7 @@ impl<'a> Eviction<'a> {
     pub fn is_evictable(self, item: &Item) -> bool {
         item.database() < DATABASES
             && item.lease().is_none()
+            && !self.store.registry.is_held(item)
             && !self.store.databases.is_flushed(item)
             && !self.store.slots.is_frozen(item.database(), item.key())
             && self.store.leases.next_waiting(item.database(), item.key()).is_none()

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use kvorum_core::etcd::{KeyCounter, Totals};
 use kvorum_core::state::store::EncodedItem;
-use kvorum_protocol::limits::{DATABASES, ETCD, SETTINGS};
+use kvorum_protocol::limits::{CONSUL, DATABASES, ETCD, SETTINGS};
 use kvorum_protocol::shards::{
     GROUPS_MAX, Map, Message as _, RECORD_KEY, ROOT, Record, SLOTS, hash_slot,
 };
@@ -45,6 +45,8 @@ pub struct Verified {
     pub map: Option<Map>,
     /// The size of the etcd keyspace, if that has been written.
     pub etcd: Option<Totals>,
+    /// The number of records of Consul's catalog, sessions and locks.
+    pub consul_records: u64,
 }
 
 /// Returns the table for these group numbers and snapshot lengths. Its size depends only on their
@@ -136,7 +138,7 @@ fn verify_section(
     section: Section,
 ) -> Result<Verified, SnapshotError> {
     let mut reader = Reader::open_section(disk, name, &section)?;
-    let mut etcd = KeyCounter::default();
+    let (mut etcd, mut consul_records) = (KeyCounter::default(), 0);
     // The record can come after the keys.
     let (mut map, mut keys_by_slot) = (None, vec![0_u64; SLOTS.into()]);
     while let Some(chunk) = reader.next_chunk()? {
@@ -145,6 +147,8 @@ fn verify_section(
                 keys_by_slot[usize::from(hash_slot(item.key))] += 1;
             } else if item.fields.database == ETCD {
                 etcd.read(item.key, item.value);
+            } else if item.fields.database == CONSUL {
+                consul_records += 1;
             } else if let Some(record) = record_in(&item) {
                 map = Some(record.map);
             }
@@ -154,7 +158,7 @@ fn verify_section(
     if let Some(map) = &map {
         summary.keys = map.slots_of(map.own).iter().map(|it| keys_by_slot[usize::from(it)]).sum();
     }
-    Ok(Verified { section, summary, map, etcd: etcd.totals() })
+    Ok(Verified { section, summary, map, etcd: etcd.totals(), consul_records })
 }
 
 /// Returns the record of a group, if that is the item's value.

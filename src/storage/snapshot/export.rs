@@ -16,7 +16,7 @@
 //!
 //! Bytes that are not UTF-8 are written in base64 (RFC 4648, with padding). `database` is left out
 //! for database 0, and `expires_at_ms` for a key without a TTL. A scheduled flush counts as a TTL
-//! of each key in its database. Memcached's `flags` and `stale` appear only if they are set.
+//! of each key in its database. `flags` and Memcached's `stale` appear only if they are set.
 //!
 //! A large collection has one line per piece, whose `offset` counts the elements on the earlier
 //! lines. Other keys can come between these lines, but not another large collection. A collection
@@ -53,7 +53,7 @@ pub struct Line<'a> {
     pub value: &'a [u8],
     /// When the key expires.
     pub expires_at: Option<LogTimeMs>,
-    /// The flags of a Memcached client.
+    /// The flags of a Memcached or Consul client.
     pub flags: u64,
     /// Whether a Memcached client has to compute the value again.
     pub is_stale: bool,

@@ -5,7 +5,7 @@
 //! as if they had expired. Before version 9, there is no position of a followed export, no class of
 //! events for arrays, and no count of repeated Lock calls. A snapshot cannot be converted if it has
 //! a type that the version lacks, a pending entry without a consumer, attributes or a scheduled
-//! flush, or if the etcd keyspace has been used.
+//! flush, or if the etcd keyspace or Consul's catalog or sessions have been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
@@ -19,7 +19,9 @@ use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::store::EncodedItem;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_protocol::cluster_version::Rules;
-use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
+use kvorum_protocol::limits::{
+    CONSUL, DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS,
+};
 use kvorum_protocol::shards::slot_of_lease;
 
 use super::backup::record_in;
@@ -126,6 +128,7 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
         None if item.fields.attributes.is_some() || item.scheduled_flush().is_some() => {
             rules.has_attributes
         }
+        None if item.fields.database == CONSUL => rules.has_consul,
         None => rules.has_etcd || item.fields.database != ETCD,
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use kvorum_core::state::State;
+use kvorum_core::state::consul::Registry;
 use kvorum_core::state::store::{BucketLoader, HashSecret, Loaded};
 use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
@@ -71,6 +72,10 @@ pub fn load_observed(
         let fault = Fault::Body(DecodeError::Invalid("etcd keyspace"));
         return Err(corrupt(disk, &name, &last, fault));
     }
+    state.store.registry = Registry::load(&state.store).ok_or_else(|| {
+        let fault = Fault::Body(DecodeError::Invalid("record of Consul's API"));
+        corrupt(disk, &name, &last, fault)
+    })?;
     if !state.store.load_record() {
         let fault = Fault::Body(DecodeError::Invalid("record of the shards"));
         return Err(corrupt(disk, &name, &last, fault));

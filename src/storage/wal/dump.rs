@@ -5,7 +5,9 @@ use std::fmt;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use kvorum_core::state::consul::{Registration, Update};
 use kvorum_protocol::command::{Call, Reason};
+use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::membership::{MemberList, Role};
 use kvorum_protocol::shards::{Envelope, Message as _, Step};
 use kvorum_protocol::text::Escaped;
@@ -328,8 +330,12 @@ fn print(
 
 fn print_call(out: &mut dyn Write, call: &Call<'_>) -> io::Result<()> {
     write!(out, "CALL")?;
-    if call.database() != 0 {
+    if !matches!(call.database(), 0 | CONSUL) {
         write!(out, " database={}", call.database())?;
+    }
+    if let Some(names) = catalog_names(*call) {
+        let mut words = call.iter().take(2).chain(names.iter().map(String::as_bytes));
+        return words.try_for_each(|word| write!(out, " {}", Word(word)));
     }
     if !call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"SHARD")) {
         return call.iter().try_for_each(|argument| write!(out, " {}", Word(argument)));
@@ -338,6 +344,25 @@ fn print_call(out: &mut dyn Write, call: &Call<'_>) -> io::Result<()> {
     call.iter().take(2).try_for_each(|argument| write!(out, " {}", Word(argument)))?;
     let envelope = call.iter().nth(2).and_then(|envelope| Envelope::decode(envelope).ok());
     envelope.and_then(|it| it.step).map_or(Ok(()), |step| write!(out, " {}", step_name(&step)))
+}
+
+/// Returns the kind of update, the node or the client's address, and the ids in a call of
+/// `CATALOG`. The rest of its message is binary, and a check may have credentials.
+#[must_use]
+pub fn catalog_names(call: Call<'_>) -> Option<Vec<String>> {
+    let mut words = call.iter();
+    words.next().filter(|name| name.eq_ignore_ascii_case(b"CATALOG"))?;
+    let (subcommand, message) = (words.next()?, words.next()?);
+    let mut names = if subcommand.eq_ignore_ascii_case(b"REGISTER") {
+        let it = Registration::decode(message).unwrap_or_default();
+        let names = [it.caller, it.node.name, it.service.unwrap_or_default().id];
+        names.into_iter().chain(it.checks.into_iter().map(|check| check.id)).collect()
+    } else {
+        let it = Update::decode(message).ok()?;
+        vec![format!("{:?}", it.action()), it.caller, it.node, it.id]
+    };
+    names.retain(|name| !name.is_empty());
+    Some(names)
 }
 
 fn step_name(step: &Step) -> &'static str {

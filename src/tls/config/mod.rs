@@ -5,12 +5,13 @@ mod machine;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WantsClientCert};
 use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -18,7 +19,7 @@ use super::certificate::{Role, Validity, common_name, declares, key_type, parse}
 use super::defect::Defect;
 use super::files::{self, Fault, FileError};
 use super::trust::{Trust, provider};
-use super::verifier::{Remote, Verifier};
+use super::verifier::{AnyServer, Remote, Verifier};
 use machine::trusts_own;
 
 pub use machine::trust_own_certificate;
@@ -118,9 +119,6 @@ impl ClientFiles {
     /// # Errors
     /// A file is unreadable or invalid.
     pub fn load(&self) -> Result<Arc<ClientConfig>, FileError> {
-        let builder = ClientConfig::builder_with_provider(provider());
-        let builder =
-            builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
         let authority = self.authority.as_deref();
         let own = self.identity.as_ref().filter(|_| trusts_own());
         let (trust, pinned) = match own {
@@ -129,7 +127,7 @@ impl ClientFiles {
         };
         let is_rejected = own.zip(authority).is_some_and(|(own, cas)| own.is_rejected_by(cas));
         let verifier = Arc::new(Verifier { trust, remote: Remote::Server { pinned } });
-        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+        let builder = client_builder(verifier);
         let mut config = match &self.identity {
             Some(identity) if !is_rejected && identity.is_for_clients()? => {
                 let certified = SingleCertAndKey::from(identity.load(Role::Client)?.0);
@@ -140,6 +138,34 @@ impl ClientFiles {
         config.resumption = Resumption::in_memory_sessions(REMEMBERED_SERVERS_MAX);
         Ok(Arc::new(config))
     }
+}
+
+fn client_builder(
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let builder = ClientConfig::builder_with_provider(provider());
+    let builder =
+        builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
+    builder.dangerous().with_custom_certificate_verifier(verifier)
+}
+
+/// Returns the configuration of HTTPS health checks. It trusts the system's CAs, or any
+/// certificate.
+///
+/// # Errors
+/// The system's CAs are needed, and cannot be read.
+#[doc(hidden)]
+pub fn health_check_config(skips_verification: bool) -> Result<Arc<ClientConfig>, FileError> {
+    let builder = client_builder(match skips_verification {
+        true => Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms }),
+        false => {
+            Arc::new(Verifier { trust: system_cas()?, remote: Remote::Server { pinned: None } })
+        }
+    });
+    let mut config = builder.with_no_client_auth();
+    // A resumed session would hide that the certificate has expired.
+    config.resumption = Resumption::disabled();
+    Ok(Arc::new(config))
 }
 
 impl Identity {

@@ -6,15 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_etcd::messages::Operation;
-use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::{curl, request};
 use crate::harness::{Kvorum, Unary as _, put, txn};
 use crate::support::ports::free_address;
 use crate::support::process::Process;
-use crate::support::{program, until};
+use crate::support::{program, until, vault};
 
 /// Writes keys in one revision.
 fn store(kvorum: &Kvorum, pairs: &[(&str, &str)]) {
@@ -25,46 +24,11 @@ fn store(kvorum: &Kvorum, pairs: &[(&str, &str)]) {
 #[test]
 fn a_standby_vault_takes_over_with_the_stored_secrets() {
     let Some(program) = program("vault", "vault") else { return };
-    let (mut kvorum, directory) = (Kvorum::start(3), TempDir::new().unwrap());
-    let start = |address: &str| {
-        let settings = json!({
-            "storage": { "etcd": { "address": kvorum.urls(), "ha_enabled": "true" } },
-            "listener": { "tcp": { "address": address, "tls_disable": true } },
-            "api_addr": format!("http://{address}"),
-            "disable_clustering": true,
-            "disable_mlock": true,
-        });
-        let file = directory.path().join(format!("{address}.json"));
-        fs::write(&file, settings.to_string()).unwrap();
-        let mut command = Command::new(&program);
-        command.env("CHECKPOINT_DISABLE", "1").env("HOME", directory.path());
-        Process::start(command.args(["server", "-config"]).arg(file))
-    };
-    // Retries until the server is active. A null body is a GET.
-    let call = |address: &str, token: &Value, path: &str, body: Value| {
-        until(path, || {
-            let mut command = curl();
-            command.arg(format!("http://{address}/v1/{path}"));
-            command.args(token.as_str().map(|token| format!("-HX-Vault-Token: {token}")));
-            command.args((!body.is_null()).then(|| format!("-d{body}")));
-            let (status, body) = request(&mut command);
-            (200..300).contains(&status).then_some(body)
-        })
-    };
-
-    let (first, second) = (free_address(), free_address());
-    let (mut active, _standby) = (start(&first), start(&second));
-    let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
-    let keys = call(&first, &Value::Null, "sys/init", shares);
-    let (token, unseal) = (&keys["root_token"], json!({ "key": keys["keys"][0] }));
-    call(&first, token, "sys/unseal", unseal.clone());
-    call(&first, token, "sys/mounts/kv", json!({ "type": "kv" }));
-    call(&second, token, "sys/unseal", unseal);
-
-    kvorum.kill_leader();
-    call(&first, token, "kv/database", json!({ "password": "secret" }));
-    active.stop(Signal::INT);
-    assert_eq!(call(&second, token, "kv/database", Value::Null)["data"]["password"], "secret");
+    let mut kvorum = Kvorum::start(3);
+    let storage = json!({ "etcd": { "address": kvorum.urls(), "ha_enabled": "true" } });
+    vault::check_takeover(&program, &storage, || {
+        kvorum.kill_leader();
+    });
 }
 
 #[test]

@@ -11,7 +11,9 @@ use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed, Transaction, TransactionBuilder};
-use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
+use kvorum_protocol::limits::{
+    CONSUL, DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS,
+};
 use kvorum_protocol::resp::{Args, Shape, Version, encode};
 use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term};
 
@@ -77,6 +79,11 @@ impl Cluster {
             // The default would let one script take a minute under the sanitizers.
             self.call(0, &words(&["CONFIG", "REPLICATE", "script-steps-max", "2000000"]));
         }
+    }
+
+    /// Returns the first replica.
+    pub fn state(&self) -> &State {
+        &self.replicas[0]
     }
 
     /// Runs a read on the first replica.
@@ -200,7 +207,9 @@ impl Cluster {
         let [one, other] = self.replicas.each_ref().map(|state| {
             assert_eq!(state.hash(), state.hash_from_scratch());
             let mut keys = Vec::new();
-            for place in (0..DATABASES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD]) {
+            for place in
+                (0..DATABASES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD, CONSUL])
+            {
                 state.store.database(place).each(|item| {
                     let mut value = Vec::new();
                     match item.large() {

@@ -20,11 +20,13 @@ const RANGES: [&str; 6] =
     ["listen", "peer_listen", "cluster_listen", "advertise", "peer_advertise", "cluster_advertise"];
 
 /// The ports of which a machine has one. The root's member serves all but the HTTP port.
-const SINGLE_PORTS: [&str; 6] = [
+const SINGLE_PORTS: [&str; 8] = [
     "resp_listen",
     "sentinel_listen",
     "etcd_listen",
     "memcached_listen",
+    "consul_listen",
+    "dns_listen",
     "console_listen",
     "http_listen",
 ];

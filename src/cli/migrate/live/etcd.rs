@@ -82,7 +82,7 @@ fn import(flags: &ImportFlags, source: &mut dyn Source, target: Endpoints) -> Re
              those changes are missing; for a complete copy, stop its clients first"
         ));
     }
-    let verb = if flags.dry_run { "would import" } else { "imported" };
+    let verb = flags.verb();
     let (keys, leases) = (counted(keys, "key", "keys"), counted(leases, "lease", "leases"));
     Ok(writeln!(io::stdout(), "{verb} {keys} ({bytes} bytes) and {leases} at revision {revision}")?)
 }

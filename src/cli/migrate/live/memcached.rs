@@ -2,14 +2,14 @@
 
 use std::io::{self, Write as _};
 
-use kvorum_migrate::memcached::{self, Options, Summary};
+use kvorum_migrate::memcached::{self, Summary};
 use kvorum_migrate::redis::Endpoint;
 
 use super::failed;
 use super::remote::Remote;
 use crate::Error;
 use crate::migrate::ImportFlags;
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, warn};
 use crate::servers::invalid;
 
 /// The scheme of a URL, and its default port.
@@ -21,26 +21,12 @@ pub(crate) fn is_url(url: &str) -> bool {
 }
 
 pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
-    let inapplicable = [
-        ("--follow", flags.redis.follow),
-        ("--switch", flags.redis.switch),
-        ("--scan", flags.redis.scan),
-        ("--etcd-servers", !flags.etcd.etcd_servers.is_empty()),
-    ];
-    if let Some((flag, _)) = inapplicable.into_iter().find(|&(_, is_set)| is_set) {
-        return Err(Error::Usage(invalid(flag, "it does not apply to an import from memcached")));
-    }
+    let options = flags.port_options("memcached", flags.memcached_database)?;
     let Remote { addresses, login, tls, tls_server_name } =
         flags.remote.resolve("--from", url, SCHEME)?;
     let [address] = addresses.try_into().map_err(|_| {
         Error::Usage(invalid("--from", "import the servers of a pool one after another"))
     })?;
-    let options = Options {
-        database: flags.memcached_database,
-        is_dry_run: flags.dry_run,
-        replaces: flags.replace,
-        ignores_memory_max: flags.ignore_memory_max,
-    };
     let source = Endpoint { address, login, tls, tls_server_name };
     let (client, mut progress) = (flags.client.client()?, Progress::new("import", "keys"));
     let mut report = |at, of| progress.at(at, Some(of));
@@ -56,10 +42,5 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         }
     }
     writeln!(io::stdout(), "{line}")?;
-    if unsupported > 0 && !flags.skip_unsupported {
-        let keys = counted(unsupported, "key", "keys");
-        let reason = format!("{keys} cannot be imported; use --skip-unsupported to accept that");
-        return Err(Error::Command(reason.into()));
-    }
-    Ok(())
+    flags.check_unsupported(unsupported)
 }

@@ -1,5 +1,7 @@
-//! The commands that work with a running Redis, etcd or memcached, or with an etcd snapshot.
+//! The commands that work with a running Redis, etcd, memcached or Consul, or with the files of
+//! etcd and Consul.
 
+pub(super) mod consul;
 pub(super) mod etcd;
 pub(super) mod export;
 pub(super) mod memcached;
@@ -10,7 +12,7 @@ pub(crate) mod verify;
 use crate::Error;
 use crate::migrate::ImportFlags;
 
-/// Runs `kvorum import --from URL`.
+/// Runs `kvorum import --from URL` for Redis, etcd or memcached.
 pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     if memcached::is_url(url) {
         return memcached::import(flags, url);

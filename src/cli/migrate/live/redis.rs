@@ -35,17 +35,17 @@ pub(crate) struct RedisFlags {
     ///
     /// Needs an empty target or --replace. Without --replace, it resumes an interrupted import.
     #[arg(long, requires = "from", conflicts_with = "file")]
-    pub(super) follow: bool,
+    pub(crate) follow: bool,
     /// Compare both sides, stop the source's writers, end the import and open kvorum for writes
     ///
     /// Runs beside an import with --follow, or together with that flag. Redis then refuses writes.
     /// If a step fails, Redis continues as before.
     #[arg(long, requires = "from")]
     #[arg(conflicts_with_all = ["file", "scan", "dry_run", "keep_existing", "finish"])]
-    pub(super) switch: bool,
+    pub(crate) switch: bool,
     /// Copy with SCAN and DUMP instead of PSYNC; the copy is not a point-in-time snapshot
     #[arg(long, requires = "from", conflicts_with_all = ["file", "follow"])]
-    pub(super) scan: bool,
+    pub(crate) scan: bool,
     /// With --follow, the size limit of each shard's temporary file for writes that are not applied
     /// yet
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = size)]

@@ -57,7 +57,11 @@ impl RemoteFlags {
         let has_tls = match given.to_ascii_lowercase().strip_prefix(scheme) {
             Some(suffix @ ("" | "s")) => suffix == "s",
             _ => {
-                let others = if flag == "--from" { ", memcached[s]:// or etcd[s]://" } else { "" };
+                let others = if flag == "--from" {
+                    ", consul[s]://, memcached[s]:// or etcd[s]://"
+                } else {
+                    ""
+                };
                 let form = format!("{scheme}[s]://[USER:PASSWORD@]HOST[:PORT]{others}");
                 return Err(usage(&format!("expected {form}")));
             }

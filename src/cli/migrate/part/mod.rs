@@ -205,7 +205,7 @@ impl Element {
 }
 
 /// Converts a whole number, or a string with one.
-fn unsigned(value: &Value) -> Option<u64> {
+pub(super) fn unsigned(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
 

@@ -5,6 +5,7 @@ use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
 use super::options::{Options, Step};
 use crate::keyspace::{Attributes, Keyspace};
+use crate::words::number;
 
 /// An upper bound of the reply bytes for an item, besides its key and its value.
 pub(super) const REPLY_OVERHEAD_BYTES: usize = 128;
@@ -28,7 +29,7 @@ pub struct Item<'a> {
     /// The value.
     pub value: &'a [u8],
     /// The client's flags.
-    pub flags: u32,
+    pub flags: u64,
     /// The cas token: the entry that last stored or invalidated the value.
     pub token: u64,
     /// The TTL in seconds, rounded up; -1 if there is none.
@@ -68,8 +69,7 @@ impl<'a> Stored<'a> {
         let item = Item {
             key,
             value: found.value.as_string()?,
-            #[expect(clippy::cast_possible_truncation, reason = "Memcached has 32 of the bits")]
-            flags: attributes.flags as u32,
+            flags: attributes.flags,
             token: attributes.token.unwrap_or(found.version).0,
             ttl: ttl(found.deadline, keys.time()),
             is_stale: attributes.is_stale,
@@ -114,7 +114,7 @@ impl<'a> Item<'a> {
     #[inline]
     pub(super) fn attributes(&self, version: LogIndex) -> Attributes {
         Attributes {
-            flags: self.flags.into(),
+            flags: self.flags,
             token: Some(LogIndex(self.token)).filter(|token| *token != version),
             is_stale: self.is_stale,
             has_winner: self.winner != Winner::None,
@@ -127,10 +127,21 @@ impl<'a> Item<'a> {
         reply.array(6);
         reply.bulk(self.key);
         reply.bulk(self.value);
-        reply.unsigned(self.flags.into());
+        // An integer of RESP has only 63 bits and a sign.
+        match i64::try_from(self.flags) {
+            Ok(flags) => reply.signed(flags),
+            Err(_) => reply.bulk(self.flags.to_string().as_bytes()),
+        }
         reply.unsigned(self.token);
         reply.signed(self.ttl);
         reply.simple(self.marks());
+    }
+
+    /// Returns the flags that Memcached's clients see. Consul's clients also set the upper half.
+    #[inline]
+    #[must_use]
+    pub fn lower_flags(&self) -> u32 {
+        (self.flags & 0xffff_ffff) as u32
     }
 
     /// Returns the letters by which the meta protocol reports a stale item and its winner.
@@ -154,9 +165,9 @@ impl<'a> Item<'a> {
             Token::Integer(text) | Token::Simple(text) => Some(text),
             _ => None,
         };
-        let (key, value) = (text()?, text()?);
+        let (key, value, flags) = (text()?, text()?, number(text()?)?);
         let mut integer = || parse_integer(text()?);
-        let (flags, token) = (integer()?.try_into().ok()?, integer()?.try_into().ok()?);
+        let token = integer()?.try_into().ok()?;
         let (ttl, marks) = (integer()?, text()?);
         let winner = match marks {
             [b'Z', ..] => Winner::Earlier,

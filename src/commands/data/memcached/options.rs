@@ -60,7 +60,7 @@ pub struct Options {
     /// `ADD`, `REPLACE`, `APPEND` or `PREPEND`.
     pub mode: Mode,
     /// `FLAGS`: the client's flags.
-    pub flags: u32,
+    pub flags: u64,
     /// `CAS`: the token that the item must have.
     pub token: Option<u64>,
     /// `MAXLEN`: the longest result of `APPEND` and `PREPEND`.
@@ -134,10 +134,7 @@ impl Options {
                 ("CREATE", _) => options.push(Step::Create(Expiry(integer(next()?)?))),
                 ("RECACHE", _) => options.push(Step::Recache(Expiry(integer(next()?)?))),
                 ("TTL", _) => options.push(Step::Report),
-                ("FLAGS", _) => {
-                    let flags = integer(next()?)?.try_into();
-                    options.flags = flags.map_err(|_| CommandError::NotAnInteger)?;
-                }
+                ("FLAGS", _) => options.flags = unsigned(next()?)?,
                 ("CAS", _) => options.token = Some(unsigned(next()?)?),
                 ("MAXLEN", _) => options.length_max = Some(unsigned(next()?)?),
                 ("BY", _) => options.delta = Some(unsigned(next()?)?),
@@ -170,7 +167,7 @@ impl Options {
             }
         }
         let mut put_number = |name, number: u64| put(&[name, digits.format(number)]);
-        (self.flags != 0).then(|| put_number("FLAGS", self.flags.into()));
+        (self.flags != 0).then(|| put_number("FLAGS", self.flags));
         self.token.inspect(|token| put_number("CAS", *token));
         self.length_max.inspect(|length| put_number("MAXLEN", *length));
         self.delta.inspect(|delta| put_number("BY", *delta));

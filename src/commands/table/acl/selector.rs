@@ -5,6 +5,7 @@ use kvorum_protocol::resp::Arguments;
 
 use super::CATEGORIES;
 use super::user::ModifierError;
+use crate::consul::Verb;
 use crate::denials::Reason;
 use crate::glob;
 use crate::spec::CommandSpec;
@@ -164,11 +165,17 @@ impl Selector {
             let needs_read = row.needed_read_permission_in(cluster_version);
             for (at, usage) in row.keys(args).filter(|(_, usage)| *usage != KeyUse::NotKey) {
                 let usage = if needs_read { KeyUse::ReadUpdate } else { usage };
-                if !self.permits_key(args.get(at), usage) {
+                let is_permitted = match row.about.role {
+                    Role::UsesKeysByVerb => self.permits_verb(args.get(at - 1), args.get(at)),
+                    _ => self.permits_key(args.get(at), usage),
+                };
+                if !is_permitted {
                     return Err((Reason::Key, at, args.get(at)));
                 }
             }
-            if let Some(prefix) = prefix(row, args).filter(|prefix| !self.permits_prefix(prefix)) {
+            if let Some(prefix) =
+                prefix(row, args).filter(|prefix| !self.permits_prefix(prefix, false))
+            {
                 return Err((Reason::Key, 1, prefix));
             }
         }
@@ -190,6 +197,9 @@ impl Selector {
 
     pub(super) fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
         let last = self.rules.iter().rev().find_map(|rule| {
+            if row.about.role == Role::WritesCatalog && &**rule == "-@write" {
+                return Some(false);
+            }
             let (sign, name) = rule.split_at(1);
             rule_matches(name, row, args).then_some(sign == "+")
         });
@@ -210,15 +220,25 @@ impl Selector {
         patterns.chain(self.all_keys.then_some(&b"*"[..]))
     }
 
-    /// Returns whether all keys with this prefix are readable. Only a literal pattern with a
-    /// trailing `*` can grant that.
-    fn permits_prefix(&self, prefix: &[u8]) -> bool {
-        self.keys.iter().filter(|known| known.reads).any(|known| {
-            let start = known.pattern.strip_suffix(b"*");
-            start.is_some_and(|start| {
-                !start.iter().any(|byte| b"*?[\\".contains(byte)) && prefix.starts_with(start)
-            })
-        })
+    fn permits_verb(&self, verb: &[u8], key: &[u8]) -> bool {
+        match Verb::parse(verb).unwrap_or_default() {
+            verb if verb.is_tree() => self.permits_prefix(key, verb.writes()),
+            verb if verb.writes() => self.permits_key(key, KeyUse::Overwrite),
+            _ => self.permits_key(key, KeyUse::Read),
+        }
+    }
+
+    /// Returns whether all keys with this prefix are readable, or else writable. Only a literal
+    /// pattern with a trailing `*` can grant that.
+    fn permits_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        self.keys.iter().filter(|known| if writes { known.writes } else { known.reads }).any(
+            |known| {
+                let start = known.pattern.strip_suffix(b"*");
+                start.is_some_and(|start| {
+                    !start.iter().any(|byte| b"*?[\\".contains(byte)) && prefix.starts_with(start)
+                })
+            },
+        )
     }
 
     /// A pattern must equal one of the user's patterns, because what else it matches is unknown.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kvorum_crash::inject_bug;
+use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
@@ -140,9 +141,9 @@ fn is_valid(command: &Command<'_>) -> bool {
         Op::Noop | Op::OpenSession { .. } | Op::Remove(_) => false,
         Op::Membership(_) | Op::Raise { .. } => false,
     };
-    // A request of the etcd keyspace is checked where it is applied.
-    let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
-    is_of_client && command.fits_in_entry() && (is_etcd || command.check(&Limits::MAX).is_ok())
+    // A call of an internal database is checked where it is applied.
+    let is_internal = matches!(command.op, Op::Call(call) if call.database() >= DATABASES);
+    is_of_client && command.fits_in_entry() && (is_internal || command.check(&Limits::MAX).is_ok())
 }
 
 impl Requests {

@@ -61,8 +61,8 @@ fn of_service(source: &Source<'_>, out: &mut Samples<'_>) {
 }
 
 /// All metrics, by topic.
-pub const METRICS: [&[Metric]; 9] =
-    [&CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMCACHED, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
+pub const METRICS: [&[Metric]; 10] =
+    [&CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMCACHED, &CONSUL, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
 
 const ETCD: [Metric; 7] = [
     counter(
@@ -76,6 +76,28 @@ const ETCD: [Metric; 7] = [
     gauge("kvorum_etcd_keys", "Keys in the etcd keyspace.", of_service),
     gauge("kvorum_etcd_leases", "Leases in the etcd keyspace.", of_service),
     gauge("kvorum_etcd_bytes", "Memory of the etcd keyspace, with its history.", of_service),
+];
+
+const CONSUL: [Metric; 7] = [
+    counter(
+        "kvorum_consul_requests_total",
+        "Answered Consul requests, by method, route and HTTP status.",
+        of_service,
+    ),
+    gauge("kvorum_consul_blocking_queries", "Blocking queries that wait on this node.", of_service),
+    gauge("kvorum_consul_sessions", "Sessions of Consul clients.", of_service),
+    gauge("kvorum_consul_instances", "Service instances in the catalog.", of_service),
+    gauge("kvorum_consul_checks", "Health checks in the catalog, by status.", of_service),
+    counter(
+        "kvorum_consul_probes_total",
+        "HTTP and TCP checks that this node has run, by status.",
+        of_service,
+    ),
+    counter(
+        "kvorum_dns_queries_total",
+        "Answered DNS queries, by transport and response code.",
+        of_service,
+    ),
 ];
 
 const MEMCACHED: [Metric; 2] = [

@@ -234,13 +234,18 @@ impl Session {
         Ok(commands)
     }
 
-    /// `SET` clears the flags that Memcached clients need to decode a value, and `MCSET` the TTL.
+    /// `SET` clears the flags that Memcached and Consul clients need, and `MCSET` the TTL.
     fn set_string(&mut self, key: &[u8], value: &[u8]) -> Result<Vec<Command>, Error> {
-        let is_item = self.store.network.memcached_database == Some(self.store.database());
-        if is_item && !self.permits(&[b"MCGET", key]) {
-            let message = "NOPERM the edit would clear the Memcached flags; give this user +mcget \
-                           +mcset +pexpiretime +pexpireat";
-            return Err(Error::Forbidden(message.into()));
+        let network = &self.store.network;
+        let ports =
+            [("Memcached", network.memcached_database), ("Consul", network.consul_database)];
+        if let Some((protocol, _)) = ports.iter().find(|it| it.1 == Some(self.store.database()))
+            && !self.permits(&[b"MCGET", key])
+        {
+            return Err(Error::Forbidden(format!(
+                "NOPERM the edit would clear the {protocol} flags; give this user +mcget +mcset \
+                 +pexpiretime +pexpireat"
+            )));
         }
         let mut commands = Vec::new();
         if let Some(flags) = self.flags(key)? {

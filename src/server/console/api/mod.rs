@@ -10,6 +10,7 @@ mod etcd;
 mod groups;
 mod locks;
 mod scan;
+mod services;
 mod streams;
 mod tree;
 mod value;
@@ -149,6 +150,7 @@ impl Session {
             "command" => self.command(&parse(body)?),
             "etcd-keys" => self.etcd_keys(&parse(body)?),
             "etcd-key" => self.etcd_key(&parse(body)?),
+            "services" => self.services(&parse(body)?),
             "groups" => Ok(self.groups()),
             "leases" => self.in_group(group)?.leases(&parse(body)?),
             "hot" => self.in_group(group)?.hot_keys(),
@@ -189,6 +191,7 @@ impl Session {
             "prefixes": prefixes,
             "patterns": patterns,
             "etcd": self.store.network.etcd.is_some(),
+            "services": self.store.network.has_catalog && self.permits(services::LIST),
         })
     }
 

@@ -94,7 +94,8 @@ impl Session {
             "length": length,
             "size": size,
             "ttl_ms": ttl_ms,
-            "flags": flags,
+            // A JavaScript number has only 53 bits.
+            "flags": flags.map(|it| it.to_string()),
             "lease": lease.at(0).number(),
             "is_lock": is_lock(&lease),
             "in_group": self.store.owner(key),
@@ -109,12 +110,16 @@ impl Session {
         }))
     }
 
-    /// Returns the Memcached flags of a string, unless they are 0 or the user may not read them.
+    /// Returns the flags of a string, unless they are 0 or the user may not read them.
     pub(super) fn flags(&mut self, key: &[u8]) -> Result<Option<u64>, Error> {
         match self.call_if_permitted(&[b"MCGET", key]) {
             // Another group may run a release that has no flags.
             Err(Error::Reply(cause)) if cause.starts_with("ERR unknown command") => Ok(None),
-            reply => Ok(reply?.at(0).at(2).number().filter(|flags| *flags != 0)),
+            reply => reply.map(|items| {
+                // Flags that do not fit a RESP integer arrive as a string.
+                let flags = items.at(0).at(2);
+                flags.number().or_else(|| flags.text().parse().ok()).filter(|it| *it != 0)
+            }),
         }
     }
 

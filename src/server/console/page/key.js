@@ -119,7 +119,7 @@ function showFacts(page) {
     ["TTL", page.expiresAt === null ? "none" : duration(page.expiresAt - performance.now())],
     ["Version", String(page.version ?? "unknown")],
   ];
-  if (page.flags) facts.push(["Memcached flags", String(page.flags)]);
+  if (page.flags) facts.push(["Flags", page.flags]);
   if (page.in_group) facts.push(["Group", String(page.in_group)]);
   if (page.lease) facts.push([page.is_lock ? "Lock, held by lease" : "Lease", String(page.lease)]);
   const fact = ([name, text]) =>

@@ -5,6 +5,7 @@ import { chosenGroup, read } from "./api.js";
 import { $, make, render } from "./dom.js";
 import { showPreview } from "./text.js";
 import {
+  andMore,
   button,
   duration,
   empty,
@@ -18,8 +19,6 @@ import {
 
 const timeLeft = lease =>
   gauge(`${duration(lease.left_ms)} of ${duration(lease.ttl_ms)}`, lease.left_ms, lease.ttl_ms);
-
-const andMore = count => count > 0 && make("div.detail", `and ${number(count)} more`);
 
 function client({ value, id, user }) {
   const bytes = atob(value);

@@ -16,6 +16,7 @@ import { locksView } from "./locks.js";
 import { logOut, openSession } from "./login.js";
 import { markStale, updateOverview } from "./overview.js";
 import { DATABASES, go, href, route } from "./route.js";
+import { servicesView } from "./services.js";
 import { missingNote, sentence, showError } from "./widgets.js";
 
 const POLL_MS = 1000;
@@ -54,6 +55,7 @@ const views = new Map([
   ["cluster", clusterView],
 ]);
 if (session.etcd) views.set("etcd", etcdView);
+if (session.services) views.set("services", servicesView);
 let view;
 
 function openView() {

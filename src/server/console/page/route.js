@@ -18,7 +18,10 @@ function keyOf(text) {
   }
 }
 
-// Returns the address of a view or of a key.
+/**
+ * Returns the address of a view, or of a key or a service in it.
+ * @param {{view?: string, database?: number | string, key?: string | null}} target
+ */
 export function href({ view = "keys", database = route().database, key = null }) {
   const path = key === null ? "" : "/" + encodeURIComponent(key).replaceAll("%3A", ":");
   return `#${view}/${database}${path}`;

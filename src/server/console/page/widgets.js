@@ -57,6 +57,8 @@ export const keyLink = (key, database) =>
 
 export const empty = text => make("p.empty", text);
 
+export const andMore = count => count > 0 && make("div.detail", `and ${number(count)} more`);
+
 // Shows a figure with a bar for its share of `most`.
 export const gauge = (text, value, most) =>
   make(

@@ -130,7 +130,7 @@ impl Etcd {
 }
 
 impl Service for Etcd {
-    fn uses_http(&self) -> bool {
+    fn offers_http_2(&self) -> bool {
         true
     }
 

@@ -222,8 +222,8 @@ fn failed(error: SnapshotError) -> StreamReply {
 }
 
 fn has_newer_types() -> StreamReply {
-    let message = "the data includes collections, streams, etcd keys or Memcached items that this \
-                   kvorum command line cannot read; upgrade the command line";
+    let message = "the data includes collections, streams, etcd keys, Memcached items or Consul \
+                   data that this kvorum command line cannot read; upgrade the command line";
     StreamReply::Failed(ErrorCode::BadRequest, message.to_owned())
 }
 

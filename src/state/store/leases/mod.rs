@@ -17,7 +17,7 @@ use super::{Fields, Item, Name, Store, name_of};
 use crate::metadata::StateMetadata;
 
 pub(super) use records::are_sound;
-pub use records::{Lock, OUTAGES, Outages, Terms, etcd_id_of, etcd_key, id_of};
+pub use records::{CONSUL_TIMER, Lock, OUTAGES, Outages, Terms, etcd_id_of, etcd_key, id_of};
 
 /// The approximate size of a lease id in the index.
 const ID_BYTES: usize = 16;

@@ -7,6 +7,7 @@
 //!                      extension: u64 paused ms, u8 grace used, u8 length of the user, user
 //!                      lock, if any: u8 db_index, u16 length of the key, key, value
 //! `e`, i64 id          a lease of the etcd keyspace: as above, without a token, user or lock
+//! `consul-timer`, ...  a timer of Consul's API, with such a value
 //! empty                u64 restarted at; from cluster version 4 on: u64 resumed at, u64 paused ms
 //! ```
 //!
@@ -18,6 +19,9 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 /// The key of the [`Outages`] item.
 pub const OUTAGES: &[u8] = b"";
+
+/// The start of the key of a [timer](crate::consul).
+pub const CONSUL_TIMER: &[u8] = b"consul-timer";
 
 /// Marks a TTL that the extension follows.
 const EXTENDED: u64 = 1 << 63;
@@ -164,7 +168,12 @@ pub fn etcd_id_of(key: &[u8]) -> Option<i64> {
 pub(in crate::store) fn are_sound(key: &[u8], value: &[u8]) -> bool {
     match key {
         OUTAGES => Outages::decode(value).is_some(),
-        key if id_of(key).is_none() && etcd_id_of(key).is_none() => false,
+        key if id_of(key).is_none()
+            && etcd_id_of(key).is_none()
+            && !key.starts_with(CONSUL_TIMER) =>
+        {
+            false
+        }
         _ => Terms::decode(value).is_some(),
     }
 }

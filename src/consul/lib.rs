@@ -1,0 +1,23 @@
+//! Internal crate, no stable API. Consul's HTTP API and [DNS](dns), without I/O.
+//!
+//! A [`Route`] turns a [`Request`] into an [`Action`]: a read of the state, or a call of `CONSUL`
+//! or `CATALOG`, which [`kvorum_state::consul`] applies. `api` has the routes, `fields` reads their
+//! JSON bodies and [`filter`] their filters. [`Waits`] decides when a blocking query returns, and
+//! [`target`] which addresses a check may connect to. [`probe`] has the protocol of a check.
+
+mod action;
+mod api;
+pub mod dns;
+mod fields;
+pub mod filter;
+pub mod probe;
+mod request;
+mod response;
+pub mod target;
+mod waits;
+
+pub use action::{Action, Context, Need, Read, Settings, Write};
+pub use api::Route;
+pub use request::{Request, parse_duration};
+pub use response::Response;
+pub use waits::{Subject, Waits};

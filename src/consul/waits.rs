@@ -1,0 +1,320 @@
+//! Decides when a blocking query returns, and with which index.
+//!
+//! An existing key and a topic of the registry have an index of their own. A prefix and a missing
+//! key have none: they report the applied index, and the history shows whether they have changed
+//! since.
+//!
+//! Each subject remembers its last change for a while after its queries have ended. So a client
+//! that asks again causes no search, and its index stays valid after the history has dropped it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_protocol::{Event, LogIndex, What};
+use kvorum_state::State;
+use kvorum_state::consul::Change;
+use kvorum_state::history::{Notification, Position, Step};
+
+/// The most entries that a search reads in one step.
+const SEARCHED_MAX: usize = 8192;
+
+/// Beyond this much memory, a subject is dropped with its last query.
+const BYTES_SOFT: usize = 32 << 20;
+
+/// The approximate memory of a subject, beyond its name.
+const SUBJECT_BYTES: usize = 256;
+
+/// The part of the state that a query depends on.
+#[derive(Clone, Debug)]
+pub enum Subject {
+    /// One key.
+    Key(String),
+    /// The keys with a prefix.
+    Prefix(String),
+    /// The topic of the registry with this name.
+    Topic(String),
+}
+
+/// The known changes of a subject, and its queries.
+struct Watched {
+    /// Every change after this index is reflected in `changed`, or will be.
+    since: u64,
+    /// The subject's own index when it was added, for which the same holds. It does not lower
+    /// `since`, because an index between the two may be one that a restore has lost.
+    initial: Option<u64>,
+    /// The number of the last pass of the search that it needs.
+    pass: u64,
+    /// No known change is later.
+    changed: u64,
+    /// The connections that wait.
+    waiters: BTreeSet<u64>,
+    /// Whether it has had a query since the last sweep.
+    is_used: bool,
+}
+
+impl Watched {
+    fn mark(&mut self, version: LogIndex, woken: &mut Vec<u64>) {
+        if version.0 > self.changed {
+            self.changed = version.0;
+            woken.extend(std::mem::take(&mut self.waiters));
+        }
+    }
+}
+
+type Table = BTreeMap<Vec<u8>, Watched>;
+
+/// The subjects of a member's blocking queries.
+#[derive(Default)]
+pub struct Waits {
+    database: u8,
+    keys: Table,
+    prefixes: Table,
+    topics: Table,
+    /// Includes the lengths of all `prefixes`.
+    lengths: BTreeSet<usize>,
+    bytes: usize,
+    /// The changes up to this entry are marked.
+    followed: LogIndex,
+    /// The position of that entry in the history, if it is known.
+    position: Option<Position>,
+    /// The pass over older entries that new subjects share, and its last entry.
+    search: Option<(Position, LogIndex)>,
+    /// The number of that pass, from 1.
+    pass: u64,
+    /// The start of the next pass.
+    next_search: Option<Position>,
+}
+
+impl Waits {
+    /// Creates the table for the keys of a database.
+    #[must_use]
+    pub fn new(database: u8) -> Waits {
+        Waits { database, ..Waits::default() }
+    }
+
+    /// Returns its approximate memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether [`follow`](Waits::follow) has work without further entries.
+    #[must_use]
+    pub fn is_searching(&self) -> bool {
+        self.search.is_some() || self.next_search.is_some()
+    }
+
+    fn table<'s>(&mut self, subject: &'s Subject) -> (&mut Table, &'s [u8]) {
+        match subject {
+            Subject::Key(name) => (&mut self.keys, name.as_bytes()),
+            Subject::Prefix(name) => (&mut self.prefixes, name.as_bytes()),
+            Subject::Topic(name) => (&mut self.topics, name.as_bytes()),
+        }
+    }
+
+    fn own_index(&self, state: &State, subject: &Subject) -> Option<u64> {
+        match subject {
+            Subject::Key(key) => {
+                let item = state.store.item(state.metadata.db_index(self.database), key.as_bytes());
+                item.filter(|item| item.is_string()).map(|item| item.version().0)
+            }
+            Subject::Prefix(_) => None,
+            Subject::Topic(name) => Some(state.store.registry.index_of(name)),
+        }
+    }
+
+    /// Returns the index of a response. `unchanged` is the index of a query whose wait has timed
+    /// out.
+    #[must_use]
+    pub fn index(&self, state: &State, subject: &Subject, unchanged: Option<u64>) -> u64 {
+        let own = self.own_index(state, subject);
+        let index =
+            if let Subject::Key(_) = subject { own.or(unchanged) } else { unchanged.or(own) };
+        index.unwrap_or(state.store.applied().0).max(1)
+    }
+
+    /// Returns whether a query must wait, because no change after `index` is known. Its connection
+    /// is then woken when that may no longer hold. The caller must [`leave`](Waits::leave) in any
+    /// case.
+    pub fn must_wait(
+        &mut self,
+        state: &State,
+        subject: &Subject,
+        index: u64,
+        connection: u64,
+    ) -> bool {
+        let (applied, own) = (state.store.applied(), self.own_index(state, subject));
+        if self.bytes == 0 {
+            (self.followed, self.position) = (applied, None);
+        }
+        if let Subject::Prefix(prefix) = subject {
+            self.lengths.insert(prefix.len());
+        }
+        let (table, name) = self.table(subject);
+        if !table.contains_key(name) {
+            let new = Watched {
+                since: applied.0,
+                initial: own,
+                pass: 0,
+                changed: 0,
+                waiters: BTreeSet::new(),
+                is_used: true,
+            };
+            table.insert(name.to_vec(), new);
+            self.bytes += SUBJECT_BYTES + name.len();
+        }
+        let (next_pass, mut search) = (self.pass + 1, None);
+        let watched = self.table(subject).0.get_mut(name).expect("it was added");
+        if own != Some(index) {
+            if index > applied.0 || watched.changed > index {
+                return false;
+            }
+            if index < watched.since && Some(index) != watched.initial {
+                // An index from before a restore is not in the history.
+                search = state.history.position(LogIndex(index), applied);
+                if search.is_none() || own > Some(index) {
+                    return false;
+                }
+                (watched.since, watched.pass) = (index, next_pass);
+            }
+        }
+        watched.waiters.insert(connection);
+        if !matches!(subject, Subject::Topic(_)) {
+            state.history.expect_watches();
+            self.next_search =
+                self.next_search.into_iter().chain(search).min_by_key(Position::delivered);
+        }
+        true
+    }
+
+    /// Ends the query of a connection.
+    pub fn leave(&mut self, subject: &Subject, connection: u64) {
+        let is_full = self.bytes > BYTES_SOFT;
+        let (table, name) = self.table(subject);
+        let Some(watched) = table.get_mut(name) else { return };
+        watched.waiters.remove(&connection);
+        watched.is_used = true;
+        if is_full && watched.waiters.is_empty() {
+            table.remove(name);
+            self.bytes -= SUBJECT_BYTES + name.len();
+        }
+    }
+
+    /// Drops the subjects that have had no query since the last call.
+    pub fn sweep(&mut self) {
+        self.bytes = 0;
+        for table in [&mut self.keys, &mut self.prefixes, &mut self.topics] {
+            table.retain(|_, it| {
+                std::mem::replace(&mut it.is_used, !it.waiters.is_empty()) || it.is_used
+            });
+            self.bytes += table.keys().map(|name| SUBJECT_BYTES + name.len()).sum::<usize>();
+        }
+        self.lengths = self.prefixes.keys().map(Vec::len).collect();
+    }
+
+    /// Marks the changes of the new entries, continues the search, and adds the connections whose
+    /// subjects have changed to `woken`.
+    pub fn follow(&mut self, state: &State, woken: &mut Vec<u64>) {
+        let applied = state.store.applied();
+        let followed = std::mem::replace(&mut self.followed, applied);
+        if followed != applied && !self.topics.is_empty() {
+            self.follow_topics(state, followed, woken);
+        }
+        if self.keys.is_empty() && self.prefixes.is_empty() {
+            (self.position, self.search, self.next_search) = (None, None, None);
+            return;
+        }
+        if followed != applied {
+            let position = self.position.or_else(|| state.history.position(followed, applied));
+            self.position = position.and_then(|it| self.read(state, it, usize::MAX, woken));
+            if self.position.is_none() {
+                self.mark_all_keys(applied, woken);
+            }
+        }
+        self.continue_search(state, woken);
+    }
+
+    fn continue_search(&mut self, state: &State, woken: &mut Vec<u64>) {
+        if self.search.is_none()
+            && let Some(start) = self.next_search.take()
+        {
+            (self.search, self.pass) = (Some((start, self.followed)), self.pass + 1);
+        }
+        let Some((position, last)) = self.search.take() else { return };
+        if let Some(next) = self.read(state, position, SEARCHED_MAX, woken) {
+            self.search = (next != position && next.delivered() < last).then_some((next, last));
+        } else {
+            let all = self.keys.values_mut().chain(self.prefixes.values_mut());
+            all.filter(|it| it.pass >= self.pass).for_each(|it| it.mark(last, woken));
+        }
+    }
+
+    fn follow_topics(&mut self, state: &State, followed: LogIndex, woken: &mut Vec<u64>) {
+        let registry = &state.store.registry;
+        let Some(changes) = registry.changes_after(followed) else {
+            for (name, watched) in &mut self.topics {
+                watched.mark(LogIndex(registry.index_of(&String::from_utf8_lossy(name))), woken);
+            }
+            return;
+        };
+        for (version, change) in changes {
+            if let Change::Topic(name) = change
+                && let Some(watched) = self.topics.get_mut(name.as_bytes())
+            {
+                watched.mark(*version, woken);
+            }
+        }
+    }
+
+    /// Marks the changes of up to `count` entries. Returns the next position, unless the history
+    /// has dropped it, in which case any key may have changed.
+    fn read(
+        &mut self,
+        state: &State,
+        mut position: Position,
+        count: usize,
+        woken: &mut Vec<u64>,
+    ) -> Option<Position> {
+        let applied = state.store.applied();
+        for _ in 0..count {
+            match state.read_whole_history(&mut position, applied, |it| self.mark(it, woken)) {
+                Step::Entry => {}
+                Step::End => break,
+                Step::Lost => return None,
+            }
+        }
+        Some(position)
+    }
+
+    fn mark(&mut self, notification: &Notification<'_>, woken: &mut Vec<u64>) {
+        let (version, key) = match *notification {
+            Notification::Skipped { version, database, key } if database == self.database => {
+                (version, key)
+            }
+            Notification::Event(Event { version, database, what }) if database == self.database => {
+                match what {
+                    What::Set { key, .. }
+                    | What::Deleted(key)
+                    | What::Expired(key)
+                    | What::Evicted(key) => (version, key),
+                    What::Replaced => return self.mark_all_keys(version, woken),
+                }
+            }
+            Notification::Handover(_) => return self.mark_all_keys(self.followed, woken),
+            _ => return,
+        };
+        self.keys.get_mut(key).into_iter().for_each(|it| it.mark(version, woken));
+        for length in self.lengths.range(..=key.len()) {
+            self.prefixes
+                .get_mut(&key[..*length])
+                .into_iter()
+                .for_each(|it| it.mark(version, woken));
+        }
+    }
+
+    fn mark_all_keys(&mut self, version: LogIndex, woken: &mut Vec<u64>) {
+        self.keys
+            .values_mut()
+            .chain(self.prefixes.values_mut())
+            .for_each(|it| it.mark(version, woken));
+    }
+}

@@ -1,0 +1,317 @@
+//! Executes one complete request: submits its write, or confirms its read and lets it block.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use kvorum_commands::AuditClass;
+use kvorum_consul::{Action, Context, Read, Request, Response, Route, Settings, Waits, Write};
+use kvorum_core::{Instant, Node, Refusal};
+use kvorum_protocol::{Command, ErrorCode, Op};
+
+use super::queue::{Queue, Reply};
+use crate::service::{ACCEPTED, Access, Client, Host, Pause};
+
+/// The interval at which a request checks a condition that wakes no connection.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The state that all connections share.
+pub struct Shared {
+    pub settings: Settings,
+    pub queue: Queue,
+    pub waits: Waits,
+    /// The number of blocking queries that wait.
+    pub blocked: usize,
+    /// The number of responses, by method, route and status.
+    pub responses: BTreeMap<(&'static str, &'static str, u16), u64>,
+    /// Whether the node is shutting down.
+    pub is_draining: bool,
+}
+
+/// Whether the state corresponds to a log index.
+pub fn is_readable(node: &Node) -> bool {
+    !node.machine().is_loading() && !node.machine().is_midway()
+}
+
+/// The state of a request after it has advanced.
+pub enum Step {
+    Done(Response),
+    /// It waits until its connection is woken, but no longer than this.
+    Wait(Pause, Instant),
+}
+
+/// Everything that a request uses while it advances.
+pub struct Scope<'a, 'h, 'c> {
+    pub host: &'a mut Host<'h>,
+    pub client: &'a Client<'c>,
+    pub shared: &'a mut Shared,
+    pub route: &'static Route,
+    pub request: &'a Request,
+    pub access: &'a Access,
+    pub caller: IpAddr,
+}
+
+impl Scope<'_, '_, '_> {
+    fn context(&self) -> Context<'_> {
+        let node = self.host.node();
+        Context {
+            request: self.request,
+            caller: self.caller,
+            user: self.access.user(),
+            rules: self.access.rules().filter(|_| self.access.is_restricted),
+            settings: &self.shared.settings,
+            state: node.state(),
+            members: node.members(),
+            leader: node.leader(),
+            random: rand::random,
+        }
+    }
+
+    fn authorize(&mut self, action: &Action) -> Result<(), Response> {
+        let access = self.access;
+        let mut check = |request| match self.client.authorize(self.host, access, &request) {
+            true => Ok(()),
+            false => Err(Response::denied(
+                &access.denial_of(&request).map(|it| it.to_string()).unwrap_or_default(),
+            )),
+        };
+        match action {
+            _ if !access.is_restricted => Ok(()),
+            Action::Read(read) => {
+                read.needs.iter().try_for_each(|need| check(need.request(access.rules())))
+            }
+            Action::Write(write) => {
+                check(kvorum_protocol::Request::Write(Command::new(Op::Call(write.call()))))
+            }
+        }
+    }
+
+    fn audit(&mut self, action: &Action, outcome: &str) {
+        let names = match action {
+            Action::Read(_) => vec![self.request.argument.as_bytes()],
+            Action::Write(write) => write.names.iter().map(String::as_bytes).collect(),
+        };
+        let name = if self.route.method == "DELETE" {
+            "kv/delete"
+        } else {
+            self.route.path.trim_end_matches('/')
+        };
+        self.client.audit(
+            self.host,
+            self.access.user(),
+            ("consul", name, class_of(action)),
+            &names,
+            outcome,
+        );
+    }
+
+    fn quorum_deadline(&self) -> Instant {
+        self.host.now().after(self.host.node().config().quorum_timeout)
+    }
+
+    fn poll(&self) -> Step {
+        Step::Wait(Pause::Replies, self.host.now().after(POLL_INTERVAL))
+    }
+}
+
+fn class_of(action: &Action) -> AuditClass {
+    if let Action::Read(_) = action { AuditClass::Read } else { AuditClass::Change }
+}
+
+/// Go's client retries only the status 500.
+fn failure(node: &Node, refusal: Refusal) -> Response {
+    match refusal.code() {
+        ErrorCode::Denied => Response::denied(refusal.message()),
+        ErrorCode::TooLarge => Response::text(413, refusal.message()),
+        code if code == ErrorCode::NoLeader || node.leader().is_none() => {
+            Response::text(500, format!("No cluster leader: {}", refusal.message()))
+        }
+        _ => Response::text(500, refusal.message()),
+    }
+}
+
+/// The progress of a write or a barrier.
+enum Submission {
+    Unsent,
+    Sent,
+    Answered(Reply),
+}
+
+/// A request that is being executed.
+pub struct Exchange {
+    action: Action,
+    progress: Progress,
+    /// The generation of the users for which it is authorized.
+    generation: u64,
+}
+
+struct Progress {
+    submission: Submission,
+    /// A submission that the core has not accepted is repeated until then.
+    deadline: Instant,
+    /// The end of a blocking query's wait, once it has begun.
+    wait_end: Option<Instant>,
+    /// The earliest time of its next barrier. With a numeric read quorum, a barrier can succeed
+    /// without a leader.
+    next_barrier: Instant,
+}
+
+impl Exchange {
+    /// Plans and authorizes a request.
+    pub fn new(scope: &mut Scope<'_, '_, '_>) -> Result<Exchange, Response> {
+        let action = scope.route.plan(&scope.context())?;
+        let authorized = scope.authorize(&action);
+        if scope.host.has_audit_log() {
+            scope.audit(
+                &action,
+                if authorized.is_ok() { ACCEPTED } else { ErrorCode::Denied.word() },
+            );
+        }
+        // A higher index comes from a member that is ahead, or from another cluster.
+        let is_reached = |(index, _)| index <= scope.host.node().applied().0;
+        let submission = match &action {
+            Action::Read(read) if read.is_stale && read.blocking.is_none_or(is_reached) => {
+                Submission::Answered(Ok(Vec::new()))
+            }
+            _ => Submission::Unsent,
+        };
+        let progress = Progress {
+            submission,
+            deadline: scope.quorum_deadline(),
+            wait_end: None,
+            next_barrier: scope.host.now(),
+        };
+        authorized.map(|()| Exchange {
+            action,
+            progress,
+            generation: scope.host.users().generation(),
+        })
+    }
+
+    /// Returns its class for the latency metrics, unless it is a blocking query.
+    pub fn timed_class(&self) -> Option<AuditClass> {
+        (!matches!(&self.action, Action::Read(read) if read.blocking.is_some()))
+            .then(|| class_of(&self.action))
+    }
+
+    /// Whether a change of its user must not end it now: the core has it, or has applied its write.
+    pub fn is_submitted(&self) -> bool {
+        matches!(
+            (&self.action, &self.progress.submission),
+            (_, Submission::Sent) | (Action::Write(_), Submission::Answered(_))
+        )
+    }
+
+    pub fn on_reply(&mut self, reply: Reply) {
+        self.progress.submission = Submission::Answered(reply);
+    }
+
+    /// Does the work that is possible now. It may be called at any time.
+    pub fn advance(&mut self, scope: &mut Scope<'_, '_, '_>) -> Result<Step, Response> {
+        let generation = scope.host.users().generation();
+        if !self.is_submitted() && std::mem::replace(&mut self.generation, generation) != generation
+        {
+            scope.authorize(&self.action)?;
+        }
+        let progress = &mut self.progress;
+        match (&self.action, &progress.submission) {
+            (_, Submission::Sent) => Ok(Step::Wait(Pause::Replies, Instant::NEVER)),
+            (action, Submission::Answered(Err(refusal))) => {
+                progress.retry(scope, *refusal, matches!(action, Action::Read(_)))
+            }
+            (Action::Read(_), Submission::Unsent) => Ok(progress.confirm(scope)),
+            (Action::Write(write), Submission::Unsent) => progress.submit(scope, write),
+            _ if !is_readable(scope.host.node()) => Ok(scope.poll()),
+            (Action::Write(write), Submission::Answered(Ok(reply))) => {
+                Ok(Step::Done(write.finish(&scope.context(), reply)))
+            }
+            (Action::Read(read), Submission::Answered(Ok(_))) => Ok(progress.read(scope, read)),
+        }
+    }
+
+    /// Releases the shared state of a request that is answered or canceled.
+    pub fn end(self, shared: &mut Shared, connection: u64) {
+        if let (Action::Read(Read { subject: Some(subject), .. }), Some(_)) =
+            (&self.action, self.progress.wait_end)
+        {
+            shared.waits.leave(subject, connection);
+            shared.blocked -= 1;
+        }
+    }
+}
+
+impl Progress {
+    fn submit(&mut self, scope: &mut Scope<'_, '_, '_>, write: &Write) -> Result<Step, Response> {
+        let (connection, principal) = (Some(scope.client.id()), scope.access.principal());
+        match scope.shared.queue.write(scope.host, connection, write.call(), principal) {
+            Ok(true) => {
+                self.submission = Submission::Sent;
+                Ok(Step::Wait(Pause::Replies, Instant::NEVER))
+            }
+            Ok(false) if scope.host.now() < self.deadline => {
+                Ok(Step::Wait(Pause::Backlog, self.deadline))
+            }
+            Ok(false) => Err(failure(scope.host.node(), Refusal::Busy)),
+            Err(refusal) => self.retry(scope, refusal, false),
+        }
+    }
+
+    fn confirm(&mut self, scope: &mut Scope<'_, '_, '_>) -> Step {
+        scope.shared.queue.barrier(scope.client.id());
+        self.submission = Submission::Sent;
+        Step::Wait(Pause::Replies, Instant::NEVER)
+    }
+
+    /// Repeats a submission soon if it was certainly not applied, and its cause may pass.
+    fn retry(
+        &mut self,
+        scope: &Scope<'_, '_, '_>,
+        refusal: Refusal,
+        is_read: bool,
+    ) -> Result<Step, Response> {
+        let may_pass = matches!(refusal.code(), ErrorCode::NoLeader | ErrorCode::Busy)
+            || is_read && refusal == Refusal::LeaderChanged;
+        if !may_pass || scope.host.now() >= self.deadline || scope.shared.is_draining {
+            return Err(failure(scope.host.node(), refusal));
+        }
+        self.submission = Submission::Unsent;
+        Ok(scope.poll())
+    }
+
+    fn read(&mut self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Step {
+        if read.lists_keys() && !scope.host.orders_keys(scope.shared.settings.database) {
+            return scope.poll();
+        }
+        let (now, node, shared, mut unchanged) =
+            (scope.host.now(), scope.host.node(), &mut *scope.shared, None);
+        let has_leader = node.leader().is_some();
+        if let (Some(subject), Some((index, wait))) = (&read.subject, read.blocking) {
+            let end = *self.wait_end.get_or_insert_with(|| {
+                shared.blocked += 1;
+                // The jitter spreads the next queries of clients that one change has woken.
+                now.after(wait + (wait / 16).mul_f64(rand::random()))
+            });
+            unchanged = shared
+                .waits
+                .must_wait(node.state(), subject, index, scope.client.id())
+                .then_some(index);
+            if unchanged.is_some() && !shared.is_draining {
+                // The holder of a lock must learn that its member is cut off.
+                let barrier =
+                    if has_leader || read.is_stale { Instant::NEVER } else { self.next_barrier };
+                if now >= barrier {
+                    self.next_barrier = now.after(node.config().election_timeout);
+                    self.deadline = scope.quorum_deadline();
+                    return self.confirm(scope);
+                }
+                if now < end {
+                    return Step::Wait(Pause::NeedMore { at_least: 1 }, end.min(barrier));
+                }
+            }
+        }
+        let index = read.subject.as_ref().map(|it| shared.waits.index(node.state(), it, unchanged));
+        let mut response = read.run(&scope.context());
+        response.index = Some((index.unwrap_or(node.applied().0.max(1)), has_leader));
+        Step::Done(response)
+    }
+}

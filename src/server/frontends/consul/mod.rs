@@ -1,0 +1,15 @@
+//! Serves Consul's HTTP API on `--consul-listen`. The crate `kvorum-consul` has its routes.
+//!
+//! A `connection` frames requests, and executes one at a time as an `exchange`, for the user that
+//! `credentials` finds. [`Consul`] holds what the connections share: the `queue` of requests in the
+//! core, the blocking queries and the timers. It also runs the HTTP and TCP `checks`.
+
+mod checks;
+mod connection;
+mod credentials;
+mod exchange;
+mod queue;
+mod service;
+
+pub use checks::descriptors;
+pub use service::Consul;

@@ -1,0 +1,54 @@
+//! Creates the service of the Consul port.
+
+use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
+
+use kvorum_consul::Settings;
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+
+use super::error::ServeError;
+use crate::config::{ConsulSettings, Evict};
+use crate::frontends::consul::Consul;
+use crate::listener::Listener;
+use crate::request::ServerContext;
+
+pub fn service(
+    settings: &ConsulSettings,
+    listener: &Listener,
+    server: &ServerContext,
+) -> Result<Consul, ServeError> {
+    let ConsulSettings { database, datacenter, check_networks, .. } = settings.clone();
+    let local = listener.local_addr().map_err(ServeError::system("read the Consul port"))?;
+    log::info!("Consul API at {local}, with database {database}");
+    if matches!(server.config.evict, Evict::Lru | Evict::Lfu) {
+        log::warn!(
+            "--evict can delete the keys of Consul clients, such as Vault's data; use --evict ttl \
+             or none"
+        );
+    }
+    let address = own_address(&server.address, local.ip());
+    Ok(Consul::new(Settings {
+        database,
+        datacenter,
+        check_networks,
+        address,
+        limits: server.limits(),
+    }))
+}
+
+/// Returns the address under which the clients of the port at `local` can reach this machine.
+fn own_address(advertised: &str, local: IpAddr) -> IpAddr {
+    let resolved = advertised.to_socket_addrs().into_iter().flatten().map(|it| it.ip());
+    let candidates =
+        [resolved.min_by_key(IpAddr::is_ipv6).unwrap_or(Ipv4Addr::UNSPECIFIED.into()), local];
+    if candidates.iter().all(IpAddr::is_loopback) {
+        return candidates[0];
+    }
+    let interfaces = getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter(|it| it.flags.contains(InterfaceFlags::IFF_RUNNING));
+    let interfaces = interfaces.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip().into()));
+    let mut all = candidates.into_iter().chain(interfaces);
+    all.find(|it| !it.is_loopback() && !it.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into())
+}

@@ -1,0 +1,270 @@
+//! Registers and removes nodes, services and checks.
+
+use kvorum_protocol::limits::{CONSUL, CONSUL_OUTPUT_BYTES_MAX};
+use prost::Message;
+
+use super::{
+    Action, Catalog, Checked, NOT_FOUND, Registration, Timer, Update, Writer, check_names, copies,
+};
+use crate::store::registry::{
+    Check, Kind, Link, Node, Probe, Registry, Service, Session, Status, default_node_name,
+};
+
+/// The check of an agent's node. It always passes, because kvorum does not monitor hosts.
+pub const SERF_HEALTH: &str = "serfHealth";
+
+/// Returns the id of the check that puts an instance, or without an id its node, into maintenance.
+#[must_use]
+pub fn maintenance_id(service: &str) -> String {
+    match service {
+        "" => "_node_maintenance".into(),
+        id => format!("_service_maintenance:{id}"),
+    }
+}
+
+fn unknown(kind: &str, id: &str) -> String {
+    format!("{NOT_FOUND} Unknown {kind} ID \"{id}\"")
+}
+
+impl Registry {
+    /// Returns the encoded [`Catalog`].
+    pub(crate) fn encode_catalog(&self) -> Vec<u8> {
+        let mut checks: Vec<Check> = copies(self.all());
+        for probe in checks.iter_mut().flat_map(|check| &mut check.probe) {
+            *probe = Probe {
+                is_http: probe.is_http,
+                interval_ms: probe.interval_ms,
+                ..Probe::default()
+            };
+        }
+        Catalog { nodes: copies(self.all()), services: copies(self.all()), checks }.encode_to_vec()
+    }
+
+    /// Returns the name of the node that a registration through `/v1/agent/` belongs to.
+    fn node_for(&self, Registration { caller, service, checks, .. }: &Registration) -> String {
+        let own = self.agent_at(caller);
+        let existing = match (service, checks.first()) {
+            // Many hosts use the same id, so only its address shows that an instance is the same.
+            (Some(new), _) => self
+                .find_service(&own, &new.id)
+                .filter(|old| !new.address.is_empty() && old.address == new.address),
+            (None, check) => check.and_then(|check| self.find_service(&own, &check.service)),
+        };
+        existing.map_or(own, |service| service.node.clone())
+    }
+}
+
+impl Writer<'_, '_> {
+    pub(super) fn register(&mut self, mut registration: Registration) -> Checked {
+        let is_agent = !registration.caller.is_empty();
+        if is_agent {
+            let (name, address) =
+                (self.registry().node_for(&registration), registration.caller.clone());
+            registration.node = Node { name, address, is_agent, ..Node::default() };
+        }
+        self.validate(&registration)?;
+        let Registration { mut node, service, mut checks, only_adds, .. } = registration;
+        let (name, registry) = (node.name.clone(), self.registry());
+        if only_adds {
+            if service.as_ref().is_some_and(|it| registry.get::<Service>(&name, &it.id).is_some()) {
+                return Ok(());
+            }
+            checks.retain(|it| registry.get::<Check>(&name, &it.id).is_none());
+        }
+
+        let old = registry.node(&name);
+        if old.is_none() || !(is_agent || only_adds || registration.keeps_node) {
+            node.is_agent |= old.is_some_and(|old| old.is_agent);
+            self.put_node(node);
+        }
+        if let Some(service) = service {
+            let old = self.registry().linked::<Check>(Link::ChecksOf(&name, &service.id));
+            let is_kept = |id: &String| {
+                !registration.replaces_checks
+                    || *id == maintenance_id(&service.id)
+                    || checks.iter().any(|it| it.id == *id)
+            };
+            for check in copies(old.filter(|check| !is_kept(&check.id))) {
+                self.remove_check(&name, &check.id);
+            }
+            self.put(Service { node: name.clone(), ..service });
+        }
+        for mut check in checks {
+            // An application that registers again stays in service.
+            if is_agent && let Some(old) = self.registry().get::<Check>(&name, &check.id) {
+                (check.status, check.output) = (old.status, old.output.clone());
+            }
+            self.define_check(Check { node: name.clone(), ..check });
+        }
+        Ok(())
+    }
+
+    fn validate(&self, Registration { node, service, checks, .. }: &Registration) -> Checked {
+        let names = service.iter().flat_map(|it| [&it.id, &it.name]).chain([&node.name]);
+        check_names(names.chain(checks.iter().map(|it| &it.id)), checks.len())?;
+        if self.keys.database != CONSUL && checks.iter().any(|it| it.probe.is_some()) {
+            return Err("ERR register HTTP and TCP checks on the port of --consul-listen".into());
+        }
+        let is_known = |id: &String| {
+            id.is_empty()
+                || service.as_ref().is_some_and(|it| it.id == *id)
+                || self.registry().get::<Service>(&node.name, id).is_some()
+        };
+        let orphan = checks.iter().find(|check| !is_known(&check.service));
+        orphan.map_or(Ok(()), |check| Err(unknown("service", &check.service)))
+    }
+
+    fn put_node(&mut self, node: Node) {
+        let check = node.is_agent.then(|| Check {
+            node: node.name.clone(),
+            id: SERF_HEALTH.into(),
+            name: "Serf Health Status".into(),
+            status: Status::Passing.into(),
+            output: "Agent alive and reachable".into(),
+            ..Check::default()
+        });
+        self.put(node);
+        check.into_iter().for_each(|check| self.define_check(check));
+    }
+
+    pub(super) fn update(&mut self, update: Update) -> Checked {
+        let action = Action::try_from(update.action).map_err(|_| "ERR the action is unknown")?;
+        let node = self.node_of(action, &update)?;
+        let Update { id, status, output, version, .. } = update;
+        match action {
+            Action::Renew | Action::Report => {
+                let check = self
+                    .registry()
+                    .get::<Check>(&node, &id)
+                    .ok_or_else(|| unknown("check", &id))?;
+                if action == Action::Renew && check.ttl_ms == 0 {
+                    return Err(format!(
+                        "{NOT_FOUND} CheckID \"{id}\" does not have associated TTL"
+                    ));
+                }
+                if action == Action::Report && check.modified != version {
+                    return Ok(());
+                }
+                let is_new = (check.status, &check.output) != (status, &output);
+                let changed = is_new.then(|| Check { status, output, ..check.record.clone() });
+                self.set_timer(Timer::Ttl, &Check::name_of(&node, &id), check.ttl_ms);
+                changed.into_iter().for_each(|check| self.put_check(check));
+                return Ok(());
+            }
+            Action::RemoveCheck => self.remove_check(&node, &id),
+            Action::EndMaintenance => self.remove_check(&node, &maintenance_id(&id)),
+            Action::RemoveService => self.remove_service(&node, &id),
+            Action::RemoveNode => self.remove_node(&node),
+        }
+        self.remove_unused_node(&node);
+        Ok(())
+    }
+
+    /// Returns the name of the node that an update applies to.
+    fn node_of(&self, action: Action, Update { caller, node, id, .. }: &Update) -> Checked<String> {
+        if caller.is_empty() {
+            return check_names([node], 0).map(|()| node.clone());
+        }
+        let (registry, own) = (self.registry(), self.registry().agent_at(caller));
+        match action {
+            Action::RemoveNode => Ok(own),
+            Action::EndMaintenance if id.is_empty() => Ok(own),
+            Action::EndMaintenance | Action::RemoveService => Ok(registry
+                .find_service(&own, id)
+                .ok_or_else(|| unknown("service", id))?
+                .node
+                .clone()),
+            Action::Renew | Action::Report | Action::RemoveCheck => {
+                let check = registry.find_check(&own, id).filter(|_| id != SERF_HEALTH);
+                Ok(check.ok_or_else(|| unknown("check", id))?.node.clone())
+            }
+        }
+    }
+
+    /// Adds or replaces a check, and starts its TTL.
+    fn define_check(&mut self, check: Check) {
+        self.set_timer(Timer::Ttl, &Check::name_of(&check.node, &check.id), check.ttl_ms);
+        self.put_check(check);
+    }
+
+    /// Stores a check, and draws the consequences of its status.
+    fn put_check(&mut self, mut check: Check) {
+        check.output.truncate(check.output.floor_char_boundary(CONSUL_OUTPUT_BYTES_MAX));
+        let countdown =
+            |it: &Check| if it.status() == Status::Critical { it.deregister_ms } else { 0 };
+        let old = self.registry().get::<Check>(&check.node, &check.id);
+        if old.map_or(0, |old| countdown(&old)) != countdown(&check) {
+            self.set_timer(
+                Timer::Deregistration,
+                &Check::name_of(&check.node, &check.id),
+                countdown(&check),
+            );
+        }
+        if check.status() == Status::Critical {
+            self.end_sessions(Link::SessionsWith(&check.node, &check.id));
+        }
+        self.put(check);
+    }
+
+    pub(super) fn expire_check(&mut self, check: Check) {
+        let output = match check.output.as_str() {
+            last if last.is_empty() || last.starts_with("TTL expired") => "TTL expired".into(),
+            last => format!("TTL expired (last output before timeout follows): {last}"),
+        };
+        self.put_check(Check { status: Status::Critical.into(), output, ..check });
+    }
+
+    fn remove_check(&mut self, node: &str, id: &str) {
+        let name = Check::name_of(node, id);
+        if self.registry().record(&name).is_some() {
+            self.set_timer(Timer::Ttl, &name, 0);
+            self.set_timer(Timer::Deregistration, &name, 0);
+            self.end_sessions(Link::SessionsWith(node, id));
+            self.remove(&name);
+        }
+    }
+
+    pub(super) fn remove_service(&mut self, node: &str, id: &str) {
+        if self.registry().get::<Service>(node, id).is_some() {
+            for check in copies::<Check>(self.registry().linked(Link::ChecksOf(node, id))) {
+                self.remove_check(node, &check.id);
+            }
+            self.remove(&Service::name_of(node, id));
+        }
+    }
+
+    fn remove_node(&mut self, node: &str) {
+        for service in copies::<Service>(self.registry().on(node)) {
+            self.remove_service(node, &service.id);
+        }
+        for check in copies::<Check>(self.registry().on(node)) {
+            self.remove_check(node, &check.id);
+        }
+        self.end_sessions(Link::SessionsOn(node));
+        self.remove(&Node::name_of(node, ""));
+    }
+
+    /// Removes a node that only its registrations have created, after the last of them. Its
+    /// sessions stay. Otherwise the addresses of past containers would fill the catalog.
+    pub(super) fn remove_unused_node(&mut self, name: &str) {
+        let registry = self.registry();
+        let is_implicit = |it: &Node| {
+            it.is_agent && it.meta.is_empty() && it.name == default_node_name(&it.address)
+        };
+        let is_implied =
+            |it: &Check| it.id == SERF_HEALTH && it.ttl_ms == 0 && it.deregister_ms == 0;
+        if registry.node(name).is_some_and(|node| is_implicit(&node))
+            && registry.on::<Service>(name).next().is_none()
+            && registry.on::<Check>(name).all(|check| is_implied(&check))
+        {
+            self.remove(&Check::name_of(name, SERF_HEALTH));
+            self.remove(&Node::name_of(name, ""));
+        }
+    }
+
+    fn end_sessions(&mut self, link: Link<'_>) {
+        for session in copies::<Session>(self.registry().linked(link)) {
+            self.end_session(&session);
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! The strings of a database as Consul's clients see them, and their transactions.
+//!
+//! A transaction first computes its changes without touching the store, so a failure needs no
+//! rollback, and a transaction that only reads needs no entry.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+
+use kvorum_commands::consul::{Operation, Verb};
+use kvorum_commands::keyspace::{Attributes, KeyspaceMut};
+use kvorum_protocol::limits::{
+    CONSUL_NAME_BYTES_MAX, CONSUL_TREE_OPERATIONS_MAX, DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX,
+    VALUE_BYTES_MAX,
+};
+use kvorum_protocol::notices::Class;
+use kvorum_protocol::shards::ROOT;
+
+use super::{Checked, Entry, Facts, Failure, Outcome, Writer, check_limit};
+use crate::store::registry::Lock;
+use crate::store::{Item, Store};
+
+/// An upper bound of the bytes that a reply needs for a key, beyond its name and its value.
+const ENTRY_BYTES: usize = 256;
+
+/// The strings of one database whose names are UTF-8.
+#[derive(Clone, Copy)]
+pub struct Keys<'s> {
+    store: &'s Store,
+    db_index: u8,
+}
+
+impl<'s> Keys<'s> {
+    /// Returns the keys at a store index.
+    ///
+    /// # Errors
+    /// The text of an error reply, if another group has or receives some of the keys.
+    pub fn new(store: &'s Store, db_index: u8) -> Checked<Keys<'s>> {
+        match store.slots.record() {
+            Some(it) if it.map.own != ROOT || it.map.is_split() || it.departure.is_some() => {
+                Err("ERR Consul's keys cannot be divided among several groups; move all slots to \
+                     group 1, or give Consul's clients a cluster of their own"
+                    .into())
+            }
+            _ => Ok(Keys { store, db_index }),
+        }
+    }
+
+    /// Returns the item of a key, and counts its use.
+    #[must_use]
+    pub fn get(self, key: &str) -> Option<&'s Item> {
+        self.any(key).filter(|item| item.is_string())
+    }
+
+    fn any(self, key: &str) -> Option<&'s Item> {
+        let hash = self.store.table.hash_in(self.db_index, key.as_bytes());
+        self.store.read(hash, self.db_index, key.as_bytes())
+    }
+
+    /// Calls `each`, in order and until it breaks, for the keys with a prefix that sort after
+    /// `after`.
+    pub fn range(
+        self,
+        prefix: &str,
+        after: Option<&[u8]>,
+        mut each: impl FnMut(&'s str, &'s Item) -> ControlFlow<()>,
+    ) {
+        self.store.database(self.db_index).range(prefix.as_bytes(), after, |item| {
+            match str::from_utf8(item.key()) {
+                Ok(key) if item.is_string() => each(key, item),
+                _ => ControlFlow::Continue(()),
+            }
+        });
+    }
+
+    /// Returns the metadata of a key.
+    #[must_use]
+    pub fn facts(self, item: &Item) -> Facts {
+        let lock = self.store.registry.lock_of(item);
+        Facts {
+            flags: item.attributes().unpack().flags,
+            created: item.created().0,
+            modified: item.version().0,
+            lock_count: lock.map_or(0, |lock| lock.count),
+            session: lock.map(|lock| lock.session.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// Executes operations that only read.
+    ///
+    /// # Errors
+    /// The text of an error reply, if they exceed a limit.
+    pub fn read(self, operations: &[Operation<'_>]) -> Checked<Outcome> {
+        self.draft(operations).map(|draft| draft.outcome)
+    }
+
+    fn draft<'o: 's>(self, operations: &'o [Operation<'o>]) -> Checked<Draft<'s, 'o>> {
+        let trees = operations.iter().filter(|it| it.verb.is_tree()).count();
+        check_limit("the number of operations on trees", trees, CONSUL_TREE_OPERATIONS_MAX)?;
+        let mut draft = Draft {
+            keys: self,
+            changes: BTreeMap::new(),
+            outcome: Outcome::default(),
+            result_bytes: 0,
+        };
+        for (position, operation) in (0..).zip(operations) {
+            let key_bytes_max =
+                if operation.verb == Verb::Lock { CONSUL_NAME_BYTES_MAX } else { KEY_BYTES_MAX };
+            check_limit("the length of a key", operation.key.len(), key_bytes_max)?;
+            check_limit("the length of a value", operation.value.len(), VALUE_BYTES_MAX)?;
+            if let Err(failure) = draft.execute(operation) {
+                draft.result_bytes += failure.cause.len();
+                draft.outcome.failures.push(Failure { position, ..failure });
+            }
+            check_limit("the size of the results", draft.result_bytes, REPLY_BYTES_MAX)?;
+        }
+        if !draft.outcome.failures.is_empty() {
+            draft.outcome.results.clear();
+            draft.changes.clear();
+        }
+        Ok(draft)
+    }
+}
+
+/// The value and the metadata of a key.
+type Contents<'v> = (&'v [u8], Facts);
+
+/// A transaction whose changes are not stored yet.
+struct Draft<'s, 'o> {
+    keys: Keys<'s>,
+    /// `None` for a deleted key.
+    changes: BTreeMap<Cow<'o, str>, Option<Contents<'o>>>,
+    outcome: Outcome,
+    result_bytes: usize,
+}
+
+fn conflict(cause: String) -> Result<(), Failure> {
+    Err(Failure { position: 0, cause, is_conflict: true })
+}
+
+fn error(cause: String) -> Result<(), Failure> {
+    Err(Failure { position: 0, cause, is_conflict: false })
+}
+
+impl<'s, 'o: 's> Draft<'s, 'o> {
+    fn get(&self, key: &str) -> Option<Contents<'s>> {
+        let stored = || self.keys.get(key).map(|item| (item.value(), self.keys.facts(item)));
+        self.changes.get(key).cloned().unwrap_or_else(stored)
+    }
+
+    /// Returns the keys with a prefix that are stored or changed, in order.
+    fn names(&self, prefix: &str) -> Vec<String> {
+        let changed = self.changes.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let mut names: Vec<_> = changed
+            .map(|(key, _)| key.to_string())
+            .take_while(|key| key.starts_with(prefix))
+            .collect();
+        self.keys.range(prefix, None, |key, _| {
+            names.push(key.to_owned());
+            ControlFlow::Continue(())
+        });
+        names.sort();
+        names.dedup();
+        names
+    }
+
+    fn add_result(&mut self, key: &str, (value, facts): Contents<'_>) {
+        self.result_bytes += ENTRY_BYTES + key.len() + value.len();
+        if self.result_bytes <= REPLY_BYTES_MAX {
+            self.outcome.results.push(Entry { key: key.into(), value: value.into(), facts });
+        }
+    }
+
+    fn execute(&mut self, operation: &'o Operation<'o>) -> Result<(), Failure> {
+        let (key, found) = (&*operation.key, self.get(&operation.key));
+        self.check(operation, found.as_ref().map(|(_, facts)| facts))?;
+        match operation.verb {
+            Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock => {
+                return self.write(operation, found);
+            }
+            Verb::Delete | Verb::DeleteCas => {
+                self.changes.extend(found.map(|_| (key.into(), None)))
+            }
+            Verb::DeleteTree => {
+                self.changes.extend(self.names(key).into_iter().map(|key| (key.into(), None)))
+            }
+            Verb::Get | Verb::GetOrEmpty => self.add_result(key, found.unwrap_or_default()),
+            Verb::GetTree => {
+                for key in self.names(key) {
+                    self.get(&key).into_iter().for_each(|found| self.add_result(&key, found));
+                }
+            }
+            Verb::CheckIndex | Verb::CheckSession => {
+                self.add_result(key, (&[], found.unwrap_or_default().1))
+            }
+            Verb::CheckNotExists => {}
+        }
+        Ok(())
+    }
+
+    /// Checks the precondition of an operation.
+    fn check(&self, operation: &Operation<'_>, found: Option<&Facts>) -> Result<(), Failure> {
+        let Operation { verb, key, index, session, .. } = operation;
+        let (version, holder) = found.map_or((0, ""), |it| (it.modified, &it.session));
+        let Keys { store, db_index } = self.keys;
+        let is_delayed = |lock: &Lock| lock.delayed_until_ms > store.time().0;
+        match (verb, found) {
+            (Verb::Cas, _) if version != *index => {
+                conflict(format!(r#"failed to set key "{key}", index is stale"#))
+            }
+            (Verb::DeleteCas, Some(_)) if version != *index => {
+                conflict(format!(r#"failed to delete key "{key}", index is stale"#))
+            }
+            (Verb::Lock, _) if store.registry.lock(db_index, key).is_some_and(is_delayed) => {
+                conflict(format!(r#"failed to lock key "{key}" due to lock delay"#))
+            }
+            (Verb::Lock | Verb::Unlock, _) if session.is_empty() => error("missing session".into()),
+            (Verb::Lock, _) if store.registry.session(session).is_none() => {
+                error(format!(r#"invalid session "{session}""#))
+            }
+            (Verb::Lock, _) if !holder.is_empty() && holder != session => {
+                conflict(format!(r#"failed to lock key "{key}", lock is already held"#))
+            }
+            (Verb::Unlock, _) if holder != session => conflict(format!(
+                r#"failed to unlock key "{key}", lock isn't held, or is held by another session"#
+            )),
+            (Verb::Get, None) => error(format!(r#"key "{key}" doesn't exist"#)),
+            (Verb::CheckIndex, None) => {
+                error(format!(r#"failed to check index, key "{key}" doesn't exist"#))
+            }
+            (Verb::CheckIndex, _) if version != *index => error(format!(
+                r#"failed index check for key "{key}", current modify index {version} != {index}"#
+            )),
+            (Verb::CheckSession, None) => {
+                error(format!(r#"failed to check session, key "{key}" doesn't exist"#))
+            }
+            (Verb::CheckSession, _) if holder != session => error(format!(
+                r#"failed session check for key "{key}", current session "{holder}" != "{session}""#
+            )),
+            (Verb::CheckNotExists, Some(_)) => error(format!(r#"key "{key}" exists"#)),
+            _ => Ok(()),
+        }
+    }
+
+    fn write(
+        &mut self,
+        operation: &'o Operation<'o>,
+        found: Option<Contents<'s>>,
+    ) -> Result<(), Failure> {
+        let Operation { verb, key, value, flags, session, .. } = operation;
+        let (item, version) = (self.keys.any(key), self.keys.store.applied().0);
+        if item.is_some_and(|item| !item.is_string()) {
+            return error(format!(r#"key "{key}" holds a Redis collection; use another key"#));
+        }
+        let new = Facts { created: version, ..Facts::default() };
+        let mut facts =
+            Facts { flags: *flags, ..found.as_ref().map_or(new, |(_, old)| old.clone()) };
+        match verb {
+            Verb::Lock if facts.session.is_empty() => {
+                (facts.session, facts.lock_count) =
+                    (session.to_string(), facts.lock_count.saturating_add(1))
+            }
+            Verb::Unlock => facts.session.clear(),
+            _ => {}
+        }
+        // A write removes the TTL or the lease that another protocol has set.
+        let is_temporary = item.is_some_and(|it| it.deadline().is_some() || it.lease().is_some());
+        if is_temporary || found.is_none_or(|old| (old.0, &old.1) != (value, &facts)) {
+            facts.modified = version;
+            self.changes.insert(Cow::Borrowed(key), Some((value, facts.clone())));
+        }
+        self.add_result(key, (&[], facts));
+        Ok(())
+    }
+}
+
+impl Writer<'_, '_> {
+    pub(super) fn transact(&mut self, operations: &[Operation<'_>]) -> Checked<Outcome> {
+        let db_index = Some(self.keys.db_index())
+            .filter(|it| *it < DATABASES)
+            .ok_or("ERR invalid database")?;
+        let Draft { changes, outcome, .. } =
+            Keys::new(self.keys.store, db_index)?.draft(operations)?;
+        for (key, contents) in changes {
+            let name = key.as_bytes();
+            // A key that is deleted and written again is a new key.
+            if contents.as_ref().is_none_or(|(_, facts)| facts.created == facts.modified)
+                && self.keys.remove(name)
+            {
+                self.keys.notify(Class::Generic, "del", name);
+            }
+            if let Some((value, Facts { flags, .. })) = contents {
+                self.keys.set_with_attributes(
+                    name,
+                    value,
+                    None,
+                    Attributes { flags, ..Attributes::default() },
+                );
+                self.keys.notify(Class::String, "set", name);
+            }
+            let Facts { created, lock_count: count, session, .. } = contents.unwrap_or_default().1;
+            let delay = self.registry().lock(db_index, &key).map(|lock| lock.delayed_until_ms);
+            if count > 0 || delay.is_some() {
+                let (db_index, delayed_until_ms) = (db_index.into(), delay.unwrap_or(0));
+                self.put_lock(Lock {
+                    db_index,
+                    key: key.into(),
+                    created,
+                    count,
+                    session,
+                    delayed_until_ms,
+                });
+            }
+        }
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,132 @@
+//! Blocking queries return for each change of their result, and for no other write.
+
+mod model;
+
+use serde_json::json;
+
+use crate::harness::monitored;
+use crate::support::resp::{Resp, ask};
+use crate::support::until;
+
+#[test]
+fn a_query_waits_for_its_own_subject_and_ends_with_its_socket() {
+    let (cluster, [member]) = monitored(&["--history-bytes=64kb", "--consul-database=3"]);
+    let (api, mut redis) = (&member.api, Resp::connect(cluster.address(1)));
+    let register = |name: &str| {
+        api.put(
+            "agent/service/register",
+            json!({ "Name": name, "Check": { "TTL": "1h", "Status": "passing" } }),
+        )
+    };
+    api.put("kv/key", "old");
+    register("web");
+    let paths = [
+        "kv/key?raw",
+        "kv/missing?raw",
+        "kv/tree/?keys",
+        "health/service/web?",
+        "catalog/service/db?",
+        "session/list?",
+    ];
+    let indexes = paths.map(|path| api.get(path).index);
+    let [mut key, mut missing, mut tree, mut web, mut db, sessions] = member.block(paths);
+
+    // These writes push the indexes out of the history.
+    for _ in 0..5 {
+        ask(&mut redis, "MSET key v missing v tree/leaf v");
+        api.put("kv/tree", "v".repeat(20_000));
+        api.put("agent/check/pass/service:web", "");
+        register("other");
+        api.put("agent/service/deregister/other", "");
+    }
+    for (path, index) in paths.iter().zip(indexes) {
+        assert_eq!(api.get(&format!("{path}&index={index}&wait=1ms")).index, index, "{path}");
+    }
+    for line in ["SELECT 3", "PEXPIRE key 0", "MSET missing new tree/leaf v"] {
+        ask(&mut redis, line);
+    }
+    key.assert_next(404, "");
+    missing.assert_next(200, "new");
+    tree.assert_next(200, "tree/leaf");
+    api.put("agent/check/warn/service:web", "");
+    web.assert_next(200, "warning");
+    register("db");
+    db.assert_next(200, "db");
+    member.await_metric("blocking_queries", 1);
+    drop(sessions);
+    member.await_metric("blocking_queries", 0);
+
+    for unknown in [1, u64::MAX] {
+        assert_ne!(api.get(&format!("kv/unseen?index={unknown}")).index, unknown);
+    }
+}
+
+#[test]
+fn a_query_survives_an_election_and_continues_at_another_member() {
+    let (mut cluster, members) = monitored::<3>(&["--quorum-timeout-ms=60000"]);
+    let leader = cluster.leader();
+    let [killed, one, other] = [2, 0, 1].map(|it| &members[(leader + it) % 3]);
+    killed.api.put("kv/app/a", "v");
+    let index = killed.api.get("kv/app?keys").index;
+    let [mut keys, mut services] = one.block(["kv/app?keys", "catalog/services?stale"]);
+    cluster.kill(leader);
+    cluster.leader();
+    assert_eq!(other.api.get(&format!("kv/app?keys&index={index}&wait=10ms")).index, index);
+
+    other.api.call("DELETE", "kv/app/a", "");
+    keys.assert_next(404, "");
+    other.api.put("agent/service/register", json!({ "Name": "web" }));
+    services.assert_next(200, "web");
+    cluster.start_node(leader);
+    for member in &members {
+        let answer = member.api.get(&format!("kv/app?keys&stale&index={index}"));
+        assert!(answer.index > index, "{answer:?}");
+    }
+}
+
+#[test]
+fn a_query_returns_a_change_that_arrives_in_a_snapshot() {
+    let (cluster, members) =
+        monitored::<3>(&["--snapshot-log-bytes-min=1mb", "--quorum-timeout-ms=60000"]);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let (api, lagging) = (&members[leader - 1].api, followers[0]);
+    api.put("kv/app/a", "v");
+    let [mut keys, mut services] = members[lagging - 1].block(["kv/app?keys", "catalog/services?"]);
+    cluster.pause(lagging);
+    let compact = || {
+        let last = cluster.node(leader).status_number("last");
+        until("the log is compacted", || {
+            api.put("kv/ballast", "v".repeat(1 << 20));
+            (cluster.node(leader).status_number("log_from") > last + 1).then_some(())
+        });
+    };
+    // The first writes fill the socket of the paused member.
+    compact();
+    api.call("DELETE", "kv/app/a", "");
+    api.put("agent/service/register", json!({ "Name": "web" }));
+    compact();
+    cluster.resume(lagging);
+    keys.assert_next(404, "");
+    services.assert_next(200, "web");
+}
+
+#[test]
+fn a_wait_ends_at_a_member_that_has_its_read_quorum_but_no_leader() {
+    let (mut cluster, members) = monitored::<3>(&["--read-quorum=2"]);
+    // This voter prevents an election.
+    let patient = cluster.followers()[0];
+    cluster.kill(patient);
+    cluster.start_node_with(patient, &["--election-timeout-ms=60000"]);
+    let follower = cluster.followers().into_iter().find(|id| *id != patient).unwrap();
+    let api = &members[follower - 1].api;
+    until("the member has a read quorum without its leader", || {
+        let leader = cluster.leader();
+        cluster.wait_until_applied(&[1, 2, 3]);
+        cluster.pause(leader);
+        until("the leader is lost", || (api.get("status/leader").json() == "").then_some(()));
+        let answer = api.get("session/list?index=1&wait=1ms");
+        cluster.resume(leader);
+        // It fails if the leader was paused with an uncommitted entry.
+        (answer.status == 200).then(|| assert!(answer.head.contains("KnownLeader: false")))
+    });
+}

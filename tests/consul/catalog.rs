@@ -1,0 +1,140 @@
+//! The parts of the catalog that differ from Consul's: nodes without agents, and timers.
+
+use serde_json::{Value, json};
+
+use crate::harness::{Api, cluster, node};
+use crate::support::until;
+
+const REGISTER: &str = "agent/service/register";
+
+fn web(ttl: &str) -> Value {
+    json!({ "Name": "web", "Check": { "TTL": ttl, "Status": "passing" } })
+}
+
+/// Returns one field of each element of a list.
+fn column(api: &Api, path: &str, field: &str) -> Vec<Value> {
+    api.get(path).json().as_array().unwrap().iter().map(|it| it[field].clone()).collect()
+}
+
+#[test]
+fn the_source_address_is_the_same_node_at_every_member() {
+    let (_cluster, [one, two, three]) = cluster(&[]);
+    one.on_host(2).put(REGISTER, web("1h"));
+    one.on_host(3).put(REGISTER, json!({ "Name": "web", "Address": "localhost" }));
+    assert_eq!(column(&two, "catalog/service/web", "Address"), ["127.0.0.2", "127.0.0.3"]);
+    assert_eq!(column(&two, "catalog/service/web", "ServiceAddress"), ["", "127.0.0.3"]);
+    assert_eq!(column(&two, "health/node/ip-127-0-0-3", "CheckID"), ["serfHealth"]);
+    assert_eq!(two.get("agent/services").json(), json!({}));
+
+    let client = three.on_host(2);
+    let own = client.get("agent/self").json();
+    let names = [&own["Config"]["NodeName"], &own["Member"]["Name"], &own["Member"]["Addr"]];
+    assert_eq!(names, ["ip-127-0-0-2", "ip-127-0-0-2", "127.0.0.2"]);
+    let session = client.session("");
+    client.put("agent/service/deregister/web", "");
+    assert_eq!(column(&one, "catalog/nodes", "Node"), ["ip-127-0-0-3"]);
+    assert_eq!(column(&one, "session/node/ip-127-0-0-2", "ID"), [session]);
+}
+
+#[test]
+fn members_appear_as_servers() {
+    let (_cluster, [api, ..]) = cluster(&["--consul-datacenter=east"]);
+    assert_eq!(column(&api, "agent/members?dc=east", "Status"), [1, 1, 1]);
+    let tags = json!({ "role": "consul", "dc": "east", "build": "1.7.3:kvorum", "vsn": "2" });
+    assert_eq!(column(&api, "agent/members", "Tags")[0], tags);
+    let peers = api.get("status/peers").json();
+    until("all routes name the same leader", || {
+        let servers = api.get("operator/raft/configuration").json()["Servers"].take();
+        let at = (0..3).find(|at| servers[at]["Leader"] == true)?;
+        assert_eq!(servers[at]["Address"], peers[at]);
+        (api.get("status/leader").json() == peers[at]).then_some(())
+    });
+}
+
+#[test]
+fn a_unique_id_works_from_each_address_of_a_load_balancer() {
+    let (_server, api) = node(&[]);
+    let (first, second, mut service) = (api.on_host(2), api.on_host(3), web("1h"));
+    service["Address"] = json!("127.0.0.9");
+    first.put(REGISTER, &service);
+    service["Tags"] = json!(["new"]);
+    second.put(REGISTER, &service);
+    assert_eq!(column(&api, "health/checks/web", "ServiceTags"), [json!(["new"])]);
+    assert_eq!(second.get("agent/service/web").json()["Address"], "127.0.0.9");
+
+    second.session(json!({ "Checks": ["service:web"] }));
+    second.put("agent/check/warn/service:web", "");
+    second.put("agent/service/maintenance/web?enable=true", "");
+    second.put("agent/service/register?replace-existing-checks", &service);
+    assert_eq!(column(&api, "health/checks/web", "Status"), ["critical", "warning"]);
+    assert_eq!(column(&api, "catalog/nodes", "Node"), ["ip-127-0-0-2"]);
+    second.put("agent/service/deregister/web", "");
+    for path in ["catalog/nodes", "health/state/any", "session/list"] {
+        assert_eq!(api.get(path).body, "[]", "{path}");
+    }
+}
+
+#[test]
+fn an_id_on_several_other_nodes_is_unknown() {
+    let (_server, api) = node(&[]);
+    for host in [2, 3] {
+        api.on_host(host).put(REGISTER, web("1h"));
+    }
+    for path in ["agent/service/deregister/web", "agent/check/fail/service:web"] {
+        assert_eq!(api.call("PUT", path, "").status, 404, "{path}");
+    }
+    api.on_host(3).put("agent/check/fail/service:web", "");
+    assert_eq!(column(&api, "health/checks/web", "Status"), ["passing", "critical"]);
+}
+
+#[test]
+fn a_check_is_critical_from_its_expiry_to_its_next_renewal() {
+    let (_server, api) = node(&[]);
+    let renew = || {
+        api.put("agent/check/pass/service:web?note=fine", "");
+        api.get("health/checks/web").index
+    };
+    api.put(REGISTER, web("1h"));
+    assert_eq!(renew(), renew());
+    api.put(REGISTER, web("20ms"));
+    let output = until("it expires", || column(&api, "health/state/critical", "Output").pop());
+    assert_eq!(output, "TTL expired (last output before timeout follows): fine");
+    api.put(REGISTER, web("1h"));
+    assert_eq!(column(&api, "health/checks/web", "Status"), ["critical"]);
+    renew();
+    assert_eq!(column(&api, "health/checks/web", "Status"), ["passing"]);
+}
+
+#[test]
+fn only_an_instance_that_stays_critical_is_deregistered() {
+    let (_server, api) = node(&[]);
+    let register = |name, mut check: Value| {
+        check["DeregisterCriticalServiceAfter"] = json!("500ms");
+        api.put(REGISTER, json!({ "Name": name, "Check": check }));
+    };
+    until("a renewal arrives in time", || {
+        register("recovered", json!({ "TTL": "1h" }));
+        (api.call("PUT", "agent/check/warn/service:recovered", "").status == 200).then_some(())
+    });
+    register("maintained", json!({ "TTL": "1h", "Status": "passing" }));
+    api.put("agent/service/maintenance/maintained?enable=true", "");
+    // This URL fails, but the check gets more than one attempt.
+    let url = format!("http://{}/v1/kv/missing", api.address);
+    register("starting", json!({ "HTTP": url, "Interval": "1m" }));
+    register("expired", json!({ "TTL": "20ms", "Status": "passing" }));
+
+    let names = until("it is removed", || {
+        Some(api.get("catalog/services").json()).filter(|all| all["expired"].is_null())
+    });
+    assert_eq!(names, json!({ "maintained": [], "recovered": [], "starting": [] }));
+    assert_eq!(api.call("PUT", "agent/check/pass/service:expired", "").status, 404);
+}
+
+#[test]
+fn a_check_in_the_catalog_is_only_stored() {
+    let (_server, api) = node(&[]);
+    let check = json!({ "Name": "c", "TCP": api.address, "Interval": "1s", "TTL": "1ms" });
+    api.put("catalog/register", json!({ "Node": "n", "Address": "127.0.0.2", "Check": check }));
+    assert_eq!(column(&api, "health/node/n", "Type"), [""]);
+    assert_eq!(api.call("PUT", "agent/check/pass/c", "").status, 404);
+}

@@ -1,0 +1,19 @@
+//! Tests of Consul's API and DNS, beside a real Consul and with its clients.
+
+mod blocking;
+mod catalog;
+mod checks;
+mod clients;
+mod console;
+mod differential;
+mod dns;
+mod harness;
+mod import;
+mod keys;
+mod locks;
+mod port;
+mod state;
+mod tools;
+mod users;
+
+use kvorum_test_support as support;

@@ -1,0 +1,149 @@
+//! Sessions, locks and the catalog are consistent, and equal in every copy of the state.
+
+pub mod workload;
+
+use std::collections::BTreeSet;
+
+use kvorum::core::state::State;
+use kvorum::core::state::consul::{Check, Kind, Lock, SERF_HEALTH, Service, Session, Status};
+use kvorum::core::state::store::leases::CONSUL_TIMER;
+use kvorum_protocol::Op;
+use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::LEASES;
+use prost::Message;
+use serde_json::json;
+
+use crate::harness::{monitored, node};
+use crate::support::process::succeeds;
+use crate::support::replica::Replica;
+use crate::support::resp::{Resp, ask};
+use crate::support::server::kvorum;
+use crate::support::until;
+use workload::{QUERIES, Workload, install_snapshot, read};
+
+/// Asserts the invariants that `kvorum_state::consul` documents.
+fn assert_consistent(State { store, .. }: &State, entry: &str) {
+    let (registry, mut timed) = (&store.registry, BTreeSet::new());
+    for service in registry.all::<Service>() {
+        assert!(registry.node(&service.node).is_some(), "{service:?} after {entry}");
+    }
+    for check in registry.all::<Check>() {
+        let has_instance = check.service.is_empty()
+            || registry.get::<Service>(&check.node, &check.service).is_some();
+        assert!(has_instance && registry.node(&check.node).is_some(), "{check:?} after {entry}");
+        timed.insert(Check::name_of(&check.node, &check.id).into_bytes());
+    }
+    for session in registry.all::<Session>() {
+        for check in &session.checks {
+            let found = registry.get::<Check>(&check.node, &check.id);
+            let passes =
+                found.map_or(check.id == SERF_HEALTH, |it| it.status() != Status::Critical);
+            assert!(passes, "{session:?} after {entry}");
+        }
+        timed.insert(Session::name_of("", &session.id).into_bytes());
+    }
+    for lock in registry.all::<Lock>().filter(|it| !it.session.is_empty()) {
+        assert!(registry.session(&lock.session).is_some(), "{lock:?} after {entry}");
+    }
+    store.database(LEASES).each(|item| {
+        if let Some([_, name @ ..]) = item.key().strip_prefix(CONSUL_TIMER) {
+            assert!(timed.contains(name), "the timer of {} after {entry}", name.escape_ascii());
+        }
+    });
+}
+
+#[test]
+fn random_entries_keep_the_invariants_and_replay_from_snapshots() {
+    for mut workload in Workload::all() {
+        let mut replicas = [NEWEST; 2].map(Replica::at_version);
+        for _ in 0..20 {
+            for _ in 0..100 {
+                let (before, entry) = (replicas[0].state.hash(), workload.step(&mut replicas));
+                let [one, other] = replicas.each_ref().map(|it| &it.state);
+                assert_consistent(one, &entry);
+                assert_eq!(one.hash(), other.hash(), "{entry}");
+                if entry != "expiry" {
+                    assert_eq!(one.reply, other.reply, "{entry}");
+                    assert!(!one.reply.starts_with(b"-") || one.hash() == before, "{entry}");
+                }
+            }
+            install_snapshot(&mut replicas[1].state);
+            let [one, other] = replicas.each_ref().map(|it| &it.state);
+            assert_eq!(one.hash(), one.hash_from_scratch());
+            QUERIES.iter().for_each(|path| assert_eq!(read(one, path).1, read(other, path).1));
+        }
+    }
+}
+
+#[test]
+fn the_lock_records_of_deleted_keys_do_not_accumulate() {
+    const HELD: usize = 200;
+    let mut replica = Replica::at_version(NEWEST);
+    let session = Session { id: "s".into(), ..Session::default() }.encode_to_vec();
+    let create = Call::encode_consul(&[b"CONSUL", b"CREATE", &session, b"127.0.0.1"]);
+    replica.apply(Op::Call(Call::trusted(&create)));
+    for key in 0..10 * HELD {
+        replica.call(&format!("CONSUL TXN lock {key} v 0 0 s"));
+        if key >= HELD {
+            assert_eq!(replica.call(&format!("DEL {key}")), ":1");
+        }
+    }
+    let records = replica.state.store.registry.all::<Lock>().count();
+    assert!((HELD..2 * HELD).contains(&records), "{records}");
+}
+
+#[test]
+fn the_state_survives_a_restart_and_a_restore() {
+    let (mut cluster, [member]) = monitored(&[]);
+    let (api, backup) = (&member.api, cluster.data(1).with_file_name("backup"));
+    let register = |name: &str, ttl: &str| {
+        api.put(
+            "agent/service/register",
+            json!({ "Name": name, "Check": { "TTL": ttl, "Status": "passing" } }),
+        )
+    };
+    let bodies = || QUERIES.map(|path| api.get(path).body);
+    register("db", "1h");
+    let session = api.session(json!({ "Checks": ["service:db"], "TTL": "1h" }));
+    api.put(&format!("kv/a?acquire={session}&flags=7"), "in the snapshot");
+    assert_eq!(ask(&mut Resp::connect(cluster.address(1)), "SAVE"), "+OK");
+    api.put(&format!("kv/a/1?acquire={session}"), "in the log");
+    let expected = bodies();
+    cluster.kill(1);
+    cluster.start_node(1);
+    assert_eq!(bodies(), expected);
+
+    succeeds(kvorum().args(["--servers", cluster.address(1), "backup"]).arg(&backup));
+    api.put(&format!("session/destroy/{session}"), "");
+    register("web", "1h");
+    let lost = ["kv/a?", "kv/?recurse", "session/list?", "health/service/web?"]
+        .map(|path| (path, api.get(path).index));
+    cluster.kill(1);
+    std::fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.restore(kvorum(), &backup, &[]);
+    assert_eq!(bodies(), expected);
+    // A client that has seen the lost writes must not keep waiting.
+    for (path, index) in lost {
+        assert_ne!(api.get(&format!("{path}&index={index}")).index, index, "{path}");
+    }
+    register("db", "1ms");
+    until("the check releases the locks", || {
+        (!api.get("kv/?recurse").body.contains(&session)).then_some(())
+    });
+}
+
+#[test]
+fn an_earlier_cluster_version_serves_reads_and_refuses_writes() {
+    let (server, api) = node(&["--hold-cluster-version=8"]);
+    assert_eq!(server.text().ask("SET k v"), "OK");
+    let applied = server.status("applied");
+    for path in ["kv/k", "session/create", "agent/service/register"] {
+        api.begin("PUT", path, json!({ "Name": "web" }))
+            .unwrap()
+            .assert_next(500, "a release that has this command");
+    }
+    assert_eq!(api.get("kv/k?raw").body, "v");
+    assert_eq!(api.get("catalog/services").body, "{}");
+    assert_eq!(server.status("applied"), applied);
+}

@@ -1,0 +1,289 @@
+//! Seeded random log entries, and the API's reads, for states without a server.
+
+use std::net::Ipv4Addr;
+
+use kvorum::core::state::State;
+use kvorum::core::state::consul::{
+    Check, Node, Registration, SERF_HEALTH, Service, Session, SessionCheck, Update,
+};
+use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
+use kvorum::snapshot::{self, SnapshotWriter};
+use kvorum_commands::consul::{Operation, Verb};
+use kvorum_consul::target::Networks;
+use kvorum_consul::{Action, Context, Route, Settings, Subject};
+use kvorum_protocol::command::{Call, Reason, Removal, Removed};
+use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::{ClusterId, Limits, LogIndex, MemberList, NodeId, Op, Term};
+use prost::Message;
+use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom;
+use rand::{RngExt, SeedableRng};
+
+use crate::support::is_exhaustive;
+use crate::support::memory_disk::MemoryDisk;
+use crate::support::replica::Replica;
+
+const KEYS: &[&str] = &["a", "a/1", "a/2", "b"];
+const NODES: &[&str] = &["host", "ip-127-0-0-1"];
+const CALLERS: &[&str] = &["", "", "127.0.0.1", "127.0.0.2"];
+/// The ids of instances and of checks.
+const IDS: &[&str] = &["x", "x", "y", "y", SERF_HEALTH];
+const TIMES_MS: &[u64] = &[0, 0, 500, 3000, u64::MAX];
+
+/// `K` stands for a key.
+const REDIS: &[&str] = &[
+    "SET K v",
+    "SET K v PX 1500",
+    "MSET K v K w",
+    "APPEND K v",
+    "DEL K",
+    "UNLINK K K",
+    "PEXPIRE K 500",
+    "PERSIST K",
+    "RENAME K K",
+    "COPY K K REPLACE",
+    "SADD set v",
+    "SUNIONSTORE K set",
+    "RENAME set K",
+    "MCSET K v FLAGS 7",
+    "EVAL redis.call('SET',KEYS[1],'s') 1 K",
+    "SWAPDB 0 1",
+    "FLUSHDB",
+];
+
+/// Reads that together cover the workload's state, and each kind of subject.
+pub const QUERIES: [&str; 14] = [
+    "kv/a",
+    "kv/a/1",
+    "kv/a/?recurse",
+    "kv/b?recurse",
+    "kv/?recurse",
+    "session/list",
+    "catalog/nodes",
+    "catalog/services",
+    "catalog/node/host",
+    "catalog/service/db",
+    "health/service/web",
+    "health/checks/db",
+    "health/node/ip-127-0-0-1",
+    "health/state/any",
+];
+
+pub struct Workload {
+    pub rng: SmallRng,
+}
+
+impl Workload {
+    /// Returns one workload for each seed, which it prints.
+    pub fn all() -> impl Iterator<Item = Workload> {
+        let seeds =
+            (0..if is_exhaustive() { 30 } else { 2 }).inspect(|seed| println!("seed {seed}"));
+        seeds.map(|seed| Workload { rng: SmallRng::seed_from_u64(seed) })
+    }
+
+    /// Applies one entry to equal replicas, and returns its text.
+    pub fn step(&mut self, replicas: &mut [Replica]) -> String {
+        let state = &replicas[0].state;
+        let call = match self.rng.random_range(0..20) {
+            0..6 => {
+                let count = self.pick(&[1, 1, 2, 3]);
+                Operation::encode_all(
+                    0,
+                    &(0..count).map(|_| self.operation(state)).collect::<Vec<_>>(),
+                )
+            }
+            6..9 => self.redis(),
+            9..11 => Call::encode_consul(&[b"CONSUL", b"CREATE", &self.session(), b"127.0.0.1"]),
+            11 => Call::encode_consul(&[b"CONSUL", b"RENEW", self.session_id(state).as_bytes()]),
+            12 => Call::encode_consul(&[
+                b"CONSUL",
+                b"DESTROY",
+                self.session_id(state).as_bytes(),
+                b"default",
+            ]),
+            13..16 => Call::encode_consul(&[b"CATALOG", b"REGISTER", &self.registration()]),
+            16..19 => Call::encode_consul(&[b"CATALOG", b"UPDATE", &self.update()]),
+            _ => {
+                replicas.iter_mut().for_each(pass_a_second);
+                return "expiry".into();
+            }
+        };
+        replicas.iter_mut().for_each(|it| it.apply(Op::Call(Call::trusted(&call))));
+        call.escape_ascii().to_string()
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.random_range(0..choices.len())]
+    }
+
+    fn session_id(&mut self, state: &State) -> String {
+        let sessions = state.store.registry.all::<Session>();
+        sessions.choose(&mut self.rng).map_or("unknown".into(), |it| it.id.clone())
+    }
+
+    fn operation(&mut self, state: &State) -> Operation<'static> {
+        let (key, (any, _)) = (self.pick(KEYS), self.pick(&Verb::ALL));
+        Operation {
+            verb: self.pick(&[Verb::Lock, any, any]),
+            key: key.into(),
+            value: self.pick(&["", "v"]).as_bytes().into(),
+            flags: self.pick(&[0, u64::MAX]),
+            index: state.get(key.as_bytes()).map_or(0, |(version, _)| version.0),
+            session: self.session_id(state).into(),
+        }
+    }
+
+    fn redis(&mut self) -> Vec<u8> {
+        let (words, mut call) = (self.pick(REDIS).split(' '), Vec::new());
+        let words: Vec<_> = words.map(|it| if it == "K" { self.pick(KEYS) } else { it }).collect();
+        Call::encode(0, words.into_iter().map(str::as_bytes), &mut call);
+        call
+    }
+
+    fn session(&mut self) -> Vec<u8> {
+        let check = SessionCheck { id: self.pick(IDS).into(), ..SessionCheck::default() };
+        let session = Session {
+            id: self.rng.random::<u32>().to_string(),
+            node: self.pick(NODES).into(),
+            ttl_ms: self.pick(TIMES_MS),
+            lock_delay_ns: self.pick(&[0, 1_000_000_000]),
+            deletes_keys: self.rng.random(),
+            checks: vec![check; self.pick(&[0, 1, 2])],
+            ..Session::default()
+        };
+        self.encode(&session)
+    }
+
+    fn check(&mut self) -> Check {
+        Check {
+            id: self.pick(IDS).into(),
+            service: self.pick(&["", "x", "y"]).into(),
+            status: self.pick(&[0, 1, 2, 2]),
+            ttl_ms: self.pick(TIMES_MS),
+            deregister_ms: self.pick(TIMES_MS),
+            ..Check::default()
+        }
+    }
+
+    fn registration(&mut self) -> Vec<u8> {
+        let registration = Registration {
+            caller: self.pick(CALLERS).into(),
+            node: Node {
+                name: self.pick(NODES).into(),
+                address: self.pick(CALLERS).into(),
+                is_agent: self.rng.random(),
+                ..Node::default()
+            },
+            keeps_node: self.rng.random(),
+            service: self.rng.random_bool(0.7).then(|| Service {
+                id: self.pick(IDS).into(),
+                name: self.pick(&["web", "Web", "db"]).into(),
+                address: self.pick(CALLERS).into(),
+                tags: vec![self.pick(IDS).into()],
+                ..Service::default()
+            }),
+            checks: (0..self.pick(&[0, 1, 2])).map(|_| self.check()).collect(),
+            replaces_checks: self.rng.random(),
+            only_adds: self.rng.random_bool(0.1),
+        };
+        self.encode(&registration)
+    }
+
+    fn update(&mut self) -> Vec<u8> {
+        let update = Update {
+            action: self.rng.random_range(0..7),
+            caller: self.pick(CALLERS).into(),
+            node: self.pick(NODES).into(),
+            id: self.pick(IDS).into(),
+            status: self.rng.random_range(0..4),
+            ..Update::default()
+        };
+        self.encode(&update)
+    }
+
+    /// Encodes a message, and sometimes replaces one of its bytes.
+    fn encode(&mut self, message: &impl Message) -> Vec<u8> {
+        let mut bytes = message.encode_to_vec();
+        if self.rng.random_bool(0.1) {
+            let (at, any) = (self.rng.random_range(0..bytes.len()), self.rng.random());
+            bytes[at] = self.pick(&[0, any]);
+        }
+        bytes
+    }
+}
+
+/// Applies the entry in which a leader names the keys and the timers that have expired.
+fn pass_a_second(replica: &mut Replica) {
+    replica.time_ms += 1000;
+    let mut expired = Vec::new();
+    for database in [0, 1, LEASES] {
+        replica.state.store.database(database).each(|item| {
+            if item.deadline().is_some_and(|it| it.0 <= replica.time_ms) {
+                expired.push((database, item.version(), item.key().to_vec()));
+            }
+        });
+    }
+    expired.sort();
+    let expired =
+        expired.iter().map(|&(database, version, ref key)| Removed { database, version, key });
+    replica.apply(Op::Remove(Removal::encode(Reason::Ended, expired, &mut Vec::new())));
+}
+
+fn members() -> MemberList {
+    MemberList::lone(NodeId(1), "127.0.0.1:6379").unwrap()
+}
+
+/// Executes a GET, and returns its subject and the body of its response.
+pub fn read(state: &State, path: &str) -> (Subject, String) {
+    let caller = Ipv4Addr::LOCALHOST.into();
+    let settings = &Settings {
+        database: 0,
+        datacenter: "dc1".into(),
+        check_networks: Networks::default(),
+        address: caller,
+        limits: Limits::MAX,
+    };
+    let head = kvorum_http::Request::parse(format!("GET /v1/{path} HTTP/1.1\r\n\r\n").as_bytes());
+    let (route, request) = &Route::find(&head.unwrap().unwrap().0, settings).unwrap();
+    let context = Context {
+        request,
+        caller,
+        user: "default",
+        rules: None,
+        settings,
+        state,
+        members: &members(),
+        leader: None,
+        random: || 0,
+    };
+    let Ok(Action::Read(read)) = route.plan(&context) else { panic!("{path} is not a read") };
+    let body = String::from_utf8(read.run(&context).body).unwrap();
+    (read.subject.unwrap(), body)
+}
+
+/// Replaces a state with its own snapshot, under another hash secret.
+pub fn install_snapshot(state: &mut State) {
+    let (index, disk, mut items) = (state.store.applied(), MemoryDisk::new(), Vec::new());
+    let head = SnapshotHead {
+        end: LogEnd { index, term: Term(1), crc: 0, time: state.store.time() },
+        members: members(),
+        members_index: LogIndex(1),
+        terms: vec![(LogIndex(1), Term(1))],
+        hash_seed: 0,
+        state_hash: state.hash(),
+        keys: state.store.len() as u64,
+        metadata: state.metadata,
+    };
+    while !state.store.table.is_settled() {
+        state.store.do_maintenance();
+    }
+    state.store.begin_walk(index);
+    let count = state.store.walk(usize::MAX, usize::MAX, &mut items).items;
+    let mut writer = SnapshotWriter::create(disk.handle(), ClusterId(1), &head).unwrap();
+    writer.items(count, &items).unwrap();
+    let (info, history) = (writer.finish().unwrap(), state.history.restarted());
+    *state = snapshot::load(&*disk.handle(), &info, None, 1, index.0, SessionBounds::default())
+        .unwrap()
+        .1;
+    state.history = history;
+}

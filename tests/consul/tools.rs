@@ -1,0 +1,175 @@
+//! Consul's data in exports, backups, the log and sharded stores, and the settings of its ports.
+
+use std::process::Output;
+
+use serde_json::json;
+
+use crate::harness::{Api, node};
+use crate::support::client::Raw;
+use crate::support::ports::free_address;
+use crate::support::process::Run as _;
+use crate::support::resp::{self, Resp};
+use crate::support::server::{Server, kvorum};
+use crate::support::store::{Group, Store};
+
+/// Checks the exit code and parts of the output, and returns all of it.
+#[track_caller]
+pub fn check(output: Output, code: i32, parts: &[&str]) -> String {
+    let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+    let is_complete = parts.iter().all(|part| text.contains(part));
+    assert!(
+        output.status.code() == Some(code) && is_complete,
+        "{}, {parts:?}: {text}",
+        output.status
+    );
+    text
+}
+
+#[track_caller]
+pub fn run(server: &Server, line: &str, code: i32, parts: &[&str]) -> String {
+    check(kvorum().env("KVORUM_SERVERS", server.address()).args(line.split(' ')).run(), code, parts)
+}
+
+/// Runs commands that are separated by `|`, and must succeed.
+#[track_caller]
+pub fn redis(server: &Server, commands: &str) {
+    let mut client = Resp::connect(server.address());
+    for command in commands.split('|') {
+        let reply = resp::ask(&mut client, command);
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
+}
+
+fn register(api: &Api) {
+    let check = json!({ "TTL": "1h", "Notes": "secret" });
+    api.put("agent/service/register", json!({ "Name": "web", "Check": check }));
+}
+
+#[test]
+fn memcached_clients_see_half_of_the_flags_and_keep_all() {
+    let address = free_address();
+    let (_server, api) = node(&["--memcached-listen", &address, "--memcached-database", "0"]);
+    let (mut client, flags) = (Raw::connect(&address), 1_u64 << 63 | 7);
+    api.put(&format!("kv/k?flags={flags}"), "1");
+    for (request, reply) in [
+        ("touch k 900", "TOUCHED"),
+        ("append k 0 0 1\r\n0", "STORED"),
+        ("incr k 1", "11"),
+        ("mg k f T800", "HD f7"),
+    ] {
+        client.send(format!("{request}\r\n").as_bytes());
+        assert_eq!(client.line().unwrap().trim_end(), reply);
+        assert_eq!(api.get("kv/k").json()[0]["Flags"], flags, "{request}");
+    }
+}
+
+#[test]
+fn exports_have_the_flags_and_backups_have_everything() {
+    let ((server, api), temp) = (node(&[]), tempfile::tempdir().unwrap());
+    let (at, session) = (temp.path().display(), api.session(json!({ "TTL": "1h" })));
+    api.put(&format!("kv/k?flags={}&acquire={session}", u64::MAX), "v");
+    register(&api);
+    let state =
+        |api: &Api| ["kv/k", "session/list", "health/service/web"].map(|it| api.get(it).json());
+    let (before, omits) = (state(&api), "omits Consul's catalog");
+    run(&server, &format!("backup {at}/backup"), 0, &["keys=1 ", "consul_records="]);
+    run(&server, &format!("export --include-leased {at}/lines"), 0, &[omits]);
+    run(&server, &format!("export --from {at}/backup -"), 0, &[omits]);
+    run(&server, &format!("export --format rdb {at}/rdb"), 0, &[omits, "lose their flags"]);
+    for (line, part) in
+        [(format!("import {at}/lines"), ""), (format!("recover {at}/backup"), "Consul's catalog")]
+    {
+        redis(&server, "FLUSHALL");
+        run(&server, &line, 0, &[part]);
+        assert_eq!(api.get("kv/k").json()[0]["Flags"], u64::MAX);
+    }
+    run(&server, &format!("restore {at}/backup --data {at}/data"), 0, &[]);
+    let api = Api::at(&free_address());
+    let _copy = Server::start_in(&temp.path().join("data"), &["--consul-listen", &api.address]);
+    assert_eq!(state(&api), before);
+}
+
+#[test]
+fn a_deleted_tree_is_found_in_the_log_and_recovered() {
+    let (api, temp) = (Api::at(&free_address()), tempfile::tempdir().unwrap());
+    let (server, data) =
+        (Server::start_in(temp.path(), &["--consul-listen", &api.address]), temp.path().display());
+    register(&api);
+    api.session(json!({ "TTL": "1h" }));
+    api.put("kv/app/k?flags=4294967296", "v");
+    api.call("DELETE", "kv/?recurse", "").json();
+    api.put("agent/service/deregister/web", "");
+    let dump =
+        run(&server, &format!("wal dump {data}"), 0, &["CALL CATALOG REGISTER 127.0.0.1 web"]);
+    assert!(!dump.contains("secret"), "{dump}");
+    let find = |flags, part| run(&server, &format!("wal find {data} {flags}"), 0, &[part]);
+    find("--key web", "database=none keys=RemoveService,127.0.0.1,web");
+    find("--command consul|create", "database=none");
+    let found = find("--key app/k --command consul|remove", "range_end");
+    let version = found.split(' ').find_map(|it| it.strip_prefix("to_version=")).unwrap();
+    run(&server, &format!("recover {data} --to-version {version}"), 0, &[]);
+    assert_eq!(api.get("kv/app/k").json()[0]["Flags"], 1_u64 << 32);
+}
+
+#[test]
+fn only_a_forced_move_divides_the_keys_and_it_leaves_the_catalog() {
+    let [api, other] = [(); 2].map(|()| Api::at(&free_address()));
+    let mut store = Store::start_with(&[1], &["--consul-listen", &api.address]);
+    let used = Group::launch(1, &["--consul-listen", &other.address]);
+    used.leader();
+    other.put("catalog/register", json!({ "Node": "a", "Address": "a.test" }));
+    assert!(used.shard_status(1).holds_data);
+    let second = store.push(Group::launch(1, &[]));
+    store.group(second).leader();
+    store.join(second);
+    api.put("kv/k", "v");
+    check(store.try_shard(&["balance", "--yes"]), 2, &["--consul-listen"]);
+    store.move_slots("0", second);
+    for (method, path) in
+        [("GET", "kv/k"), ("GET", "kv/?keys"), ("PUT", "kv/k"), ("DELETE", "kv/?recurse")]
+    {
+        let answer = api.call(method, path, "");
+        assert!(answer.body.contains("cannot be divided"), "{method} {path}: {answer:?}");
+    }
+    let moved = crate::support::store::keys_in("0", "k").next().unwrap();
+    let answer = api.call("PUT", &format!("kv/{moved}"), "");
+    assert!(answer.body.contains("cannot be divided"), "{answer:?}");
+    register(&api);
+    assert_eq!(api.get("catalog/services").json(), json!({ "web": [] }));
+    store.move_slots("0", 1);
+    assert_eq!(api.get("kv/k?raw").body, "v");
+    check(store.try_shard(&["move", "0", "--to", "2", "--yes"]), 2, &["--consul-listen"]);
+}
+
+#[test]
+fn the_write_category_denies_catalog_writes_and_does_not_grant_them() {
+    let (server, api) = node(&[]);
+    for (rules, status) in
+        [("+@all -@write", 403), ("-@all +acl +@write", 403), ("-@write +catalog", 200)]
+    {
+        redis(&server, &format!("ACL SETUSER default {rules}"));
+        for path in ["catalog/register", "catalog/deregister"] {
+            let answer = api.call("PUT", path, json!({ "Node": "a", "Address": "a.test" }));
+            assert_eq!(answer.status, status, "{rules}: {answer:?}");
+        }
+    }
+}
+
+#[test]
+fn invalid_settings_are_refused() {
+    let (temp, listen, port) = (tempfile::tempdir().unwrap(), free_address(), free_address());
+    for (flags, part) in [
+        (&*format!("--consul-listen {listen}"), "already used"),
+        (&format!("--consul-listen {port} --dns-listen {port}"), "already used"),
+        (&format!("--consul-listen {port} --groups 2"), "Consul clients cannot follow redirects"),
+        ("--consul-database 16", "a number from 0 to 15"),
+        ("--consul-datacenter a.b", "letters, digits"),
+        ("--consul-check-networks 127.0.0.0/33", "--consul-check-networks"),
+    ] {
+        let mut serve = kvorum();
+        serve.args(["serve", "--listen", &listen, "--data"]).arg(temp.path());
+        check(serve.args(flags.split(' ')).run(), 2, &[part]);
+    }
+    let (_server, api) = node(&["--consul-datacenter", "West"]);
+    assert_eq!(api.get("catalog/datacenters").json(), json!(["west"]));
+}
