@@ -156,11 +156,6 @@ impl<'a> Host<'a> {
         discovery::etcd_address(self.turn.directory(), member)
     }
 
-    /// Adds the Consul port to the record that this node stores for the other members.
-    pub fn advertise_consul(&mut self, database: u8) {
-        self.turn.server.discovery.own.consul_database = Some(database);
-    }
-
     /// See [`discovery::runs_consul_checks`].
     pub fn runs_consul_checks(&self) -> bool {
         discovery::runs_consul_checks(self.turn.directory())

@@ -164,6 +164,8 @@ impl Prepared {
         }
         if let Some(listener) = ports.consul {
             let service = super::consul::service(&settings.consul, &listener, &server)?;
+            server.control.settings.consul_database = Some(settings.consul.database);
+            server.discovery.own.consul_database = Some(settings.consul.database);
             services.push((Rc::new(RefCell::new(service)), listener, None));
         }
         if let Some(dns) = ports.dns {
