@@ -114,9 +114,8 @@ impl Writer<'_, '_> {
     /// Stores the record of a lock, and removes some records that have no key and no lock delay.
     pub(super) fn put_lock(&mut self, lock: Lock) {
         self.put(lock.clone());
-        let mut examined = copies(
-            self.registry().locks_after(&Record::Lock(lock.clone()).name()).take(SWEPT_LOCKS),
-        );
+        let later = self.registry().after::<Lock>(&Record::Lock(lock.clone()).name());
+        let mut examined = copies(later.chain(self.registry().all()).take(SWEPT_LOCKS));
         examined.push(lock);
         for lock in examined {
             let is_used = lock.count > 0 && self.key_of(&lock).is_some();

@@ -275,21 +275,24 @@ impl Registry {
         self.get("", id)
     }
 
-    fn with_prefix<T: Kind>(&self, prefix: String) -> impl Iterator<Item = Versioned<&T>> {
-        let records = self.records.range(prefix.clone()..);
-        records
-            .take_while(move |(name, _)| name.starts_with(&prefix))
-            .filter_map(|(_, it)| it.view())
-    }
-
     /// Returns all records of a type, by node and id.
     pub fn all<T: Kind>(&self) -> impl Iterator<Item = Versioned<&T>> {
-        self.with_prefix(T::PREFIX.to_owned())
+        self.after("")
+    }
+
+    /// Returns the records of a type whose names sort after `name`.
+    pub fn after<T: Kind>(&self, name: &str) -> impl Iterator<Item = Versioned<&T>> + use<'_, T> {
+        let range = (Bound::Excluded(name.max(T::PREFIX)), Bound::Unbounded);
+        self.records.range::<str, _>(range).map_while(|(_, it)| it.view())
     }
 
     /// Returns the instances or the checks of a node.
     pub fn on<T: Kind>(&self, node: &str) -> impl Iterator<Item = Versioned<&T>> + use<'_, T> {
-        self.with_prefix(T::name_of(node, ""))
+        let prefix = T::name_of(node, "");
+        let records = self.records.range(prefix.clone()..);
+        records
+            .take_while(move |(name, _)| name.starts_with(&prefix))
+            .filter_map(|(_, it)| it.view())
     }
 
     pub(crate) fn linked<'a, T: Kind>(
@@ -365,12 +368,6 @@ impl Registry {
     #[inline]
     pub(super) fn is_held(&self, item: &Item) -> bool {
         !self.links.is_empty() && self.lock_of(item).is_some_and(|lock| !lock.session.is_empty())
-    }
-
-    /// Returns the locks after the record with this name, and then all locks.
-    pub(crate) fn locks_after(&self, name: &str) -> impl Iterator<Item = Versioned<&Lock>> {
-        let later = self.records.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
-        later.map_while(|(_, it)| it.view()).chain(self.all())
     }
 
     /// Returns the index of the topic with this name. It is never 0, and grows with each change.
