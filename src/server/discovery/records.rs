@@ -33,6 +33,8 @@ pub struct Addresses<S = String> {
     pub memcached_database: Option<u8>,
     /// The database of the Consul port.
     pub consul_database: Option<u8>,
+    /// The member that runs Consul's checks for this one, a leader without a Consul port.
+    pub check_runner: Option<NodeId>,
     /// Whether the member has stepped down because of its disk since it started.
     pub has_stalled: bool,
     /// Whether the member has an etcd port, and is at its memory limit.
@@ -52,6 +54,7 @@ impl<'a> Addresses<&'a str> {
             etcd: etcd.as_deref(),
             memcached_database: directory.discovery.own.memcached_database,
             consul_database: directory.discovery.own.consul_database,
+            check_runner: directory.discovery.own.check_runner,
             has_stalled: *has_stalled,
             is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
         }
@@ -66,6 +69,7 @@ impl<'a> Addresses<&'a str> {
             etcd: find("etcd="),
             memcached_database: find("memcached_database=").and_then(|it| it.parse().ok()),
             consul_database: find("consul_database=").and_then(|it| it.parse().ok()),
+            check_runner: find("check_runner=").and_then(|it| it.parse().ok()).map(NodeId),
             has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
         }
@@ -81,12 +85,14 @@ impl<'a> Addresses<&'a str> {
 
     fn encode(self) -> String {
         let [memcached, consul] = self.databases().map(|(_, it)| Some(it?.to_string()));
+        let check_runner = self.check_runner.map(|id| id.to_string());
         let fields = [
             ("cluster=", self.cluster),
             ("sentinel=", self.sentinel),
             ("etcd=", self.etcd),
             ("memcached_database=", memcached.as_deref()),
             ("consul_database=", consul.as_deref()),
+            ("check_runner=", check_runner.as_deref()),
             ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),
         ];
@@ -100,6 +106,7 @@ impl<'a> Addresses<&'a str> {
 /// the past, writes nothing.
 pub(super) fn advertise(recorder: &mut Recorder<'_>) {
     let (now, id) = (recorder.now.monotonic, recorder.node.config().id);
+    recorder.discovery.own.check_runner = choose_check_runner(recorder.directory());
     let own = Addresses::of(recorder.directory(), id);
     if now >= recorder.discovery.next_write && own != Addresses::stored(recorder.directory(), id) {
         let text = own.encode();
@@ -128,17 +135,23 @@ pub(super) fn compare_databases(recorder: &mut Recorder<'_>) {
     }
 }
 
-/// Whether this node must run the HTTP and TCP checks. The leader does if it has a Consul port, and
-/// otherwise the connected member with the lowest id that has one.
+/// Returns a reachable member with a Consul port, if this node is a leader without one. The leader
+/// chooses, because no other member detects that a connected member has stopped responding.
+fn choose_check_runner(directory: Directory<'_>) -> Option<NodeId> {
+    let (node, own) = (directory.node, &directory.discovery.own);
+    if !node.leads() || own.consul_database.is_some() {
+        return None;
+    }
+    let members = node.members().members().iter().map(|member| member.id);
+    members
+        .filter(|id| node.raft().is_reachable(*id))
+        .find(|id| Addresses::of(directory, *id).consul_database.is_some())
+}
+
+/// Whether this node, which has a Consul port, must run the HTTP and TCP checks.
 pub fn runs_consul_checks(directory: Directory<'_>) -> bool {
-    let Some(leader) = directory.node.leader() else { return false };
-    let own = directory.node.config().id;
-    let has_port = |id: &NodeId| Addresses::of(directory, *id).consul_database.is_some();
-    let is_connected =
-        |id: &NodeId| *id == own || directory.peers.is_some_and(|it| it.is_connected(*id));
-    let members = directory.node.members().members().iter().map(|member| member.id);
-    let substitute = || members.filter(is_connected).filter(has_port).min();
-    Some(leader).filter(has_port).or_else(substitute) == Some(own)
+    let runner_for = |leader| Addresses::of(directory, leader).check_runner.unwrap_or(leader);
+    directory.node.leader().map(runner_for) == Some(directory.node.config().id)
 }
 
 /// Asks the leader of the current term to transfer leadership. Returns false if a member runs a

@@ -226,6 +226,6 @@ fn another_member_runs_the_checks_of_a_leader_without_the_port() {
     cluster.leader();
     register(&three, "web", json!({ "HTTP": app.url() }));
     app.answer_until("200 OK", &three, "passing");
-    cluster.kill(2);
+    cluster.pause(2);
     app.answer_until("503 Down", &three, "critical");
 }

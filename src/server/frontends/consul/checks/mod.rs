@@ -106,7 +106,6 @@ impl Checks {
         let (now, leader) = (host.now(), host.node().leader());
         if leader != self.leader || now >= self.review_at {
             (self.leader, self.review_at) = (leader, now.after(REVIEW_INTERVAL));
-
             self.is_running = host.runs_consul_checks();
             if !self.is_running {
                 (self.followed, self.tasks, self.waiting) = Default::default();
