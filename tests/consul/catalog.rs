@@ -112,8 +112,16 @@ fn only_an_instance_that_stays_critical_is_deregistered() {
         check["DeregisterCriticalServiceAfter"] = json!("500ms");
         api.put(REGISTER, json!({ "Name": name, "Check": check }));
     };
+    let fail = |name| {
+        register(name, json!({ "TTL": "1h" }));
+        api.put(&format!("agent/check/fail/service:{name}"), "");
+    };
+    fail("failed");
+    fail("restarted");
+    register("restarted", json!({ "TTL": "1h" }));
+    register("new", json!({ "TTL": "1h" }));
     until("a renewal arrives in time", || {
-        register("recovered", json!({ "TTL": "1h" }));
+        fail("recovered");
         (api.call("PUT", "agent/check/warn/service:recovered", "").status == 200).then_some(())
     });
     register("maintained", json!({ "TTL": "1h", "Status": "passing" }));
@@ -126,7 +134,8 @@ fn only_an_instance_that_stays_critical_is_deregistered() {
     let names = until("it is removed", || {
         Some(api.get("catalog/services").json()).filter(|all| all["expired"].is_null())
     });
-    assert_eq!(names, json!({ "maintained": [], "recovered": [], "starting": [] }));
+    let names = Vec::from_iter(names.as_object().unwrap().keys());
+    assert_eq!(names, ["maintained", "new", "recovered", "restarted", "starting"]);
     assert_eq!(api.call("PUT", "agent/check/pass/service:expired", "").status, 404);
 }
 

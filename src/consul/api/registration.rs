@@ -183,7 +183,10 @@ fn active_check(context: &Context<'_>, it: Field<'_>) -> Checked<Check> {
     let deregister_ms = match (it.ms("DeregisterCriticalServiceAfter")?, &probe) {
         // Clients rely on Consul's minimum, and send less than the interval. A single failure, as
         // during their startup, must not remove them.
-        (ms @ 1.., Some(probe)) => ms.max(CONSUL_DEREGISTER_MS_MIN.min(3 * probe.interval_ms)),
+        (ms @ 1.., Some(probe)) => {
+            let attempts = 2 + u64::from(probe.successes_before_passing.max(1));
+            ms.max(CONSUL_DEREGISTER_MS_MIN.min(attempts * probe.interval_ms))
+        }
         (ms, _) => ms,
     };
     Ok(Check { ttl_ms, probe, deregister_ms, ..stored_check(it)? })

@@ -1,6 +1,6 @@
 //! Registers and removes nodes, services and checks.
 
-use kvorum_protocol::limits::{CONSUL, CONSUL_OUTPUT_BYTES_MAX};
+use kvorum_protocol::limits::{CONSUL, CONSUL_OUTPUT_BYTES_MAX, LEASES};
 use prost::Message;
 
 use super::{
@@ -24,6 +24,11 @@ pub fn maintenance_id(service: &str) -> String {
 
 fn unknown(kind: &str, id: &str) -> String {
     format!("{NOT_FOUND} Unknown {kind} ID \"{id}\"")
+}
+
+/// Returns the time after which a check with this status removes its instance; 0 for never.
+fn countdown_ms(check: &Check) -> u64 {
+    if check.status() == Status::Critical { check.deregister_ms } else { 0 }
 }
 
 impl Registry {
@@ -145,10 +150,13 @@ impl Writer<'_, '_> {
                 if action == Action::Report && check.modified != version {
                     return Ok(());
                 }
-                let is_new = (check.status, &check.output) != (status, &output);
-                let changed = is_new.then(|| Check { status, output, ..check.record.clone() });
+                // The first failure starts the deregistration of a check that has begun as
+                // critical.
+                let has_effect = (check.status, &check.output) != (status, &output)
+                    || check.status() == Status::Critical;
+                let changed = has_effect.then(|| Check { status, output, ..check.record.clone() });
                 self.set_timer(Timer::Ttl, &Check::name_of(&node, &id), check.ttl_ms);
-                changed.into_iter().for_each(|check| self.put_check(check));
+                changed.into_iter().for_each(|check| self.put_result(check));
                 return Ok(());
             }
             Action::RemoveCheck => self.remove_check(&node, &id),
@@ -181,25 +189,30 @@ impl Writer<'_, '_> {
         }
     }
 
-    /// Adds or replaces a check, and starts its TTL.
+    /// Adds or replaces a check, and restarts its timers. A TTL check has not failed before its
+    /// first result or its expiry, even if it is critical.
     fn define_check(&mut self, check: Check) {
-        self.set_timer(Timer::Ttl, &Check::name_of(&check.node, &check.id), check.ttl_ms);
+        let name = Check::name_of(&check.node, &check.id);
+        let countdown = if check.ttl_ms == 0 { countdown_ms(&check) } else { 0 };
+        self.set_timer(Timer::Ttl, &name, check.ttl_ms);
+        self.set_timer(Timer::Deregistration, &name, countdown);
         self.put_check(check);
     }
 
-    /// Stores a check, and draws the consequences of its status.
+    /// Stores a result. The countdown to the deregistration continues while the results are
+    /// critical.
+    fn put_result(&mut self, check: Check) {
+        let (name, countdown) = (Check::name_of(&check.node, &check.id), countdown_ms(&check));
+        let timer = self.keys.store.item(LEASES, &Timer::Deregistration.key(&name));
+        if countdown == 0 || timer.is_none() {
+            self.set_timer(Timer::Deregistration, &name, countdown);
+        }
+        self.put_check(check);
+    }
+
+    /// Stores a check, and ends its sessions if it is critical.
     fn put_check(&mut self, mut check: Check) {
         check.output.truncate(check.output.floor_char_boundary(CONSUL_OUTPUT_BYTES_MAX));
-        let countdown =
-            |it: &Check| if it.status() == Status::Critical { it.deregister_ms } else { 0 };
-        let old = self.registry().get::<Check>(&check.node, &check.id);
-        if old.map_or(0, |old| countdown(&old)) != countdown(&check) {
-            self.set_timer(
-                Timer::Deregistration,
-                &Check::name_of(&check.node, &check.id),
-                countdown(&check),
-            );
-        }
         if check.status() == Status::Critical {
             self.end_sessions(Link::SessionsWith(&check.node, &check.id));
         }
@@ -211,7 +224,7 @@ impl Writer<'_, '_> {
             last if last.is_empty() || last.starts_with("TTL expired") => "TTL expired".into(),
             last => format!("TTL expired (last output before timeout follows): {last}"),
         };
-        self.put_check(Check { status: Status::Critical.into(), output, ..check });
+        self.put_result(Check { status: Status::Critical.into(), output, ..check });
     }
 
     fn remove_check(&mut self, node: &str, id: &str) {

@@ -119,6 +119,10 @@ fn a_tcp_check_follows_its_port_and_deregisters_its_service() {
     socket.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
     let address = socket.local_addr().unwrap().as_socket().unwrap();
     register(&api, "db", json!({ "TCP": address }));
+    let cautious = json!({
+        "TCP": address, "SuccessBeforePassing": 60, "DeregisterCriticalServiceAfter": "100ms",
+    });
+    register(&api, "cautious", cautious);
     register(
         &api,
         "old",
@@ -128,6 +132,7 @@ fn a_tcp_check_follows_its_port_and_deregisters_its_service() {
     until("it is deregistered", || {
         (api.get("catalog/service/old").json() == json!([])).then_some(())
     });
+    assert_ne!(api.get("catalog/service/cautious").body, "[]");
     socket.listen(64).unwrap();
     wait_for(&api, "db", "passing", &format!("TCP connect {address}: Success"));
 }
