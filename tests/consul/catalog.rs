@@ -147,3 +147,13 @@ fn a_check_in_the_catalog_is_only_stored() {
     assert_eq!(column(&api, "health/node/n", "Type"), [""]);
     assert_eq!(api.call("PUT", "agent/check/pass/c", "").status, 404);
 }
+
+#[test]
+fn the_tags_of_an_instance_are_limited() {
+    let (_server, api) = node(&[]);
+    for (count, bytes, status) in [(1025, 1, 413), (1024, 65, 413), (1024, 64, 200)] {
+        assert_eq!(api.get("catalog/nodes").body, "[]");
+        let service = json!({ "Name": "web", "Tags": vec!["t".repeat(bytes); count] });
+        assert_eq!(api.call("PUT", REGISTER, service).status, status);
+    }
+}

@@ -17,9 +17,6 @@ use rand::{RngExt, SeedableRng};
 
 use super::message::{CNAME, Record, SRV, encode_name, labels, put_words};
 
-/// The number of an instance's tags that get names.
-const TAGS_MAX: usize = 1024;
-
 /// Replaces `path` by the path of a valid name.
 pub fn write_path(name: &[u8], path: &mut Vec<u8>) {
     path.clear();
@@ -159,7 +156,7 @@ impl Zone {
         let address = if service.address.is_empty() { address } else { &service.address };
         let srv = self.srv_record(service, *weight, address_record(address)?)?;
         let name = format!("{}.service", service.name);
-        let tagged = service.tags.iter().take(TAGS_MAX).map(|tag| format!("{tag}.{name}"));
+        let tagged = service.tags.iter().map(|tag| format!("{tag}.{name}"));
         Some(entries(tagged.chain([name.clone()]), &[address_record(address)?.into(), srv.into()]))
     }
 
