@@ -183,8 +183,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Starts a reply with a limit of at least 512 bytes, which suffice for the question and an
-    /// SOA.
+    /// Starts a reply with a limit that suffices for the question and an SOA.
     pub fn begin(&mut self, query: &Query<'_>, bytes_max: u16) {
         self.bytes.resize(HEADER_BYTES, 0);
         self.bytes.extend_from_slice(query.name);

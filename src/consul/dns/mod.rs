@@ -20,6 +20,9 @@ const SMALL_RECORDS: usize = 3;
 /// The longest UDP payload over IPv4.
 const DATAGRAM_BYTES_MAX: u16 = 65_507;
 
+/// A datagram to a public address has at most this many times the size of its query.
+const AMPLIFICATION_MAX: u16 = 4;
+
 /// The longest chain of CNAME records in a reply.
 const ALIASES_MAX: usize = 4;
 
@@ -75,7 +78,10 @@ impl Responder {
             Transport::Tcp => (u16::MAX, u16::MAX),
             Transport::Udp(source) if is_private(source) => (accepted, accepted),
             // The source may be the victim of an amplification attack.
-            Transport::Udp(_) => (accepted, SMALL_BYTES),
+            Transport::Udp(_) => {
+                let received = u16::try_from(message.len()).ok()?;
+                (accepted, accepted.min(received.saturating_mul(AMPLIFICATION_MAX)))
+            }
         };
         let count = if accepted == SMALL_BYTES { SMALL_RECORDS } else { usize::MAX };
         self.reply.begin(&query, allowed);

@@ -134,8 +134,8 @@ fn the_transport_and_the_source_limit_a_reply() {
         (from("10.0.0.1"), 8192, 8192, false),
         (from("::ffff:100.64.0.1"), 1232, 1232, false),
         (from("fd00::1"), u16::MAX, 65_507, false),
-        (from("192.0.2.1"), 8192, 512, true),
-        (from("2001:db8::1"), 8192, 512, true),
+        (from("192.0.2.1"), 8192, 4 * 47, true),
+        (from("2001:db8::1"), 512, 4 * 47, true),
         (Transport::Tcp, 512, 65_535, false),
     ] {
         let (length, reply) = ask(transport, TYPE::SRV.into(), accepted);

@@ -39,7 +39,7 @@ fn run(input: &[u8]) {
             following.update(update);
         }
         if let Some((_, reply)) = following.answer(line, Transport::Udp([192, 0, 2, 1].into())) {
-            assert!(reply.len() <= 512);
+            assert!(reply.len() <= 4 * line.len());
             assert!(rebuilt.answer(reply, Transport::Tcp).is_none(), "a response is ignored");
             let registry = Registry::load(store).expect("a snapshot of this state can be loaded");
             rebuilt.update(Update::new(&registry, None).expect("the first update is complete"));
