@@ -1,14 +1,15 @@
-//! Answers DNS queries for `consul.`, without recursion. `zone` has the records, and `message` the
-//! wire format.
+//! Answers DNS queries for `consul.`, without recursion. `zone` has the records, `feed` updates
+//! them, and `message` has the wire format.
 
+mod feed;
 mod message;
 mod zone;
 
 use core::net::IpAddr;
 
+pub use feed::{Feed, Update};
 use message::{A, AAAA, ANY, APEX, CNAME, Query, Record, Reply, SOA, labels};
 pub use message::{Code, QUERY_BYTES_MAX};
-pub use zone::Update;
 use zone::{Zone, write_path};
 
 /// The size of a datagram that every client accepts.
@@ -59,7 +60,7 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Creates a responder, which answers SERVFAIL until its first update.
+    /// Creates a responder, which answers SERVFAIL until it has the whole catalog.
     #[must_use]
     pub fn new(datacenter: String, seed: u64) -> Responder {
         Responder { zone: Zone::new(datacenter, seed), path: Vec::new(), reply: Reply::default() }

@@ -5,16 +5,16 @@
 //! `consul` and the datacenter.
 
 use core::net::IpAddr;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
 
 use indexmap::IndexMap;
-use kvorum_protocol::LogIndex;
-use kvorum_state::consul::{Change, Node, Registry, Service, Status};
+use kvorum_state::consul::Service;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use super::feed::{Contents, Update};
 use super::message::{CNAME, Record, SRV, encode_name, labels, put_words};
 
 /// Replaces `path` by the path of a valid name.
@@ -27,60 +27,6 @@ pub fn write_path(name: &[u8], path: &mut Vec<u8>) {
 /// Turns a path into the key of its records of one type.
 fn push_kind(path: &mut Vec<u8>, kind: u16) {
     put_words(path, [0, kind]);
-}
-
-/// The name of a node, with an id for one of its instances.
-type Source = (String, Option<String>);
-
-/// The address of a node, with a healthy instance and its weight if the source is an instance.
-type Contents = (String, Option<(Service, u32)>);
-
-/// A copy of the changed parts of the registry, which another thread can apply to its zone.
-pub struct Update {
-    is_complete: bool,
-    sources: Vec<(Source, Option<Contents>)>,
-}
-
-impl Update {
-    /// Copies the changes after an entry, or else the whole catalog. Returns `None` if no record
-    /// has changed.
-    #[must_use]
-    pub fn new(registry: &Registry, after: Option<LogIndex>) -> Option<Update> {
-        let changes = after.and_then(|index| registry.changes_after(index));
-        let (is_complete, mut sources) = (changes.is_none(), BTreeSet::new());
-        if let Some(changes) = changes {
-            sources.extend(changes.filter_map(|(_, change)| match change {
-                Change::Node(node) => Some((node, None)),
-                Change::Instance(node, id) => Some((node, Some(id))),
-                _ => None,
-            }));
-        } else {
-            sources.extend(registry.all::<Node>().map(|it| (&it.record.name, None)));
-            sources
-                .extend(registry.all::<Service>().map(|it| (&it.record.node, Some(&it.record.id))));
-        }
-        (is_complete || !sources.is_empty()).then(|| {
-            let sources = sources.into_iter().map(|(node, id)| (node.clone(), id.cloned()));
-            let sources = sources.map(|source| {
-                let contents = contents_of(registry, &source);
-                (source, contents)
-            });
-            Update { is_complete, sources: sources.collect() }
-        })
-    }
-}
-
-fn contents_of(registry: &Registry, (node, id): &Source) -> Option<Contents> {
-    let address = registry.node(node)?.address.clone();
-    let Some(id) = id else { return Some((address, None)) };
-    let service = registry.get::<Service>(node, id)?.record;
-    let weight = match registry.status_of(service) {
-        Status::Passing => service.passing_weight,
-        Status::Warning => service.warning_weight,
-        Status::Critical => return None,
-    };
-    // A query takes all labels but the last for a tag.
-    (!service.name.contains('.')).then(|| (address, Some((service.clone(), weight))))
 }
 
 /// Returns the A, AAAA or CNAME record for an IP address or a host name.
@@ -110,11 +56,12 @@ fn entries(names: impl IntoIterator<Item = String>, records: &[Rc<Record>]) -> E
 
 pub struct Zone {
     pub datacenter: String,
-    /// Whether it has had an update.
+    /// Whether it may answer queries.
     pub is_loaded: bool,
     /// The records by path and type, each with the number of its entries. No set is empty.
     sets: BTreeMap<Vec<u8>, IndexMap<Rc<Record>, usize>>,
-    sources: BTreeMap<Source, Entries>,
+    /// The entries of each node and instance, by its name in the registry.
+    sources: BTreeMap<String, Entries>,
     random: SmallRng,
 }
 
@@ -125,23 +72,14 @@ impl Zone {
     }
 
     pub fn apply(&mut self, update: Update) {
-        if update.is_complete {
-            (self.is_loaded, self.sets, self.sources) = (true, BTreeMap::new(), BTreeMap::new());
+        self.is_loaded = update.is_loaded;
+        let replaced = update.slice.into_iter().flat_map(|slice| self.sources.range(slice));
+        for source in Vec::from_iter(replaced.map(|(source, _)| source.clone())) {
+            self.remove(&source);
         }
         for (source, contents) in update.sources {
-            for (key, record) in self.sources.remove(&source).unwrap_or_default() {
-                let set = self.sets.get_mut(&key).expect("each entry is counted");
-                set[&record] -= 1;
-                if set[&record] == 0 {
-                    set.swap_remove(&record);
-                }
-                if set.is_empty() {
-                    self.sets.remove(&key);
-                }
-            }
-            let Some(entries) = contents.and_then(|it| self.entries_of(&source.0, &it)) else {
-                continue;
-            };
+            self.remove(&source);
+            let Some(entries) = contents.and_then(|it| self.entries_of(&it)) else { continue };
             for (key, record) in entries.iter().cloned() {
                 *self.sets.entry(key).or_default().entry(record).or_default() += 1;
             }
@@ -149,7 +87,20 @@ impl Zone {
         }
     }
 
-    fn entries_of(&self, node: &str, (address, instance): &Contents) -> Option<Entries> {
+    fn remove(&mut self, source: &str) {
+        for (key, record) in self.sources.remove(source).unwrap_or_default() {
+            let set = self.sets.get_mut(&key).expect("each entry is counted");
+            set[&record] -= 1;
+            if set[&record] == 0 {
+                set.swap_remove(&record);
+            }
+            if set.is_empty() {
+                self.sets.remove(&key);
+            }
+        }
+    }
+
+    fn entries_of(&self, Contents { node, address, instance }: &Contents) -> Option<Entries> {
         let Some((service, weight)) = instance else {
             return Some(entries([format!("{node}.node")], &[address_record(address)?.into()]));
         };

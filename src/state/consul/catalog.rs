@@ -1,12 +1,14 @@
 //! Registers and removes nodes, services and checks.
 
 use kvorum_protocol::limits::{CONSUL, CONSUL_OUTPUT_BYTES_MAX, LEASES};
+use kvorum_protocol::shards::ROOT;
 use prost::Message;
 
 use super::{
     Action, Catalog, Checked, NOT_FOUND, Registration, Timer, Update, Writer, check_limit,
     check_names, copies,
 };
+use crate::store::Store;
 use crate::store::registry::{
     Check, Kind, Link, Node, Probe, Registry, Service, Session, Status, default_node_name,
 };
@@ -36,6 +38,12 @@ fn unknown(kind: &str, id: &str) -> String {
 /// Returns the time after which a check with this status removes its instance; 0 for never.
 fn countdown_ms(check: &Check) -> u64 {
     if check.status() == Status::Critical { check.deregister_ms } else { 0 }
+}
+
+/// Whether a group has the catalog and the sessions. In a sharded store, only the root does.
+#[must_use]
+pub fn has_catalog(store: &Store) -> bool {
+    store.slots.record().is_none_or(|it| it.map.own == ROOT)
 }
 
 impl Registry {

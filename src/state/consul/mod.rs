@@ -15,7 +15,7 @@ mod keys;
 mod messages;
 mod sessions;
 
-pub use catalog::{SERF_HEALTH, maintenance_id};
+pub use catalog::{SERF_HEALTH, has_catalog, maintenance_id};
 pub use keys::Keys;
 use kvorum_commands::consul::Write;
 use kvorum_protocol::limits::{

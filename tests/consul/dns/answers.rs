@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_consul::dns::{Responder, Transport, Update};
+use kvorum_consul::dns::{Code, Feed, Responder, Transport, Update};
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
 use kvorum_core::state::consul::{Node, Record, Registry, Service};
@@ -106,10 +106,10 @@ fn aliases_are_followed_within_the_zone() {
     assert_eq!(dns.udp("loop.node.consul", TYPE::A).answers.len(), 4);
 }
 
-#[test]
-fn the_transport_and_the_source_limit_a_reply() {
+/// Returns a state with instances of `web` at these IPv4 addresses.
+fn catalog(addresses: impl Iterator<Item = u32>) -> State {
     let mut state = State::new(1, SessionBounds::default());
-    let instances = (0..2000).map(|at| Service {
+    let instances = addresses.map(|at| Service {
         node: "n".into(),
         id: at.to_string(),
         name: "web".into(),
@@ -123,8 +123,37 @@ fn the_transport_and_the_source_limit_a_reply() {
         record.encode(&mut value);
         state.store.put(LogIndex(1), CONSUL, record.name().as_bytes(), None, &value);
     }
+    state.store.registry = Registry::load(&state.store).unwrap();
+    state
+}
+
+/// Yields the updates of a new feed.
+fn scan(state: &State) -> impl Iterator<Item = Update> {
+    let mut feed = Feed::default();
+    std::iter::from_fn(move || feed.poll(&state.store))
+}
+
+#[test]
+fn a_scan_replaces_the_zone_in_slices() {
+    let (mut responder, query) = (Responder::new("dc1".into(), 1), query(WEB, TYPE::A));
+    for (step, slices) in [(2, 4), (3, 3), (1000, 1)] {
+        let (addresses, mut codes) = ((0..1800).step_by(step), Vec::new());
+        for update in scan(&catalog(addresses.clone())) {
+            responder.update(update);
+            codes.push(responder.answer(&query, Transport::Tcp).unwrap().0);
+        }
+        assert_eq!(codes.pop(), Some(Code::NoError));
+        assert_eq!(codes, vec![Code::ServFail; slices - 1]);
+        let reply = Reply::parse(responder.answer(&query, Transport::Tcp).unwrap().1);
+        let expected = addresses.map(|it| format!("{WEB} {}", Ipv4Addr::from(it)));
+        assert_eq!(BTreeSet::from_iter(reply.answers), BTreeSet::from_iter(expected));
+    }
+}
+
+#[test]
+fn the_transport_and_the_source_limit_a_reply() {
     let mut responder = Responder::new("dc1".into(), 1);
-    responder.update(Update::new(&Registry::load(&state.store).unwrap(), None).unwrap());
+    scan(&catalog(0..2000)).for_each(|update| responder.update(update));
     let mut ask = |transport, kind: QTYPE, bytes| {
         let (_, reply) = responder.answer(&with_edns(query(WEB, kind), bytes), transport).unwrap();
         (reply.len(), Reply::parse(reply))

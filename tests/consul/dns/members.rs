@@ -30,17 +30,22 @@ fn a_member_answers_without_a_majority_only_once_it_has_caught_up() {
 
 #[test]
 fn the_zone_is_rebuilt_when_the_journal_overflows() {
-    let (_server, api, dns) = node(&[]);
+    let (_server, api, dns) = node(&["--fsync", "never"]);
     register(&api, 1);
     register(&api, 2);
-    let add = |field: &str, value| {
-        api.put("catalog/register", json!({ "Node": "n1", "Address": "127.0.1.1", field: value }))
-    };
-    (0..40).for_each(|id| _ = add("Service", json!({ "ID": id.to_string(), "Service": "web" })));
-    // Each check of a node changes all of its instances.
-    add(
-        "Checks",
-        (0..256).map(|id| json!({ "Name": id.to_string(), "Status": "critical" })).collect(),
-    );
-    assert_eq!(dns.udp(WEB, TYPE::A).answers, ["web.service.consul 127.0.1.2"]);
+    for id in (0..300).map(|id| id.to_string()) {
+        let checks = (0..16).map(|at| json!({ "Name": format!("{id}-{at}"), "ServiceID": id }));
+        let body = json!({
+            "Node": "n1", "Address": "127.0.1.1", "Service": { "ID": id, "Service": "web" },
+            "Checks": Vec::from_iter(checks),
+        });
+        api.put("catalog/register", body);
+        api.put("agent/service/register", json!({ "Name": id }));
+    }
+    api.put("catalog/deregister", json!({ "Node": "n1" }));
+    until("the scan has ended", || {
+        let answers = dns.udp(WEB, TYPE::A).answers;
+        assert_eq!(answers.last().unwrap(), "web.service.consul 127.0.1.2");
+        (answers.len() == 1).then_some(())
+    });
 }

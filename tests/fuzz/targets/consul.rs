@@ -5,10 +5,11 @@
 //! form `METHOD PATH BODY`.
 #![no_main]
 
-use kvorum_consul::dns::{Code, Responder, Transport, Update};
+use kvorum_consul::dns::{Code, Feed, Responder, Transport};
 use kvorum_consul::filter::Filter;
 use kvorum_consul::{Action, Context, Response, Route, Settings, parse_duration};
 use kvorum_core::state::consul::Registry;
+use kvorum_core::state::store::Store;
 use kvorum_fuzz::cluster::Cluster;
 use kvorum_fuzz::{LIMITS, bounded, decoder_bytes};
 use kvorum_protocol::cluster_version::NEWEST;
@@ -22,7 +23,7 @@ fuzz_target!(|input: &[u8]| {
 });
 
 fn run(input: &[u8]) {
-    let (mut cluster, mut followed) = (Cluster::new(NEWEST), None);
+    let (mut cluster, mut feed) = (Cluster::new(NEWEST), Feed::default());
     let [mut following, mut rebuilt] = [1, 2].map(|seed| Responder::new("dc1".into(), seed));
     let instance = json!({ "Service": { "Port": 80, "Tags": ["a"], "Meta": { "a": "b" } } });
     for line in input.split(|byte| *byte == b'\n').take(64) {
@@ -35,18 +36,22 @@ fn run(input: &[u8]) {
             cluster.expire();
         }
         let store = &cluster.state().store;
-        if let Some(update) = Update::new(&store.registry, followed.replace(store.applied())) {
-            following.update(update);
-        }
+        follow(&mut feed, store, &mut following);
         if let Some((_, reply)) = following.answer(line, Transport::Udp([192, 0, 2, 1].into())) {
             assert!(reply.len() <= 4 * line.len());
             assert!(rebuilt.answer(reply, Transport::Tcp).is_none(), "a response is ignored");
-            let registry = Registry::load(store).expect("a snapshot of this state can be loaded");
-            rebuilt.update(Update::new(&registry, None).expect("the first update is complete"));
+            assert!(Registry::load(store).is_some(), "a snapshot of this state can be loaded");
+            follow(&mut Feed::default(), store, &mut rebuilt);
             assert_eq!(resolve(&mut following, line), resolve(&mut rebuilt, line));
         }
     }
     cluster.compare_contents();
+}
+
+fn follow(feed: &mut Feed, store: &Store, responder: &mut Responder) {
+    while let Some(update) = feed.poll(store) {
+        responder.update(update);
+    }
 }
 
 /// Returns the code of a reply, and its sorted records except for those that are a random choice.

@@ -2,7 +2,8 @@
 //! cost the reactor nothing.
 //!
 //! The service queues the changes of the registry before the Consul port acknowledges them, and the
-//! thread applies the queue before each answer. A client therefore finds its own registration.
+//! thread applies the queue before each answer. A client therefore finds its own registration,
+//! unless a burst of changes has made the [`Feed`] scan the catalog.
 
 mod tcp;
 mod udp;
@@ -12,13 +13,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
-use kvorum_consul::dns::{Code, Update};
+use kvorum_consul::dns::{Code, Feed, Update};
 use kvorum_core::{Instant, Node, ReadOutcome, Refusal};
 use kvorum_http::Listen;
-use kvorum_protocol::{LogIndex, Response};
+use kvorum_protocol::Response;
 
 use crate::service::{Host, Service, ServiceReport, is_readable};
 pub use worker::CONNECTIONS_MAX;
@@ -36,14 +37,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 enum Progress {
     Starting,
     AwaitingBarrier,
-    /// The last entry whose changes are queued, if any.
-    Following(Option<LogIndex>),
+    Following,
 }
 
 /// The reactor's side of the DNS port. Dropping it stops the thread.
 pub struct Dns {
     shared: Arc<Shared>,
     updates: SyncSender<Update>,
+    feed: Feed,
+    /// The update for which the queue had no capacity.
+    unsent: Option<Update>,
     progress: Progress,
     retry_at: Instant,
     /// Always empty: the thread owns the connections.
@@ -65,6 +68,8 @@ impl Dns {
         Ok(Dns {
             shared,
             updates,
+            feed: Feed::default(),
+            unsent: None,
             progress: Progress::Starting,
             retry_at: Instant::default(),
             woken: Vec::new(),
@@ -81,34 +86,39 @@ impl Drop for Dns {
 
 impl Service for Dns {
     fn on_reply(&mut self, _tag: u32, result: Result<&Response<'_>, Refusal>) {
-        self.progress = if result.is_ok() { Progress::Following(None) } else { Progress::Starting };
+        self.progress = if result.is_ok() { Progress::Following } else { Progress::Starting };
     }
 
     fn on_applied(&mut self, node: &Node) {
-        let Progress::Following(queued) = &mut self.progress else { return };
-        if *queued == Some(node.applied()) || !is_readable(node) {
+        if self.progress != Progress::Following || !is_readable(node) {
             return;
         }
-        if let Some(update) = Update::new(&node.store().registry, *queued) {
-            if self.updates.try_send(update).is_err() {
-                return;
+        while let Some(update) = self.unsent.take().or_else(|| self.feed.poll(node.store())) {
+            if let Err(TrySendError::Full(update)) = self.updates.try_send(update) {
+                self.unsent = Some(update);
             }
             _ = self.shared.waker.wake();
+            if self.unsent.is_some() || self.feed.is_scanning() {
+                return;
+            }
         }
-        *queued = Some(node.applied());
     }
 
     fn advance(&mut self, host: &mut Host<'_>) {
         if self.progress == Progress::Starting && host.node().leader().is_some() {
             self.progress = match host.barrier(0) {
-                Ok(ReadOutcome::Ready(..)) => Progress::Following(None),
+                Ok(ReadOutcome::Ready(..)) => Progress::Following,
                 Ok(ReadOutcome::Waiting { .. }) => Progress::AwaitingBarrier,
                 Ok(ReadOutcome::Later) | Err(_) => Progress::Starting,
             };
         }
         self.on_applied(host.node());
-        let is_current = self.progress == Progress::Following(Some(host.node().applied()));
-        self.retry_at = if is_current { Instant::NEVER } else { host.now().after(RETRY_INTERVAL) };
+        let is_following = self.progress == Progress::Following && is_readable(host.node());
+        self.retry_at = match is_following && self.unsent.is_none() {
+            true if self.feed.is_scanning() => host.now(),
+            true => Instant::NEVER,
+            false => host.now().after(RETRY_INTERVAL),
+        };
     }
 
     fn deadline(&self) -> Instant {
