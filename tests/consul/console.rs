@@ -8,6 +8,7 @@ use crate::support::http::try_send;
 use crate::support::ports::free_address;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
+use crate::support::store::{Group, Store};
 
 /// A client of the console's API.
 struct Console {
@@ -72,6 +73,24 @@ fn the_catalog_is_listed_in_pages_for_permitted_users() {
     console.restrict(&server, "-catalog");
     assert_eq!(console.post("session", json!({}))["services"], false);
     assert!(console.post("services", json!({})).to_string().contains("NOPERM"));
+}
+
+#[test]
+fn each_group_lists_the_catalog_of_the_root() {
+    let [api, dns, one, two] = [(); 4].map(|()| free_address());
+    let mut store = Store::start_with(&[1], &["--consul-listen", &api, "--console-listen", &one]);
+    let second = store.push(Group::launch(1, &["--dns-listen", &dns, "--console-listen", &two]));
+    store.group(second).leader();
+    store.join(second);
+    store.move_key("a", second);
+    register(&Api::at(&api), "web", "web");
+    for address in [one, two] {
+        let mut console = Console { address, token: "none".into() };
+        console.log_in(json!({}));
+        // This selects the second group.
+        console.post("key", json!({ "key": "YQ==" }));
+        assert_eq!(console.post("services", json!({}))["rows"][0]["name"], "web");
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod views;
 use kvorum_protocol::limits::{CONSUL_BODY_BYTES_MAX, CONSUL_TRANSACTION_BYTES_MAX};
 use kvorum_state::consul::Action::{RemoveCheck, RemoveService};
 use kvorum_state::consul::Status::{Critical, Passing, Warning};
+use kvorum_state::consul::has_catalog;
 
 use crate::action::{Action, Context, Settings};
 use crate::request::Request;
@@ -189,6 +190,10 @@ impl Route {
     /// # Errors
     /// The response to an invalid request.
     pub fn plan(&self, context: &Context<'_>) -> Checked<Action> {
+        if !has_catalog(&context.state.store) {
+            let cause = "only group 1 of a sharded store serves Consul's API; use its members";
+            return Err(Response::text(500, cause));
+        }
         (self.handler)(context)
     }
 }

@@ -1,6 +1,8 @@
 //! The freshness of each member's zone.
 
 use super::*;
+use crate::support::machines::Machines;
+use crate::support::store::{Group, Store};
 
 #[test]
 fn a_member_resolves_each_registration_that_it_has_acknowledged() {
@@ -48,4 +50,29 @@ fn the_zone_is_rebuilt_when_the_journal_overflows() {
         assert_eq!(answers.last().unwrap(), "web.service.consul 127.0.1.2");
         (answers.len() == 1).then_some(())
     });
+}
+
+#[test]
+fn a_group_without_the_catalog_does_not_deny_that_services_exist() {
+    let (mut store, api, dns) = (Store::start(&[1]), Api::at(&free_address()), Dns(free_address()));
+    let flags = ["--consul-listen", &api.address, "--dns-listen", &dns.0];
+    let second = store.push(Group::launch(1, &flags));
+    store.group(second).leader();
+    dns.first_answer();
+    store.join(second);
+    until("DNS fails", || (dns.udp(WEB, TYPE::A).code == RCODE::ServerFailure).then_some(()));
+    for (method, path) in [("GET", "health/service/web"), ("PUT", "agent/check/pass/web")] {
+        api.begin(method, path, "").unwrap().assert_next(500, "only group 1 of a sharded store");
+    }
+}
+
+#[test]
+fn the_root_member_of_a_machine_serves_the_ports() {
+    let (api, [one, two]) = (Api::at(&free_address()), [(); 2].map(|()| Dns(free_address())));
+    let flags = format!("--groups 1 --consul-listen {} --dns-listen {}", api.address, one.0);
+    let _single = Machines::start(1, &flags);
+    register(&api, 1);
+    assert_eq!(one.first_answer().answers.len(), 1);
+    let _sharded = Machines::start(1, &format!("--groups 2 --dns-listen {}", two.0));
+    assert_eq!(two.first_answer().code, RCODE::NameError);
 }
