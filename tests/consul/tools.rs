@@ -74,6 +74,10 @@ fn exports_have_the_flags_and_backups_have_everything() {
     let (before, omits) = (state(&api), "omits Consul's catalog");
     run(&server, &format!("backup {at}/backup"), 0, &["keys=1 ", "consul_records="]);
     run(&server, &format!("export --include-leased {at}/lines"), 0, &[omits]);
+    redis(&server, "ACL SETUSER nightly on >pw %R~* +export");
+    let mut named = kvorum();
+    named.env("KVORUM_PASSWORD", "pw").args(["--servers", server.address(), "--user", "nightly"]);
+    check(named.args(["export", "-"]).run(), 0, &[omits, r#""key":"k""#]);
     run(&server, &format!("export --from {at}/backup -"), 0, &[omits]);
     run(&server, &format!("export --format rdb {at}/rdb"), 0, &[omits, "lose their flags"]);
     for (line, part) in

@@ -7,15 +7,13 @@ use std::time::{Instant, SystemTime};
 use kvorum_client::{Connection, Reply, RequestId, Value};
 use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::Map;
-use kvorum_protocol::{ErrorCode, LogTimeMs, Read, Request};
+use kvorum_protocol::{ErrorCode, LogTimeMs, Request};
 use kvorum_storage::snapshot::{Export, Reader, Verified, verify_backup};
 
 use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, refuse_url};
 use crate::Error;
-use crate::access::USER_DEFAULT;
 use crate::backup::partial::{PartialFile, refuse_existing};
 use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
 use crate::migrate::live::export::{self as following, FollowFlags};
@@ -224,29 +222,18 @@ fn download(
             let Reply::Value { value, .. } = reply else { return None };
             Value::decode(value).filter(|part| matches!(part, Value::Bytes(_) | Value::Null))
         });
-        let Value::Bytes(lines) = part.map_err(lost)? else { break };
-        output.write_lines(&lines)?;
+        match part.map_err(lost)? {
+            Value::Bytes(lines) if lines.is_empty() => warn(OMITS_CONSUL),
+            Value::Bytes(lines) => output.write_lines(&lines)?,
+            _ => break,
+        }
     }
     // Only an empty export asks, because a user without `+info` would fill the ACL log.
     let mut status = || connection.call(RequestHead::default(), &Request::Status, flags.deadline());
     if output.pairs == 0 && matches!(status(), Ok(Reply::Status(line)) if line.contains(" etcd=")) {
         warn(OMITS_ETCD);
     }
-    // Likewise, a named user may have no permission but `+export`.
-    let is_named = flags.options()?.login.is_some_and(|it| it.user() != USER_DEFAULT);
-    if (output.pairs == 0 || !is_named) && has_catalog(&mut connection, flags) {
-        warn(OMITS_CONSUL);
-    }
     Ok(())
-}
-
-fn has_catalog(connection: &mut Connection, flags: &ClientFlags) -> bool {
-    let mut call = Vec::new();
-    Call::encode(0, [&b"CATALOG"[..], b"LIST"].into_iter(), &mut call);
-    let request = Request::Read(Read::Call(Call::written(&call)));
-    let reply = connection.call(RequestHead::default(), &request, flags.deadline());
-    let Ok(Reply::Value { value, .. }) = reply else { return false };
-    matches!(Value::decode(&value), Some(Value::Bytes(catalog)) if !catalog.is_empty())
 }
 
 /// A verified backup file.

@@ -34,7 +34,7 @@ use kvorum_commands::ExportOptions;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
-use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::limits::{CONSUL, LEASES};
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -205,6 +205,8 @@ pub struct Export<'a> {
     /// The current large collection.
     progress: Progress,
     names: Names,
+    /// Whether it has skipped a record of Consul's catalog or sessions.
+    pub omits_consul: bool,
 }
 
 impl<'a> Export<'a> {
@@ -266,6 +268,7 @@ impl<'a> Export<'a> {
             totals,
             progress,
             names,
+            omits_consul: false,
         })
     }
 
@@ -280,6 +283,7 @@ impl<'a> Export<'a> {
             if matches!(fields.form, Form::Large(_)) {
                 self.progress = Progress { offset: 0, total: self.totals.pop_front() };
             }
+            self.omits_consul |= fields.database == CONSUL;
             // Users, scripts and leases are in databases that have no number.
             let Some(database) = self.metadata.database_at(fields.database) else { continue };
             if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(key))) {

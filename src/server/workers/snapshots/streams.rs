@@ -267,7 +267,7 @@ impl<'a> Converter<'a> {
         let index = self.index;
         match (&self.source, read) {
             (Source::Export(_), None) => Ok(match self.take(usize::MAX).map_err(failed)? {
-                [] => StreamReply::End,
+                [] => self.end_export(),
                 lines => {
                     let mut reply = Vec::new();
                     encode_bulk(&mut reply, lines);
@@ -286,6 +286,16 @@ impl<'a> Converter<'a> {
                 Err(StreamReply::Failed(ErrorCode::BadRequest, message))
             }
         }
+    }
+
+    /// Ends an export. An empty part comes first if it has omitted Consul's records.
+    fn end_export(&mut self) -> StreamReply {
+        if let Source::Export(export) = &mut self.source
+            && std::mem::take(&mut export.omits_consul)
+        {
+            return StreamReply::Lines(b"$0\r\n\r\n".into());
+        }
+        StreamReply::End
     }
 
     /// Returns the next bytes. Only the last part is shorter than the limits allow.
