@@ -70,6 +70,7 @@ fn keys_are_copied_and_both_sides_keep_their_data() {
     check(load(&file), 0, &["imported 73 keys\n"]);
     assert_eq!(keys(&ours, ""), keys(theirs, "app"));
     check(load(br#"[{"key":"own","value":"text","flags":1,"database":3}]"#), 0, &[]);
+    check(load(br#"[{"key":"bytes","value_base64":"/w==","flags":1}]"#), 0, &[]);
     assert_eq!(ours.get("kv/own?raw").body, "text");
 }
 

@@ -58,7 +58,7 @@ fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> 
 }
 
 /// Returns whether JSON is the output of `consul kv export`: an array whose first element has its
-/// flags before its value. `kvorum export` writes them after it.
+/// flags before its value. `kvorum export` writes them after `value` or `value_base64`.
 pub fn is_export(input: &mut Input<'_>) -> bool {
     if !input.look_ahead(1).trim_ascii_start().starts_with(b"[") {
         return false;
@@ -66,7 +66,7 @@ pub fn is_export(input: &mut Input<'_>) -> bool {
     let mut start = input.look_ahead(2 * KEY_BYTES_MAX).to_vec();
     start.retain(|byte| !byte.is_ascii_whitespace());
     let at = |text: &str| memmem::find(&start, text.as_bytes()).unwrap_or(usize::MAX);
-    at(r#""flags":"#) < at(r#""value":"#).min(at(r#"},{""#))
+    at(r#""flags":"#) < at(r#","value"#).min(at(r#"},{""#))
 }
 
 /// The keys that are read, and not stored yet.
