@@ -43,7 +43,7 @@ pub struct Addresses<S = String> {
 
 impl<'a> Addresses<&'a str> {
     /// Returns the addresses of this node, or those that another member has stored.
-    pub(super) fn of(directory: Directory<'a>, member: NodeId) -> Addresses<&'a str> {
+    pub fn of(directory: Directory<'a>, member: NodeId) -> Addresses<&'a str> {
         if member != directory.node.config().id {
             return Addresses::stored(directory, member);
         }
