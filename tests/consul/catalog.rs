@@ -88,6 +88,33 @@ fn an_id_on_several_other_nodes_is_unknown() {
 }
 
 #[test]
+fn a_host_whose_instance_is_gone_does_not_reach_that_of_another_host() {
+    let (_server, api) = node(&[]);
+    let (hosts, remove) = ([2, 3].map(|it| api.on_host(it)), "agent/service/deregister/web");
+    let assert_unknown = |host: &Api| {
+        for path in
+            [remove, "agent/check/fail/service:web", "agent/service/maintenance/web?enable=1"]
+        {
+            assert_eq!(host.call("PUT", path, "").status, 404, "{path}");
+        }
+        assert_eq!(host.get("agent/service/web").status, 404);
+    };
+    hosts.iter().for_each(|host| _ = host.put(REGISTER, web("1h")));
+    hosts[0].put(remove, "");
+    assert_unknown(&hosts[0]);
+    hosts[1].put(remove, "");
+    let mut service = web("1h");
+    service["Address"] = json!("127.0.0.9");
+    hosts[0].put(REGISTER, &service);
+    assert_unknown(&hosts[1]);
+    // The same address shows that both are addresses of a load balancer.
+    hosts[1].put(REGISTER, &service);
+    hosts[1].put("agent/check/pass/service:web", "");
+    hosts[1].put(remove, "");
+    assert_eq!(api.get("catalog/nodes").body, "[]");
+}
+
+#[test]
 fn a_check_is_critical_from_its_expiry_to_its_next_renewal() {
     let (_server, api) = node(&[]);
     let renew = || {

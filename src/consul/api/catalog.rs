@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum_state::consul::{Check, Node, Registry, SERF_HEALTH, Service, Status, Topic, Versioned};
+use kvorum_state::consul::{
+    Check, Node, Registry, SERF_HEALTH, Service, Status, Topic, Versioned, resolve_service,
+};
 use serde::Serialize;
 
 use super::views;
@@ -209,7 +211,8 @@ pub fn agent_services(context: &Context<'_>) -> Checked<Action> {
 pub fn agent_service(context: &Context<'_>) -> Checked<Action> {
     context.request.required("service ID")?;
     query(context, Topic::Services, |query| {
-        let service = query.registry.find_service(&query.context.node(), query.argument);
+        let service =
+            resolve_service(&query.context.state.store, &query.context.node(), query.argument);
         let unknown = || Response::text(404, format!("unknown service ID: {}", query.argument));
         service.map(views::service).map(Response::json).ok_or_else(unknown)
     })

@@ -4,6 +4,7 @@ use kvorum_protocol::limits::{CONSUL, CONSUL_OUTPUT_BYTES_MAX, LEASES};
 use kvorum_protocol::shards::ROOT;
 use prost::Message;
 
+use super::tombstones::{resolve_check, resolve_service};
 use super::{
     Action, Catalog, Checked, NOT_FOUND, Registration, Timer, Update, Writer, check_limit,
     check_names, copies,
@@ -59,27 +60,30 @@ impl Registry {
         }
         Catalog { nodes: copies(self.all()), services: copies(self.all()), checks }.encode_to_vec()
     }
-
-    /// Returns the name of the node that a registration through `/v1/agent/` belongs to.
-    fn node_for(&self, Registration { caller, service, checks, .. }: &Registration) -> String {
-        let own = self.agent_at(caller);
-        let existing = match (service, checks.first()) {
-            // Many hosts use the same id, so only its address shows that an instance is the same.
-            (Some(new), _) => self
-                .find_service(&own, &new.id)
-                .filter(|old| !new.address.is_empty() && old.address == new.address),
-            (None, check) => check.and_then(|check| self.find_service(&own, &check.service)),
-        };
-        existing.map_or(own, |service| service.node.clone())
-    }
 }
 
 impl Writer<'_, '_> {
+    /// Returns the name of the node that a registration by a client of the node `own` belongs to.
+    fn node_for(&self, own: &str, Registration { service, checks, .. }: &Registration) -> String {
+        let existing = match (service, checks.first()) {
+            // Many hosts use the same id, so only its address shows that an instance is the same.
+            (Some(new), _) => self
+                .registry()
+                .find_service(own, &new.id)
+                .filter(|old| !new.address.is_empty() && old.address == new.address),
+            (None, check) => {
+                check.and_then(|it| resolve_service(self.keys.store, own, &it.service))
+            }
+        };
+        existing.map_or(own, |service| &service.record.node).to_owned()
+    }
+
     pub(super) fn register(&mut self, mut registration: Registration) -> Checked {
         let is_agent = !registration.caller.is_empty();
+        let mut own = registration.node.name.clone();
         if is_agent {
-            let (name, address) =
-                (self.registry().node_for(&registration), registration.caller.clone());
+            own = self.registry().agent_at(&registration.caller);
+            let (name, address) = (self.node_for(&own, &registration), registration.caller.clone());
             registration.node = Node { name, address, is_agent, ..Node::default() };
         }
         self.validate(&registration)?;
@@ -107,6 +111,7 @@ impl Writer<'_, '_> {
             for check in copies(old.filter(|check| !is_kept(&check.id))) {
                 self.remove_check(&name, &check.id);
             }
+            self.remove_tombstone::<Service>(&own, &service.id);
             self.put(Service { node: name.clone(), ..service });
         }
         for mut check in checks {
@@ -114,6 +119,7 @@ impl Writer<'_, '_> {
             if is_agent && let Some(old) = self.registry().get::<Check>(&name, &check.id) {
                 (check.status, check.output) = (old.status, old.output.clone());
             }
+            self.remove_tombstone::<Check>(&own, &check.id);
             self.define_check(Check { node: name.clone(), ..check });
         }
         Ok(())
@@ -196,17 +202,16 @@ impl Writer<'_, '_> {
         if caller.is_empty() {
             return check_names([node], 0).map(|()| node.clone());
         }
-        let (registry, own) = (self.registry(), self.registry().agent_at(caller));
+        let (store, own) = (&*self.keys.store, self.registry().agent_at(caller));
         match action {
             Action::RemoveNode => Ok(own),
             Action::EndMaintenance if id.is_empty() => Ok(own),
-            Action::EndMaintenance | Action::RemoveService => Ok(registry
-                .find_service(&own, id)
-                .ok_or_else(|| unknown("service", id))?
-                .node
-                .clone()),
+            Action::EndMaintenance | Action::RemoveService => {
+                let service = resolve_service(store, &own, id);
+                Ok(service.ok_or_else(|| unknown("service", id))?.node.clone())
+            }
             Action::Renew | Action::Report | Action::RemoveCheck => {
-                let check = registry.find_check(&own, id).filter(|_| id != SERF_HEALTH);
+                let check = resolve_check(store, &own, id).filter(|_| id != SERF_HEALTH);
                 Ok(check.ok_or_else(|| unknown("check", id))?.node.clone())
             }
         }
@@ -257,6 +262,7 @@ impl Writer<'_, '_> {
             self.set_timer(Timer::Deregistration, &name, 0);
             self.end_sessions(Link::SessionsWith(node, id));
             self.remove(&name);
+            self.put_tombstone::<Check>(node, id, Link::ChecksWithId(id));
         }
     }
 
@@ -266,6 +272,7 @@ impl Writer<'_, '_> {
                 self.remove_check(node, &check.id);
             }
             self.remove(&Service::name_of(node, id));
+            self.put_tombstone::<Service>(node, id, Link::ServicesWithId(id));
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! - an instance has its node, and a check has its node and its instance;
 //! - the holder of a lock exists, and none of its checks is critical or missing;
-//! - a timer has its session or check.
+//! - a timer has its session or check, or is one of the `tombstones`.
 //!
 //! A timer is an item of the lease database, so it expires by the rules in
 //! [`leases`](crate::leases). A write validates all its input before its first change.
@@ -14,6 +14,7 @@ mod catalog;
 mod keys;
 mod messages;
 mod sessions;
+mod tombstones;
 
 pub use catalog::{SERF_HEALTH, has_catalog, maintenance_id};
 pub use keys::Keys;
@@ -23,6 +24,7 @@ use kvorum_protocol::limits::{
 };
 pub use messages::*;
 use prost::Message;
+pub use tombstones::resolve_service;
 
 use crate::keyspace::KeyspaceWriter;
 use crate::store::leases::{CONSUL_TIMER, Terms};

@@ -48,7 +48,12 @@ fn assert_consistent(State { store, .. }: &State, entry: &str) {
     }
     store.database(LEASES).each(|item| {
         if let Some([_, name @ ..]) = item.key().strip_prefix(CONSUL_TIMER) {
-            assert!(timed.contains(name), "the timer of {} after {entry}", name.escape_ascii());
+            let is_tombstone = name.starts_with(b"x");
+            assert!(
+                is_tombstone || timed.contains(name),
+                "the timer of {} after {entry}",
+                name.escape_ascii()
+            );
         }
     });
 }
