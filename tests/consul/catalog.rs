@@ -184,3 +184,15 @@ fn the_tags_of_an_instance_are_limited() {
         assert_eq!(api.call("PUT", REGISTER, service).status, status);
     }
 }
+
+#[test]
+fn an_instance_can_be_drained_while_the_memory_is_full() {
+    let (_server, api) = node(&["--memory-max", "100kb"]);
+    api.put(REGISTER, web("1h"));
+    api.put(REGISTER, json!({ "Name": "large", "Meta": { "text": "x".repeat(60_000) } }));
+    until("the memory is full", || {
+        (api.call("PUT", REGISTER, web("1h")).status == 500).then_some(())
+    });
+    api.put("agent/service/maintenance/web?enable=true&reason=full", "");
+    assert_eq!(column(&api, "health/state/critical", "Notes"), ["full"]);
+}

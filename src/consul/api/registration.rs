@@ -5,10 +5,11 @@ use core::net::IpAddr;
 use http::{HeaderName, HeaderValue, Method};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::CONSUL_CHECKS_MAX;
-use kvorum_state::consul::Action::{EndMaintenance, RemoveCheck, RemoveNode, RemoveService, Renew};
+use kvorum_state::consul::Action::{
+    EndMaintenance, RemoveCheck, RemoveNode, RemoveService, Renew, StartMaintenance,
+};
 use kvorum_state::consul::{
     Check, Node, Probe, Registration, SERF_HEALTH, Service, Status, TaggedAddress, Update,
-    maintenance_id,
 };
 use prost::Message;
 use serde_json::Value;
@@ -318,24 +319,18 @@ pub fn update_check(context: &Context<'_>) -> Checked<Action> {
 
 /// Starts or ends the maintenance of the instance in the argument, or else of the client's node.
 pub fn maintain(context: &Context<'_>) -> Checked<Action> {
-    let (request, service) = (context.request, context.request.argument.clone());
+    let request = context.request;
     require(request.given("enable").is_some(), "Missing value for enable")?;
     if request.boolean("enable")? == Some(false) {
         return submit_update(context, EndMaintenance, Update::default());
     }
-    let (title, kind) = if service.is_empty() { ("Node", "node") } else { ("Service", "service") };
+    let kind = if request.argument.is_empty() { "node" } else { "service" };
     let default = format!(
         "Maintenance mode is enabled for this {kind}, but no reason was provided. This is a \
          default message."
     );
-    let check = Check {
-        id: maintenance_id(&service),
-        name: format!("{title} Maintenance Mode"),
-        notes: request.given("reason").map_or(default, str::to_owned),
-        service,
-        ..Check::default()
-    };
-    submit_registration(&Registration { only_adds: true, ..of_agent(context, vec![check]) })
+    let output = request.given("reason").map_or(default, str::to_owned);
+    submit_update(context, StartMaintenance, Update { output, ..Update::default() })
 }
 
 fn node_name(context: &Context<'_>, body: Field<'_>) -> Checked<String> {

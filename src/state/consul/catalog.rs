@@ -32,6 +32,12 @@ pub fn maintenance_id(service: &str) -> String {
     }
 }
 
+fn maintenance_check(service: String, mut notes: String) -> Check {
+    notes.truncate(notes.floor_char_boundary(CONSUL_OUTPUT_BYTES_MAX));
+    let name = format!("{} Maintenance Mode", if service.is_empty() { "Node" } else { "Service" });
+    Check { id: maintenance_id(&service), name, notes, service, ..Check::default() }
+}
+
 fn unknown(kind: &str, id: &str) -> String {
     format!("{NOT_FOUND} Unknown {kind} ID \"{id}\"")
 }
@@ -164,7 +170,7 @@ impl Writer<'_, '_> {
     pub(super) fn update(&mut self, update: Update) -> Checked {
         let action = Action::try_from(update.action).map_err(|_| "ERR the action is unknown")?;
         let node = self.node_of(action, &update)?;
-        let Update { id, status, output, version, .. } = update;
+        let Update { caller, id, status, output, version, .. } = update;
         match action {
             Action::Renew | Action::Report => {
                 let check = self
@@ -189,6 +195,15 @@ impl Writer<'_, '_> {
                 return Ok(());
             }
             Action::RemoveCheck => self.remove_check(&node, &id),
+            Action::StartMaintenance => {
+                let checks = vec![maintenance_check(id, output)];
+                self.register(Registration {
+                    caller,
+                    checks,
+                    only_adds: true,
+                    ..Registration::default()
+                })?;
+            }
             Action::EndMaintenance => self.remove_check(&node, &maintenance_id(&id)),
             Action::RemoveService => self.remove_service(&node, &id),
             Action::RemoveNode => self.remove_node(&node),
@@ -204,7 +219,7 @@ impl Writer<'_, '_> {
         }
         let (store, own) = (&*self.keys.store, self.registry().agent_at(caller));
         match action {
-            Action::RemoveNode => Ok(own),
+            Action::RemoveNode | Action::StartMaintenance => Ok(own),
             Action::EndMaintenance if id.is_empty() => Ok(own),
             Action::EndMaintenance | Action::RemoveService => {
                 let service = resolve_service(store, &own, id);

@@ -43,6 +43,8 @@ pub enum Action {
     RemoveNode = 4,
     /// Ends the maintenance of an instance, or without an id that of the node.
     EndMaintenance = 5,
+    /// Starts it, with the output as its reason. Unlike a registration, this needs no free memory.
+    StartMaintenance = 6,
 }
 
 /// The argument of `CATALOG UPDATE`.
