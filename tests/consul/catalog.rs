@@ -196,3 +196,19 @@ fn an_instance_can_be_drained_while_the_memory_is_full() {
     api.put("agent/service/maintenance/web?enable=true&reason=full", "");
     assert_eq!(column(&api, "health/state/critical", "Notes"), ["full"]);
 }
+
+#[test]
+fn a_mistaken_request_removes_nothing_and_names_the_remedy() {
+    let (_server, api) = node(&[]);
+    api.put(REGISTER, web("1h"));
+    let body = json!({ "Node": "ip-127-0-0-1", "Service": "db", "Name": "disk" });
+    for (path, status, remedy) in [
+        ("catalog/deregister", 400, "use ServiceID"),
+        ("agent/check/register", 400, "TTL, HTTP and TCP"),
+        ("agent/force-leave/ip-127-0-0-1", 501, "/v1/catalog/deregister"),
+        ("operator/autopilot/configuration", 501, "/readyz"),
+    ] {
+        api.begin("PUT", path, &body).unwrap().assert_next(status, remedy);
+    }
+    assert_eq!(api.get("catalog/services").json(), json!({ "web": [] }));
+}

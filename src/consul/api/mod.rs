@@ -84,10 +84,11 @@ const ROUTES: &[Route] = &[
 ];
 
 /// The parts of Consul that kvorum lacks, by the starts of their paths.
-const ABSENT: [(&[&str], &str); 7] = [
+const ABSENT: [(&[&str], &str); 8] = [
+    (&["operator/autopilot"], "Autopilot; use kvorum status, or /readyz of --http-listen"),
     (
         &["agent/join", "agent/leave", "agent/force-leave", "coordinate", "operator/keyring"],
-        "gossip or agents; use kvorum member",
+        "gossip or agents; use kvorum member for servers, and /v1/catalog/deregister for clients",
     ),
     (
         &[

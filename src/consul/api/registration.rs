@@ -176,7 +176,10 @@ fn active_check(context: &Context<'_>, it: Field<'_>) -> Checked<Check> {
         }
     }
     let (ttl_ms, probe) = (it.ms("TTL")?, probe(context, it)?);
-    require(ttl_ms > 0 || probe.is_some(), "Invalid check: TTL must be > 0 for TTL checks")?;
+    require(
+        ttl_ms > 0 || probe.is_some(),
+        "Invalid check: TTL must be > 0 for TTL checks; set one of TTL, HTTP and TCP",
+    )?;
     require(
         ttl_ms == 0 || probe.is_none(),
         "Invalid check: Interval and TTL cannot both be specified",
@@ -384,6 +387,11 @@ pub fn deregister(context: &Context<'_>) -> Checked<Action> {
         false if id.is_empty() => RemoveNode,
         false => RemoveCheck,
     };
+    // A misnamed id must not remove the whole node.
+    for name in ["Service", "ServiceName", "Check", "Checks"] {
+        let cause = format!("{name} selects nothing; use ServiceID or CheckID, or only Node");
+        require(!id.is_empty() || !is_set(it.get(name)?), &cause)?;
+    }
     let update = Update { action: action.into(), node, id, ..Update::default() };
     submit(b"UPDATE", &update, "", if update.id.is_empty() { &update.node } else { &update.id })
 }
