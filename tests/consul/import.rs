@@ -42,7 +42,7 @@ fn keys_are_copied_and_both_sides_keep_their_data() {
     import(&small, from, 1, &["no member reports a Consul port", "of --memory-max are free"]);
     import(&target, &format!("{from} --consul-database 0"), 1, &["serve database 3"]);
     import(&target, &format!("{from} --dry-run --replace"), 0, &["would import 75 keys"]);
-    import(&target, &format!("{from}/none"), 0, &["imported 0 keys"]);
+    import(&target, &format!("{from}/none"), 0, &["imported 0 keys", "no key has the prefix"]);
     assert_eq!(ours.get("kv/?keys").body, "[]");
     import(&target, &format!("{from}/app/é%20?@"), 0, &["imported 1 key", "has a prefix"]);
 
@@ -50,7 +50,10 @@ fn keys_are_copied_and_both_sides_keep_their_data() {
     redis(&target, "SELECT 3|RPUSH list a");
     let summary = "imported 72 keys; kept 2 existing keys; skipped 1 unsupported";
     let text = import(&target, from, 1, &[summary, "sessions are not copied (2)", "held locks"]);
-    assert!(!text.contains("took writes"), "{text}");
+    assert!(
+        text.contains("--replace overwrites them (2)") && !text.contains("took writes"),
+        "{text}"
+    );
     assert_eq!(keys(&ours, "app"), keys(theirs, "app"));
     assert_eq!((ours.get("kv/member").status, ours.get("kv/both?raw").body), (404, "new".into()));
     assert_eq!(theirs.get("kv/?recurse").body, before);
@@ -67,6 +70,7 @@ fn keys_are_copied_and_both_sides_keep_their_data() {
     };
     redis(&target, "FLUSHALL");
     check(load(&file[..file.len() - 2]), 1, &["cut off"]);
+    check(load(b"meta.json\0\0\0"), 1, &["a Consul snapshot"]);
     check(load(&file), 0, &["imported 73 keys\n"]);
     assert_eq!(keys(&ours, ""), keys(theirs, "app"));
     check(load(br#"[{"key":"own","value":"text","flags":1,"database":3}]"#), 0, &[]);
@@ -102,7 +106,7 @@ fn applications_take_over_their_imported_services() {
     redis(&target, "ACL SETUSER default -catalog +@read");
     import(&target, &format!("{from} --dry-run"), 1, &["+catalog|register"]);
     redis(&target, "ACL SETUSER default +@all");
-    import(&target, &format!("{from} --dry-run"), 0, &["would import 2 nodes"]);
+    import(&target, &format!("{from} --dry-run"), 0, &["would import 2 nodes", "lose their name"]);
     let summary = "imported 2 nodes and 1 service instance; kept 1 existing";
     import(&target, from, 0, &[summary, "node \"dead\"", "Connect", "keep their last status"]);
     assert_eq!(ours.get("catalog/services").json(), json!({ "web": ["v1"] }));
@@ -115,7 +119,10 @@ fn applications_take_over_their_imported_services() {
 
     let (application, pass) = (ours.on_host(2), "agent/check/pass/service:web");
     assert_eq!(application.call("PUT", pass, "").status, 404);
+    let is_marked = || ours.get("health/node/a").body.contains("does not run");
+    assert!(is_marked());
     application.put("agent/service/register", &web);
+    assert!(!is_marked());
     import(&target, from, 0, &["0 nodes and 0 service instances; kept 2 existing"]);
     application.put(pass, "");
     assert_eq!(ours.get("health/service/web?passing").json()[0]["Node"]["Node"], "a");

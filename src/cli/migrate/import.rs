@@ -63,8 +63,8 @@ pub(crate) struct ImportFlags {
     /// Import even if the keys do not seem to fit in the server's --memory-max
     #[arg(long)]
     pub(crate) ignore_memory_max: bool,
-    /// An RDB file, an AOF, an appendonlydir, a JSON file or an etcd snapshot; - for standard
-    /// input
+    /// An RDB file, an AOF, an appendonlydir, a JSON file, an etcd snapshot or the output of
+    /// `consul kv export`; - for standard input
     #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
     file: Option<PathBuf>,
     /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], memcached[s]://,

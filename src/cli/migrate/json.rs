@@ -469,6 +469,9 @@ fn foreign_format(line: &[u8]) -> Option<String> {
         _ if line.starts_with(&MAGIC) || line.starts_with(&GROUPS_MAGIC) => {
             ("a kvorum backup", "use kvorum restore, or convert it with kvorum export --from")
         }
+        _ if line.starts_with(b"meta.json\0") => {
+            ("a Consul snapshot", "use --from consul://HOST, or the output of consul kv export")
+        }
         _ if line.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) => {
             ("a tar archive", "extract it")
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use kvorum_client::{Cause, Client};
 use kvorum_core::state::consul::{
     Catalog as Existing, Check, Node, Registration, SERF_HEALTH, Service, Status, TaggedAddress,
+    maintenance_id,
 };
 use prost::Message as _;
 use serde_json::Value;
@@ -21,6 +22,9 @@ use crate::redis::Error;
 
 /// An estimate of the memory of a record and its indexes, besides two copies of its fields.
 const RECORD_BYTES: usize = 1024;
+
+/// Precedes the output of a check that an agent has run.
+const IMPORTED: &str = "Imported; this check does not run until it is registered again. ";
 
 /// The registrations that are read, and not stored yet.
 pub(super) struct Catalog {
@@ -58,6 +62,11 @@ impl Catalog {
                 continue;
             }
             node.is_agent = serf.is_some();
+            for check in &mut checks {
+                if node.is_agent && check.id != maintenance_id(&check.service) {
+                    check.output.insert_str(0, IMPORTED);
+                }
+            }
             let (mut services, mut is_server) = (Vec::new(), false);
             for (_, it) in fields(&listed["Services"]) {
                 match text(&it["Kind"]).as_str() {
@@ -86,6 +95,7 @@ impl Catalog {
         let is_same_agent = |it: &&Node| it.is_agent && node.is_agent && it.address == node.address;
         let named = existing.nodes.iter().find(|it| it.name == node.name);
         let known = named.or_else(|| existing.nodes.iter().find(is_same_agent));
+        summary.renamed_nodes += u64::from(named.is_none() && known.is_some());
         let node = known.unwrap_or(&node);
         summary.nodes += u64::from(known.is_none());
         for service in [None].into_iter().chain(services.into_iter().map(Some)) {

@@ -120,6 +120,12 @@ impl<'a> Keys<'a> {
         if list.status != 404 || index.is_none() {
             source.elements(source.accept(list)?).try_for_each(|name| names.push(&name?))?;
         }
+        if names.count == 0 && !prefix.is_empty() {
+            (self.notify)(&format!(
+                "no key has the prefix {}; check --from",
+                Name(prefix.as_bytes())
+            ));
+        }
         let mut deleting = HashSet::new();
         for session in source.elements(source.get("session/list")?) {
             let session: Value = session?;

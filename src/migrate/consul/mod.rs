@@ -46,6 +46,8 @@ pub struct Summary {
     pub sessions: u64,
     /// The new nodes.
     pub nodes: u64,
+    /// The nodes whose address has another name in the target.
+    pub renamed_nodes: u64,
     /// The new instances of services.
     pub services: u64,
     /// The instances that existed, and were kept.

@@ -123,7 +123,11 @@ impl Writer<'_, '_> {
         for mut check in checks {
             // An application that registers again stays in service.
             if is_agent && let Some(old) = self.registry().get::<Check>(&name, &check.id) {
-                (check.status, check.output) = (old.status, old.output.clone());
+                check.status = old.status;
+                // The output of an imported check states that it does not run.
+                if old.ttl_ms > 0 || old.probe.is_some() {
+                    check.output.clone_from(&old.output);
+                }
             }
             self.remove_tombstone::<Check>(&own, &check.id);
             self.define_check(Check { node: name.clone(), ..check });
@@ -179,7 +183,8 @@ impl Writer<'_, '_> {
                     .ok_or_else(|| unknown("check", &id))?;
                 if action == Action::Renew && check.ttl_ms == 0 {
                     return Err(format!(
-                        "{NOT_FOUND} CheckID \"{id}\" does not have associated TTL"
+                        "{NOT_FOUND} CheckID \"{id}\" does not have associated TTL; register it \
+                         with one"
                     ));
                 }
                 if action == Action::Report && check.modified != version {

@@ -74,6 +74,9 @@ fn warn_about_differences(summary: &Summary) {
         (summary.ephemeral, "keys that the end of their session deletes are not copied"),
         (summary.proxies, "Connect proxies and gateways are not copied"),
         (summary.checks, checks),
+        (summary.renamed_nodes, "nodes lose their name if their address is already in the catalog"),
+        (summary.counts.kept_keys, "existing keys may be outdated; --replace overwrites them"),
+        (summary.kept_services, "existing instances are neither updated nor removed"),
     ] {
         if count > 0 {
             warn(format_args!("note: {difference} ({count})"));
