@@ -2,6 +2,7 @@
 //! in `--consul-check-networks`. Otherwise any client could use the server to reach other hosts.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::fmt;
 use std::str::FromStr;
 
 use http::Uri;
@@ -23,6 +24,14 @@ impl FromStr for Networks {
             .collect::<Option<_>>()
             .map(Networks)
             .ok_or("a list of networks, such as 10.0.0.0/8,fd00::/8".into())
+    }
+}
+
+/// Prints the same text for lists that cover the same addresses.
+impl fmt::Display for Networks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = Vec::from_iter(IpNet::aggregate(&self.0).iter().map(IpNet::to_string)).join(",");
+        f.pad(if list.is_empty() { "none" } else { &list })
     }
 }
 

@@ -6,8 +6,9 @@ use serde_json::json;
 
 use crate::harness::{Api, node};
 use crate::support::client::Raw;
+use crate::support::cluster::Cluster;
 use crate::support::ports::free_address;
-use crate::support::process::Run as _;
+use crate::support::process::{Process, Run as _};
 use crate::support::resp::{self, Resp};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::{Group, Store};
@@ -176,4 +177,18 @@ fn invalid_settings_are_refused() {
     }
     let (_server, api) = node(&["--consul-datacenter", "West"]);
     assert_eq!(api.get("catalog/datacenters").json(), json!(["west"]));
+}
+
+#[test]
+fn settings_that_differ_between_members_cause_a_warning() {
+    let mut cluster = Cluster::prepare(2, 0, &[]);
+    let (datacenter, networks) =
+        ("--consul-datacenter=west", "--consul-check-networks=127.0.0.0/8");
+    cluster.start_node_with(1, &["--consul-listen", &free_address(), datacenter, networks]);
+    let mut command = kvorum();
+    command.args(["serve", "--id=2", "--consul-listen", &free_address(), "--data"]);
+    let member = |id| format!("--member={id}={}/{}", cluster.address(id), cluster.peer_address(id));
+    let mut second = Process::start(command.arg(cluster.data(2)).args([1, 2].map(member)));
+    second.stderr.wait_for("node 1 has --consul-datacenter west and this node has dc1");
+    second.stderr.wait_for("--consul-check-networks 127.0.0.0/8 and this node has none");
 }

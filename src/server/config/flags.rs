@@ -42,12 +42,12 @@ pub struct SettingFlags {
     #[arg(long, value_name = "N", help_heading = "Consul")]
     pub consul_database: Option<String>,
 
-    /// Name of the datacenter in Consul's API and in DNS [default: dc1]
+    /// Name of the datacenter in Consul's API and in DNS; the same on all nodes [default: dc1]
     #[arg(long, value_name = "NAME", help_heading = "Consul")]
     pub consul_datacenter: Option<String>,
 
-    /// Networks that HTTP and TCP checks may connect to, besides the address that registered them
-    /// [default: none]
+    /// Networks that HTTP and TCP checks may connect to, besides the address that registered them;
+    /// the same on all nodes [default: none]
     #[arg(long, value_name = "CIDR,...", help_heading = "Consul")]
     pub consul_check_networks: Option<String>,
 

@@ -55,8 +55,8 @@ pub struct Discovery {
     executed_change: LogIndex,
     /// The key for tokens that this process stores if the member has none.
     token_key: Option<u128>,
-    /// The member and the database in the last warning about each port's database.
-    other_databases: [Option<(NodeId, u8)>; 2],
+    /// The member and its value in the last warning about each flag that must be equal.
+    other_flags: [Option<(NodeId, String)>; 4],
 }
 
 impl Discovery {
@@ -129,7 +129,7 @@ pub fn check(recorder: &mut Recorder<'_>) -> Vec<Event> {
     discovery.leaderless_since = None;
     let previous = discovery.last_leader.replace(leader);
     records::advertise(recorder);
-    records::compare_databases(recorder);
+    records::compare_flags(recorder);
     records::execute_transfer(recorder);
     member_changes::execute(recorder);
     collect_events(recorder, previous)

@@ -33,6 +33,10 @@ pub struct Addresses<S = String> {
     pub memcached_database: Option<u8>,
     /// The database of the Consul port.
     pub consul_database: Option<u8>,
+    /// The datacenter of the Consul port and the DNS port.
+    pub datacenter: Option<S>,
+    /// The start of the list of networks that checks may connect to.
+    pub check_networks: Option<S>,
     /// The member that runs Consul's checks for this one, a leader without a Consul port.
     pub check_runner: Option<NodeId>,
     /// Whether the member has stepped down because of its disk since it started.
@@ -54,6 +58,8 @@ impl<'a> Addresses<&'a str> {
             etcd: etcd.as_deref(),
             memcached_database: directory.discovery.own.memcached_database,
             consul_database: directory.discovery.own.consul_database,
+            datacenter: directory.discovery.own.datacenter.as_deref(),
+            check_networks: directory.discovery.own.check_networks.as_deref(),
             check_runner: directory.discovery.own.check_runner,
             has_stalled: *has_stalled,
             is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
@@ -69,6 +75,8 @@ impl<'a> Addresses<&'a str> {
             etcd: find("etcd="),
             memcached_database: find("memcached_database=").and_then(|it| it.parse().ok()),
             consul_database: find("consul_database=").and_then(|it| it.parse().ok()),
+            datacenter: find("datacenter="),
+            check_networks: find("check_networks="),
             check_runner: find("check_runner=").and_then(|it| it.parse().ok()).map(NodeId),
             has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
@@ -76,15 +84,17 @@ impl<'a> Addresses<&'a str> {
     }
 
     /// Returns the flags that must be equal on all members with their port, and their values.
-    fn databases(self) -> [(&'static str, Option<u8>); 2] {
+    fn common_flags(self) -> [(&'static str, Option<String>); 4] {
         [
-            ("--memcached-database", self.memcached_database),
-            ("--consul-database", self.consul_database),
+            ("--memcached-database", self.memcached_database.map(|it| it.to_string())),
+            ("--consul-database", self.consul_database.map(|it| it.to_string())),
+            ("--consul-datacenter", self.datacenter.map(str::to_owned)),
+            ("--consul-check-networks", self.check_networks.map(str::to_owned)),
         ]
     }
 
     fn encode(self) -> String {
-        let [memcached, consul] = self.databases().map(|(_, it)| Some(it?.to_string()));
+        let [(_, memcached), (_, consul), ..] = self.common_flags();
         let check_runner = self.check_runner.map(|id| id.to_string());
         let fields = [
             ("cluster=", self.cluster),
@@ -92,6 +102,8 @@ impl<'a> Addresses<&'a str> {
             ("etcd=", self.etcd),
             ("memcached_database=", memcached.as_deref()),
             ("consul_database=", consul.as_deref()),
+            ("datacenter=", self.datacenter),
+            ("check_networks=", self.check_networks),
             ("check_runner=", check_runner.as_deref()),
             ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),
@@ -115,23 +127,25 @@ pub(super) fn advertise(recorder: &mut Recorder<'_>) {
     }
 }
 
-/// Warns when another member starts to serve Memcached or Consul clients from another database.
-pub(super) fn compare_databases(recorder: &mut Recorder<'_>) {
-    let own = Addresses::of(recorder.directory(), recorder.node.config().id).databases();
-    for (port, (flag, own)) in own.into_iter().enumerate() {
+/// Warns when another member starts to serve Memcached or Consul clients with other settings.
+pub(super) fn compare_flags(recorder: &mut Recorder<'_>) {
+    let own = Addresses::of(recorder.directory(), recorder.node.config().id).common_flags();
+    for (at, (flag, own)) in own.into_iter().enumerate() {
         let Some(own) = own else { continue };
         let other = recorder.node.members().members().iter().find_map(|member| {
-            let database = Addresses::of(recorder.directory(), member.id).databases()[port].1?;
-            (database != own).then_some((member.id, database))
+            let value =
+                Addresses::of(recorder.directory(), member.id).common_flags()[at].1.take()?;
+            (value != own).then_some((member.id, value))
         });
-        if std::mem::replace(&mut recorder.discovery.other_databases[port], other) != other
-            && let Some((id, database)) = other
+        if recorder.discovery.other_flags[at] != other
+            && let Some((id, value)) = &other
         {
             log::warn!(
-                "node {id} has {flag} {database} and this node has {own}, so their clients see \
-                 different keys; use the same value on all nodes"
+                "node {id} has {flag} {value} and this node has {own}, so their clients get \
+                 different results; use the same value on all nodes"
             );
         }
+        recorder.discovery.other_flags[at] = other;
     }
 }
 

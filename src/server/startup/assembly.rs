@@ -162,10 +162,9 @@ impl Prepared {
             let local = console.as_mut().and_then(|console| console.etcd.take());
             services.push((Rc::new(RefCell::new(Etcd::new(etcd.limits()))), listener, local));
         }
+        super::consul::publish(&settings.consul, &mut server);
         if let Some(listener) = ports.consul {
             let service = super::consul::service(&settings.consul, &listener, &server)?;
-            server.control.settings.consul_database = Some(settings.consul.database);
-            server.discovery.own.consul_database = Some(settings.consul.database);
             services.push((Rc::new(RefCell::new(service)), listener, None));
         }
         if let Some(dns) = ports.dns {

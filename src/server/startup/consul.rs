@@ -12,6 +12,17 @@ use crate::frontends::consul::Consul;
 use crate::listener::Listener;
 use crate::request::ServerContext;
 
+/// Passes the settings of the open ports to `INFO` and to the other members.
+pub fn publish(settings: &ConsulSettings, server: &mut ServerContext) {
+    let (own, has_api) = (&mut server.discovery.own, settings.listen.is_some());
+    own.consul_database = has_api.then_some(settings.database);
+    own.datacenter =
+        (has_api || settings.dns_listen.is_some()).then(|| settings.datacenter.clone());
+    // The whole record has at most 1,024 bytes.
+    own.check_networks = has_api.then(|| format!("{:.256}", settings.check_networks));
+    server.control.settings.consul_database = own.consul_database;
+}
+
 pub fn service(
     settings: &ConsulSettings,
     listener: &Listener,
