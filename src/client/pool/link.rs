@@ -10,7 +10,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::{RequestHead, encode_request};
-use kvorum_protocol::{ErrorCode, Request};
+use kvorum_protocol::{Command, ErrorCode, Op, Request};
 
 use super::waiting::{Delivered, Ended, Waiting, Wanted};
 use crate::failure::Failure;
@@ -24,6 +24,10 @@ const PING_AFTER: Duration = TICK;
 
 /// The timeout of that PING.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Its timeout after `ACL SETUSER`. The server reads no request while it hashes the passwords, and
+/// a retry would start again.
+const HASHING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Extends both timeouts for each byte in transit. This sets the slowest link that counts as alive.
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
@@ -69,6 +73,7 @@ struct State {
     received_at: Instant,
     sent_at_last_receive: u64,
     pinged_at: Option<Instant>,
+    ping_timeout: Duration,
     used_at: Instant,
     news: Option<Reply>,
     /// A reusable list of threads to wake.
@@ -391,6 +396,7 @@ impl State {
             received_at: now,
             sent_at_last_receive: 0,
             pinged_at: None,
+            ping_timeout: PING_TIMEOUT,
             used_at: now,
             news: None,
             to_wake: Vec::new(),
@@ -407,6 +413,12 @@ impl State {
     fn put(&mut self, head: RequestHead, request: &Request<'_>, by: Wanted, now: Instant) -> u32 {
         if !self.waiting.is_expecting() {
             self.mark_alive(now);
+            self.ping_timeout = PING_TIMEOUT;
+        }
+        if let Request::Write(Command { op: Op::Call(call), .. }) = request
+            && call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"ACL"))
+        {
+            self.ping_timeout = HASHING_TIMEOUT;
         }
         let id = self.waiting.add(by);
         let before = self.output.len();
@@ -468,7 +480,7 @@ impl State {
         let more = TIMEOUT_PER_BYTE * u32::try_from(on_the_way).unwrap_or(u32::MAX);
         match self.pinged_at {
             None => self.received_at + PING_AFTER + more,
-            Some(at) => at + PING_TIMEOUT + more,
+            Some(at) => at + self.ping_timeout + more,
         }
     }
 
@@ -557,5 +569,25 @@ mod tests {
         // Returns at once, as this thread has been woken already.
         thread::park_timeout(PATIENCE);
         assert!(now.elapsed() < PATIENCE, "nobody has woken it");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_hashes_a_password_may_be_silent_for_longer() {
+        let (now, mut bytes) = (Instant::now(), Vec::new());
+        for (name, timeout) in [("INCR", PING_TIMEOUT), ("acl", HASHING_TIMEOUT)] {
+            let call =
+                kvorum_protocol::command::CallBuilder::new(0, name.as_bytes(), &mut bytes).finish();
+            let mut state = State::new(Receiver::default(), now);
+            for request in [Request::Write(Command::new(Op::Call(call))), Request::Ping] {
+                state.put(RequestHead::default(), &request, Wanted::Discard, now);
+            }
+            state.pinged_at = Some(now);
+            assert_eq!(state.sign_due(), now + timeout);
+        }
     }
 }
