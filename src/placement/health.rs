@@ -13,6 +13,9 @@ use crate::survey::{Report, Survey};
 /// The most numbers that a message lists.
 const LISTED_MAX: usize = 12;
 
+/// A machine that does not evict keys is reported from this use of its memory limit on.
+const FULL_PERCENT: u64 = 90;
+
 /// Returns the groups that are not known to keep a majority if a machine stops now. A drained
 /// machine may stop at any time, so it does not count.
 #[must_use]
@@ -64,6 +67,8 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
     {
         lines.push(format!("no machine is in zone {zone}; correct --leader-zone or --zone"));
     }
+    let machines = placement.machines.iter().filter(|it| reachable.contains(&it.id));
+    lines.extend(machines.filter_map(|machine| of_memory(placement, survey, machine)));
     let space = Space::new(placement, survey);
     for machine in placement.machines.iter().filter(|it| it.is_vacating()) {
         let (id, stalled) = (machine.id, space.stalled(machine.id));
@@ -92,6 +97,18 @@ fn of_unreachable(machine: &Machine) -> Option<String> {
         State::Active | State::Drained => "is unreachable",
     };
     Some(format!("machine {id} {finding}; start it and read its log, or replace or remove it"))
+}
+
+fn of_memory(placement: &Placement, survey: &Survey, machine: &Machine) -> Option<String> {
+    let used: u64 = placement.members_on(machine.id).map(|(group, _)| survey.bytes(group)).sum();
+    let percent = used.saturating_mul(100).checked_div(machine.capacity?)?;
+    (percent >= FULL_PERCENT).then(|| {
+        format!(
+            "machine {} uses {percent} % of its --memory-max, at which its groups refuse writes; \
+             raise it, add a machine, or delete keys",
+            machine.id
+        )
+    })
 }
 
 fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<String> {

@@ -91,6 +91,9 @@ pub struct Machine {
     /// A random number of the machine that has claimed this record; `None` until one has.
     #[prost(uint64, optional, tag = 10)]
     pub token: Option<u64>,
+    /// The `--memory-max` with which it has started.
+    #[prost(uint64, optional, tag = 11)]
+    pub memory_max: Option<u64>,
 }
 
 /// The state of a machine.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use kvorum_placement::{
@@ -30,6 +31,9 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
         let (survey, _) = connection.survey(stored.required()?)?;
         let checked = request.check(stored.required()?, &survey);
         let (placement, forecast) = checked.map_err(|cause| Error::Refused(printable(&cause)))?;
+        if let Request::Add(new) | Request::Replace(_, Some(new)) = request {
+            check_aliases(&placement, new)?;
+        }
         // The moves are not compared: they follow from these and the sizes, which keep changing.
         let basis = (
             stored.required()?.machines.clone(),
@@ -67,6 +71,31 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
         confirm(flags.confirmation.yes || placement == *stored.required()?)?;
         confirmed = Some(basis);
     }
+}
+
+/// Fails if the ports of a new machine are those of another one under a different host name.
+fn check_aliases(placement: &Placement, new: &Machine) -> Result<(), Error> {
+    let groups = placement.policy.as_ref().map_or(1, |policy| policy.groups);
+    // A name that cannot be resolved here may still work on the machines.
+    let resolve = |it: &Machine| -> Vec<SocketAddr> {
+        [&it.client, &it.peer].into_iter().flat_map(|it| it.to_socket_addrs()).flatten().collect()
+    };
+    let own = resolve(new);
+    let overlaps = |other: &SocketAddr| {
+        own.iter().any(|it| {
+            it.ip().to_canonical() == other.ip().to_canonical()
+                && u32::from(it.port().abs_diff(other.port())) < groups
+        })
+    };
+    for other in placement.machines.iter().filter(|it| it.id != new.id) {
+        if let Some(address) = resolve(other).into_iter().find(overlaps) {
+            return Err(Error::Refused(format!(
+                "the new ports overlap those of machine {} at {address}; choose other addresses",
+                other.id
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn print_plan(

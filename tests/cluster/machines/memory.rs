@@ -46,6 +46,8 @@ fn one_group_may_take_the_whole_limit_until_eviction_gives_each_its_share() {
         (info(second, "maxmemory") < used(second) + VALUE_BYTES as u64).then_some(())
     });
     assert!(write(second, 10) <= 1);
+    machines
+        .wait_for("it is reported", |list| list["warnings"].to_string().contains("--memory-max"));
 
     // The first group is idle while it evicts.
     ask(second, "CONFIG SET maxmemory-policy allkeys-lru");

@@ -90,14 +90,29 @@ fn no_group_is_created_until_the_first_machines_agree() {
 }
 
 #[test]
+fn a_mistyped_memory_limit_does_not_reach_the_other_machines() {
+    let mut machines = Machines::start(2, "--groups 2 --evict lru --memory-max 1gb");
+    fill(&machines);
+    machines.set_flags("--groups 2 --evict lru");
+    machines.command(&format!("machine add {} --wait-ms 1", machines.entry(3))).run();
+    assert_refused(kvorum().args(machines.arguments(3, "--memory-max 1kb")), 2, "also limit");
+    machines.terminate(2);
+    assert_refused(kvorum().args(machines.arguments(2, "--memory-max 1kb")), 2, "also limit");
+    machines.run_machine(2, "--memory-max 256mb");
+    assert_filled(&machines);
+}
+
+#[test]
 fn a_machine_that_is_needed_stays() {
     let mut machines = Machines::start(3, "--groups 2");
     let reused = machines.entry(3).replacen('3', "4", 1);
+    let alias = reused.replace(':', "]:").replace("127.", "[::ffff:127.");
     for (line, cause) in [
         ("machine remove 3", "--voters is 3, but only 2"),
         ("machine remove 9", "the store has no machine 9"),
         ("machine replace 3", "machine 3 is running with data"),
         (&format!("machine add {reused}"), "is the address of machine 3"),
+        (&format!("machine add {alias} --dry-run"), "overlap those of machine 3"),
         (&format!("machine add {} --zone a,b --dry-run", machines.entry(4)), "spaces and commas"),
     ] {
         assert_refused(&mut machines.command(line), 2, cause);

@@ -14,6 +14,7 @@ use kvorum_server::{MachineMonitor, check_port};
 use super::directory::{self, State};
 use crate::Error;
 use crate::servers::pause;
+use crate::shard::size;
 
 /// The settings whose address is the start of a range with one port for each group.
 const RANGES: [&str; 6] =
@@ -46,6 +47,9 @@ const SHARED_DEFAULTS: [(&str, &str); 2] =
 
 /// The time that the members of a killed machine get to release their ports.
 const RELEASE_MAX: Duration = Duration::from_secs(1);
+
+/// A memory limit below this fraction of all earlier ones is taken for a mistake in the unit.
+const MEMORY_STEP_MAX: u64 = 8;
 
 /// How a member finds its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -220,6 +224,8 @@ impl Layout {
         let is_fixed = |quorum: &Quorum| matches!(quorum, Quorum::Count(2..));
         let cause = if let Some(needed) = self.groups_needed().filter(|needed| groups < *needed) {
             lowered(groups, needed)
+        } else if let Some(cause) = self.placement().and_then(|it| self.memory_refusal(it)) {
+            cause
         } else if let Some(voters) = policy.voters.filter(|voters| *voters as usize > machines)
             && is_blank
             && self.is_founder()
@@ -257,6 +263,21 @@ impl Layout {
             format!("with --groups {groups}, {}", self.overlap()?)
         };
         Some(cause)
+    }
+
+    /// Refuses a memory limit far below those of the store. The lowest limit applies to all
+    /// machines, which would evict most keys or refuse all writes.
+    pub fn memory_refusal(&self, placement: &Placement) -> Option<String> {
+        let own = self.settings.base.memory_bytes_max.filter(|_| placement.machines.len() > 1)?;
+        let lowest = placement.machines.iter().filter_map(|it| it.memory_max).min()?;
+        (own < lowest / MEMORY_STEP_MAX).then(|| {
+            format!(
+                "--memory-max is {}, and would also limit the machines that have {}; correct it, \
+                 or lower it by a factor of at most {MEMORY_STEP_MAX} with each restart",
+                size(own),
+                size(lowest)
+            )
+        })
     }
 
     /// Returns the lowest `--groups` that is no step back. A machine that has missed a raise may

@@ -211,7 +211,7 @@ fn a_removal_that_the_data_outgrows_names_its_remedies() {
         warnings(&placement, &survey).concat()
     };
     world.request(&Request::Remove(vec![4])).unwrap();
-    assert!(!shown(&mut world).contains("memory"));
+    assert!(!shown(&mut world).contains("too little memory"));
     world.store.bytes.values_mut().for_each(|bytes| *bytes = 2 * GIB);
     world.settle();
     let text = shown(&mut world);

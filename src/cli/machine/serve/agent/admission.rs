@@ -3,7 +3,7 @@
 //! An id and an address can pass to another host or disk. So a machine stores its random token in
 //! its record before it runs any assigned member, and `kvorum machine replace` clears that token.
 
-use kvorum_placement::{Machine, Policy};
+use kvorum_placement::{Machine, Placement};
 use kvorum_storage::wal::Identity;
 
 use crate::machine::connection::Stored;
@@ -57,7 +57,7 @@ pub(super) fn admit(
             "machine {id} is registered with a different data directory than {data}; check --id \
              and --data, or run `kvorum machine replace {id}` if that data is lost"
         )),
-        Some(record) => admit_new(layout, record, placement.and_then(|it| it.policy.as_ref())),
+        Some(record) => admit_new(layout, record, placement),
     }
 }
 
@@ -65,8 +65,9 @@ pub(super) fn admit(
 fn admit_new(
     layout: &Layout,
     Machine { id, client, .. }: &Machine,
-    policy: Option<&Policy>,
+    placement: Option<&Placement>,
 ) -> Admission {
+    let policy = placement.and_then(|it| it.policy.as_ref());
     let (groups, needed) = (layout.settings.policy.groups, policy.map_or(1, |it| it.groups));
     match layout.first("advertise").filter(|own| own != client) {
         Some(own) => Admission::Exit(format!(
@@ -74,6 +75,8 @@ fn admit_new(
              --advertise, or run `kvorum machine replace {id} {id}=CLIENT/PEER`"
         )),
         None if groups < needed => Admission::Exit(lowered(groups, needed)),
-        None => Admission::Follow,
+        None => placement
+            .and_then(|it| layout.memory_refusal(it))
+            .map_or(Admission::Follow, Admission::Exit),
     }
 }

@@ -72,6 +72,7 @@ impl Agent {
             directory: Some(root.incarnation),
             policy: policy.clone(),
             capacity: self.processes.memory.limit().filter(|_| base.evict == Evict::None),
+            memory_max: base.memory_bytes_max,
             ..record.unwrap_or_default()
         });
         true
