@@ -149,8 +149,8 @@ rules! {
         has_xnack,
         /// A string can have Memcached's attributes, and a database a scheduled flush.
         has_attributes,
-/// Consul's catalog, sessions and locks exist.
-has_consul,
+        /// Consul's catalog, sessions and locks exist.
+        has_consul,
         /// `BITOP`, `GEOSEARCH` and `HSETEX` accept the options of Redis 8 and Valkey 9.
         has_redis_8_options,
         /// Scripts can use `server` and Valkey's other names.
