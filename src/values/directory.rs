@@ -1,0 +1,149 @@
+//! Segments in a directory, with direct I/O where the file system has it.
+
+use std::cell::RefCell;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use memmap2::{Advice, Mmap, MmapOptions, UncheckedAdvice};
+use rustix::fs::{OFlags, fcntl_setfl, fstatvfs};
+
+use crate::volume::{ALIGNMENT, SegmentFile, Volume};
+
+const EXTENSION: &str = "values";
+
+/// The free space that stays for the log, without which no key could be deleted.
+const RESERVED_BYTES: u64 = 64 << 20;
+
+/// A thread keeps a buffer of at most this size.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The directory of the value files.
+pub struct Directory(PathBuf);
+
+impl Directory {
+    /// Deletes the value files in a directory, which need not exist. No other process may use it.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn clear(path: &Path) -> io::Result<Directory> {
+        if path.try_exists()? {
+            for entry in fs::read_dir(path)? {
+                let file = entry?.path();
+                if file.extension().is_some_and(|it| it == EXTENSION) {
+                    fs::remove_file(file)?;
+                }
+            }
+        }
+        Ok(Directory(path.to_owned()))
+    }
+}
+
+impl Volume for Directory {
+    fn segment(&self, number: u64, capacity: usize) -> Box<dyn SegmentFile> {
+        let path = self.0.join(format!("{number:08}.{EXTENSION}"));
+        Box::new(DirectFile { path, capacity, file: OnceLock::new(), map: OnceLock::new() })
+    }
+}
+
+/// The file stays open, so it is readable even if an operator deletes it.
+struct DirectFile {
+    path: PathBuf,
+    capacity: usize,
+    file: OnceLock<File>,
+    map: OnceLock<Option<Mmap>>,
+}
+
+impl DirectFile {
+    fn file(&self) -> io::Result<&File> {
+        if let Some(file) = self.file.get() {
+            return Ok(file);
+        }
+        // If the directory is still missing, the next call reports that.
+        _ = self.path.parent().map(|parent| DirBuilder::new().mode(0o700).create(parent));
+        let file =
+            File::options().read(true).write(true).create_new(true).mode(0o600).open(&self.path)?;
+        // Without direct I/O, the values also pass through the page cache.
+        _ = fcntl_setfl(&file, OFlags::DIRECT);
+        Ok(self.file.get_or_init(|| file))
+    }
+}
+
+impl SegmentFile for DirectFile {
+    fn path(&self) -> PathBuf {
+        self.path.clone()
+    }
+
+    fn write(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        let file = self.file()?;
+        if fstatvfs(file).is_ok_and(|it| {
+            it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < RESERVED_BYTES
+        }) {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
+        }
+        with_aligned(bytes.len(), |buffer| {
+            buffer[..bytes.len()].copy_from_slice(bytes);
+            file.write_all_at(buffer, offset as u64)
+        })
+    }
+
+    fn read(&self, offset: usize, len: usize, take: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+        let skipped = offset % ALIGNMENT;
+        with_aligned(skipped + len, |buffer| {
+            let read = self.file()?.read_exact_at(buffer, (offset - skipped) as u64);
+            read.map(|()| take(&buffer[skipped..][..len])).map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => io::Error::other("the file is truncated"),
+                _ => error,
+            })
+        })
+    }
+
+    fn map(&self, offset: usize, len: usize) -> Option<&[u8]> {
+        let map = self
+            .map
+            .get_or_init(|| {
+                // SAFETY: only written bytes are accessed, which this process never changes. The
+                // file has mode 0600, and the lock of the data directory keeps other nodes out.
+                let map = unsafe { MmapOptions::new().len(self.capacity).map(self.file.get()?) };
+                map.ok().filter(|map| map.advise(Advice::Random).is_ok())
+            })
+            .as_ref()?;
+        // This fails for a truncated or unreadable file, where an access would raise SIGBUS.
+        map.advise_range(Advice::PopulateRead, offset, len).ok()?;
+        map.get(offset..offset + len)
+    }
+
+    fn release(&self) {
+        if let Some(Some(map)) = self.map.get() {
+            // SAFETY: the map is shared and read-only, so the same bytes come back from the file.
+            _ = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
+        }
+    }
+}
+
+impl Drop for DirectFile {
+    fn drop(&mut self) {
+        if self.file.get().is_some()
+            && let Err(error) = fs::remove_file(&self.path)
+        {
+            log::warn!(
+                "cannot delete the obsolete value file {}: {error}; no data is affected",
+                self.path.display()
+            );
+        }
+    }
+}
+
+/// Calls `io` with a buffer for direct I/O of at least `len` bytes.
+fn with_aligned<T>(len: usize, io: impl FnOnce(&mut [u8]) -> T) -> T {
+    thread_local!(static KEPT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) });
+    let len = len.next_multiple_of(ALIGNMENT);
+    KEPT.with_borrow_mut(|kept| {
+        let buffer = if len <= KEPT_BYTES_MAX { kept } else { &mut Vec::new() };
+        buffer.resize(buffer.len().max(len + ALIGNMENT), 0);
+        let start = buffer.as_ptr().align_offset(ALIGNMENT);
+        io(&mut buffer[start..][..len])
+    })
+}

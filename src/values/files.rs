@@ -1,0 +1,354 @@
+//! The set of segments: appends to the newest one, and runs the jobs that write, read and move
+//! values.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+use std::{io, mem, thread};
+
+use crate::queue::{Queue, lock};
+use crate::segment::{
+    CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, Location, Record, Segment, Shared, read_all,
+};
+use crate::volume::{ALIGNMENT, Damage, Host, Volume};
+
+/// The number of reads that the disk gets at a time.
+const READERS: usize = 16;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The number of blocks that may wait for the disk.
+const UNWRITTEN_BLOCKS_MAX: usize = 8;
+
+/// A new segment takes this fraction of the live values, so that few files are open.
+const SEGMENT_PART: usize = 32;
+const SEGMENT_BYTES_MAX: usize = 3 << 30;
+
+/// The units of writing. The default is for servers.
+#[derive(Clone, Copy, Debug)]
+pub struct Sizes {
+    /// The bytes of one write, unless a value is larger.
+    pub block_bytes: usize,
+    /// The capacity of a segment while there is little data.
+    pub segment_bytes_min: usize,
+}
+
+impl Default for Sizes {
+    fn default() -> Sizes {
+        Sizes { block_bytes: 1 << 20, segment_bytes_min: 16 << 20 }
+    }
+}
+
+/// The result of a job, with the tags that its caller has chosen.
+pub enum Completed {
+    /// The value at a location.
+    Fetched(u64, Location, Vec<u8>),
+    /// The former locations of values, and their new records.
+    Moved(Vec<(u64, Location, Record)>),
+}
+
+/// The present sizes, and the totals since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Statistics {
+    /// The size of the records that the store refers to.
+    pub live_bytes: usize,
+    /// The size of all segments.
+    pub file_bytes: usize,
+    /// The bytes written to segments.
+    pub written_bytes: u64,
+    /// The values that were read for commands.
+    pub reads: u64,
+    /// Those of them for which the reactor has waited.
+    pub blocking_reads: u64,
+}
+
+/// The value files of a node. Dropping this ends their threads.
+pub struct ValueFiles(Arc<Files>);
+
+struct Files {
+    shared: Arc<Shared>,
+    volume: Box<dyn Volume>,
+    sizes: Sizes,
+    tail: Mutex<Tail>,
+    /// The segment of each complete block that is not written yet.
+    blocks: Queue<Arc<Segment>>,
+    /// Held during a write, which keeps the blocks in order.
+    writing: Mutex<()>,
+    has_failed: AtomicBool,
+    completed: Mutex<Vec<Completed>>,
+}
+
+/// The position of the next record.
+#[derive(Default)]
+struct Tail {
+    segments: Vec<Weak<Segment>>,
+    last_number: u64,
+    /// The newest segment and its capacity, while it takes records.
+    open: Option<(Arc<Segment>, usize)>,
+    /// The free bytes of its last block, while that takes records.
+    block_space: Option<usize>,
+}
+
+impl ValueFiles {
+    /// Creates an empty set. Jobs run only on request until [`start`](Self::start) is called.
+    #[must_use]
+    pub fn new(volume: Box<dyn Volume>, host: Arc<dyn Host>, sizes: Sizes) -> ValueFiles {
+        let shared = Arc::new(Shared {
+            host,
+            jobs: Queue::new(),
+            damage: OnceLock::new(),
+            counters: Counters::default(),
+        });
+        let (tail, writing, has_failed, completed) = Default::default();
+        ValueFiles(Arc::new(Files {
+            shared,
+            volume,
+            sizes,
+            tail,
+            blocks: Queue::new(),
+            writing,
+            has_failed,
+            completed,
+        }))
+    }
+
+    /// Starts the threads.
+    ///
+    /// # Errors
+    /// A thread cannot be started.
+    pub fn start(&self) -> io::Result<()> {
+        for _ in 0..READERS {
+            let shared = Arc::clone(&self.0.shared);
+            thread::Builder::new().name("kvorum-fetch".into()).spawn(move || {
+                while shared.jobs.wait() {
+                    shared.jobs.take(0).into_iter().for_each(|job| job());
+                }
+            })?;
+        }
+        let files = Arc::clone(&self.0);
+        let write = move || {
+            while files.blocks.wait() {
+                files.write_or_pause();
+            }
+        };
+        thread::Builder::new().name("kvorum-spill".into()).spawn(write).map(drop)
+    }
+
+    /// Runs one of the readers' jobs on this thread. Returns false if there is none.
+    pub fn run_job(&self, choice: usize) -> bool {
+        self.0.shared.jobs.take(choice).map(|job| job()).is_some()
+    }
+
+    /// Writes a block on this thread. Returns false if there is none, or if the write fails.
+    pub fn write_block(&self) -> bool {
+        self.0.shared.blocking(|| self.0.write_block())
+    }
+
+    /// Waits until there is [capacity](Self::has_capacity), however long the disk stays full.
+    pub fn await_capacity(&self) {
+        while !self.has_capacity() {
+            self.0.write_or_pause();
+        }
+    }
+
+    /// Whether the disk keeps up with the appended values.
+    #[inline]
+    #[must_use]
+    pub fn has_capacity(&self) -> bool {
+        self.counters().unwritten_bytes.load(Relaxed)
+            < UNWRITTEN_BLOCKS_MAX * self.0.sizes.block_bytes
+    }
+
+    /// Whether the last write has failed.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.0.has_failed.load(Relaxed)
+    }
+
+    /// Whether the thread that owns the store waits for the disk.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.counters().is_blocked.load(Relaxed)
+    }
+
+    /// Returns the first damage that a read has found. That read never completes.
+    #[must_use]
+    pub fn damage(&self) -> Option<&Damage> {
+        self.0.shared.damage.get()
+    }
+
+    /// Stores a value, without any I/O.
+    #[must_use]
+    pub fn append(&self, value: &[u8]) -> Record {
+        self.0.append(value)
+    }
+
+    /// Starts to read a value.
+    pub fn fetch(&self, tag: u64, extent: Extent) {
+        let since = Instant::now();
+        self.submit(move |_| {
+            Ok(Completed::Fetched(tag, extent.location(), extent.read(since, <[u8]>::to_vec)?))
+        });
+    }
+
+    /// Starts to copy values to the newest segment, in their order.
+    pub fn relocate(&self, tagged: Vec<(u64, Extent)>) {
+        self.submit(move |files| {
+            let mut values = vec![Vec::new(); tagged.len()];
+            let extents: Vec<_> = tagged.iter().map(|(_, extent)| extent).collect();
+            read_all(&extents, |position, value| values[position] = value.to_vec())?;
+            let moved = tagged
+                .iter()
+                .zip(values)
+                .map(|((tag, extent), value)| (*tag, extent.location(), files.append(&value)));
+            Ok(Completed::Moved(moved.collect()))
+        });
+    }
+
+    fn submit(&self, job: impl FnOnce(&Files) -> Result<Completed, Damage> + Send + 'static) {
+        let files = Arc::clone(&self.0);
+        self.0.shared.jobs.push(Box::new(move || {
+            let Ok(result) = job(&files) else { return };
+            let mut completed = lock(&files.completed);
+            completed.push(result);
+            if completed.len() == 1 {
+                drop(completed);
+                files.shared.host.wake();
+            }
+        }));
+    }
+
+    /// Starts a turn of the store, and returns the results since the last one.
+    #[must_use]
+    pub fn begin_turn(&self) -> Vec<Completed> {
+        if self.counters().turn_bytes.swap(0, Relaxed) >= COPIED_BYTES_MAX {
+            let tail = lock(&self.0.tail);
+            tail.segments.iter().filter_map(Weak::upgrade).for_each(|it| it.file().release());
+        }
+        mem::take(&mut lock(&self.0.completed))
+    }
+
+    /// Whether the files exceed this multiple of the live values and one segment.
+    #[must_use]
+    pub fn exceeds(&self, factor: usize) -> bool {
+        let Statistics { live_bytes, file_bytes, .. } = self.statistics();
+        file_bytes > factor * (live_bytes + self.0.sizes.segment_bytes_min)
+    }
+
+    /// Marks the segments of which less than half is live as sparse. Returns whether they are worth
+    /// a pass over the keys. They are not if only a snapshot keeps the garbage from being deleted.
+    #[must_use]
+    pub fn mark_sparse(&self) -> bool {
+        let (mut tail, mut garbage_bytes) = (lock(&self.0.tail), 0);
+        for segment in tail.segments.iter().filter_map(Weak::upgrade) {
+            let (live_bytes, len) = (segment.live_bytes.load(Relaxed), segment.len.load(Relaxed));
+            if live_bytes < len / 2 {
+                segment.is_sparse.store(true, Relaxed);
+                garbage_bytes += if live_bytes > 0 { len - live_bytes } else { 0 };
+            }
+        }
+        if tail.open.as_ref().is_some_and(|(segment, _)| segment.is_sparse.load(Relaxed)) {
+            self.0.end_block(&mut tail);
+            tail.open = None;
+        }
+        garbage_bytes > self.statistics().live_bytes / SEGMENT_PART
+    }
+
+    /// Returns the totals of [`Record::account`].
+    #[inline]
+    #[must_use]
+    pub fn accounted(&self) -> (isize, isize) {
+        (self.counters().saved_bytes.load(Relaxed), self.counters().loaded_bytes.load(Relaxed))
+    }
+
+    /// Returns the statistics.
+    #[must_use]
+    pub fn statistics(&self) -> Statistics {
+        let counters = self.counters();
+        Statistics {
+            live_bytes: counters.live_bytes.load(Relaxed),
+            file_bytes: counters.file_bytes.load(Relaxed),
+            written_bytes: counters.written_bytes.load(Relaxed),
+            reads: counters.reads.load(Relaxed),
+            blocking_reads: counters.blocking_reads.load(Relaxed),
+        }
+    }
+
+    #[inline]
+    fn counters(&self) -> &Counters {
+        &self.0.shared.counters
+    }
+}
+
+impl Drop for ValueFiles {
+    fn drop(&mut self) {
+        self.0.blocks.close();
+        self.0.shared.jobs.close();
+    }
+}
+
+impl Files {
+    fn append(&self, value: &[u8]) -> Record {
+        let (tail, len) = (&mut *lock(&self.tail), value.len() + CHECKSUM_BYTES);
+        let space = tail
+            .block_space
+            .filter(|space| *space >= len)
+            .unwrap_or_else(|| self.begin_block(tail, len));
+        let record = tail.open.as_ref().expect("a block is open").0.append(value);
+        tail.block_space = Some(space - len);
+        if space == len {
+            self.end_block(tail);
+        }
+        record
+    }
+
+    /// Starts a block of at least `len` bytes, in a new segment if necessary. Returns its size.
+    fn begin_block(&self, tail: &mut Tail, len: usize) -> usize {
+        self.end_block(tail);
+        let len = len.max(self.sizes.block_bytes);
+        let next = |segment: &Segment| segment.len.load(Relaxed).next_multiple_of(ALIGNMENT);
+        tail.open.take_if(|(segment, capacity)| next(segment) + len > *capacity);
+        let (segment, _) = tail.open.get_or_insert_with(|| {
+            let part = self.shared.counters.live_bytes.load(Relaxed) / SEGMENT_PART;
+            let capacity = part.clamp(self.sizes.segment_bytes_min, SEGMENT_BYTES_MAX).max(len);
+            tail.last_number += 1;
+            let file = self.volume.segment(tail.last_number, capacity);
+            let segment = Arc::new(Segment::new(Arc::clone(&self.shared), tail.last_number, file));
+            tail.segments.retain(|it| it.strong_count() > 0);
+            tail.segments.push(Arc::downgrade(&segment));
+            (segment, capacity)
+        });
+        segment.begin_block(next(segment), len);
+        len
+    }
+
+    fn end_block(&self, tail: &mut Tail) {
+        if let (Some(_), Some((segment, _))) = (tail.block_space.take(), &tail.open) {
+            self.blocks.push(Arc::clone(segment));
+        }
+    }
+
+    fn write_or_pause(&self) {
+        if !self.write_block() && self.has_failed.load(Relaxed) {
+            thread::park_timeout(RETRY_PAUSE);
+        }
+    }
+
+    fn write_block(&self) -> bool {
+        let _writing = lock(&self.writing);
+        let Some(segment) = self.blocks.first() else { return false };
+        let written = segment.write_block().map(|()| self.blocks.take(0));
+        match (self.has_failed.swap(written.is_err(), Relaxed), &written) {
+            (false, Err(error)) => log::error!(
+                "cannot write the value file {}: {error}; the data cannot grow until you free \
+                 disk space or raise --resident-max",
+                segment.file().path().display()
+            ),
+            (true, Ok(_)) => log::info!("the value files can be written again"),
+            _ => {}
+        }
+        self.shared.host.wake();
+        written.is_ok()
+    }
+}

@@ -1,0 +1,24 @@
+//! Internal crate, no stable API. The value files, which hold cold values (`--resident-max`).
+//!
+//! They are a cache: the log and the snapshots hold all data. So they are never synced, and a node
+//! deletes them when it starts. They have no keys and no headers either, because only the store's
+//! items refer to them.
+//!
+//! A file is a *segment*: a sequence of records, each of which is a value and its checksum.
+//! [`ValueFiles::append`] adds a record to a block in memory, from which it can be read until the
+//! block is written. A failed write is repeated, so it loses nothing. A segment is deleted with the
+//! last [`Extent`] that refers to it. The store moves the values out of a *sparse* segment.
+//!
+//! All I/O goes through a [`Volume`]. The server has a [`Directory`] and threads; the simulator has
+//! its own volume, and runs the jobs when it chooses.
+
+mod directory;
+mod files;
+mod queue;
+mod segment;
+mod volume;
+
+pub use directory::Directory;
+pub use files::{Completed, Sizes, Statistics, ValueFiles};
+pub use segment::{Extent, Location, Record, read_all};
+pub use volume::{ALIGNMENT, Damage, Host, SegmentFile, Volume};

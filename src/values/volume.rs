@@ -1,0 +1,65 @@
+//! The interfaces to the file system and to the process.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The unit of direct I/O. Every write starts at a multiple of it.
+pub const ALIGNMENT: usize = 4096;
+
+/// The place of the segments.
+pub trait Volume: Send + Sync {
+    /// Returns the file of a new segment without any I/O. It never exceeds `capacity` bytes.
+    fn segment(&self, number: u64, capacity: usize) -> Box<dyn SegmentFile>;
+}
+
+/// A file that its first write creates, and that is deleted when this is dropped.
+pub trait SegmentFile: Send + Sync {
+    /// Returns its path, for messages.
+    fn path(&self) -> PathBuf;
+
+    /// Writes bytes after all earlier ones.
+    ///
+    /// # Errors
+    /// Any I/O error. The call can be repeated.
+    fn write(&self, offset: usize, bytes: &[u8]) -> io::Result<()>;
+
+    /// Passes written bytes to `take`.
+    ///
+    /// # Errors
+    /// Any I/O error, or the end of the file.
+    fn read(&self, offset: usize, len: usize, take: &mut dyn FnMut(&[u8])) -> io::Result<()>;
+
+    /// Returns written bytes in memory that the kernel can reclaim, if that is possible.
+    fn map(&self, _offset: usize, _len: usize) -> Option<&[u8]> {
+        None
+    }
+
+    /// Frees the memory of the mapped bytes. They stay readable.
+    fn release(&self) {}
+}
+
+/// The process that uses the files. Any thread may call it.
+pub trait Host: Send + Sync {
+    /// Starts a turn of the reactor, because a job has ended.
+    fn wake(&self) {}
+
+    /// Records the latency of a cold read.
+    fn on_read(&self, _took: Duration) {}
+
+    /// Ends the process, because a running command needs a damaged value.
+    fn abort(&self, damage: &Damage) -> !;
+}
+
+/// A value that cannot be read.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "cannot read the value file {} at offset {offset}: {cause}; a restart rebuilds it from the \
+     snapshot and the log; check the disk if this repeats",
+    path.display()
+)]
+pub struct Damage {
+    pub(crate) path: PathBuf,
+    pub(crate) offset: usize,
+    pub(crate) cause: String,
+}
