@@ -88,7 +88,8 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 18] = [
+const UNSAFE: [&str; 19] = [
+    "src/values/directory.rs",
     "src/commands/data/simd.rs",
     "src/server/allocator.rs",
     "src/state/store/item/mod.rs",

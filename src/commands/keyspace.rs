@@ -83,15 +83,6 @@ pub enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// Returns the name that `TYPE` reports.
-    #[must_use]
-    pub fn type_name(self) -> &'static str {
-        match self {
-            Value::String(_) => "string",
-            Value::Collection(collection) => collection.kind().name(),
-        }
-    }
-
     /// Returns the bytes of a string, or `None` for a collection.
     #[inline]
     #[must_use]
@@ -121,6 +112,75 @@ impl<'a> Value<'a> {
         match self {
             Value::String(bytes) => OwnedValue::String(bytes.to_vec()),
             Value::Collection(collection) => OwnedValue::Collection(collection.to_owned()),
+        }
+    }
+}
+
+/// A string or a packed collection that the store has moved to the disk.
+pub trait ColdValue: std::fmt::Debug {
+    /// Returns the type of a collection, and the size.
+    fn describe(&self) -> (Option<Kind>, usize);
+
+    /// Returns the value, and waits for the disk if it was not fetched ahead.
+    fn load(&self) -> Value<'_>;
+}
+
+/// A [`Value`] that is read only if a command needs more than its type and its size.
+#[derive(Clone, Copy, Debug)]
+pub enum LazyValue<'a> {
+    /// It is in memory.
+    Resident(Value<'a>),
+    /// It may be on the disk.
+    Cold(&'a dyn ColdValue),
+}
+
+impl<'a> LazyValue<'a> {
+    /// Returns the value.
+    #[inline]
+    #[must_use]
+    pub fn get(self) -> Value<'a> {
+        match self {
+            LazyValue::Resident(value) => value,
+            LazyValue::Cold(value) => value.load(),
+        }
+    }
+
+    /// Returns the bytes of a string, or `None` for a collection.
+    #[inline]
+    #[must_use]
+    pub fn as_string(self) -> Option<&'a [u8]> {
+        self.get().as_string()
+    }
+
+    /// Returns the length of a string, or `None` for a collection.
+    #[inline]
+    #[must_use]
+    pub fn string_len(self) -> Option<usize> {
+        self.kind().is_none().then(|| self.size())
+    }
+
+    /// Returns the name that `TYPE` reports.
+    #[must_use]
+    pub fn type_name(self) -> &'static str {
+        self.kind().map_or("string", Kind::name)
+    }
+
+    /// See [`Value::size`].
+    #[inline]
+    #[must_use]
+    pub fn size(self) -> usize {
+        match self {
+            LazyValue::Resident(value) => value.size(),
+            LazyValue::Cold(value) => value.describe().1,
+        }
+    }
+
+    #[inline]
+    fn kind(self) -> Option<Kind> {
+        match self {
+            LazyValue::Resident(Value::String(_)) => None,
+            LazyValue::Resident(Value::Collection(collection)) => Some(collection.kind()),
+            LazyValue::Cold(value) => value.describe().0,
         }
     }
 }
@@ -184,7 +244,7 @@ impl OwnedValue {
 #[derive(Clone, Copy, Debug)]
 pub struct Found<'a> {
     /// Its value.
-    pub value: Value<'a>,
+    pub value: LazyValue<'a>,
     /// The entry that last changed it.
     pub version: LogIndex,
     /// The entry that created it.
@@ -452,7 +512,8 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Replaces the expiry time and the attributes of a string that exists.
     fn set_metadata(&mut self, key: &[u8], deadline: Option<LogTimeMs>, attributes: Attributes) {
-        if let Some(OwnedValue::String(bytes)) = self.find(key).map(|found| found.value.to_owned())
+        if let Some(OwnedValue::String(bytes)) =
+            self.find(key).map(|found| found.value.get().to_owned())
         {
             self.set_with_attributes(key, &bytes, deadline, attributes);
         }

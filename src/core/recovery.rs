@@ -13,6 +13,7 @@ use kvorum_state::State;
 use kvorum_state::apply::{apply, for_each_entry};
 use kvorum_state::sessions::SessionBounds;
 use kvorum_state::store::HashSecret;
+use kvorum_state::store::tier::{self, Tier, Tiering};
 
 use crate::raft::{EntryId, LogEnd, LogStart, Terms};
 use crate::requests::authorization::last_user_change_in;
@@ -91,6 +92,13 @@ impl Recovery {
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }
+    }
+
+    /// Lets an empty state have cold values.
+    #[must_use]
+    pub fn with_tiering(mut self, tiering: Option<Tiering>) -> Recovery {
+        self.state.store.tier = tiering.map(Tier::new);
+        self
     }
 
     /// Sets the node that owns the log, which is needed to detect a single-node cluster.
@@ -240,6 +248,7 @@ impl Recovery {
         );
         // A gap has no entry that would do this.
         self.state.store.clock.advance(header.last_index(), header.log_time);
+        tier::catch_up(&mut self.state.store);
         self.log.committed = LogEnd::of(header);
         let decided = self.lists.partition_point(|(index, _)| *index <= header.last_index());
         self.lists.drain(..decided.saturating_sub(1));

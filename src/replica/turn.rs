@@ -64,10 +64,14 @@ impl<H: Host> Turn<'_, H> {
     /// Step 2. Receives peer messages, runs the timers, applies committed entries, and replies.
     fn apply_committed(&mut self) -> Result<(), H::Error> {
         self.host.receive(&self.now)?;
+        let was_spilling = self.node().is_spilling();
         if self.node().has_queued_writes() {
             self.host.run_commands(|replica| replica.node.tick(&self.now));
         } else {
             self.host.replica().node.tick(&self.now);
+        }
+        if was_spilling && !self.node().is_spilling() {
+            self.retry_writes();
         }
         if !self.node().leads() && !self.host.replica().log.is_busy() {
             // Write the leader's new entries while the committed ones are applied.

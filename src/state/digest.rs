@@ -102,9 +102,19 @@ pub fn key(key: &[u8]) -> KeyPrint {
 
 /// The term of an item.
 #[inline]
-pub fn item(key: KeyPrint, version: LogIndex, value: &[u8]) -> u64 {
-    let start = &value[..value.len().min(SAMPLE_BYTES)];
-    let value = print(start) ^ (value.len() as u64).wrapping_mul(PI[3]);
+pub fn item(key: KeyPrint, version: LogIndex, bytes: &[u8]) -> u64 {
+    of_prints(key, version, value(bytes))
+}
+
+/// The part of an item's term that depends only on its value.
+#[inline]
+pub fn value(value: &[u8]) -> u64 {
+    print(&value[..value.len().min(SAMPLE_BYTES)]) ^ (value.len() as u64).wrapping_mul(PI[3])
+}
+
+/// The term of an item, from the results of [`key`] and [`value`].
+#[inline]
+pub fn of_prints(key: KeyPrint, version: LogIndex, value: u64) -> u64 {
     mix(key.0 ^ version.0.wrapping_mul(PI[1]), value ^ PI[2])
 }
 

@@ -27,6 +27,7 @@ pub mod zero_copy;
 
 pub use kvorum_etcd::counts_repetitions;
 use std::cell::Cell;
+use store::tier::Waiter;
 
 use kvorum_commands::reach::Target;
 use kvorum_crash::inject_bug;
@@ -226,6 +227,30 @@ impl State {
         let route = route(&self.store, &request, (cluster_version::NEWEST, &mut args), note);
         self.read_args.set(args);
         route
+    }
+
+    /// Returns whether the values that a request declares are in memory; see
+    /// [`store::tier::Tier::fetch`].
+    #[inline]
+    pub fn fetch(&self, waiter: Waiter, request: &Request<'_>) -> bool {
+        self.store.tier.is_none() || self.fetch_cold(waiter, request)
+    }
+
+    #[inline(never)]
+    fn fetch_cold(&self, waiter: Waiter, request: &Request<'_>) -> bool {
+        self.store.tier.as_ref().is_none_or(|tier| {
+            tier.fetch(&self.store, waiter, &|each| self.needed_items(request, each))
+        })
+    }
+
+    /// Calls `each` for the items whose values a request declares.
+    pub fn needed_items<'a>(&'a self, request: &Request<'_>, each: &mut dyn FnMut(&'a Item)) {
+        let mut args = self.read_args.take();
+        kvorum_commands::each_needed_value(request, &mut args, &mut |database, key| {
+            self.store.item(self.metadata.db_index(database), key).into_iter().for_each(&mut *each);
+        });
+        args.trim();
+        self.read_args.set(args);
     }
 
     /// Returns a read-only view of a database.

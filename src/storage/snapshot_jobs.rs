@@ -5,7 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use kvorum_core::state::State;
+use kvorum_core::state::store::ColdItems;
 use kvorum_core::state::store::HashSecret;
+use kvorum_core::state::store::tier::Tiering;
 use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
@@ -35,6 +37,8 @@ pub enum SnapshotJob {
     Sessions(u32, Vec<u8>),
     /// Items in any order: their number, and their bytes.
     Items(u32, Vec<u8>),
+    /// Items whose values are in the value files.
+    ColdItems(ColdItems),
     /// Finish the snapshot, and make it durable.
     Finish,
     /// Discard the snapshot that is being written.
@@ -42,7 +46,7 @@ pub enum SnapshotJob {
     /// Store a chunk of the leader's snapshot.
     Part(NodeId, SnapshotChunk),
     /// Load a received snapshot, with this hash secret.
-    Load(SnapshotInfo, HashSecret),
+    Load(SnapshotInfo, HashSecret, Option<Tiering>),
     /// Delete an obsolete snapshot.
     Remove(SnapshotInfo),
     /// Drop a large value off the reactor thread.
@@ -135,6 +139,9 @@ impl SnapshotWork {
             SnapshotJob::Items(count, body) => {
                 self.write(send, |writer| writer.items(count, &body));
             }
+            SnapshotJob::ColdItems(items) => {
+                self.write(send, |writer| writer.cold_items(&items).map(drop));
+            }
             SnapshotJob::Finish => {
                 if let Some((index, writer)) = self.writer.take() {
                     let failed = |error| SnapshotDone::Failed { index, error };
@@ -147,13 +154,22 @@ impl SnapshotWork {
                     send(SnapshotDone::Lost { from, error });
                 }
             }
-            SnapshotJob::Load(info, secret) => {
+            SnapshotJob::Load(info, secret, tiering) => {
                 log::info!(
                     "loading the snapshot at index {}; reads wait until it is loaded",
                     info.index
                 );
                 let (disk, cluster) = (&*self.disk, Some(self.cluster));
-                let loaded = snapshot::load(disk, &info, cluster, THREADS, secret, self.sessions);
+                let options = snapshot::LoadOptions { on_chunk: None, tiering };
+                let loaded = snapshot::load_with(
+                    disk,
+                    &info,
+                    cluster,
+                    THREADS,
+                    secret,
+                    self.sessions,
+                    options,
+                );
                 send(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
             }
             SnapshotJob::Remove(snapshot) => {

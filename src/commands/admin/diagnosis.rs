@@ -65,6 +65,7 @@ const MEMORY: &[CommandSpec] = &[
         .flags(&[Flag::ReadOnly])
         .categories(&["@read", "@slow"])
         .key_specs(&[KeySpec::one(2, KeyUse::Inspect)])
+        .needs_values(|_| false)
         .since("4.0.0")
         .arguments(&[KEY, optional(token("SAMPLES", "count", Kind::Integer))]),
     row("memory|stats", 2, Handler::Barrier(memory_stats), FAMILY)

@@ -4,6 +4,7 @@ pub(crate) mod blocking;
 pub(crate) mod observed;
 pub mod reach;
 pub(crate) mod read_only;
+pub(crate) mod values;
 
 use kvorum_protocol::command::{Call, Command, Op};
 use kvorum_protocol::request::{Read, Request};

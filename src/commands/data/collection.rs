@@ -15,7 +15,7 @@ const ELEMENT_WORK: usize = 64;
 
 /// Returns the collection at `key`, or `None` if the key is absent.
 pub(crate) fn find<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Option<CollectionRef<'k>>> {
-    match keys.find(key).map(|found| found.value) {
+    match keys.find(key).map(|found| found.value.get()) {
         Some(Value::Collection(collection)) => Ok(Some(collection)),
         Some(Value::String(_)) => Err(CommandError::WrongType),
         None => Ok(None),

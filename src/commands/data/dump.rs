@@ -56,12 +56,12 @@ fn dump(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Chec
         reply.null();
         return Ok(());
     };
-    let elements = match found.value {
+    let elements = match found.value.get() {
         Value::String(_) => 1,
         Value::Collection(collection) => collection.len(),
     };
     charge(reply, elements, found.value.size().saturating_mul(BYTE_WORK))?;
-    let payload = rdb::encode(found.value, reply.capacity_left());
+    let payload = rdb::encode(found.value.get(), reply.capacity_left());
     put_element(reply, &payload.map_err(|_| CommandError::ReplyTooLarge)?)
 }
 

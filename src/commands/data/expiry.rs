@@ -28,6 +28,7 @@ const READ: About = About {
     flags: &[Flag::ReadOnly, Flag::Fast],
     categories: &["@keyspace", "@read", "@fast"],
     keys: &[KeySpec::one(1, KeyUse::Read)],
+    needs_values: Some(|_| false),
     ..WRITE
 };
 

@@ -55,15 +55,18 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     )
     .summary("Counts how many of the keys exist.")
     .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Inspect)])
+    .needs_values(|_| false)
     .complexity("O(N) where N is the number of keys")
     .arguments(&[many(KEY)]),
     row("type", 2, Handler::Read(kind), READ)
         .summary("Returns the type of a key's value, or 'none' for an absent key.")
         .key_specs(&[KeySpec::one(1, KeyUse::Inspect)])
+        .needs_values(|_| false)
         .arguments(&[KEY]),
     row("touch", -2, Handler::Read(exists), READ)
         .summary("Counts how many of the keys exist.")
         .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Inspect)])
+        .needs_values(|_| false)
         .since("3.2.1")
         .complexity("O(N) where N is the number of keys")
         .arguments(&[many(KEY)]),
@@ -136,7 +139,7 @@ pub(crate) fn copied(
     keys: &dyn Keyspace,
 ) -> Option<(OwnedValue, Option<LogTimeMs>, Attributes)> {
     let (found, attributes) = keys.find_with_attributes(key)?;
-    let value = keys.share(key).map_or_else(|| found.value.to_owned(), OwnedValue::Shared);
+    let value = keys.share(key).map_or_else(|| found.value.get().to_owned(), OwnedValue::Shared);
     // The other name may have had another value with the same token.
     Some((value, found.deadline, Attributes { token: None, has_winner: false, ..attributes }))
 }

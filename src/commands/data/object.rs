@@ -59,7 +59,7 @@ fn about<'a>(
     report: impl FnOnce(Value<'_>, &mut Reply<'_>) -> Answered<'a>,
 ) -> Answered<'a> {
     match keys.find(args.get(2)) {
-        Some(found) => report(found.value, reply),
+        Some(found) => report(found.value.get(), reply),
         None => {
             reply.null();
             Ok(())

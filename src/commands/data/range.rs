@@ -75,9 +75,9 @@ fn list(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Chec
     }
     let (mut page, mut count, mut has_more) = (Vec::new(), 0, false);
     keys.range(args.get(1), after, &mut |key, found| {
-        let value = match found.value.as_string() {
+        let value = match found.value.string_len() {
             _ if !has_values => &[][..],
-            Some(value) => value,
+            Some(_) => found.value.as_string().unwrap_or_default(),
             None if has_types => &[],
             // Without its type, a collection would look like an empty string.
             None => return ControlFlow::Continue(()),

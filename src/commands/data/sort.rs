@@ -247,7 +247,7 @@ impl<'k> Sorter<'k> {
                     self.key.extend(prefix.iter().chain(element).chain(suffix));
                     self.keys.find(&self.key)
                 });
-                let value = found.flatten().and_then(|found| match (found.value, field) {
+                let value = found.flatten().and_then(|found| match (found.value.get(), field) {
                     (Value::Collection(found), Some(field)) => {
                         Some(found.hash()?.get(field)?.value)
                     }

@@ -53,6 +53,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     )
     .summary("Makes EXEC fail if one of the keys changes before it.")
     .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Inspect)])
+    .needs_values(|_| false)
     .since("2.2.0")
     .complexity("O(1) for every key.")
     .arguments(&[many(KEY)]),

@@ -172,6 +172,8 @@ pub(crate) struct About {
     pub(crate) blocking: Option<fn(Arguments<'_>) -> Checked<Blocking<'_>>>,
     /// Returns whether the options can read any key, and so need read permission for all keys.
     pub(crate) reads_unnamed_keys: Option<fn(Arguments<'_>) -> bool>,
+    /// Returns whether it reads the values of its keys, if their specifications suggest otherwise.
+    pub(crate) needs_values: Option<fn(Arguments<'_>) -> bool>,
     /// The arguments to redact as passwords.
     pub(crate) secrets: Option<Secrets>,
     /// The cluster version that adds the command. The leader admits it only from this version on,
@@ -276,6 +278,26 @@ impl CommandSpec {
             let usage = spec.usage_with(args);
             spec.positions(args).into_iter().flatten().map(move |at| (at, usage))
         })
+    }
+
+    /// Sets [`About::needs_values`].
+    pub(crate) const fn needs_values(mut self, needs: fn(Arguments<'_>) -> bool) -> CommandSpec {
+        self.about.needs_values = Some(needs);
+        self
+    }
+
+    /// Returns the declared keys whose values the command reads.
+    pub(crate) fn needed_values<'a>(
+        &self,
+        args: Arguments<'a>,
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let is_needed = self.about.needs_values.map(|needs| needs(args));
+        let is_read = |usage| {
+            !matches!(usage, KeyUse::Create | KeyUse::Overwrite | KeyUse::Remove | KeyUse::NotKey)
+        };
+        self.keys(args)
+            .filter(move |(_, usage)| is_needed.unwrap_or(is_read(*usage)))
+            .map(move |(at, _)| args.get(at))
     }
 
     /// Returns the position, among `count` arguments, of a field or member of the first key. Only
@@ -389,6 +411,7 @@ pub(crate) const ABOUT: About = About {
     targets: Targets::Keys,
     blocking: None,
     reads_unnamed_keys: None,
+    needs_values: None,
     secrets: None,
     cluster_version: COMMANDS,
     options_version: None,

@@ -100,6 +100,21 @@ impl PlainCommand {
         self.row.keys(args).map(move |(at, _)| args.get(at))
     }
 
+    /// Returns the keys whose values it reads.
+    pub fn needed_values<'a>(
+        &self,
+        args: Arguments<'a>,
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.row.needed_values(args)
+    }
+
+    /// Whether its first argument is its only key.
+    #[inline]
+    #[must_use]
+    pub fn has_one_key(&self) -> bool {
+        self.has_one_key
+    }
+
     /// Returns the position, among `count` arguments, of a field or member that it probably uses.
     #[inline]
     #[must_use]

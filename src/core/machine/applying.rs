@@ -24,6 +24,8 @@ pub(crate) const KEY_STEPS: u64 = 10;
 pub(crate) struct Applying {
     /// The current slice is used up. Nothing is applied until the next tick.
     is_paused: bool,
+    /// The slice has ended at an entry that waits for the value files, which cause the next tick.
+    awaits_values: bool,
     /// For [`time_writes`](Machine::time_writes).
     pub(crate) stopwatch: Stopwatch,
     /// A timed write that takes this long is reported with its arguments.
@@ -42,9 +44,20 @@ impl Applying {
         self.is_paused = true;
     }
 
+    /// Ends the current slice, without making the next one due.
+    pub(crate) fn await_values(&mut self) {
+        (self.is_paused, self.awaits_values) = (true, true);
+    }
+
+    /// Whether the next slice can start at once.
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_paused && !self.awaits_values
+    }
+
     /// Allows the next slice.
     pub(crate) fn resume(&mut self) {
-        self.is_paused = false;
+        (self.is_paused, self.awaits_values) = (false, false);
     }
 }
 

@@ -11,6 +11,7 @@ use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
+use kvorum_state::store::tier::Pressure;
 
 use crate::config::{Evict, MemoryPool};
 use crate::machine::Machine;
@@ -75,6 +76,30 @@ impl Machine {
             _ if can_evict => Ok(false),
             MemoryNeed::Script if self.records_memory_limit() => Ok(true),
             MemoryNeed::Script | MemoryNeed::Always => Err(Refusal::MemoryLimit),
+        }
+    }
+
+    /// Returns the pressure on `--resident-max`, as of the last tick.
+    #[inline]
+    #[must_use]
+    pub fn tier_pressure(&self) -> Option<Pressure> {
+        self.state.store.tier.as_ref()?.pressure
+    }
+
+    /// Like `has_memory`, for `--resident-max`. Scripts are refused too, because entries cannot
+    /// check this limit.
+    #[inline]
+    pub(crate) fn has_resident_memory(
+        &self,
+        may_wait: bool,
+        command: &Command<'_>,
+    ) -> Result<bool, Refusal> {
+        match self.tier_pressure() {
+            None => Ok(true),
+            Some(Pressure::Lag) => Ok(!may_wait),
+            Some(_) if MemoryNeed::of(&command.op, NEWEST) == MemoryNeed::None => Ok(true),
+            Some(Pressure::DiskFull) => Err(Refusal::DiskFull),
+            Some(Pressure::MemoryFull) => Err(Refusal::MemoryLimit),
         }
     }
 

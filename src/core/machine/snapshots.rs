@@ -9,7 +9,8 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;
 use kvorum_state::State;
 use kvorum_state::sessions::{SessionBounds, SessionSlice};
-use kvorum_state::store::WalkSlice;
+use kvorum_state::store::tier::Tier;
+use kvorum_state::store::{ColdItems, WalkSlice};
 
 use crate::machine::Machine;
 use crate::snapshot::SnapshotHead;
@@ -83,6 +84,11 @@ impl Machine {
         self.state.store.take_strays()
     }
 
+    /// Takes a batch of the snapshot's items whose values are on the disk.
+    pub fn take_cold_items(&mut self) -> Option<ColdItems> {
+        ColdItems::take(&mut self.state.store)
+    }
+
     /// Ends a completed or aborted snapshot. Returns its buffers, which may be slow to drop.
     pub fn end_snapshot(&mut self) -> impl Send + use<> {
         (self.state.sessions.end_walk(), self.state.store.end_walk())
@@ -92,6 +98,7 @@ impl Machine {
     pub(crate) fn unload(&mut self) -> State {
         let State { store, metadata, .. } = &self.state;
         let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
+        rest.store.tier = store.tier.as_ref().map(|tier| Tier::new(tier.settings.clone()));
         rest.history = self.state.history.restarted();
         rest.scripts.inherit(&mut self.state.scripts);
         rest.has_local_password = self.state.has_local_password;

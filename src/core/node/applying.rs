@@ -74,6 +74,9 @@ impl Node {
                 self,
                 |this| &this.machine.state.store,
                 |this, entry| {
+                    if this.store().tier.is_some() && this.awaits_values(entry) {
+                        return ControlFlow::Break(());
+                    }
                     let role = match this.requests.forwarding.has_sent() {
                         true => this.requests.forwarding.match_entry(
                             &mut this.machine,

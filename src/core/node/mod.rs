@@ -8,6 +8,7 @@ mod peers;
 mod requests;
 mod shards;
 mod status;
+mod values;
 
 use std::time::Duration;
 
@@ -61,6 +62,7 @@ pub struct Node {
     compactor: Compactor,
     hashes: StateHashes,
     shards: Shards,
+    lookahead: values::Lookahead,
 }
 
 impl Node {
@@ -89,6 +91,7 @@ impl Node {
             compactor: Compactor::default(),
             hashes: StateHashes::new(config.checkpoint_entries, applied),
             shards: Shards::default(),
+            lookahead: values::Lookahead::default(),
             machine: Machine::new(config, raft, recovery.state, recovered_version),
         };
         // A log that a repair has emptied is refilled by the leader, not bootstrapped.
@@ -128,6 +131,9 @@ impl Node {
         self.expiry.remove_expired(&mut self.machine, now);
         self.evictor.evict(&mut self.machine);
         self.compactor.compact_etcd(&mut self.machine);
+        if self.store().tier.is_some() {
+            self.maintain_values();
+        }
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
         self.machine.state.store.do_maintenance();
@@ -200,7 +206,8 @@ impl Node {
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if self.machine.state.store.needs_maintenance()
-            || self.machine.applying.is_paused()
+            || self.machine.applying.is_due()
+            || self.store().tier.as_ref().is_some_and(|tier| tier.has_work(self.store()))
             || self.evictor.is_due(&self.machine)
             || self.requests.has_answerable_read(&self.machine)
         {

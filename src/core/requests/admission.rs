@@ -129,6 +129,9 @@ impl Admission {
         {
             return Ok(None);
         }
+        if !machine.has_resident_memory(may_wait, command)? {
+            return Ok(None);
+        }
         let index = machine.raft.log_mut().push(command);
         if changes_users(command) {
             self.last_user_change = index;

@@ -120,11 +120,15 @@ impl Requests {
         out: &mut Output,
         mut is_denied: impl FnMut(ReplyTo, &Read<'_>) -> bool,
     ) {
-        let mut keep = |to: ReplyTo, read: &OwnedRead| {
+        self.retain_reads(|to, read| {
             let is_denied = is_denied(to, &read.borrow());
             out.replies.extend(is_denied.then_some(Reply { to, answer: DENIED }));
             !is_denied
-        };
+        });
+    }
+
+    /// Drops the reads that are not executed yet, and that `keep` rejects.
+    pub(crate) fn retain_reads(&mut self, mut keep: impl FnMut(ReplyTo, &OwnedRead) -> bool) {
         self.reads.retain(|read| keep(read.to, &read.read));
         self.queries.retain(&mut keep);
         self.forwarding.retain_reads(keep);

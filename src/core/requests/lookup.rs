@@ -44,20 +44,24 @@ pub fn as_string(found: Option<&Item>) -> Result<Option<&Item>, Refusal> {
 
 fn length(state: &State, key: &[u8]) -> Result<u64, Refusal> {
     let found = as_string(state.found(state.store.table.hash(key), key))?;
-    Ok(found.map_or(0, |item| item.value().len() as u64))
+    Ok(found.map_or(0, |item| item.value_len() as u64))
 }
 
 /// Returns the size of the values that a read would return.
 pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
+    let len = |(key, hash)| {
+        state.item_hashed(hash, key).filter(|it| it.is_string()).map_or(0, Item::value_len)
+    };
+    let (table, hashed) = (&state.store.table, |key| (key, state.store.table.hash(key)));
     match read {
-        Read::Get(key) => state.get(key).map_or(0, |(_, value)| value.len()),
-        Read::GetMany(keys) => get_each(state, keys).flatten().map(|(_, value)| value.len()).sum(),
+        Read::Get(key) => len(hashed(key)),
+        Read::GetMany(keys) => table.prefetched(keys.iter().map(hashed)).map(len).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
         // Estimate by treating every argument as a key. This must not count as a use of the keys.
         Read::Call(call) => {
             let db_index = state.metadata.db_index(call.database());
             let found = call.iter().skip(1).filter_map(|key| state.store.item(db_index, key));
-            found.filter(|item| item.is_string()).map(|item| item.value().len()).sum()
+            found.filter(|item| item.is_string()).map(Item::value_len).sum()
         }
         Read::Transaction(transaction) => {
             transaction.calls(true).map(|call| value_bytes(state, &Read::Call(call))).sum()

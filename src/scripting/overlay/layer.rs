@@ -5,7 +5,9 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use kvorum_commands::key_order::{self, Visit, position};
-use kvorum_commands::keyspace::{Attributes, Found, KeyCount, Keyspace, OwnedValue, SharedString};
+use kvorum_commands::keyspace::{
+    Attributes, Found, KeyCount, Keyspace, LazyValue, OwnedValue, SharedString,
+};
 use kvorum_commands::table_work;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::Rules;
@@ -32,7 +34,7 @@ impl<'a> Layer<'a> {
         let Some(change) = self.pending.get(key) else { return self.find_unchanged(key) };
         let Value { ref content, deadline, created, .. } = *change.as_ref()?;
         let value = match content {
-            Content::Owned(value) => value.as_ref(),
+            Content::Owned(value) => LazyValue::Resident(value.as_ref()),
             Content::Draft(_) => self.state.find(key)?.value,
         };
         Some(Found { value, version: self.version, created, deadline })

@@ -257,6 +257,7 @@ impl<'a> WriteOverlay<'a> {
         }
         let (Found { value, created, deadline, .. }, attributes) =
             self.state.find_with_attributes(key)?;
+        let value = value.get();
         let content = match value {
             keyspace::Value::String(bytes) if bytes.len() >= DRAFT_BYTES_MIN => {
                 Content::Draft(Draft::new(bytes.len()))

@@ -56,6 +56,15 @@ pub struct SettingFlags {
           default_missing_value = "true", help_heading = "Security")]
     pub sentinel_anonymous: Option<String>,
 
+    /// Memory for keys and values on this node, at least 16mb; values that do not fit move to the
+    /// disk, so that the data can grow up to --memory-max [default: none]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub resident_max: Option<String>,
+
+    /// Move every value to the disk as soon as possible, for tests
+    #[arg(long, value_name = "true|false", hide = true)]
+    pub spill_everything: Option<String>,
+
     /// Largest total size of the commands between MULTI and EXEC, at most 256mb [default: 128mb]
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub transaction_bytes_max: Option<String>,
@@ -141,6 +150,7 @@ impl SettingFlags {
             etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
             machine_secret_file machine_group machine_members memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
+            resident_max spill_everything
         };
         base.into_iter().chain(own).collect()
     }

@@ -28,6 +28,10 @@ pub struct Settings {
     /// Whether a single node keeps less than [`Config::history_bytes`] until its first watch or
     /// `LIST`.
     pub reduces_history: bool,
+    /// The memory for keys and values, if cold values move to the disk.
+    pub resident_max: Option<usize>,
+    /// Whether all values count as cold, for tests.
+    pub(crate) spills_everything: bool,
     /// Set if a machine runs this node.
     pub supervised: Option<Supervised>,
 }
@@ -83,6 +87,13 @@ impl MemcachedSettings {
         let listen = given(raw, "memcached_listen", value::address)?;
         Ok(listen.map(|listen| MemcachedSettings { listen, database }))
     }
+}
+
+fn resident_max(word: &str) -> Result<usize, String> {
+    let bytes = value::size(word, u64::MAX).ok().and_then(|bytes| bytes.try_into().ok());
+    bytes
+        .filter(|bytes| *bytes >= 16 << 20)
+        .ok_or("a size of at least 16mb, such as 512mb or 4GiB".into())
 }
 
 fn database(word: &str) -> Result<u8, String> {
@@ -190,6 +201,8 @@ impl Settings {
             etcd: EtcdSettings::new(raw)?,
             memcached: MemcachedSettings::new(raw)?,
             consul: ConsulSettings::new(raw)?,
+            resident_max: given(raw, "resident_max", resident_max)?,
+            spills_everything: given(raw, "spill_everything", value::boolean)?.unwrap_or(false),
             supervised,
             reduces_history: raw.get("history_bytes").is_none(),
             base,
@@ -210,6 +223,8 @@ impl From<Config> for Settings {
             memcached: None,
             consul,
             reduces_history: false,
+            resident_max: None,
+            spills_everything: false,
             supervised: None,
         }
     }

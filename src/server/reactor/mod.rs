@@ -93,6 +93,7 @@ impl Reactor {
         let poller = Poller::new(WAKER)?;
         let (registry, waker) = (poller.registry(), poller.waker());
         registry.register(&mut SourceFd(&signals.descriptor()), SIGNALS, Interest::READABLE)?;
+        server.values.waker.get_or_init(|| Arc::clone(waker));
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
@@ -167,7 +168,8 @@ impl Reactor {
         Ok(())
     }
 
-    /// Serves until a stop signal or removal from the cluster, then shuts down.
+    /// Serves until a stop signal or removal from the cluster, then shuts down. A damaged value
+    /// file causes the same shutdown, and then a restart.
     ///
     /// # Errors
     /// A fatal error.
@@ -175,12 +177,20 @@ impl Reactor {
         while !self.must_exit() {
             self.turn()?;
         }
+        let damage = self.damage().filter(|_| !self.is_stopping).cloned();
         self.shut_down()?;
+        if let Some(damage) = damage {
+            kvorum_values::Host::abort(&*self.clients.server.values, &damage);
+        }
         if self.group.removal.is_removed() { Err(Fatal::Removed) } else { Ok(()) }
     }
 
     fn must_exit(&self) -> bool {
-        self.is_stopping || self.group.removal.must_exit()
+        self.is_stopping || self.group.removal.must_exit() || self.damage().is_some()
+    }
+
+    fn damage(&self) -> Option<&kvorum_values::Damage> {
+        self.group.replica.node.store().tier.as_ref()?.settings.files.damage()
     }
 
     /// Waits for an event or a timer, and runs one turn.
@@ -376,7 +386,10 @@ impl Host for Reactor {
         admin.report_events(now, &mut group.replica.node, &mut clients.server);
         clients.follow_cluster(now, group);
         clients.maintain_store(now, group);
-        clients.notify_watchers(now, &mut group.replica);
+        if !group.replica.watchers.is_empty() {
+            // A watch that lags may read cold values.
+            group.run_commands(|group| clients.notify_watchers(now, &mut group.replica));
+        }
         clients.services().for_each(|mut service| service.on_applied(&group.replica.node));
         clients.notify_observers(now, &mut group.replica);
         group.request_snapshots(now);

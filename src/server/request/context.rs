@@ -27,6 +27,7 @@ use crate::stats::latencies::Latencies;
 use crate::stats::observers::Observers;
 use crate::workers::archive::ArchiveStatus;
 use crate::workers::snapshots::SnapshotRequest;
+use crate::workers::values::ValueHost;
 use crate::workers::wal::SyncTimes;
 
 /// The process-wide state that all connections share.
@@ -64,6 +65,8 @@ pub struct ServerContext {
     pub buffers: BufferTotals,
     /// The shared memory limit; `None` unless a machine runs this node.
     pub memory_pool: Option<Box<PoolMember>>,
+    /// The host of the value files.
+    pub values: Arc<ValueHost>,
     /// Users and their permissions.
     pub users: Users,
     /// State that clients control at runtime.
@@ -106,6 +109,7 @@ impl ServerContext {
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),
             memory_pool: None,
+            values: Arc::default(),
             users,
             control: Control::default(),
             has_python_workers: false,

@@ -13,6 +13,7 @@ use kvorum_core::{
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
+use kvorum_state::store::tier::Waiter;
 use kvorum_state::store::{Item, KeyHash};
 
 use super::backups::{SnapshotForm, version_of_old_client};
@@ -42,7 +43,7 @@ pub enum Outcome {
     Answered,
     /// The reply comes later, under its tag.
     Waiting,
-    /// Not executed: the core is at capacity. Retry later.
+    /// Not executed: the core is at capacity, or a value is being fetched. Retry later.
     Later,
     /// Not executed: a password is being hashed. Retry when the connection is woken.
     Password,
@@ -196,6 +197,10 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
+        // A write waits here too, because its entry would delay all later ones.
+        if !turn.node.state().fetch(Waiter::Connection(self.id), request) {
+            return Outcome::Later;
+        }
         let response = match request {
             Request::Read(Read::Call(call)) if options.is_node_command => {
                 self.answer_node_command(turn, options.command, *call)

@@ -3,6 +3,7 @@
 
 use kvorum_commands::PlainCommand;
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
+use kvorum_state::State;
 use kvorum_state::store::{KeyHash, Store};
 
 use crate::request::Turn;
@@ -62,6 +63,24 @@ impl Lookahead {
     pub fn prefetch(&mut self, turn: &Turn<'_>, input: &[u8]) {
         if self.next == self.end && !input.is_empty() {
             self.fill(turn, input);
+        }
+    }
+
+    /// Starts to fetch the cold values of the remaining commands, with which `input` begins.
+    #[cold]
+    pub fn fetch_values(&self, state: &State, database: u8, mut input: &[u8]) {
+        let (store, db_index) = (&state.store, state.metadata.db_index(database));
+        let Some(tier) = &store.tier else { return };
+        for next in &self.commands[self.next..self.end] {
+            let Some((command, bytes)) = next.plain.zip(input.split_off(..next.length)) else {
+                continue;
+            };
+            let mut items = command
+                .needed_values(next.args.of(bytes))
+                .filter_map(|key| store.item(db_index, key));
+            if !items.all(|item| tier.fetch_ahead(store, item)) {
+                return;
+            }
         }
     }
 

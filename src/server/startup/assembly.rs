@@ -92,7 +92,7 @@ impl Prepared {
         let advertised = advertised.map_err(ServeError::system("read the additional ports"))?;
         let peers = self.peers_config(&config, &address)?;
         let Prepared { credentials, opened, ports, connections_max, .. } = self;
-        let Opened { disk, data, start } = opened;
+        let Opened { disk, data, start, values } = opened;
         let is_reachable = ports.are_exposed();
         let awaited = data.recovery.open_change_of_users();
         let node_config = NodeConfig { held_version, ..node_config(&config, start) };
@@ -120,6 +120,7 @@ impl Prepared {
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = redis;
+        server.values = values;
         let pool = settings.supervised.as_ref().map(|it| PoolMember::join(it, &node).map(Box::new));
         server.memory_pool =
             pool.transpose().map_err(ServeError::system("open the machine's memory table"))?;
@@ -193,7 +194,7 @@ impl Prepared {
         address: &str,
     ) -> Result<Option<PeersConfig>, ServeError> {
         let Some(listener) = self.ports.peers.take() else { return Ok(None) };
-        let Opened { disk, data, start } = &self.opened;
+        let Opened { disk, data, start, .. } = &self.opened;
         let identity = data.writer.identity();
         Ok(Some(PeersConfig {
             id: config.id,

@@ -107,7 +107,7 @@ fn run(
     kvorum_crash::install(config.log_format == LogFormat::Json);
     let credentials = Credentials::read(&settings)?;
     let ports = EarlyPorts::bind(&settings, credentials.certificates.as_ref())?;
-    let opened = data::open(config, ask, manager)?;
+    let opened = data::open(&settings, ask, manager)?;
     if settings.supervised.is_none() {
         data::first_members::warn_if_outdated(config, &opened.start);
     }
@@ -208,7 +208,9 @@ fn raise_descriptor_limit(settings: &Settings, others: usize) -> usize {
     let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
     let checks = settings.consul.listen.as_ref().map_or(0, |_| consul::descriptors() as u64);
     let dns = settings.consul.dns_listen.as_ref().map_or(0, |_| dns::CONNECTIONS_MAX as u64);
-    let reserved = RESERVED_DESCRIPTORS + peer::descriptors(others) + http + console + checks + dns;
+    let values = settings.resident_max.map_or(0, |_| crate::workers::values::DESCRIPTORS);
+    let reserved =
+        RESERVED_DESCRIPTORS + values + peer::descriptors(others) + http + console + checks + dns;
     let wanted = connections_max as u64 + reserved;
     let mut limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);

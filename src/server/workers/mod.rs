@@ -3,5 +3,6 @@
 pub mod archive;
 pub mod archive_location;
 pub mod snapshots;
+pub mod values;
 pub mod wal;
 pub mod watchdog;

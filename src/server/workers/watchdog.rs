@@ -11,7 +11,7 @@
 //! cooperation. Keepalives stop, and a leader is replaced, in three cases:
 //!
 //! - the reactor is stuck outside a marked section;
-//! - it is blocked or stopped, so that its CPU time stands still;
+//! - it is blocked or stopped, so that its CPU time stands still, unless it waits for a cold value;
 //! - it has computed for [`LONG_COMMAND_MAX`], and is taken to be in an endless loop.
 
 use std::io;
@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_core as core;
 use kvorum_protocol::limits::LONG_COMMAND_MAX;
+use kvorum_values::ValueFiles;
 
 use crate::clock;
 use crate::peer::SharedLinks;
@@ -109,6 +110,7 @@ impl Watchdog {
         activity: Arc<Activity>,
         links: Option<SharedLinks>,
         heartbeat: Duration,
+        values: Option<Arc<ValueFiles>>,
     ) -> io::Result<Watchdog> {
         let mut probe = ThreadProbe::current();
         // Only keepalives need frequent samples, which are most of an idle node's work.
@@ -122,7 +124,8 @@ impl Watchdog {
                 pause = if took.is_some() || activity.is_busy() { interval } else { 2 * interval };
                 let Some(took) = took.filter(|took| *took >= interval) else { continue };
                 activity.is_long.store(true, Ordering::Relaxed);
-                if took < LONG_COMMAND_MAX && probe.is_running() {
+                let awaits_value = values.as_ref().is_some_and(|files| files.is_blocked());
+                if took < LONG_COMMAND_MAX && (probe.is_running() || awaits_value) {
                     *activity.busy_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
                     links.iter().for_each(SharedLinks::send_keepalives);
                 }

@@ -225,7 +225,10 @@ impl<'a> KeyspaceWriter<'a> {
     #[inline(always)]
     fn read(&self, key: &[u8]) -> Option<&Item> {
         let hash = self.hash(key);
-        self.store.item_for_write(hash, self.db_index(), key).inspect(|_| self.store.note_use(hash))
+        self.store.item_for_write(hash, self.db_index(), key).inspect(|item| {
+            self.store.note_use(hash);
+            self.store.tier.iter().for_each(|tier| tier.note_read(hash, item));
+        })
     }
 
     /// Changes the fields of a key, and returns whether it exists.

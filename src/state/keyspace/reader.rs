@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kvorum_commands::key_order::Visit;
 use kvorum_commands::keyspace::{
     Attributes, ChangesRefusal, ChangesRequest, Found, KeyCount, KeyUsage, Keyspace, Lease,
-    LeaseDirectory, LeaseOwner, RoundEnd, Script, ShardGroup, SharedString, Value,
+    LeaseDirectory, LeaseOwner, RoundEnd, Script, ShardGroup, SharedString,
 };
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -94,8 +94,7 @@ impl<'a> KeyspaceReader<'a> {
 #[inline]
 pub(super) fn found(item: &Item) -> Found<'_> {
     let (version, created, deadline) = (item.version(), item.created(), item.deadline());
-    let value = item.collection().map_or_else(|| Value::String(item.value()), Value::Collection);
-    Found { value, version, created, deadline }
+    Found { value: item.lazy_value(), version, created, deadline }
 }
 
 /// Advances a golden-ratio sequence, and returns its mixed value.

@@ -72,6 +72,11 @@ impl Buffer {
         size_of::<Head>() + self.capacity()
     }
 
+    /// Returns the size of a new allocation for `len` bytes.
+    pub(super) fn heap_bytes_for(len: usize) -> usize {
+        size_of::<Head>() + rounded(len)
+    }
+
     /// Whether the allocation has another reference.
     #[inline]
     pub fn is_shared(&self) -> bool {

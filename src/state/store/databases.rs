@@ -18,7 +18,7 @@ const OVERHEAD_BYTES: usize = 32;
 #[inline(always)]
 pub(super) fn data_bytes_of(item: &Item) -> u64 {
     let overhead = OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
-    let value = item.large().map_or(item.value().len() as u64, |large| large.summary().bytes);
+    let value = item.large().map_or(item.value_len() as u64, |large| large.summary().bytes);
     (item.key().len() + overhead) as u64 + value
 }
 

@@ -60,11 +60,17 @@ impl<'a> EncodedItem<'a> {
     /// Appends the item in the layout above.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_start(self.value.len(), out);
+    }
+
+    /// Like `encode`, for a value of `value_len` bytes, of which the caller appends the rest.
+    #[inline]
+    pub(super) fn encode_start(&self, value_len: usize, out: &mut Vec<u8>) {
         let flags = self.fields.flags(self.version);
         let word = self.version.0 << 16 | self.key.len() as u64;
         out.reserve(self.bytes());
         out.extend_from_slice(&word.to_le_bytes());
-        out.extend_from_slice(&flags.word(self.value.len()).to_le_bytes());
+        out.extend_from_slice(&flags.word(value_len).to_le_bytes());
         self.fields.encode(flags, |field| out.extend_from_slice(field));
         out.extend_from_slice(self.key);
         out.extend_from_slice(self.value);
@@ -210,7 +216,7 @@ impl Item {
         match self.large() {
             Some(large) => digest::item(key, self.version(), &[])
                 .wrapping_add(digest::elements(key, large.summary().digest)),
-            None => digest::item(key, self.version(), self.value()),
+            None => digest::of_prints(key, self.version(), self.value_print()),
         }
     }
 

@@ -29,7 +29,7 @@ pub struct KeyHash(pub(super) u64);
 impl KeyHash {
     /// Converts the hash of a key in database 0 to its hash in another one.
     #[inline]
-    pub(crate) fn in_database(self, database: u8) -> KeyHash {
+    pub fn in_database(self, database: u8) -> KeyHash {
         const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
         KeyHash(self.0 ^ u64::from(database).wrapping_mul(GOLDEN_RATIO))
     }

@@ -8,6 +8,7 @@ use super::databases::Database;
 use super::field_expiry::FieldExpiry;
 use super::hasher::{KeyHash, KeyHasher};
 use super::leases::Leases;
+use super::tier::Tiering;
 use super::{BUCKETS, Bucket, EncodedItem, Fields, Form, Item, Store, bucket_of};
 
 /// Fills a range of buckets. Its result must be passed to [`Store::take_in`], which updates the
@@ -18,6 +19,8 @@ pub struct BucketLoader<'a> {
     buckets: &'a mut [Bucket],
     /// The initial capacity of each bucket.
     keys_per_bucket: usize,
+    /// The settings for cold values, and the bytes of items beyond which all further ones are cold.
+    tiering: Option<(&'a Tiering, usize)>,
     loaded: Loaded,
 }
 
@@ -49,6 +52,10 @@ impl Store {
             first_bucket,
             buckets,
             keys_per_bucket: keys / BUCKETS,
+            tiering: self
+                .tier
+                .as_ref()
+                .map(|it| (&it.settings, it.settings.space_beside(keys) / count)),
             loaded: Loaded::default(),
         };
         parts.map(loader).collect()
@@ -124,8 +131,15 @@ impl BucketLoader<'_> {
         {
             return self.loaded.extend(found, item);
         }
-        let Some(item) = first_item(item) else { return false };
+        let Some(mut item) = first_item(item) else { return false };
         self.loaded.add(&item);
+        if let Some((tiering, space)) = self.tiering
+            && self.loaded.item_bytes > space
+            && tiering.may_spill(&item)
+        {
+            tiering.files.await_capacity();
+            item.spill(&tiering.files);
+        }
         if item.has_to_do_with_leases() {
             self.loaded.leases.insert(hash, &item);
         }

@@ -33,7 +33,7 @@ pub use scan::DatabaseView;
 pub use slots::{SlotState, Slots, slot_of};
 pub use table::{BUCKETS, Table};
 pub use usage::{Eviction, Measure, Usage};
-pub use walk::WalkSlice;
+pub use walk::{ColdItems, WalkSlice};
 
 use bucket::Bucket;
 use journal::Journal;
@@ -72,6 +72,7 @@ mod scheduled_flush;
 mod size_class;
 mod slots;
 mod table;
+pub mod tier;
 mod usage;
 mod walk;
 mod writes;
@@ -117,6 +118,8 @@ pub struct Store {
     has_lapsed: bool,
     /// How keys are used, if eviction needs that.
     pub usage: Usage,
+    /// Moves values between the memory and the disk, if the node has `--resident-max`.
+    pub tier: Option<Box<tier::Tier>>,
     /// The memory was full when the command that is being applied began.
     pub(super) is_full: bool,
     /// The slots, if the cluster is a group of a sharded store.
@@ -157,6 +160,7 @@ impl Store {
             next_secret: None,
             has_lapsed: false,
             usage: Usage::default(),
+            tier: None,
             is_full: false,
             slots: Slots::default(),
             tracking: Tracking::default(),
@@ -451,7 +455,7 @@ impl Store {
         }
     }
 
-    /// Whether a rehash, a snapshot walk, a move or an export needs
+    /// Whether a rehash, a snapshot walk, a move, an export or tiering needs
     /// [`before_change`](Store::before_change).
     #[inline]
     fn watches_changes(&self) -> bool {
@@ -459,11 +463,13 @@ impl Store {
             || !self.table.is_settled()
             || self.tracking.tracker.is_some()
             || self.journal.active.is_some()
+            || self.tier.is_some()
     }
 
     /// Prepares for creating, changing or removing a key.
     #[inline(never)]
     fn before_change(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
+        tier::prevent_overflow(self);
         if let Some((before, item)) = self.table.remove_from_former(database, key) {
             self.move_item(before, item);
         }

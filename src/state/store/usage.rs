@@ -243,6 +243,7 @@ impl Store {
         {
             usage.note_read(low_bits(hash), self);
         }
+        self.tier.iter().for_each(|tier| tier.note_read(hash, item));
         Some(item)
     }
 }

@@ -161,7 +161,7 @@ impl Store {
         let created = if self.keeps_creation { former.created } else { version };
         let fields = Fields { created, deadline, attributes, ..former };
         let (print, former_version) = (digest::key(key), item.version());
-        totals.digest.subtract(digest::item(print, former_version, item.value()));
+        totals.digest.subtract(digest::of_prints(print, former_version, item.value_print()));
         totals.digest.add(digest::item(print, version, value));
         totals.replace_fields(print, (former_version, &former), (version, &fields));
         if !item.rewrite(version, &fields, value) {
@@ -311,7 +311,11 @@ impl Store {
         if let Some((before, item)) = self.table.remove_from_former(database, key) {
             self.move_item(before, item);
         }
-        let buffer = self.table.find_mut(hash, database, key)?.buffer_mut()?;
+        let item = self.table.find_mut(hash, database, key)?;
+        if item.extent().is_some() {
+            *item = item.with_fields(item.version(), &item.fields());
+        }
+        let buffer = item.buffer_mut()?;
         self.item_bytes -= buffer.heap_bytes();
         buffer.resize(0, len);
         self.item_bytes += buffer.heap_bytes();

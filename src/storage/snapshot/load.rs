@@ -7,6 +7,7 @@ use std::thread;
 
 use kvorum_core::state::State;
 use kvorum_core::state::consul::Registry;
+use kvorum_core::state::store::tier::{Tier, Tiering};
 use kvorum_core::state::store::{BucketLoader, HashSecret, Loaded};
 use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
@@ -34,22 +35,33 @@ pub fn load(
     secret: impl Into<HashSecret>,
     bounds: SessionBounds,
 ) -> Result<(SnapshotHead, State), SnapshotError> {
-    load_observed(disk, info, cluster, threads, secret, bounds, &|| {})
+    load_with(disk, info, cluster, threads, secret, bounds, LoadOptions::default())
 }
 
-/// Like [`load`], but each thread calls `on_chunk` before it reads a chunk or its header.
+/// The options of [`load_with`].
+#[derive(Default)]
+pub struct LoadOptions<'a> {
+    /// Each thread calls this before it reads a chunk or its header.
+    pub on_chunk: Option<&'a (dyn Fn() + Sync)>,
+    /// Keeps the state within a limit. One thread loads it then, which reads the file only once.
+    pub tiering: Option<Tiering>,
+}
+
+/// Like [`load`], with options.
 ///
 /// # Errors
 /// Those of [`load`].
-pub fn load_observed(
+pub fn load_with(
     disk: &dyn Disk,
     info: &SnapshotInfo,
     cluster: Option<ClusterId>,
     threads: usize,
     secret: impl Into<HashSecret>,
     bounds: SessionBounds,
-    on_chunk: &(dyn Fn() + Sync),
+    LoadOptions { on_chunk, tiering }: LoadOptions<'_>,
 ) -> Result<(SnapshotHead, State), SnapshotError> {
+    let (threads, on_chunk) =
+        (if tiering.is_some() { 1 } else { threads }, on_chunk.unwrap_or(&|| {}));
     let name = snapshot_name(info.index);
     let io = |source| SnapshotError::Io { action: "read", path: disk.path(&name), source };
     let contents = disk.read(&name).map_err(io)?;
@@ -61,6 +73,7 @@ pub fn load_observed(
         return Err(SnapshotError::OtherIndex { path: disk.path(&name), found, expected });
     }
     let mut state = State::with_metadata(head.metadata, secret, bounds);
+    state.store.tier = tiering.map(Tier::new);
     // Advance the clock first, so that expired keys do not reappear.
     state.store.clock.advance(head.end.index, head.end.time);
     source.load_sessions(&head, &locations, &mut state)?;

@@ -39,7 +39,7 @@ pub use error::SnapshotError;
 pub use export::{Export, Line, items};
 pub use layout::{Fault, snapshot_name};
 pub use legacy::Downgrade;
-pub use load::{load, load_observed};
+pub use load::{LoadOptions, load, load_with};
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};
 pub use receiver::{Incoming, SnapshotReceiver};

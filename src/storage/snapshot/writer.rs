@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kvorum_core::SnapshotHead;
 use kvorum_core::state::State;
+use kvorum_core::state::store::ColdItems;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_protocol::{ClusterId, LogIndex};
 
@@ -103,6 +104,16 @@ impl SnapshotWriter {
             rest = after;
         }
         Ok(())
+    }
+
+    /// Adds items whose values are in the value files, and returns their number.
+    ///
+    /// # Errors
+    /// An I/O operation failed.
+    pub fn cold_items(&mut self, items: &ColdItems) -> Result<u32, SnapshotError> {
+        let (count, body) =
+            items.encode().map_err(|it| self.file.error("write", io::Error::other(it)))?;
+        self.items(count, &body).map(|()| count)
     }
 
     /// Completes the snapshot. On return it is durable under its final name.
@@ -335,6 +346,9 @@ pub fn write(
         let slice = state.store.walk(usize::MAX, SLICE_BYTES, &mut body);
         writer.items(slice.items, &body)?;
         keys += u64::from(slice.items);
+        while let Some(items) = ColdItems::take(&mut state.store) {
+            keys += u64::from(writer.cold_items(&items)?);
+        }
         progress(keys);
         if slice.is_last {
             break;

@@ -9,6 +9,8 @@
 use std::time::Duration;
 
 use kvorum_core::state::State;
+use kvorum_core::state::store::ColdItems;
+use kvorum_core::state::store::tier::STEP_BYTES;
 use kvorum_core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{
@@ -318,6 +320,7 @@ impl Snapshots {
             let queued = node.machine().stray_bytes() + self.chunks * self.sizes.chunk_bytes;
             growth > self.log_bytes_max(node) / THROTTLED_GROWTH_ONE_IN
                 || queued > THROTTLED_STRAY_BYTES_MAX
+                || node.store().tier.is_some() && queued > STEP_BYTES
                 || now.monotonic.since(self.begun_at) > THROTTLED_TIME_MAX
         };
         now.monotonic < self.log_idle_at && !(self.is_taking() && lags())
@@ -440,7 +443,11 @@ impl Snapshots {
     fn log_bytes_max(&self, node: &Node) -> u64 {
         let live = node.status().memory_bytes as u64;
         let grown = live.saturating_mul(self.trigger.log_percent) / 100;
-        grown.min(LOG_BYTES_BETWEEN_SNAPSHOTS_MAX).max(self.trigger.log_bytes_min)
+        // With a fixed limit, the bytes written would grow with the square of data that only the
+        // disk limits.
+        let max =
+            if node.store().tier.is_some() { u64::MAX } else { LOG_BYTES_BETWEEN_SNAPSHOTS_MAX };
+        grown.min(max).max(self.trigger.log_bytes_min)
     }
 
     fn is_due(&self, now: &Now, node: &Node) -> bool {
@@ -494,8 +501,14 @@ impl Snapshots {
             }
             return;
         }
-        if node.machine().stray_bytes() >= self.sizes.chunk_bytes {
+        if node.store().stray_bytes() - ColdItems::memory_bytes(node.store())
+            >= self.sizes.chunk_bytes
+        {
             self.chunks += send_strays(&mut self.jobs, node);
+        }
+        if let Some(items) = node.machine_mut().take_cold_items() {
+            self.chunks += 1;
+            return self.jobs.push(SnapshotJob::ColdItems(items));
         }
         if !is_idle && now.monotonic < walking.slice_at {
             return;
@@ -509,6 +522,10 @@ impl Snapshots {
         walking.slice_at = ended.after(ended.since(begun) * PAUSE_FACTOR);
         if matches!(walking.part, Part::Nothing) {
             self.chunks += send_strays(&mut self.jobs, node);
+            while let Some(items) = node.machine_mut().take_cold_items() {
+                self.chunks += 1;
+                self.jobs.push(SnapshotJob::ColdItems(items));
+            }
             let index = walking.index;
             self.jobs.push(SnapshotJob::Finish);
             self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().end_snapshot())));
@@ -649,7 +666,8 @@ impl Loading {
     fn next_job(&mut self, now: &Now, node: &Node) -> Option<SnapshotJob> {
         let (snapshot, due_at) = self.0.as_mut().filter(|(_, due_at)| *due_at <= now.monotonic)?;
         *due_at = Instant::NEVER;
-        Some(SnapshotJob::Load(snapshot.clone(), node.store().secret()))
+        let tiering = node.store().tier.as_ref().map(|tier| tier.settings.clone());
+        Some(SnapshotJob::Load(snapshot.clone(), node.store().secret(), tiering))
     }
 
     /// Processes the result of loading snapshot `index`. Returns the state if a newer snapshot has

@@ -111,11 +111,18 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     row("mcset", -3, Handler::Write(set), GROW)
         .summary("Stores a Memcached item.")
         .key_specs(&[KeySpec::one(1, KeyUse::Update)])
+        .needs_values(|args| {
+            Options::parse(args, 3, SET).is_ok_and(|it| {
+                it.token.is_some()
+                    || matches!(it.mode, Mode::Replace | Mode::Append | Mode::Prepend)
+            })
+        })
         .arguments(SET),
     row("mcdel", -2, Handler::Write(delete), WRITE)
         .summary("Deletes a Memcached item, or marks it as stale.")
         .categories(&["@keyspace", "@write", "@fast"])
         .key_specs(&[KeySpec::one(1, KeyUse::Remove)])
+        .needs_values(|_| true)
         .arguments(DELETE),
     row("mcincr", -2, Handler::Write(increment), GROW)
         .summary("Changes an unsigned Memcached counter.")

@@ -33,6 +33,7 @@ const DELETE: About = About {
     flags: &[Flag::Write, Flag::Fast],
     categories: &["@write", "@string", "@fast"],
     keys: &[KeySpec::one(1, KeyUse::Remove)],
+    needs_values: Some(|args| args.len() > 2),
     ..READ
 };
 
@@ -52,8 +53,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Removes a key if it has this value.")
         .arguments(&[KEY, argument("value", Kind::String)]),
     row("version", 2, Handler::Read(version), READ)
+        .needs_values(|_| false)
         .summary("Returns the log index that last changed a key, 0 for an absent one."),
     row("cas", -4, Handler::Write(cas), DELETE)
+        .needs_values(|_| false)
         .summary("Stores a value if the key has this version, or returns the one it has.")
         .flags(&[Flag::Write, Flag::DenyOom, Flag::Fast])
         .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate)])

@@ -83,6 +83,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     .summary("Stores a value under a key.")
     .script_work(ScriptWork::DigestCondition)
     .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use_of_set)])
+    .needs_values(|args| {
+        args.from(3)
+            .any(|word| ["GET", "IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|it| is(word, it)))
+    })
     .arguments(&[
         KEY,
         VALUE,
@@ -157,6 +161,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     )
     .summary("Returns the length of a value in bytes.")
     .key_specs(&[KeySpec::one(1, KeyUse::Inspect)])
+    .needs_values(|_| false)
     .since("2.2.0"),
     row("append", 3, Handler::Write(append), COUNTER)
         .summary("Appends to a string, and creates it if the key is absent.")
@@ -403,7 +408,8 @@ fn strlen_request<'a>(
 }
 
 fn strlen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    reply.unsigned(value(args.get(1), keys)?.len() as u64);
+    let len = keys.find(args.get(1)).map_or(Some(0), |found| found.value.string_len());
+    reply.unsigned(len.ok_or(CommandError::WrongType)? as u64);
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::keyspace::{
-    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, Value,
+    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, LazyValue, OwnedValue, Value,
 };
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::hash::mix;
@@ -101,7 +101,12 @@ impl Model {
 
 fn found(item: &Item) -> Found<'_> {
     let Item { value, version, created, deadline, .. } = item;
-    Found { value: value.as_ref(), version: *version, created: *created, deadline: *deadline }
+    Found {
+        value: LazyValue::Resident(value.as_ref()),
+        version: *version,
+        created: *created,
+        deadline: *deadline,
+    }
 }
 
 impl Keyspace for Model {

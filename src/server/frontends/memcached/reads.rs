@@ -193,7 +193,7 @@ impl MemcachedFrontend {
         let (state, unapplied_bytes) = (turn.node.state(), client.largest_unapplied_value(turn));
         let db_index = state.metadata.db_index(self.port.database);
         let items = keys.filter_map(|key| state.store.item(db_index, key));
-        let sizes = items.filter(|item| item.is_string()).map(|item| item.value().len());
+        let sizes = items.filter(|item| item.is_string()).map(|item| item.value_len());
         sizes.sum::<usize>() + unapplied_bytes
     }
 

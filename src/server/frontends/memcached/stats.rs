@@ -64,11 +64,11 @@ impl MemcachedFrontend {
         let (view, end) =
             (turn.node.state().view(self.port.database), encoder.out.len() + DUMP_BYTES_SOFT);
         view.scan(0, KEYS_PER_REQUEST_MAX, &mut |key, found| {
-            if let Some(value) = found.value.as_string()
+            if let Some(len) = found.value.string_len()
                 && count > 0
                 && encoder.out.len() < end
             {
-                encoder.listed_key(key, value.len(), found.deadline.map_or(0, |it| it.0 / 1000));
+                encoder.listed_key(key, len, found.deadline.map_or(0, |it| it.0 / 1000));
                 count -= 1;
             }
         });

@@ -125,6 +125,14 @@ impl Protocol for RespFrontend {
                             consumed = input.len();
                             break Pause::Close;
                         }
+                        Err(Pause::Backlog) => {
+                            ahead.fetch_values(
+                                turn.node.state(),
+                                self.state.database(),
+                                &rest[length..],
+                            );
+                            break Pause::Backlog;
+                        }
                         Err(pause) => break pause,
                     }
                 }

@@ -6,7 +6,9 @@
 use kvorum_commands::{Action, CommandNumber, Mode, PlainCommand};
 use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::{LogIndex, Quorum, Response};
+use kvorum_state::store::Item;
 use kvorum_state::store::KeyHash;
+use kvorum_state::store::tier::Waiter;
 
 use super::{RespFrontend, send_bulk};
 use crate::clock;
@@ -39,6 +41,12 @@ impl RespFrontend {
             Mode::Cluster => Some(self.served_slot(turn, command, args)?),
             _ => None,
         };
+        if turn.node.store().tier.is_some()
+            && command.reads()
+            && !self.fetch(client, turn, (command, args), hash)
+        {
+            return Some(Err(Pause::Backlog));
+        }
         let (number, start) = (command.begin(&mut self.state), out.len());
         let is_timed = turn.server.control.slow_log.times(number, args.len());
         let began = (is_timed && command.reads()).then(clock::monotonic);
@@ -65,6 +73,35 @@ impl RespFrontend {
             self.note_duration(turn, number, began, args);
         }
         Some(Ok(()))
+    }
+
+    /// Returns whether the values of a read are in memory, and fetches them otherwise.
+    #[inline(never)]
+    fn fetch(
+        &self,
+        client: &ClientState,
+        turn: &Turn<'_>,
+        (command, args): (&PlainCommand, Arguments<'_>),
+        hash: Option<KeyHash>,
+    ) -> bool {
+        let (store, waiter) = (turn.node.store(), Waiter::Connection(client.id));
+        let db_index = turn.node.state().metadata.db_index(self.state.database());
+        let is_absent = |hash: KeyHash| {
+            store
+                .item_hashed(hash.in_database(db_index), db_index, args.get(1))
+                .is_some_and(Item::is_absent)
+        };
+        let may_be_absent = !command.has_one_key() || hash.is_none_or(is_absent);
+        store.tier.as_ref().is_none_or(|tier| {
+            tier.fetch(store, waiter, &|each| {
+                if may_be_absent {
+                    command
+                        .needed_values(args)
+                        .filter_map(|key| store.item(db_index, key))
+                        .for_each(each);
+                }
+            })
+        })
     }
 
     /// Appends the reply to a read. Returns false, and appends nothing, if it needs a request.

@@ -19,6 +19,7 @@ use kvorum_commands::Work;
 use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedWrite};
 use kvorum_protocol::{LogIndex, Response};
 use kvorum_replica::{Origin, RETRIED_BYTES_MIN};
+use kvorum_state::store::tier::Waiter;
 use mio::event::Event;
 use mio::net::TcpStream;
 
@@ -241,6 +242,13 @@ impl Clients {
         if self.rate_limited.restart_if_expired(now.monotonic) {
             while let Some(id) = self.rate_limited.pop() {
                 self.connections.enqueue(id);
+            }
+        }
+        if let Some(tier) = &node.store().tier {
+            for waiter in &tier.fetches.borrow().ready {
+                if let Waiter::Connection(id) = *waiter {
+                    self.connections.enqueue(id).into_iter().for_each(Connection::end_backlog);
+                }
             }
         }
         let logins = &mut self.server.users.logins;
@@ -471,9 +479,6 @@ impl Clients {
 
     /// Sends watch events for the entries applied in this turn.
     pub fn notify_watchers(&mut self, now: &Now, replica: &mut Replica) {
-        if replica.watchers.is_empty() {
-            return;
-        }
         let is_over_limit = self.server.buffers.is_over_output_max();
         let mut sender = PushSender::new(&mut self.connections, &mut self.pool, is_over_limit);
         replica.watchers.listen(now.monotonic, &replica.node, &mut sender);

@@ -53,7 +53,8 @@ impl Defragmenter {
         if entries > QUIET_ENTRIES_MAX || node.store().needs_maintenance() {
             return;
         }
-        let data_bytes = node.state().bytes() as u64;
+        let resident = node.store().tier.as_ref().map(|tier| tier.resident_bytes(node.store()));
+        let data_bytes = resident.unwrap_or_else(|| node.state().bytes()) as u64;
         let caches = node.raft().log().memory_bytes().max(node.state().history.bytes()) as u64;
         let overhead_bytes = resident_bytes().unwrap_or(0).saturating_sub(data_bytes + caches);
         if self.is_worth_a_pass(data_bytes, overhead_bytes) {

@@ -117,7 +117,9 @@ impl RaftGroup {
             |config| Peers::start(config, poller.registry().try_clone()?, PEER_LISTENER, waker());
         let peers = peers.map(start_peers).transpose()?;
         let links = peers.as_ref().map(Peers::shared_links);
-        let watchdog = Watchdog::start(Arc::clone(&activity), links, node.config().heartbeat)?;
+        let values = node.store().tier.as_ref().map(|tier| Arc::clone(&tier.settings.files));
+        let watchdog =
+            Watchdog::start(Arc::clone(&activity), links, node.config().heartbeat, values)?;
         Ok(RaftGroup {
             activity,
             _watchdog: watchdog,

@@ -11,6 +11,7 @@ use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{ClusterId, LogIndex, Lsn};
 use kvorum_state::State;
 use kvorum_state::store::HashSecret;
+use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::hash_secret;
 use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
@@ -45,16 +46,17 @@ pub fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,
     cluster: Option<ClusterId>,
+    tiering: Option<&Tiering>,
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
-    let error = match read(config, disk, cluster, manager) {
+    let error = match read(config, disk, cluster, tiering, manager) {
         Err(error) if config.repair_from_peers && is_damage(&error) => error,
         other => return other,
     };
     log::error!("{error}");
     let repaired = repair(disk, &config.data, config.members.as_ref())?.ok_or(error)?;
     log::warn!("{repaired}");
-    read(config, disk, cluster, manager)
+    read(config, disk, cluster, tiering, manager)
 }
 
 /// Describes the directory's location and contents, so that a start in the wrong working directory
@@ -84,11 +86,12 @@ fn read(
     config: &Config,
     disk: &Arc<dyn Disk>,
     cluster: Option<ClusterId>,
+    tiering: Option<&Tiering>,
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
     snapshot::remove_temporary_files(&**disk).map_err(ServeError::Snapshot)?;
     let secret = hash_secret::read(&**disk).unwrap_or_else(|| HashSecret(rand::random()));
-    let Loaded { snapshots, newest, mut damaged } = load_newest(disk, secret, manager)?;
+    let Loaded { snapshots, newest, mut damaged } = load_newest(disk, secret, tiering, manager)?;
     let snapshot_index = snapshots.first().map_or(LogIndex(0), |newest| newest.index);
     let wal_config = WalConfig {
         batch_bytes_max: BATCH_BYTES_SOFT + config.limits.request_bytes_max(),
@@ -97,7 +100,7 @@ fn read(
     };
     let mut recovery = match newest {
         Some((head, state)) => Recovery::from_snapshot(head, state),
-        None => Recovery::new(secret),
+        None => Recovery::new(secret).with_tiering(tiering.cloned()),
     };
     let reserved = recovery.reserve_script_memory().map_err(Into::into);
     reserved.map_err(ServeError::system("map the memory for scripts (raise ulimit -v)"))?;
@@ -148,6 +151,7 @@ struct Loaded {
 fn load_newest(
     disk: &Arc<dyn Disk>,
     secret: HashSecret,
+    tiering: Option<&Tiering>,
     manager: &ServiceManager,
 ) -> Result<Loaded, ServeError> {
     let disk = &**disk;
@@ -163,7 +167,9 @@ fn load_newest(
         let start = Instant::now();
         manager.status(&format!("loading the snapshot at index {}", newest.index));
         let (bounds, on_chunk) = (SessionBounds::default(), || manager.progress());
-        match snapshot::load_observed(disk, newest, cluster, threads, secret, bounds, &on_chunk) {
+        let options =
+            snapshot::LoadOptions { on_chunk: Some(&on_chunk), tiering: tiering.cloned() };
+        match snapshot::load_with(disk, newest, cluster, threads, secret, bounds, options) {
             Ok(loaded) => {
                 let (keys, index, took) = (loaded.0.keys, newest.index, start.elapsed());
                 if took >= PROGRESS_INTERVAL {

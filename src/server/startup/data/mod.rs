@@ -18,8 +18,9 @@ use kvorum_storage::disk::{Disk, FileDisk};
 use kvorum_storage::wal;
 
 use super::error::ServeError;
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::service_manager::ServiceManager;
+use crate::workers::values::ValueHost;
 use directory::Data;
 use first_members::Start;
 use join::{AskMembers, Invitation};
@@ -29,6 +30,9 @@ const DIRECT_IO: bool = true;
 
 /// An opened data directory.
 pub struct Opened {
+    /// The host of the value files.
+    pub values: Arc<ValueHost>,
+
     /// The directory.
     pub disk: Arc<dyn Disk>,
     /// The recovered data.
@@ -42,10 +46,11 @@ pub struct Opened {
 /// # Errors
 /// The directory is unusable, belongs to another node, or is marked as diverged.
 pub fn open(
-    config: &Config,
+    settings: &Settings,
     ask: AskMembers<'_>,
     manager: &ServiceManager,
 ) -> Result<Opened, ServeError> {
+    let config = &settings.base;
     let disk = open_disk(config)?;
     let servers = servers_to_join(config, &*disk)?;
     let mut invitation = None;
@@ -61,7 +66,11 @@ pub fn open(
     let configured = config.members.as_ref().filter(|members| members.members().len() > 1);
     let invited = invitation.as_ref().map(|invitation: &Invitation| invitation.cluster);
     let cluster = invited.or(configured.map(MemberList::cluster_id));
-    let data = directory::open(config, &disk, cluster, manager)?;
+    let values = ValueHost::new(settings);
+    let tiering = values
+        .open(settings)
+        .map_err(ServeError::system("reset the directory of the value files"))?;
+    let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
     let recovery = &data.recovery;
     if let Some(former) = recovery.former_end() {
         log::warn!(
@@ -85,7 +94,7 @@ pub fn open(
         return Err(ServeError::NoOtherVoter { directory: config.data.clone() });
     }
     config.check_quorums(start.members.voters().count()).map_err(ServeError::Config)?;
-    Ok(Opened { disk, data, start })
+    Ok(Opened { values, disk, data, start })
 }
 
 /// Locks the directory, and refuses it if its node was outvoted.

@@ -14,7 +14,8 @@
 //! the creating entry (`u64`) and the high bytes of the version and the key length replace the age.
 //!
 //! A string or a packed collection is stored in the item if it is short. Otherwise the value is an
-//! aligned reference that the item owns: a [`Buffer`], or the [`Large`] of a large collection.
+//! aligned reference that the item owns: a [`Buffer`], the [`Large`] of a large collection, or a
+//! [`Cold`] value.
 //!
 //! A string's attributes are a *trailer* at the end of the allocation, so they affect no offset.
 //! The two high bits of `form` select its size.
@@ -22,6 +23,7 @@
 //! A `Box<[u8]>` would avoid `unsafe`, but its fat pointer doubles the size of the table: 80 to 160
 //! MB more at ten million keys.
 
+mod cold;
 mod shape;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -32,6 +34,7 @@ use std::ptr::NonNull;
 use kvorum_collections::{CollectionRef, Large, prefetch};
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_values::Extent;
 
 use super::attributes::PackedAttributes;
 use super::buffer::Buffer;
@@ -39,6 +42,7 @@ use super::fields::{Fields, Form};
 use super::size_class::size_class;
 use crate::zero_copy::Lent;
 
+use cold::Cold;
 use shape::{
     DEADLINE, INDIRECT, LEASE, LONG_VALUE_BYTES, LOW_VERSION_BITS, Shape, Storage, TYPED, WIDE,
 };
@@ -66,8 +70,12 @@ const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
 trait Reference {}
 impl Reference for Buffer {}
 impl Reference for Large {}
+impl Reference for Cold {}
 
 const _: () = assert!(size_of::<Buffer>() != size_of::<Large>());
+const _: () =
+    assert!(size_of::<Cold>() > size_of::<Buffer>() && size_of::<Cold>() > size_of::<Large>());
+const _: () = assert!(align_of::<Cold>() <= ALIGN);
 const _: () = assert!(align_of::<Buffer>() <= ALIGN && align_of::<Large>() <= ALIGN);
 
 /// An item as it was when it was [shared](Item::share), unaffected by later writes to its key.
@@ -92,8 +100,6 @@ pub struct Item {
 
 // SAFETY: an `Item` owns its allocation as a `Box` does, and its reference is `Send`.
 unsafe impl Send for Item {}
-// SAFETY: `&Item` only reads the allocation, and its reference is `Sync`.
-unsafe impl Sync for Item {}
 
 impl Item {
     /// Copies `key` and `value` into a new item.
@@ -285,10 +291,10 @@ impl Item {
         self.reference_mut()
     }
 
-    /// Returns the value if it is a long string or a long packed collection.
+    /// Returns the value if it is a long string or a long packed collection, and is in memory.
     #[inline]
     pub(crate) fn buffer(&self) -> Option<&Buffer> {
-        self.reference()
+        self.reference().or_else(|| self.loaded()?.reference())
     }
 
     /// Like [`buffer`](Item::buffer), for changing the bytes.
@@ -305,14 +311,26 @@ impl Item {
         unsafe { std::slice::from_raw_parts(self.header.as_ptr().add(at), self.key_len()) }
     }
 
-    /// The bytes of a string or of a packed collection. A large collection has none.
+    /// The bytes of a string or of a packed collection. A large collection has none. An
+    /// [absent](Item::is_absent) value is read from the disk first.
     #[inline(always)]
     pub fn value(&self) -> &[u8] {
         if self.shape().has(INDIRECT) {
-            return self.buffer().map_or(&[], Buffer::as_ref);
+            return self.reference().map_or_else(|| self.cold_value(), Buffer::as_ref);
         }
         // SAFETY: as in `key`.
         unsafe { std::slice::from_raw_parts(self.value_start(), self.shape().value_len()) }
+    }
+
+    /// Returns the length of [`value`](Item::value), without reading it.
+    #[inline(always)]
+    pub fn value_len(&self) -> usize {
+        match self.shape().has(INDIRECT) {
+            true => self
+                .extent()
+                .map_or_else(|| self.buffer().map_or(0, |it| it.as_ref().len()), Extent::value_len),
+            false => self.shape().value_len(),
+        }
     }
 
     /// Records a send of the value, and returns its pages if it can be sent zero-copy.
@@ -379,7 +397,7 @@ impl Item {
         let end = at + bytes.len();
         let len = self.value().len().max(end);
         assert!(len <= VALUE_BYTES_MAX);
-        if len >= LONG_VALUE_BYTES && self.buffer().is_none() {
+        if len >= LONG_VALUE_BYTES && self.buffer_mut().is_none() {
             let buffer = Buffer::new(self.value());
             *self = Item::of_buffer(self.version(), &self.fields(), self.key(), buffer);
         }
@@ -418,14 +436,17 @@ impl Item {
     }
 
     /// Returns the memory that the item takes, including the allocator's rounding. A shared value
-    /// counts in full.
+    /// counts in full, and a cold one as if it were resident.
     #[inline(always)]
     pub fn bytes(&self) -> usize {
         let own = self.own_bytes();
-        match (self.large(), self.buffer()) {
+        if !self.shape().has(INDIRECT) {
+            return own;
+        }
+        match (self.large(), self.reference::<Buffer>()) {
             (Some(large), _) => own + large.heap_bytes(),
             (_, Some(buffer)) => own + buffer.heap_bytes(),
-            _ => own,
+            _ => self.bytes_if_resident(),
         }
     }
 
@@ -446,7 +467,9 @@ impl Item {
     /// Prefetches the first KiB of the value. The hardware prefetcher handles the rest.
     #[inline]
     pub fn prefetch_value(&self) {
-        self.value().iter().step_by(64).take(16).for_each(|byte| prefetch(byte));
+        if !self.is_absent() {
+            self.value().iter().step_by(64).take(16).for_each(|byte| prefetch(byte));
+        }
     }
 
     #[inline(always)]
@@ -538,6 +561,9 @@ impl Drop for Item {
                 buffer.drop_in_place();
             } else if let Some(large) = self.slot::<Large>() {
                 large.drop_in_place();
+            } else if let Some(cold) = self.slot::<Cold>() {
+                self.end_accounting();
+                cold.drop_in_place();
             }
             dealloc(self.header.as_ptr(), layout(self.own_bytes()));
         }

@@ -12,6 +12,8 @@
 //! A large collection is never copied. The walk keeps a reference to it, which later writes leave
 //! unchanged, and writes it piece by piece before it visits further cells.
 
+mod cold;
+
 use std::collections::VecDeque;
 
 use kvorum_collections::Pieces;
@@ -20,6 +22,9 @@ use kvorum_protocol::limits::DB_SLOTS;
 
 use crate::store::garbage::Discarded;
 use crate::store::{BUCKETS, Bucket, EncodedItem, Form, Item, KeyHash, Store, Table, bucket_of};
+
+pub use cold::ColdItems;
+use cold::ColdQueue;
 
 /// Number of cells prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
@@ -54,6 +59,7 @@ pub(super) struct Walk {
     stray_bytes: usize,
     /// The large collections that are still to be written.
     large: VecDeque<PendingLarge>,
+    cold: ColdQueue,
 }
 
 /// The result of one slice of a walk.
@@ -61,7 +67,7 @@ pub(super) struct Walk {
 pub struct WalkSlice {
     /// How many keys were appended. The continuations of large collections do not count.
     pub items: u32,
-    /// All cells and large collections are done. Only strays may remain.
+    /// All cells and large collections are done. Only strays and [`ColdItems`] may remain.
     pub is_last: bool,
 }
 
@@ -75,7 +81,16 @@ impl Store {
         assert!(self.table.is_settled(), "items stand in two tables");
         let flushed = self.databases.0.map(|database| database.flushed);
         let (strays, large) = (VecDeque::new(), VecDeque::new());
-        self.walk = Some(Walk { cut, flushed, bucket: 0, cell: 0, strays, stray_bytes: 0, large });
+        self.walk = Some(Walk {
+            cut,
+            flushed,
+            bucket: 0,
+            cell: 0,
+            strays,
+            stray_bytes: 0,
+            large,
+            cold: ColdQueue::default(),
+        });
     }
 
     /// Appends the next items to `out`, each as an [`EncodedItem`]. Visits at
@@ -113,7 +128,7 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn stray_bytes(&self) -> usize {
-        self.walk.as_ref().map_or(0, |walk| walk.stray_bytes)
+        self.walk.as_ref().map_or(0, |walk| walk.stray_bytes + walk.cold.memory_bytes)
     }
 
     /// Takes one buffer of strays, in no particular order, and returns its item count and encoding,
@@ -136,6 +151,21 @@ impl Store {
             self.rekey(secret);
         }
         walk
+    }
+}
+
+impl ColdItems {
+    /// Returns the part of [`Store::stray_bytes`] that absent items take.
+    #[must_use]
+    pub fn memory_bytes(store: &Store) -> usize {
+        store.walk.as_ref().map_or(0, |walk| walk.cold.memory_bytes)
+    }
+
+    /// Takes a batch of the absent items that the store's walk has skipped. Call it after each
+    /// slice until it returns `None`.
+    pub fn take(store: &mut Store) -> Option<ColdItems> {
+        let walk = store.walk.as_mut()?;
+        walk.cold.next_batch(walk.bucket, walk.is_complete())
     }
 }
 
@@ -164,10 +194,10 @@ impl Walk {
         u32::from(piece.is_key())
     }
 
-    /// Queues an item if it is a large collection, and returns whether it is.
+    /// Queues an item of a bucket if it is absent or a large collection, and returns whether it is.
     #[inline]
-    fn defers(&mut self, item: &Item) -> bool {
-        let Some(large) = item.large() else { return false };
+    fn defers(&mut self, bucket: usize, item: &Item) -> bool {
+        let Some(large) = item.large() else { return self.cold.takes(bucket, item) };
         let item = item.with_fields(item.version(), &item.fields());
         self.large.push_back(PendingLarge { item, pieces: large.pieces(), is_started: false });
         true
@@ -182,7 +212,8 @@ impl Walk {
     /// Visits one cell, and returns the number of items appended.
     #[inline]
     fn pass(&mut self, bucket: &Bucket, out: &mut Vec<u8>) -> u32 {
-        let item = bucket.at(self.cell).filter(|item| self.wants(item) && !self.defers(item));
+        let item =
+            bucket.at(self.cell).filter(|item| self.wants(item) && !self.defers(self.bucket, item));
         self.cell += 1;
         if let Some(item) = item {
             item.encoded().encode(out);
@@ -190,8 +221,8 @@ impl Walk {
         u32::from(item.is_some())
     }
 
-    fn keep(&mut self, item: &Item) {
-        if !self.wants(item) || self.defers(item) {
+    fn keep(&mut self, bucket: usize, item: &Item) {
+        if !self.wants(item) || self.defers(bucket, item) {
             return;
         }
         let bytes = item.encoded().bytes();
@@ -210,7 +241,7 @@ impl Walk {
     fn keep_rest(&mut self, bucket: &Bucket) {
         for cell in self.cell..bucket.cells() {
             if let Some(item) = bucket.at(cell) {
-                self.keep(item);
+                self.keep(self.bucket, item);
             }
         }
         self.next_bucket();
@@ -239,7 +270,7 @@ impl Walk {
         if let Some(cell) = found
             && (number > self.bucket || cell >= self.cell)
         {
-            self.keep(bucket.at(cell).expect("it was found there"));
+            self.keep(number, bucket.at(cell).expect("it was found there"));
         }
     }
 }

@@ -1,0 +1,102 @@
+//! Fetches the cold values of entries, from the time at which they are appended.
+
+use kvorum_commands::each_needed_value;
+use kvorum_protocol::batch::{self, BATCH_HEADER_BYTES, Batch};
+use kvorum_protocol::resp::Args;
+use kvorum_protocol::{LogIndex, Request};
+use kvorum_state::State;
+use kvorum_state::apply::Entry;
+use kvorum_state::store::tier::{self, Pressure, Waiter};
+
+use super::Node;
+
+/// The values that are fetched ahead of the applied index. More could be spilled before their use.
+const WINDOW_BYTES_MAX: usize = 4 << 20;
+
+/// The entries that one turn looks at.
+const ENTRIES_MAX: usize = 4096;
+
+/// The position up to which the values of entries have been requested.
+#[derive(Default)]
+pub(super) struct Lookahead {
+    /// A batch and the offset of the entry `next`. It does no harm if the batch is truncated.
+    batch: Option<(Batch, usize)>,
+    next: LogIndex,
+    window_bytes: usize,
+}
+
+impl Node {
+    /// Whether new writes wait until tiering has caught up. Only a tick changes the result.
+    #[inline]
+    #[must_use]
+    pub fn is_spilling(&self) -> bool {
+        self.machine.tier_pressure() == Some(Pressure::Lag)
+    }
+
+    /// Does the tiering work of a tick.
+    #[inline(never)]
+    pub(super) fn maintain_values(&mut self) {
+        let State { store, metadata, .. } = &mut self.machine.state;
+        tier::maintain(store, |store| {
+            let (mut keys, mut args) = (Vec::new(), Args::new());
+            self.requests.retain_reads(|_, read| {
+                each_needed_value(
+                    &Request::Read(read.borrow()),
+                    &mut args,
+                    &mut |database, key| {
+                        keys.push(store.table.hash_in(metadata.db_index(database), key));
+                    },
+                );
+                true
+            });
+            keys
+        });
+        self.fetch_ahead();
+    }
+
+    fn fetch_ahead(&mut self) {
+        let (state, log, ahead) =
+            (&self.machine.state, self.machine.raft.log(), &mut self.lookahead);
+        let Some(tier) = &state.store.tier else { return };
+        if ahead.next <= log.applied().next() {
+            let (batch, next) = (log.next_to_apply(), log.applied().next());
+            *ahead = Lookahead { batch, next, window_bytes: 0 };
+        }
+        for _ in 0..ENTRIES_MAX {
+            if ahead.batch.as_ref().is_none_or(|(batch, offset)| *offset >= batch.bytes().len()) {
+                let batch = log.batches_from(ahead.next).find(|it| !it.is_gap());
+                ahead.next = batch.map_or(ahead.next, |it| it.header().first_index);
+                ahead.batch = batch.map(|it| (it.clone(), BATCH_HEADER_BYTES));
+            }
+            let Some((batch, offset)) = &mut ahead.batch else { return };
+            let (command, end) = batch::entry_at(batch.bytes(), *offset);
+            let (mut has_begun, mut bytes) = (ahead.window_bytes < WINDOW_BYTES_MAX, 0);
+            state.needed_items(&Request::Write(command), &mut |item| {
+                has_begun = has_begun && tier.fetch_ahead(&state.store, item);
+                bytes += if item.is_absent() { item.value_len() } else { 0 };
+            });
+            if !has_begun {
+                return;
+            }
+            (*offset, ahead.next) = (end, ahead.next.next());
+            ahead.window_bytes += bytes;
+        }
+    }
+
+    /// Pauses applying if an entry must wait for values or for memory, and returns whether it must.
+    #[inline(never)]
+    pub(super) fn awaits_values(&mut self, entry: &Entry<'_>) -> bool {
+        let (machine, state) = (&self.machine, &self.machine.state);
+        // A leader whose disk is full admits only writes that need no memory.
+        let lacks_memory = state.store.tier.as_ref().is_some_and(|tier| {
+            tier.holds_entries(&state.store)
+                && !(machine.raft.is_leader() && tier.settings.files.has_failed())
+        });
+        let waits = !machine.is_midway()
+            && (lacks_memory || !state.fetch(Waiter::Entry, &Request::Write(entry.command)));
+        if waits {
+            self.machine.applying.await_values();
+        }
+        waits
+    }
+}

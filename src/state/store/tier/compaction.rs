@@ -1,0 +1,78 @@
+//! Moves the values out of sparse segments, once the files have twice the size of their live
+//! values.
+//!
+//! A segment has no keys, so a pass over the table finds the values. That also keeps them in the
+//! order in which snapshots read them.
+
+use kvorum_values::{Extent, Location, Record, ValueFiles};
+
+use super::{SLICE_ITEMS, find};
+use crate::store::{BUCKETS, Item, Table};
+
+/// The values of one job.
+const BATCH_BYTES: usize = 2 << 20;
+
+#[derive(Default)]
+pub(super) struct Compaction {
+    /// The next bucket, during a pass.
+    bucket: Option<usize>,
+    batch: Vec<(u64, Extent)>,
+    batch_bytes: usize,
+    has_job: bool,
+}
+
+impl Compaction {
+    #[inline]
+    pub fn is_running(&self) -> bool {
+        self.bucket.is_some() || self.has_job
+    }
+
+    pub fn can_continue(&self, files: &ValueFiles) -> bool {
+        self.bucket.is_some() && !self.has_job && files.has_capacity()
+    }
+
+    /// Starts a pass if one is due, and visits a slice of the table.
+    pub fn advance(&mut self, table: &Table, files: &ValueFiles) {
+        if !self.is_running() && files.exceeds(2) && files.mark_sparse() {
+            self.bucket = Some(0);
+        }
+        let mut visited = 0;
+        while visited < SLICE_ITEMS
+            && self.can_continue(files)
+            && let Some(number) = self.bucket
+        {
+            let bucket = &table.buckets[number];
+            visited += bucket.len();
+            bucket.iter().for_each(Item::prefetch_key);
+            for item in bucket.iter() {
+                let Some(extent) = item.extent().filter(|it| it.is_in_sparse_segment()) else {
+                    continue;
+                };
+                self.batch.push((table.hash_of(item).0, extent.clone()));
+                self.batch_bytes += extent.value_len();
+                if self.batch_bytes >= BATCH_BYTES {
+                    // The bucket is visited again afterwards.
+                    return self.submit(files);
+                }
+            }
+            self.bucket = Some(number + 1).filter(|next| *next < BUCKETS);
+            if self.bucket.is_none() && !self.batch.is_empty() {
+                self.submit(files);
+            }
+        }
+    }
+
+    fn submit(&mut self, files: &ValueFiles) {
+        files.relocate(std::mem::take(&mut self.batch));
+        (self.batch_bytes, self.has_job) = (0, true);
+    }
+
+    pub fn complete(&mut self, table: &mut Table, records: Vec<(u64, Location, Record)>) {
+        self.has_job = false;
+        for (hash, former, record) in records {
+            if let Some(item) = find(table, hash, former) {
+                item.relocate(record);
+            }
+        }
+    }
+}

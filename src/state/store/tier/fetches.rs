@@ -1,0 +1,188 @@
+//! Loads values before a command needs them.
+//!
+//! A [`Waiter`] states its [`Demand`] before each attempt. While it waits, all its values are
+//! *pinned*, so that the first is not spilled before the last has arrived.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_values::{Extent, Location, ValueFiles};
+
+use super::{STEP_BYTES, Tier};
+use crate::store::{Item, KeyHash, Store};
+
+/// A client does not start to fetch while others have pinned this much, unless it needs little.
+const PINNED_BYTES_SOFT: usize = 2 * STEP_BYTES;
+const SMALL_DEMAND_BYTES: usize = 16 << 10;
+
+/// The most reads of one waiter at a time, so that those of others get in between.
+const READS_PER_WAITER: usize = 32;
+
+/// No value is fetched ahead while this many bytes are being read. A read counts with at least a
+/// page.
+const AHEAD_BYTES_MAX: usize = 2 << 20;
+const READ_BYTES_MIN: usize = 4 << 10;
+
+/// A waiter that has not returned within this many turns after its values is gone.
+const UNCLAIMED_TURNS_MAX: u32 = 32;
+
+/// A party that waits for values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Waiter {
+    /// The next entry to apply.
+    Entry,
+    /// The next request of a connection.
+    Connection(u64),
+}
+
+/// The values of a waiter.
+#[derive(Default)]
+struct Pins {
+    keys: Vec<KeyHash>,
+    bytes: usize,
+    /// The absent values whose reads have not started, and the number of reads in progress.
+    unread: Vec<(KeyHash, Extent)>,
+    reading: usize,
+    unclaimed_turns: u32,
+}
+
+/// The reads in progress, and their waiters.
+#[derive(Default)]
+pub struct Fetches {
+    /// The counted size and the waiters of each read.
+    reads: BTreeMap<Location, (usize, Vec<Waiter>)>,
+    read_bytes: usize,
+    pins: BTreeMap<Waiter, Pins>,
+    pub(super) pinned_bytes: usize,
+    /// The waiters whose values have arrived in this turn.
+    pub ready: Vec<Waiter>,
+    /// The waiters that have yet to pin their values.
+    queued: BTreeSet<Waiter>,
+}
+
+impl Fetches {
+    pub(super) fn pinned(&self) -> impl Iterator<Item = KeyHash> {
+        self.pins.values().flat_map(|pins| pins.keys.iter().copied())
+    }
+
+    /// Releases the pins of the waiters that are done or gone.
+    pub(super) fn begin_turn(&mut self) {
+        self.ready.clear();
+        self.pins.retain(|_, pins| {
+            pins.unclaimed_turns += u32::from(pins.reading == 0);
+            pins.unclaimed_turns <= UNCLAIMED_TURNS_MAX
+        });
+        self.pinned_bytes = self.pins.values().map(|pins| pins.bytes).sum();
+        if self.pinned_bytes < PINNED_BYTES_SOFT {
+            self.ready.extend(std::mem::take(&mut self.queued));
+        }
+    }
+
+    /// Whether the next turn can let a queued waiter start.
+    pub(super) fn has_work(&self) -> bool {
+        !self.queued.is_empty() && self.reads.is_empty()
+    }
+
+    pub(super) fn complete(&mut self, files: &ValueFiles, location: Location) {
+        let (bytes, waiters) = self.reads.remove(&location).unwrap_or_default();
+        self.read_bytes -= bytes;
+        for waiter in waiters {
+            let pins = self.pins.get_mut(&waiter).expect("pins outlast their reads");
+            if let Some((hash, extent)) = pins.unread.pop() {
+                self.read(files, hash, extent).push(waiter);
+            } else {
+                pins.reading -= 1;
+                self.ready.extend((pins.reading == 0).then_some(waiter));
+            }
+        }
+    }
+
+    /// Starts a read unless it is in progress, and returns its waiters.
+    fn read(&mut self, files: &ValueFiles, hash: KeyHash, extent: Extent) -> &mut Vec<Waiter> {
+        let (_, waiters) = self.reads.entry(extent.location()).or_insert_with(|| {
+            let bytes = extent.value_len().max(READ_BYTES_MIN);
+            self.read_bytes += bytes;
+            files.fetch(hash.0, extent);
+            (bytes, Vec::new())
+        });
+        waiters
+    }
+
+    fn pin(
+        &mut self,
+        store: &Store,
+        files: &ValueFiles,
+        waiter: Waiter,
+        demand: Demand<'_, '_>,
+    ) -> bool {
+        let mut pins = Pins::default();
+        demand(&mut |item| {
+            // No reply can hold more. A script reads any further values itself.
+            if pins.bytes <= 2 * REPLY_BYTES_MAX && item.value_len() > 0 {
+                let hash = store.table.hash_of(item);
+                pins.keys.push(hash);
+                pins.bytes += item.bytes();
+                pins.unread.extend(
+                    item.extent().filter(|_| item.is_absent()).map(|it| (hash, it.clone())),
+                );
+            }
+        });
+        if pins.unread.is_empty() {
+            return true;
+        }
+        let former = self.pins.remove(&waiter).inspect(|former| self.pinned_bytes -= former.bytes);
+        let may_start = former.is_some_and(|it| it.unclaimed_turns < UNCLAIMED_TURNS_MAX)
+            || waiter == Waiter::Entry
+            || pins.bytes <= SMALL_DEMAND_BYTES
+            || self.pinned_bytes < PINNED_BYTES_SOFT;
+        if !may_start {
+            self.queued.insert(waiter);
+            return false;
+        }
+        pins.reading = pins.unread.len().min(READS_PER_WAITER);
+        for (hash, extent) in pins.unread.drain(..pins.reading) {
+            self.read(files, hash, extent).push(waiter);
+        }
+        self.pinned_bytes += pins.bytes;
+        self.pins.insert(waiter, pins);
+        false
+    }
+}
+
+/// Passes the items whose values are needed to its argument. It may be called twice.
+pub type Demand<'a, 's> = &'a dyn Fn(&mut dyn FnMut(&'s Item));
+
+impl Tier {
+    /// Returns whether the values are in memory. If not, fetches them, and then lists the waiter as
+    /// [ready](Fetches::ready).
+    #[inline]
+    pub fn fetch(&self, store: &Store, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
+        let (mut fetches, mut is_present) = (self.fetches.borrow_mut(), true);
+        let reading = fetches.pins.get(&waiter).map(|pins| pins.reading);
+        if reading.is_some_and(|count| count > 0) {
+            return false;
+        }
+        demand(&mut |item| is_present &= !item.is_absent());
+        is_present = is_present || fetches.pin(store, &self.settings.files, waiter, demand);
+        if is_present
+            && reading.is_some()
+            && let Some(pins) = fetches.pins.get_mut(&waiter)
+        {
+            pins.unclaimed_turns = UNCLAIMED_TURNS_MAX;
+        }
+        is_present
+    }
+
+    /// Starts to load a value that will be needed soon. Returns false if too many reads are in
+    /// progress.
+    #[inline]
+    pub fn fetch_ahead(&self, store: &Store, item: &Item) -> bool {
+        let Some(extent) = item.extent().filter(|_| item.is_absent()) else { return true };
+        let mut fetches = self.fetches.borrow_mut();
+        let has_capacity = fetches.read_bytes < AHEAD_BYTES_MAX;
+        if has_capacity {
+            fetches.read(&self.settings.files, store.table.hash_of(item), extent.clone());
+        }
+        has_capacity
+    }
+}

@@ -1,0 +1,244 @@
+//! Keeps the store within `--resident-max` by moving values to the [value files](kvorum_values).
+//!
+//! Residency is local to a node, and no command can observe it: [`Item::value`] reads an absent
+//! value itself. All the rest only saves memory or time. `sweep` spills values, `fetches` loads
+//! them before a command needs them, and `compaction` empties sparse segments.
+//!
+//! The store tries to stay below its *target*. If writes outrun the disk, the excess grows, and
+//! these measures apply in turn:
+//!
+//! | excess | measure |
+//! |---|---|
+//! | [`STEP_BYTES`] | the leader holds back new writes |
+//! | twice that | the node stops applying entries |
+//! | three times | the node unloads unchanged values, which needs no write |
+//! | four times | an entry that is being applied waits for the disk |
+
+mod compaction;
+mod fetches;
+mod sweep;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use kvorum_protocol::limits::DATABASES;
+use kvorum_values::{Completed, Location, ValueFiles};
+
+use super::field_expiry::first_deadline;
+use super::{Item, KeyHash, Store, Table, bucket_of};
+use compaction::Compaction;
+pub use fetches::{Demand, Fetches, Waiter};
+use sweep::{Heat, Sweep};
+
+/// The unit in which the resident memory may exceed its target.
+pub const STEP_BYTES: usize = 8 << 20;
+
+/// A shorter value saves too little memory to be worth a read from the disk.
+const VALUE_BYTES_MIN: usize = 128;
+
+/// The memory of a typical absent item, with its part of the table.
+const ABSENT_KEY_BYTES: usize = 96;
+
+/// The number of items that a pass over the table visits at a time.
+const SLICE_ITEMS: usize = 4096;
+
+/// The settings of tiering, which outlast a store.
+#[derive(Clone)]
+pub struct Tiering {
+    /// The value files.
+    pub files: Arc<ValueFiles>,
+    /// The memory for keys and values.
+    pub resident_max: usize,
+    /// For tests: values of any size are spilled in every turn, however hot they are.
+    pub spills_everything: bool,
+}
+
+impl Tiering {
+    /// Whether an item can be cold. Expiry and leases read values without fetching them ahead.
+    #[inline]
+    pub(super) fn may_spill(&self, item: &Item) -> bool {
+        item.value_len() >= if self.spills_everything { 1 } else { VALUE_BYTES_MIN }
+            && item.database() < DATABASES
+            && item.lease().is_none()
+            && first_deadline(item).is_none()
+    }
+
+    /// Estimates the memory that a number of keys leave for values.
+    pub(super) fn space_beside(&self, keys: usize) -> usize {
+        let space = self.resident_max.saturating_sub(keys.saturating_mul(ABSENT_KEY_BYTES));
+        if self.spills_everything { 0 } else { space }
+    }
+}
+
+/// The reason why the store should not grow now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pressure {
+    /// Spilling, compaction or a snapshot lags behind the writes.
+    Lag,
+    /// The value files cannot be written.
+    DiskFull,
+    /// The data that cannot be cold exceeds the limit.
+    MemoryFull,
+}
+
+/// The state of tiering for one store.
+pub struct Tier {
+    /// The settings. The limit may change at any time.
+    pub settings: Tiering,
+    /// The reads in progress.
+    pub fetches: RefCell<Fetches>,
+    /// The pressure at the last call of [`maintain`].
+    pub pressure: Option<Pressure>,
+    /// The number of times that commands have used a value that can be cold.
+    pub uses: Cell<u64>,
+    heat: Heat,
+    sweep: Sweep,
+    compaction: Compaction,
+}
+
+impl Tier {
+    /// Creates the state for an empty store.
+    #[must_use]
+    pub fn new(settings: Tiering) -> Box<Tier> {
+        let (fetches, uses, sweep, compaction) = Default::default();
+        Box::new(Tier {
+            heat: Heat::new(settings.resident_max),
+            settings,
+            fetches,
+            pressure: None,
+            uses,
+            sweep,
+            compaction,
+        })
+    }
+
+    /// Returns the memory of the keys, the indexes and the values that are not absent.
+    #[inline]
+    #[must_use]
+    pub fn resident_bytes(&self, store: &Store) -> usize {
+        let (saved, loaded) = self.settings.files.accounted();
+        (store.bytes() - store.stray_bytes()).saturating_add_signed(loaded - saved)
+            + self.heat.bytes()
+    }
+
+    /// Returns the part of the resident bytes that cannot be spilled, as of the last sweep.
+    #[must_use]
+    pub fn floor_bytes(&self) -> usize {
+        self.sweep.floor_bytes
+    }
+
+    /// Returns the resident bytes above the target. Some values may always stay, or each write
+    /// would start a pass over all keys.
+    #[inline]
+    fn excess(&self, store: &Store) -> usize {
+        let floor = self.sweep.floor_bytes;
+        let target = self.settings.resident_max.max(floor + STEP_BYTES.min(floor / 4));
+        self.resident_bytes(store)
+            .saturating_sub(target.saturating_add(self.fetches.borrow().pinned_bytes))
+    }
+
+    /// Whether the background work lags by more than this many steps.
+    #[inline]
+    fn lags(&self, store: &Store, steps: usize) -> bool {
+        self.excess(store) > steps * STEP_BYTES
+            || store.stray_bytes() > (2 + steps) * STEP_BYTES
+            || self.compaction.is_running() && self.settings.files.exceeds(2 + steps)
+    }
+
+    /// Whether the next entry must wait for the background work.
+    #[inline]
+    #[must_use]
+    pub fn holds_entries(&self, store: &Store) -> bool {
+        self.lags(store, 2)
+    }
+
+    /// Whether [`maintain`] has work that waits for no job.
+    #[must_use]
+    pub fn has_work(&self, store: &Store) -> bool {
+        self.can_shrink(store)
+            || self.compaction.can_continue(&self.settings.files)
+            || self.fetches.borrow().has_work()
+    }
+
+    fn can_shrink(&self, store: &Store) -> bool {
+        let (files, excess) = (&self.settings.files, self.excess(store));
+        let unpinned = || {
+            files.accounted().1.unsigned_abs().saturating_sub(self.fetches.borrow().pinned_bytes)
+        };
+        excess > 0 && files.has_capacity() || excess > 3 * STEP_BYTES && unpinned() > STEP_BYTES / 2
+    }
+
+    #[inline(never)]
+    pub(crate) fn note_read(&self, hash: KeyHash, item: &Item) {
+        if !item.is_absent() && item.value_len() >= VALUE_BYTES_MIN {
+            self.uses.update(|uses| uses + 1);
+            self.heat.raise(hash);
+        }
+    }
+}
+
+/// Does one turn's work: loads the fetched values, spills others, and compacts the files. `in_use`
+/// returns the keys that pending reads will need.
+pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) {
+    let Some(mut tier) = store.tier.take() else { return };
+    tier.fetches.get_mut().begin_turn();
+    for completed in tier.settings.files.begin_turn() {
+        match completed {
+            Completed::Fetched(hash, location, value) => {
+                find(&mut store.table, hash, location).inspect(|item| item.install(&value));
+                tier.fetches.get_mut().complete(&tier.settings.files, location);
+            }
+            Completed::Moved(records) => tier.compaction.complete(&mut store.table, records),
+        }
+    }
+    tier.compaction.advance(&store.table, &tier.settings.files);
+    if tier.can_shrink(store) || tier.settings.spills_everything {
+        // Those reads may wait for entries, which wait for memory.
+        let in_use = if tier.excess(store) > STEP_BYTES { Vec::new() } else { in_use(store) };
+        tier.spill(store, in_use);
+    }
+    tier.sweep.floor_bytes = tier.sweep.floor_bytes.min(tier.resident_bytes(store));
+    tier.pressure = match tier.lags(store, 1) {
+        _ if tier.sweep.floor_bytes > tier.settings.resident_max => Some(Pressure::MemoryFull),
+        true if tier.settings.files.has_failed() => Some(Pressure::DiskFull),
+        true => Some(Pressure::Lag),
+        false => None,
+    };
+    store.tier = Some(tier);
+}
+
+/// Does all pending work, and waits for the disk. For a replay of the log, which has no turns.
+pub fn catch_up(store: &mut Store) {
+    while let Some(tier) = &store.tier {
+        tier.settings.files.await_capacity();
+        store.do_maintenance();
+        maintain(store, |_| Vec::new());
+        if !store.tier.as_ref().is_some_and(|tier| tier.excess(store) > 0) {
+            break;
+        }
+    }
+}
+
+/// Spills values in the middle of an entry that stores very much.
+#[inline]
+pub(super) fn prevent_overflow(store: &mut Store) {
+    if store.tier.as_ref().is_some_and(|tier| tier.excess(store) > 4 * STEP_BYTES)
+        && let Some(mut tier) = store.tier.take()
+    {
+        store.settle();
+        while tier.excess(store) > 3 * STEP_BYTES && !tier.settings.files.has_failed() {
+            match tier.settings.files.has_capacity() {
+                true => tier.spill(store, Vec::new()),
+                false => _ = tier.settings.files.write_block(),
+            }
+        }
+        store.tier = Some(tier);
+    }
+}
+
+/// Returns the item that refers to a location, unless it has changed since a job began.
+fn find(table: &mut Table, hash: u64, location: Location) -> Option<&mut Item> {
+    let hash = KeyHash(hash);
+    table.buckets[bucket_of(hash)]
+        .find_mut(hash, |item| item.extent().is_some_and(|it| it.location() == location))
+}

@@ -1,0 +1,127 @@
+//! Chooses the values to spill, with a variant of the CLOCK algorithm.
+//!
+//! A hand moves through the table, and spills each value that was read less than twice since it
+//! came into memory. The other values are *hot*. They cool down only while they take most of the
+//! memory, so a scan or an import displaces none of them.
+
+use std::cell::Cell;
+
+use super::{SLICE_ITEMS, Tier};
+use crate::store::{BUCKETS, Item, KeyHash, Store};
+
+/// The counts of reads from which a value is hot, and at which counting stops.
+const HOT: u8 = 2;
+const HEAT_MAX: u8 = 8;
+
+/// There is one counter for this much memory.
+const BYTES_PER_COUNTER: usize = 256;
+
+/// Hot values cool down while they exceed this multiple of the bytes that a sweep frees.
+const HOT_FACTOR_MAX: usize = 3;
+
+/// A slice ends once it has freed this much.
+const SLICE_BYTES: usize = 512 << 10;
+
+/// Counts the reads of resident values. Keys share counters, so a value may look hotter than it is.
+pub(super) struct Heat {
+    /// The length is a power of two.
+    counters: Box<[Cell<u8>]>,
+    /// A command may look up its key several times.
+    last: Cell<Option<KeyHash>>,
+}
+
+impl Heat {
+    pub fn new(resident_max: usize) -> Heat {
+        let len = (resident_max / BYTES_PER_COUNTER).clamp(1 << 10, 1 << 27).next_power_of_two();
+        Heat { counters: vec![Cell::new(0); len].into(), last: Cell::new(None) }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.counters.len()
+    }
+
+    #[inline]
+    pub fn raise(&self, hash: KeyHash) {
+        if self.last.replace(Some(hash)) != Some(hash) {
+            self.of(hash).update(|count| HEAT_MAX.min(count + 1));
+        }
+    }
+
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "only the low bits are used")]
+    fn of(&self, hash: KeyHash) -> &Cell<u8> {
+        &self.counters[hash.0 as usize & (self.counters.len() - 1)]
+    }
+}
+
+/// The hand, and the totals of its current pass.
+#[derive(Default)]
+pub(super) struct Sweep {
+    bucket: usize,
+    /// The number of the bucket's items that it has passed.
+    passed: usize,
+    is_cooling: bool,
+    freed_bytes: usize,
+    hot_bytes: usize,
+    /// The memory of the visited items if all possible values were spilled.
+    fixed_bytes: usize,
+    /// The same for the whole store, as of the last pass.
+    pub floor_bytes: usize,
+}
+
+impl Tier {
+    /// Moves the hand by one slice. It spares the keys `in_use`, and those that are pinned.
+    pub(super) fn spill(&mut self, store: &mut Store, mut in_use: Vec<KeyHash>) {
+        if !store.table.is_settled() {
+            return;
+        }
+        let Tier { settings, heat, sweep, fetches, .. } = self;
+        in_use.extend(fetches.get_mut().pinned());
+        in_use.sort_unstable();
+        let (mut visited, freed_end) = (0, sweep.freed_bytes + SLICE_BYTES);
+        while visited < SLICE_ITEMS && sweep.bucket < BUCKETS {
+            let bucket = &mut store.table.buckets[sweep.bucket];
+            if !bucket.is_empty() {
+                bucket.iter().skip(sweep.passed).take(SLICE_ITEMS).for_each(Item::prefetch_key);
+            }
+            for item in bucket.iter_mut().skip(sweep.passed) {
+                if sweep.freed_bytes >= freed_end || visited >= 2 * SLICE_ITEMS {
+                    return;
+                }
+                (sweep.passed, visited) = (sweep.passed + 1, visited + 1);
+                let is_cold = item.extent().is_some();
+                if !is_cold && !settings.may_spill(item) {
+                    sweep.fixed_bytes += item.bytes();
+                    continue;
+                }
+                sweep.fixed_bytes += item.bytes_if_absent();
+                if item.is_absent() {
+                    continue;
+                }
+                let (hash, bytes) = (store.table.hasher.hash_of(item), item.bytes());
+                let count = heat.of(hash);
+                if count.get() >= HOT && !settings.spills_everything {
+                    count.update(|count| count - u8::from(sweep.is_cooling));
+                    sweep.hot_bytes += bytes;
+                } else if (is_cold || settings.files.has_capacity())
+                    && in_use.binary_search(&hash).is_err()
+                {
+                    count.set(0);
+                    item.spill(&settings.files);
+                    // A long value loses its spare capacity.
+                    store.item_bytes = store.item_bytes + item.bytes() - bytes;
+                    sweep.freed_bytes += bytes;
+                }
+            }
+            (sweep.bucket, sweep.passed) = (sweep.bucket + 1, 0);
+        }
+        if sweep.bucket == BUCKETS {
+            let index_bytes = store.bytes() - store.item_bytes - store.stray_bytes() + heat.bytes();
+            *sweep = Sweep {
+                is_cooling: sweep.hot_bytes > HOT_FACTOR_MAX * sweep.freed_bytes,
+                floor_bytes: sweep.fixed_bytes + index_bytes,
+                ..Sweep::default()
+            };
+        }
+    }
+}
