@@ -24,6 +24,7 @@ mod resp_compat;
 mod scripts;
 mod sessions;
 mod shared_values;
+mod tiering;
 mod tls;
 mod unix_socket;
 mod users;

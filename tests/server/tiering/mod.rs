@@ -1,0 +1,1 @@
+//! Servers with cold values (`--resident-max`).
