@@ -228,6 +228,13 @@ impl Recovery {
 
     fn apply(&mut self, header: &BatchHeader, bytes: &[u8]) {
         let (offset, first) = (batch::BATCH_HEADER_BYTES, header.first_index);
+        if let Some(tier) = &self.state.store.tier {
+            tier::load_now(tier, &|each| {
+                for (_, command) in batch::entries(first, bytes) {
+                    self.state.needed_items(&Request::Write(command), each);
+                }
+            });
+        }
         let _ = for_each_entry(
             bytes,
             offset,

@@ -100,7 +100,7 @@ impl SegmentFile for DirectFile {
         })
     }
 
-    fn map(&self, offset: usize, len: usize) -> Option<&[u8]> {
+    fn map(&self, offset: usize, len: usize, prefaults: bool) -> Option<&[u8]> {
         let map = self
             .map
             .get_or_init(|| {
@@ -110,8 +110,10 @@ impl SegmentFile for DirectFile {
                 map.ok().filter(|map| map.advise(Advice::Random).is_ok())
             })
             .as_ref()?;
-        // This fails for a truncated or unreadable file, where an access would raise SIGBUS.
-        map.advise_range(Advice::PopulateRead, offset, len).ok()?;
+        if prefaults {
+            // This fails for a truncated or unreadable file, where an access would raise SIGBUS.
+            map.advise_range(Advice::PopulateRead, offset, len).ok()?;
+        }
         map.get(offset..offset + len)
     }
 

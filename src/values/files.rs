@@ -3,7 +3,7 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
@@ -98,6 +98,7 @@ impl ValueFiles {
             host,
             jobs: Queue::new(),
             damage: OnceLock::new(),
+            verified: Mutex::default(),
             counters: Counters::default(),
         });
         let (tail, writing, has_failed, completed) = Default::default();
@@ -192,6 +193,24 @@ impl ValueFiles {
         });
     }
 
+    /// Calls `each` with the position and the value of each extent that is intact.
+    pub fn read_in_parallel(
+        &self,
+        extents: impl Iterator<Item = Extent>,
+        mut each: impl FnMut(usize, &[u8]),
+    ) {
+        let (sender, values) = mpsc::channel();
+        for (position, extent) in extents.enumerate() {
+            let sender = sender.clone();
+            self.0.shared.jobs.push(Box::new(move || {
+                _ = read_all(&[&extent], |_, value| _ = sender.send((position, value.to_vec())))
+            }));
+        }
+        drop(sender);
+        while self.run_job(0) {}
+        values.iter().for_each(|(position, value)| each(position, &value));
+    }
+
     /// Starts to copy values to the newest segment, in their order.
     pub fn relocate(&self, tagged: Vec<(u64, Extent)>) {
         self.submit(move |files| {
@@ -223,23 +242,28 @@ impl ValueFiles {
     #[must_use]
     pub fn begin_turn(&self) -> Vec<Completed> {
         if self.counters().turn_bytes.swap(0, Relaxed) >= COPIED_BYTES_MAX {
+            lock(&self.0.shared.verified).clear();
             let tail = lock(&self.0.tail);
             tail.segments.iter().filter_map(Weak::upgrade).for_each(|it| it.file().release());
         }
         mem::take(&mut lock(&self.0.completed))
     }
 
-    /// Whether the files exceed this multiple of the live values and one segment.
+    /// Returns the units of writing.
     #[must_use]
-    pub fn exceeds(&self, factor: usize) -> bool {
-        let Statistics { live_bytes, file_bytes, .. } = self.statistics();
-        file_bytes > factor * (live_bytes + self.0.sizes.segment_bytes_min)
+    pub fn sizes(&self) -> Sizes {
+        self.0.sizes
     }
 
-    /// Marks the segments of which less than half is live as sparse. Returns whether they are worth
-    /// a pass over the keys. They are not if only a snapshot keeps the garbage from being deleted.
+    /// Once less than half of all bytes is live, marks the segments of which that is true as
+    /// sparse. Returns whether they are worth a pass over the keys. They are not if only a snapshot
+    /// keeps the garbage from being deleted.
     #[must_use]
     pub fn mark_sparse(&self) -> bool {
+        let total = self.statistics();
+        if total.file_bytes <= 2 * (total.live_bytes + self.0.sizes.segment_bytes_min) {
+            return false;
+        }
         let (mut tail, mut garbage_bytes) = (lock(&self.0.tail), 0);
         for segment in tail.segments.iter().filter_map(Weak::upgrade) {
             let (live_bytes, len) = (segment.live_bytes.load(Relaxed), segment.len.load(Relaxed));
@@ -252,7 +276,7 @@ impl ValueFiles {
             self.0.end_block(&mut tail);
             tail.open = None;
         }
-        garbage_bytes > self.statistics().live_bytes / SEGMENT_PART
+        garbage_bytes > total.live_bytes / SEGMENT_PART
     }
 
     /// Returns the totals of [`Record::account`].

@@ -1,6 +1,6 @@
 //! Segments, and the references to their records.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use crate::queue::{Queue, lock};
-use crate::volume::{Damage, Host, SegmentFile};
+use crate::volume::{ALIGNMENT, Damage, Host, SegmentFile};
 
 pub const CHECKSUM_BYTES: usize = 4;
 
@@ -25,6 +25,8 @@ pub struct Shared {
     /// The jobs of the reader threads.
     pub jobs: Queue<Box<dyn FnOnce() + Send>>,
     pub damage: OnceLock<Damage>,
+    /// The long values that this turn has mapped and checked. A script may access one many times.
+    pub verified: Mutex<BTreeSet<Location>>,
     pub counters: Counters,
 }
 
@@ -188,7 +190,13 @@ impl Extent {
         if copied < COPIED_BYTES_MAX || !self.is_written() {
             return None;
         }
-        shared.blocking(|| self.check(self.segment.file().map(self.start(), self.record_len())?))
+        let is_verified = lock(&shared.verified).contains(&self.location());
+        shared.blocking(|| {
+            let record = self.segment.file().map(self.start(), self.record_len(), !is_verified)?;
+            let value = if is_verified { &record[..self.value_len()] } else { self.check(record)? };
+            lock(&shared.verified).extend((value.len() > 4 * ALIGNMENT).then(|| self.location()));
+            Some(value)
+        })
     }
 
     pub(crate) fn read<T>(&self, since: Instant, copy: impl Fn(&[u8]) -> T) -> Result<T, Damage> {

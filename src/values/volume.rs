@@ -30,8 +30,9 @@ pub trait SegmentFile: Send + Sync {
     /// Any I/O error, or the end of the file.
     fn read(&self, offset: usize, len: usize, take: &mut dyn FnMut(&[u8])) -> io::Result<()>;
 
-    /// Returns written bytes in memory that the kernel can reclaim, if that is possible.
-    fn map(&self, _offset: usize, _len: usize) -> Option<&[u8]> {
+    /// Returns written bytes in memory that the kernel can reclaim, if that is possible. The first
+    /// call for a range `prefaults` it.
+    fn map(&self, _offset: usize, _len: usize, _prefaults: bool) -> Option<&[u8]> {
         None
     }
 

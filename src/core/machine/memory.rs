@@ -97,10 +97,25 @@ impl Machine {
         match self.tier_pressure() {
             None => Ok(true),
             Some(Pressure::Lag) => Ok(!may_wait),
-            Some(_) if MemoryNeed::of(&command.op, NEWEST) == MemoryNeed::None => Ok(true),
+            Some(Pressure::DiskFull) if self.needs_no_memory(command) => Ok(true),
+            Some(Pressure::MemoryFull)
+                if MemoryNeed::of(&command.op, NEWEST) == MemoryNeed::None =>
+            {
+                Ok(true)
+            }
             Some(Pressure::DiskFull) => Err(Refusal::DiskFull),
             Some(Pressure::MemoryFull) => Err(Refusal::MemoryLimit),
         }
+    }
+
+    /// Whether a write neither grows the data nor makes a cold value resident.
+    #[cold]
+    pub(crate) fn needs_no_memory(&self, command: &Command<'_>) -> bool {
+        let mut has_cold = false;
+        self.state.needed_items(&kvorum_protocol::Request::Write(*command), &mut |item| {
+            has_cold |= item.extent().is_some()
+        });
+        !has_cold && MemoryNeed::of(&command.op, NEWEST) == MemoryNeed::None
     }
 
     /// Returns how many more bytes of writes the margin takes.

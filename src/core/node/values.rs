@@ -87,10 +87,10 @@ impl Node {
     #[inline(never)]
     pub(super) fn awaits_values(&mut self, entry: &Entry<'_>) -> bool {
         let (machine, state) = (&self.machine, &self.machine.state);
-        // A leader whose disk is full admits only writes that need no memory.
+        // On a full disk, deletions are the way out, and a leader admits no other writes.
+        let must_apply = || machine.raft.is_leader() || machine.needs_no_memory(&entry.command);
         let lacks_memory = state.store.tier.as_ref().is_some_and(|tier| {
-            tier.holds_entries(&state.store)
-                && !(machine.raft.is_leader() && tier.settings.files.has_failed())
+            tier.holds_entries(&state.store) && !(tier.settings.files.has_failed() && must_apply())
         });
         let waits = !machine.is_midway()
             && (lacks_memory || !state.fetch(Waiter::Entry, &Request::Write(entry.command)));

@@ -19,8 +19,8 @@ pub struct BucketLoader<'a> {
     buckets: &'a mut [Bucket],
     /// The initial capacity of each bucket.
     keys_per_bucket: usize,
-    /// The settings for cold values, and the bytes of items beyond which all further ones are cold.
-    tiering: Option<(&'a Tiering, usize)>,
+    /// If set, all values that can be cold are spilled at once.
+    pub spills_to: Option<Tiering>,
     loaded: Loaded,
 }
 
@@ -52,10 +52,7 @@ impl Store {
             first_bucket,
             buckets,
             keys_per_bucket: keys / BUCKETS,
-            tiering: self
-                .tier
-                .as_ref()
-                .map(|it| (&it.settings, it.settings.space_beside(keys) / count)),
+            spills_to: None,
             loaded: Loaded::default(),
         };
         parts.map(loader).collect()
@@ -133,8 +130,7 @@ impl BucketLoader<'_> {
         }
         let Some(mut item) = first_item(item) else { return false };
         self.loaded.add(&item);
-        if let Some((tiering, space)) = self.tiering
-            && self.loaded.item_bytes > space
+        if let Some(tiering) = &self.spills_to
             && tiering.may_spill(&item)
         {
             tiering.files.await_capacity();

@@ -207,7 +207,12 @@ impl<'a> Source<'a> {
         state: &mut State,
     ) -> Result<(), SnapshotError> {
         let keys = usize::try_from(head.keys).unwrap_or(usize::MAX);
-        let loaders = state.store.loaders(threads, keys);
+        // The items that must stay in memory may come last, so none stays unless all fit.
+        let tiering = state.store.tier.as_ref().map(|tier| tier.settings.clone());
+        let tiering =
+            tiering.filter(|it| it.spills_everything || self.contents.len() > it.resident_max / 2);
+        let mut loaders = state.store.loaders(threads, keys);
+        loaders.iter_mut().for_each(|loader| loader.spills_to.clone_from(&tiering));
         // The first fault stops all threads, since the load has failed.
         let stopped = AtomicBool::new(false);
         let results: Vec<Result<Loaded, Stop>> = thread::scope(|scope| {

@@ -41,7 +41,7 @@ impl Cold {
 impl Item {
     /// Returns the place of the value if the item is cold.
     #[inline(always)]
-    pub(crate) fn extent(&self) -> Option<&Extent> {
+    pub fn extent(&self) -> Option<&Extent> {
         self.reference::<Cold>().map(|cold| cold.record.extent())
     }
 

@@ -4,7 +4,7 @@
 //! A segment has no keys, so a pass over the table finds the values. That also keeps them in the
 //! order in which snapshots read them.
 
-use kvorum_values::{Extent, Location, Record, ValueFiles};
+use kvorum_values::{Extent, Location, Record, Statistics, ValueFiles};
 
 use super::{SLICE_ITEMS, find};
 use crate::store::{BUCKETS, Item, Table};
@@ -19,11 +19,24 @@ pub(super) struct Compaction {
     batch: Vec<(u64, Extent)>,
     batch_bytes: usize,
     has_job: bool,
+    /// The sizes at the start of the pass.
+    at_start: Statistics,
 }
 
 impl Compaction {
+    /// Whether the files have grown by this multiple of the values during the pass. Garbage alone
+    /// delays no write, because one deletion can leave any amount of it.
     #[inline]
-    pub fn is_running(&self) -> bool {
+    pub fn lags(&self, files: &ValueFiles, factor: usize) -> bool {
+        self.is_running() && {
+            let (now, at_start) = (files.statistics(), self.at_start);
+            let unit = now.live_bytes.max(at_start.live_bytes) + files.sizes().segment_bytes_min;
+            now.file_bytes > at_start.file_bytes + factor * unit
+        }
+    }
+
+    #[inline]
+    fn is_running(&self) -> bool {
         self.bucket.is_some() || self.has_job
     }
 
@@ -33,8 +46,8 @@ impl Compaction {
 
     /// Starts a pass if one is due, and visits a slice of the table.
     pub fn advance(&mut self, table: &Table, files: &ValueFiles) {
-        if !self.is_running() && files.exceeds(2) && files.mark_sparse() {
-            self.bucket = Some(0);
+        if !self.is_running() && files.mark_sparse() {
+            (self.bucket, self.at_start) = (Some(0), files.statistics());
         }
         let mut visited = 0;
         while visited < SLICE_ITEMS

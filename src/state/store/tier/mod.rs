@@ -36,9 +36,6 @@ pub const STEP_BYTES: usize = 8 << 20;
 /// A shorter value saves too little memory to be worth a read from the disk.
 const VALUE_BYTES_MIN: usize = 128;
 
-/// The memory of a typical absent item, with its part of the table.
-const ABSENT_KEY_BYTES: usize = 96;
-
 /// The number of items that a pass over the table visits at a time.
 const SLICE_ITEMS: usize = 4096;
 
@@ -61,12 +58,6 @@ impl Tiering {
             && item.database() < DATABASES
             && item.lease().is_none()
             && first_deadline(item).is_none()
-    }
-
-    /// Estimates the memory that a number of keys leave for values.
-    pub(super) fn space_beside(&self, keys: usize) -> usize {
-        let space = self.resident_max.saturating_sub(keys.saturating_mul(ABSENT_KEY_BYTES));
-        if self.spills_everything { 0 } else { space }
     }
 }
 
@@ -142,7 +133,7 @@ impl Tier {
     fn lags(&self, store: &Store, steps: usize) -> bool {
         self.excess(store) > steps * STEP_BYTES
             || store.stray_bytes() > (2 + steps) * STEP_BYTES
-            || self.compaction.is_running() && self.settings.files.exceeds(2 + steps)
+            || self.compaction.lags(&self.settings.files, steps)
     }
 
     /// Whether the next entry must wait for the background work.
@@ -165,7 +156,13 @@ impl Tier {
         let unpinned = || {
             files.accounted().1.unsigned_abs().saturating_sub(self.fetches.borrow().pinned_bytes)
         };
-        excess > 0 && files.has_capacity() || excess > 3 * STEP_BYTES && unpinned() > STEP_BYTES / 2
+        match files.has_capacity() {
+            true => excess > 0 || self.sweep.is_unconfirmed(store, self.settings.resident_max),
+            false => {
+                excess > if files.has_failed() { 0 } else { 3 * STEP_BYTES }
+                    && unpinned() > STEP_BYTES / 2
+            }
+        }
     }
 
     #[inline(never)]
@@ -194,12 +191,13 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
     tier.compaction.advance(&store.table, &tier.settings.files);
     if tier.can_shrink(store) || tier.settings.spills_everything {
         // Those reads may wait for entries, which wait for memory.
-        let in_use = if tier.excess(store) > STEP_BYTES { Vec::new() } else { in_use(store) };
+        let mut in_use = if tier.excess(store) > STEP_BYTES { Vec::new() } else { in_use(store) };
+        in_use.extend(tier.fetches.get_mut().pinned());
         tier.spill(store, in_use);
     }
     tier.sweep.floor_bytes = tier.sweep.floor_bytes.min(tier.resident_bytes(store));
     tier.pressure = match tier.lags(store, 1) {
-        _ if tier.sweep.floor_bytes > tier.settings.resident_max => Some(Pressure::MemoryFull),
+        _ if tier.sweep.is_full(tier.settings.resident_max) => Some(Pressure::MemoryFull),
         true if tier.settings.files.has_failed() => Some(Pressure::DiskFull),
         true => Some(Pressure::Lag),
         false => None,
@@ -219,7 +217,21 @@ pub fn catch_up(store: &mut Store) {
     }
 }
 
-/// Spills values in the middle of an entry that stores very much.
+/// Loads values in parallel, and waits for them. For a replay of the log.
+pub fn load_now(tier: &Tier, demand: Demand<'_, '_>) {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    demand(&mut |item| {
+        if item.is_absent() && bytes < 2 * STEP_BYTES {
+            bytes += item.value_len();
+            items.push(item);
+        }
+    });
+    let extents = items.iter().filter_map(|item| item.extent().cloned());
+    tier.settings.files.read_in_parallel(extents, |position, value| items[position].install(value));
+}
+
+/// Spills values in the middle of an entry that stores very much. It ignores the pins, because a
+/// pinned value may be the one that has grown.
 #[inline]
 pub(super) fn prevent_overflow(store: &mut Store) {
     if store.tier.as_ref().is_some_and(|tier| tier.excess(store) > 4 * STEP_BYTES)

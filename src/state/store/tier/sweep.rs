@@ -19,6 +19,9 @@ const BYTES_PER_COUNTER: usize = 256;
 /// Hot values cool down while they exceed this multiple of the bytes that a sweep frees.
 const HOT_FACTOR_MAX: usize = 3;
 
+/// Beyond this multiple, cooling is too slow, and the next pass also spills some hot values.
+const HOT_FACTOR_FORCED: usize = 16;
+
 /// A slice ends once it has freed this much.
 const SLICE_BYTES: usize = 512 << 10;
 
@@ -61,22 +64,39 @@ pub(super) struct Sweep {
     /// The number of the bucket's items that it has passed.
     passed: usize,
     is_cooling: bool,
+    /// This much is freed regardless of heat.
+    forced_bytes: usize,
     freed_bytes: usize,
     hot_bytes: usize,
     /// The memory of the visited items if all possible values were spilled.
     fixed_bytes: usize,
     /// The same for the whole store, as of the last pass.
     pub floor_bytes: usize,
+    /// The size of the items when a second pass found the floor above the limit. The first may have
+    /// lasted for hours, and counted keys that are gone.
+    confirmed_at: Option<usize>,
+}
+
+impl Sweep {
+    pub fn is_full(&self, resident_max: usize) -> bool {
+        self.floor_bytes > resident_max && self.confirmed_at.is_some()
+    }
+
+    /// Whether a floor above the limit must be measured again, as it must after deletions.
+    pub fn is_unconfirmed(&self, store: &Store, resident_max: usize) -> bool {
+        let excess = self.floor_bytes.saturating_sub(resident_max);
+        excess > 0 && self.confirmed_at.is_none_or(|bytes| store.item_bytes + excess <= bytes)
+    }
 }
 
 impl Tier {
-    /// Moves the hand by one slice. It spares the keys `in_use`, and those that are pinned.
+    /// Moves the hand by one slice. It spares the keys `in_use`.
     pub(super) fn spill(&mut self, store: &mut Store, mut in_use: Vec<KeyHash>) {
         if !store.table.is_settled() {
             return;
         }
-        let Tier { settings, heat, sweep, fetches, .. } = self;
-        in_use.extend(fetches.get_mut().pinned());
+        let Tier { settings, heat, sweep, .. } = self;
+        let has_capacity = settings.files.has_capacity();
         in_use.sort_unstable();
         let (mut visited, freed_end) = (0, sweep.freed_bytes + SLICE_BYTES);
         while visited < SLICE_ITEMS && sweep.bucket < BUCKETS {
@@ -100,12 +120,13 @@ impl Tier {
                 }
                 let (hash, bytes) = (store.table.hasher.hash_of(item), item.bytes());
                 let count = heat.of(hash);
-                if count.get() >= HOT && !settings.spills_everything {
+                if count.get() >= HOT
+                    && sweep.freed_bytes >= sweep.forced_bytes
+                    && !settings.spills_everything
+                {
                     count.update(|count| count - u8::from(sweep.is_cooling));
                     sweep.hot_bytes += bytes;
-                } else if (is_cold || settings.files.has_capacity())
-                    && in_use.binary_search(&hash).is_err()
-                {
+                } else if (is_cold || has_capacity) && in_use.binary_search(&hash).is_err() {
                     count.set(0);
                     item.spill(&settings.files);
                     // A long value loses its spare capacity.
@@ -117,7 +138,11 @@ impl Tier {
         }
         if sweep.bucket == BUCKETS {
             let index_bytes = store.bytes() - store.item_bytes - store.stray_bytes() + heat.bytes();
+            let is_too_hot = sweep.hot_bytes > HOT_FACTOR_FORCED * sweep.freed_bytes;
             *sweep = Sweep {
+                forced_bytes: if is_too_hot { sweep.hot_bytes / (HOT_FACTOR_MAX + 1) } else { 0 },
+                confirmed_at: (sweep.floor_bytes > settings.resident_max)
+                    .then_some(store.item_bytes),
                 is_cooling: sweep.hot_bytes > HOT_FACTOR_MAX * sweep.freed_bytes,
                 floor_bytes: sweep.fixed_bytes + index_bytes,
                 ..Sweep::default()
