@@ -88,9 +88,10 @@ fn the_lock_records_of_deleted_keys_do_not_accumulate() {
     let session = Session { id: "s".into(), ..Session::default() }.encode_to_vec();
     let create = Call::encode_consul(&[b"CONSUL", b"CREATE", &session, b"127.0.0.1"]);
     replica.apply(Op::Call(Call::trusted(&create)));
-    for key in 0..10 * HELD {
+    for number in 0..10 * HELD {
+        let key = format!("services/{number:04}/leader-lock");
         replica.call(&format!("CONSUL TXN lock {key} v 0 0 s"));
-        if key >= HELD {
+        if number >= HELD {
             assert_eq!(replica.call(&format!("DEL {key}")), ":1");
         }
     }

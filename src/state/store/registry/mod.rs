@@ -12,9 +12,9 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::CONSUL;
 use prost::Message;
 pub use records::*;
+use siphasher::sip::SipHasher13;
 
 use super::{Item, Store};
-use crate::digest;
 
 /// The approximate memory of a decoded record with its links, beyond its strings.
 const RECORD_BYTES: usize = 1000;
@@ -148,7 +148,7 @@ kinds! { Node "n" Service "s" Check "c" Session "u" Lock "k" }
 
 /// Starts with a hash, so that the neighbours of a lock are a random sample of all locks.
 fn lock_id(db_index: u32, key: &str) -> String {
-    format!("{:x} {db_index} {key}", digest::key(key.as_bytes()).0 >> 32)
+    format!("{:x} {db_index} {key}", SipHasher13::new().hash(key.as_bytes()) >> 32)
 }
 
 impl Record {
