@@ -516,7 +516,7 @@ pub trait KeyspaceMut: Keyspace {
     /// Exchanges the keys of two databases.
     fn swap(&mut self, one: u8, other: u8);
 
-    /// Whether a lease holds or waits for a lock in a database.
+    /// Whether a database has a lock with a holder, a waiter or a lock delay.
     fn has_locks(&self, database: u8) -> bool {
         let _ = database;
         false

@@ -165,8 +165,7 @@ fn a_plain_write_of_any_protocol_keeps_the_holder() {
 #[test]
 fn a_lock_ends_with_its_key() {
     let (_server, api, mut redis) = shared(&[]);
-    let moves = ["RENAME lock other", "MOVE lock 1", "SWAPDB 0 2"];
-    for command in moves.into_iter().chain(["DEL lock", "PEXPIRE lock 1", "FLUSHALL"]) {
+    for command in ["RENAME lock other", "MOVE lock 1", "DEL lock", "PEXPIRE lock 1", "FLUSHALL"] {
         let first = hold(&api, "lock", json!({ "Behavior": "delete" }));
         ask(&mut redis, command);
         until(command, || entry(&api, "lock").is_null().then_some(()));
@@ -182,17 +181,21 @@ fn a_lock_ends_with_its_key() {
 }
 
 #[test]
-fn a_lock_moves_with_the_chosen_database() {
+fn a_lock_and_its_delay_stay_in_their_database_at_swapdb() {
     let (_server, api, mut redis) = shared(&["--consul-database=3"]);
-    let holder = hold(&api, "lock", json!({ "Behavior": "delete" }));
-    let mut run = |command| ask(&mut redis, command);
-    assert_eq!(["GET lock", "FLUSHDB", "SWAPDB 0 3"].map(&mut run), ["$-1", "+OK", "+OK"]);
-    assert_eq!(api.get("kv/?keys").body, "[]");
-    assert_eq!(["GET lock", "SWAPDB 0 3"].map(&mut run), ["$4 held", "+OK"]);
+    let holder = hold(&api, "lock", json!({ "Behavior": "delete", "LockDelay": "1m" }));
+    let (next, mut run) = (api.session(""), |command| ask(&mut redis, command));
+    assert_eq!(
+        ["MSET lock own new v", "SWAPDB 0 3", "GET lock"].map(&mut run),
+        ["+OK", "+OK", "$3 own"]
+    );
+    assert_eq!(api.get("kv/?keys").json(), json!(["lock", "new"]));
     assert_eq!(entry(&api, "lock")["Session"], holder);
-    run("SWAPDB 0 3");
+    assert!(run("EVAL return(redis.call('SWAPDB',0,3)) 0").contains("has locks"));
+
     destroy(&api, &holder);
-    assert_eq!(run("GET lock"), "$-1");
+    assert_eq!(["SWAPDB 0 3", "GET lock"].map(&mut run), ["+OK", "$3 own"]);
+    assert!(entry(&api, "lock").is_null() && !acquire(&api, "lock", &next));
 }
 
 #[test]

@@ -203,7 +203,7 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
         let Operation { verb, key, index, session, .. } = operation;
         let (version, holder) = found.map_or((0, ""), |it| (it.modified, &it.session));
         let Keys { store, db_index } = self.keys;
-        let is_delayed = |lock: &Lock| lock.delayed_until_ms > store.time().0;
+        let is_delayed = |lock: &Lock| lock.is_delayed(store);
         match (verb, found) {
             (Verb::Cas, _) if version != *index => {
                 conflict(format!(r#"failed to set key "{key}", index is stale"#))

@@ -9,8 +9,7 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::Args;
 
 use super::{Checked, SERF_HEALTH, Timer, Writer, check_names, copies};
-use crate::store::Item;
-use crate::store::registry::{Check, Kind, Link, Lock, Record, Session, Status};
+use crate::store::registry::{Check, Kind, Link, Lock, Session, Status};
 
 /// Each write of a lock examines this many others. So the records of deleted keys stay a fraction
 /// of all, without any cost for the commands that delete keys.
@@ -61,7 +60,7 @@ impl Writer<'_, '_> {
         // Only the initial `default` user is not stored.
         if let Some(user) = self.keys.store.item(USERS, user).map(|it| User::parse(it.value())) {
             let locks = self.registry().linked::<Lock>(Link::LocksOf(id));
-            for lock in locks.filter(|lock| self.key_of(lock).is_some()) {
+            for lock in locks.filter(|lock| lock.item(self.keys.store).is_some()) {
                 let unlock = Operation {
                     verb: Verb::Unlock,
                     key: (&lock.key).into(),
@@ -85,7 +84,8 @@ impl Writer<'_, '_> {
         let delayed_until_ms = self.keys.store.time().0.saturating_add(delay_ms);
         for mut lock in copies::<Lock>(self.registry().linked(Link::LocksOf(&session.id))) {
             let (key, slots) = (lock.key.as_bytes(), &self.keys.store.slots);
-            if let Some(item) = self.key_of(&lock).filter(|it| !slots.is_frozen(it.database(), key))
+            if let Some(item) =
+                lock.item(self.keys.store).filter(|it| !slots.is_frozen(it.database(), key))
                 && let Some(database) = self.keys.metadata.database_at(item.database())
             {
                 let deadline = item.deadline();
@@ -106,21 +106,15 @@ impl Writer<'_, '_> {
         self.remove(&name);
     }
 
-    fn key_of(&self, lock: &Lock) -> Option<&Item> {
-        let item = self.keys.store.item(lock.db_index.try_into().ok()?, lock.key.as_bytes());
-        item.filter(|item| item.created().0 == lock.created && item.is_string())
-    }
-
     /// Stores the record of a lock, and removes some records that have no key and no lock delay.
     pub(super) fn put_lock(&mut self, lock: Lock) {
         self.put(lock.clone());
-        let later = self.registry().after::<Lock>(&Record::Lock(lock.clone()).name());
-        let mut examined = copies(later.chain(self.registry().all()).take(SWEPT_LOCKS));
-        examined.push(lock);
-        for lock in examined {
-            let is_used = lock.count > 0 && self.key_of(&lock).is_some();
-            if !is_used && lock.delayed_until_ms <= self.keys.store.time().0 {
-                self.remove(&Record::Lock(lock).name());
+        let later = self.registry().after::<Lock>(&Lock::name(lock.db_index, &lock.key));
+        let others = copies(later.chain(self.registry().all()).take(SWEPT_LOCKS));
+        for lock in others.iter().chain([&lock]) {
+            let is_used = lock.count > 0 && lock.item(self.keys.store).is_some();
+            if !is_used && !lock.is_delayed(self.keys.store) {
+                self.remove(&Lock::name(lock.db_index, &lock.key));
             }
         }
     }

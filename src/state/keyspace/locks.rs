@@ -16,6 +16,7 @@ use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 use crate::keyspace::KeyspaceWriter;
 use crate::leases::terms;
 use crate::store::leases::{Lock, Terms, id_of};
+use crate::store::registry;
 
 impl KeyspaceWriter<'_> {
     /// Gives a lock to a new lease, or queues the lease. Returns whether it holds the lock.
@@ -87,8 +88,11 @@ impl KeyspaceWriter<'_> {
             return;
         }
         let locks = places.into_iter().flat_map(|db_index| self.store.leases.locks_at(db_index));
-        let (keys, ids): (BTreeSet<Box<[u8]>>, Vec<LogIndex>) =
+        let (mut keys, ids): (BTreeSet<Box<[u8]>>, Vec<LogIndex>) =
             locks.map(|(key, id)| (key.into(), id)).unzip();
+        keys.extend(
+            places.into_iter().flat_map(|it| registry::locked_keys(self.store, it)).map(Box::from),
+        );
         let other = |db_index| if db_index == places[0] { places[1] } else { places[0] };
         for id in ids {
             self.amend(id, |terms| {
@@ -99,6 +103,7 @@ impl KeyspaceWriter<'_> {
         for key in keys {
             self.has_written = true;
             self.store.exchange(self.version, places, &key);
+            registry::exchange_locks(self.store, self.version, places, &key);
         }
     }
 

@@ -29,7 +29,7 @@ use crate::history::History;
 use crate::import::{is_holding, is_read_only};
 use crate::metadata::StateMetadata;
 use crate::settings;
-use crate::store::{Buffer, Fields, Item, KeyHash, PackedAttributes, Store};
+use crate::store::{Buffer, Fields, Item, KeyHash, PackedAttributes, Store, registry};
 
 pub use reader::KeyspaceReader;
 use reader::{Announced, announced_hash, found, next_random, shared};
@@ -546,7 +546,9 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn has_locks(&self, database: u8) -> bool {
-        self.store.leases.locks_at(self.metadata.db_index(database)).next().is_some()
+        let db_index = self.metadata.db_index(database);
+        self.store.leases.locks_at(db_index).next().is_some()
+            || registry::locked_keys(self.store, db_index).next().is_some()
     }
 
     fn is_notified(&self, class: Class) -> bool {

@@ -3,6 +3,7 @@
 //! The registry is derived from those items, and is rebuilt when a snapshot is loaded. The key of
 //! an item is the [name](Record::name) of its record.
 
+mod locks;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,9 +11,9 @@ use std::ops::{Bound, Deref};
 
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::CONSUL;
+pub(crate) use locks::{exchange_locks, locked_keys};
 use prost::Message;
 pub use records::*;
-use siphasher::sip::SipHasher13;
 
 use super::{Item, Store};
 
@@ -119,7 +120,7 @@ pub trait Kind: Clone + Into<Record> + 'static {
     /// Returns the contents of a record if it has this type.
     fn of(record: &Record) -> Option<&Self>;
 
-    /// Returns the name of a record. A node has no id, and a session or a lock has no node.
+    /// Returns the name of any record but a lock. A node has no id, and a session has no node.
     #[must_use]
     fn name_of(node: &str, id: &str) -> String {
         join(Self::PREFIX, node, id)
@@ -146,11 +147,6 @@ macro_rules! kinds {
 
 kinds! { Node "n" Service "s" Check "c" Session "u" Lock "k" }
 
-/// Starts with a hash, so that the neighbours of a lock are a random sample of all locks.
-fn lock_id(db_index: u32, key: &str) -> String {
-    format!("{:x} {db_index} {key}", SipHasher13::new().hash(key.as_bytes()) >> 32)
-}
-
 impl Record {
     /// Returns the key of its item.
     #[must_use]
@@ -160,7 +156,7 @@ impl Record {
             Record::Service(it) => Service::name_of(&it.node, &it.id),
             Record::Check(it) => Check::name_of(&it.node, &it.id),
             Record::Session(it) => Session::name_of("", &it.id),
-            Record::Lock(it) => Lock::name_of("", &lock_id(it.db_index, &it.key)),
+            Record::Lock(it) => Lock::name(it.db_index, &it.key),
             Record::Topic(name) => name.clone(),
         }
     }
@@ -355,13 +351,13 @@ impl Registry {
         if self.records.is_empty() {
             return None;
         }
-        self.get("", &lock_id(db_index.into(), key)).map(|it| it.record)
+        Lock::of(self.record(&Lock::name(db_index.into(), key))?)
     }
 
     /// Returns the lock of an existing key.
     pub(crate) fn lock_of(&self, item: &Item) -> Option<&Lock> {
         let lock = self.lock(item.database(), str::from_utf8(item.key()).ok()?);
-        lock.filter(|lock| lock.created == item.created().0 && item.is_string())
+        lock.filter(|lock| lock.belongs_to(item))
     }
 
     /// Whether a session holds a key.
