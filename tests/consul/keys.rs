@@ -199,6 +199,16 @@ fn a_lock_and_its_delay_stay_in_their_database_at_swapdb() {
 }
 
 #[test]
+fn a_session_and_the_command_lock_exclude_each_other() {
+    let (_server, api, mut redis) = shared(&[]);
+    let session = hold(&api, "first", "");
+    let is_queued = ["first", "second"]
+        .map(|key| ask(&mut redis, &format!("LOCK {key} 3600000 me")).ends_with(":0"));
+    assert_eq!(is_queued, [true, false]);
+    assert!(!acquire(&api, "second", &session));
+}
+
+#[test]
 fn collections_and_binary_keys_are_neither_listed_nor_changed() {
     let (server, api, mut redis) = shared(&[]);
     let holder = hold(&api, "p/lock", json!({ "Behavior": "delete" }));

@@ -204,6 +204,7 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
         let (version, holder) = found.map_or((0, ""), |it| (it.modified, &it.session));
         let Keys { store, db_index } = self.keys;
         let is_delayed = |lock: &Lock| lock.is_delayed(store);
+        let is_leased = || store.leases.holder(db_index, key.as_bytes()).is_some();
         match (verb, found) {
             (Verb::Cas, _) if version != *index => {
                 conflict(format!(r#"failed to set key "{key}", index is stale"#))
@@ -218,7 +219,7 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
             (Verb::Lock, _) if store.registry.session(session).is_none() => {
                 error(format!(r#"invalid session "{session}""#))
             }
-            (Verb::Lock, _) if !holder.is_empty() && holder != session => {
+            (Verb::Lock, _) if !holder.is_empty() && holder != session || is_leased() => {
                 conflict(format!(r#"failed to lock key "{key}", lock is already held"#))
             }
             (Verb::Unlock, _) if holder != session => conflict(format!(
