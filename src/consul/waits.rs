@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::{Event, LogIndex, What};
 use kvorum_state::State;
-use kvorum_state::consul::Change;
+use kvorum_state::consul::{Change, Keys};
 use kvorum_state::history::{Notification, Position, Step};
 
 /// The most entries that a search reads in one step.
@@ -114,8 +114,8 @@ impl Waits {
     fn own_index(&self, state: &State, subject: &Subject) -> Option<u64> {
         match subject {
             Subject::Key(key) => {
-                let item = state.store.item(state.metadata.db_index(self.database), key.as_bytes());
-                item.filter(|item| item.is_string()).map(|item| item.version().0)
+                let keys = Keys::new(&state.store, state.metadata.db_index(self.database)).ok()?;
+                keys.get(key).map(|item| keys.modify_index(item))
             }
             Subject::Prefix(_) => None,
             Subject::Topic(name) => Some(state.store.registry.index_of(name)),

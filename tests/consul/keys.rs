@@ -199,6 +199,24 @@ fn a_lock_and_its_delay_stay_in_their_database_at_swapdb() {
 }
 
 #[test]
+fn swapdb_raises_the_index_of_each_key() {
+    let (_server, api, mut redis) = shared(&["--consul-database=1"]);
+    for line in ["MULTI", "MSET k new missing new", "SELECT 1", "SET k old", "EXEC"] {
+        ask(&mut redis, line);
+    }
+    let indexes = ["k", "missing"].map(|key| (key, api.get(&format!("kv/{key}")).index));
+    ask(&mut redis, "SWAPDB 0 1");
+    for (key, old) in indexes {
+        let new = api.get(&format!("kv/{key}?index={old}"));
+        assert!(new.index > old && new.json()[0]["ModifyIndex"] == new.index, "{new:?}");
+        assert_eq!(
+            [old, new.index].map(|it| api.put(&format!("kv/{key}?cas={it}"), "")),
+            [false, true]
+        );
+    }
+}
+
+#[test]
 fn a_session_and_the_command_lock_exclude_each_other() {
     let (_server, api, mut redis) = shared(&[]);
     let session = hold(&api, "first", "");

@@ -9,6 +9,7 @@ use std::ops::{Bound, ControlFlow};
 
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_commands::keyspace::{Attributes, KeyspaceMut};
+use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::{
     CONSUL_NAME_BYTES_MAX, CONSUL_TREE_OPERATIONS_MAX, DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX,
     VALUE_BYTES_MAX,
@@ -17,6 +18,7 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::shards::ROOT;
 
 use super::{Checked, Entry, Facts, Failure, Outcome, Writer, check_limit};
+use crate::settings::last_swap;
 use crate::store::registry::Lock;
 use crate::store::{Item, Store};
 
@@ -28,6 +30,7 @@ const ENTRY_BYTES: usize = 256;
 pub struct Keys<'s> {
     store: &'s Store,
     db_index: u8,
+    last_swap: LogIndex,
 }
 
 impl<'s> Keys<'s> {
@@ -42,7 +45,7 @@ impl<'s> Keys<'s> {
                      group 1, or give Consul's clients a cluster of their own"
                     .into())
             }
-            _ => Ok(Keys { store, db_index }),
+            _ => Ok(Keys { store, db_index, last_swap: last_swap(store, db_index) }),
         }
     }
 
@@ -73,6 +76,13 @@ impl<'s> Keys<'s> {
         });
     }
 
+    /// Returns `ModifyIndex`. `SWAPDB` counts as a write of each key, because the versions that it
+    /// brings in may equal an index that a client has seen with another value.
+    #[must_use]
+    pub fn modify_index(self, item: &Item) -> u64 {
+        item.version().max(self.last_swap).0
+    }
+
     /// Returns the metadata of a key.
     #[must_use]
     pub fn facts(self, item: &Item) -> Facts {
@@ -80,7 +90,7 @@ impl<'s> Keys<'s> {
         Facts {
             flags: item.attributes().unpack().flags,
             created: item.created().0,
-            modified: item.version().0,
+            modified: self.modify_index(item),
             lock_count: lock.map_or(0, |lock| lock.count),
             session: lock.map(|lock| lock.session.clone()).unwrap_or_default(),
         }
@@ -202,7 +212,7 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
     fn check(&self, operation: &Operation<'_>, found: Option<&Facts>) -> Result<(), Failure> {
         let Operation { verb, key, index, session, .. } = operation;
         let (version, holder) = found.map_or((0, ""), |it| (it.modified, &it.session));
-        let Keys { store, db_index } = self.keys;
+        let Keys { store, db_index, .. } = self.keys;
         let is_delayed = |lock: &Lock| lock.is_delayed(store);
         let is_leased = || store.leases.holder(db_index, key.as_bytes()).is_some();
         match (verb, found) {

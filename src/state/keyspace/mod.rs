@@ -536,7 +536,11 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         self.keep_locks([one, other].map(|database| self.metadata.db_index(database)));
         self.metadata.places.swap(usize::from(one), usize::from(other));
         for database in [one, other] {
-            self.store.note_replaced(self.metadata.db_index(database));
+            let db_index = self.metadata.db_index(database);
+            if self.metadata.rules().has_consul {
+                self.store.put(self.version, SETTINGS, &settings::swap_key(db_index), None, b"");
+            }
+            self.store.note_replaced(db_index);
             self.note(database, What::Replaced);
         }
     }

@@ -16,6 +16,7 @@ use kvorum_collections::stream::Part;
 use kvorum_commands::NOTIFY_KEYSPACE_EVENTS;
 use kvorum_commands::changes::EXPORT_RECORD;
 use kvorum_core::state::digest::{self, Sum};
+use kvorum_core::state::settings::SWAP_PREFIX;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_protocol::cluster_version::Rules;
@@ -159,7 +160,7 @@ fn former_setting(mut item: EncodedItem<'_>) -> Option<EncodedItem<'_>> {
         // The class of arrays is printed last.
         item.value = item.value.strip_suffix(b"a").unwrap_or(item.value);
     }
-    (item.key != EXPORT_RECORD).then_some(item)
+    (item.key != EXPORT_RECORD && !item.key.starts_with(SWAP_PREFIX)).then_some(item)
 }
 
 /// Replaces `body` with the kept items of a chunk, and returns the number of keys.

@@ -38,9 +38,7 @@ impl Client {
         let is_exact = member == COMPLETE && !matches!(self.subject, Subject::Topic(_));
         assert!(self.may_return || !is_exact, "{self:?} returns without a change");
         let index = waits.index(state, &self.subject, None);
-        // SWAPDB can bring back an older version of a key.
-        let may_fall = matches!(self.subject, Subject::Key(_));
-        assert!(index > self.index || may_fall && index < self.index, "{self:?} gets {index}");
+        assert!(index > self.index, "{self:?} gets {index}");
         (self.index, self.body, self.may_return) = (index, bodies[self.query].clone(), false);
         self.leave(waits);
     }

@@ -47,6 +47,8 @@ const REDIS: &[&str] = &[
     "RENAME set K",
     "MCSET K v FLAGS 7",
     "EVAL redis.call('SET',KEYS[1],'s') 1 K",
+    "MOVE K 1",
+    "COPY K K DB 1 REPLACE",
     "SWAPDB 0 1",
     "FLUSHDB",
 ];
