@@ -4,8 +4,8 @@
 //! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
 //! as if they had expired. Before version 9, there is no position of a followed export, no class of
 //! events for arrays, and no count of repeated Lock calls. A snapshot cannot be converted if it has
-//! a type that the version lacks, a pending entry without a consumer, attributes or a scheduled
-//! flush, or if the etcd keyspace or Consul's catalog or sessions have been used.
+//! a type that the version lacks, a pending entry without a consumer, attributes, a scheduled
+//! flush, a Consul session or a catalog, or if the etcd keyspace has been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
@@ -15,10 +15,11 @@ use kvorum_collections::Piece;
 use kvorum_collections::stream::Part;
 use kvorum_commands::NOTIFY_KEYSPACE_EVENTS;
 use kvorum_commands::changes::EXPORT_RECORD;
+use kvorum_core::state::consul::is_registered;
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::settings::SWAP_PREFIX;
 use kvorum_core::state::store::EncodedItem;
-use kvorum_core::state::store::leases::id_of;
+use kvorum_core::state::store::leases::{CONSUL_TIMER, id_of};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{
     CONSUL, DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS,
@@ -129,7 +130,7 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
         None if item.fields.attributes.is_some() || item.scheduled_flush().is_some() => {
             rules.has_attributes
         }
-        None if item.fields.database == CONSUL => rules.has_consul,
+        None if item.fields.database == CONSUL => rules.has_consul || !is_registered(item.key),
         None => rules.has_etcd || item.fields.database != ETCD,
     }
 }
@@ -145,6 +146,8 @@ fn kept_items<'a>(
         ETCD if !rules.counts_etcd_locks && kvorum_core::state::counts_repetitions(item.key) => {
             None
         }
+        LEASES if !rules.has_consul && item.key.starts_with(CONSUL_TIMER) => None,
+        CONSUL if !rules.has_consul => None,
         _ => Some(item),
     });
     items.filter(move |item| {

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use kvorum::core::state::State;
 use kvorum::core::state::consul::{Check, Kind, Lock, SERF_HEALTH, Service, Session, Status};
 use kvorum::core::state::store::leases::CONSUL_TIMER;
+use kvorum::disk::FileDisk;
+use kvorum::snapshot::{Downgrade, verify_backup};
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
@@ -152,4 +154,32 @@ fn an_earlier_cluster_version_serves_reads_and_refuses_writes() {
     assert_eq!(api.get("kv/k?raw").body, "v");
     assert_eq!(api.get("catalog/services").body, "{}");
     assert_eq!(server.status("applied"), applied);
+}
+
+#[test]
+fn a_backup_for_an_earlier_release_is_refused_only_while_a_session_or_a_service_exists() {
+    let (server, api) = node(&[]);
+    let downgrade = || {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        succeeds(kvorum().args(["--servers", server.address(), "backup"]).arg(path("new")));
+        let (disk, mut bytes) = (FileDisk::open_read_only(directory.path()), Vec::new());
+        let mut downgrade = Downgrade::open(&disk, "new", 8).unwrap()?;
+        while downgrade.append_next(&mut bytes).unwrap() {}
+        std::fs::write(path("old"), &bytes).unwrap();
+        verify_backup(&disk, "old").unwrap();
+        Some(bytes.escape_ascii().to_string())
+    };
+    ask(&mut Resp::connect(server.address()), "SWAPDB 0 1");
+    let session = api.session(json!({ "TTL": "1h" }));
+    api.put(&format!("kv/the-lock?acquire={session}"), "v");
+    assert_eq!(downgrade(), None);
+    api.put(&format!("session/destroy/{session}"), "");
+    // An id on two hosts leaves tombstones.
+    let put = |path| [1, 2].map(|host| api.on_host(host).put(path, json!({ "Name": "web" })));
+    put("agent/service/register");
+    assert_eq!(downgrade(), None);
+    put("agent/service/deregister/web");
+    let old = downgrade().unwrap();
+    assert_eq!(["the-lock", "consul-timer", "swap:"].map(|it| old.matches(it).count()), [1, 0, 0]);
 }

@@ -407,6 +407,15 @@ impl Registry {
     }
 }
 
+/// Whether the item with this key is a session or a part of the catalog. The other items, topics
+/// and locks, remain after the last of those is removed.
+#[must_use]
+pub fn is_registered(key: &[u8]) -> bool {
+    [Node::PREFIX, Service::PREFIX, Check::PREFIX, Session::PREFIX]
+        .iter()
+        .any(|it| key.starts_with(it.as_bytes()))
+}
+
 /// Returns the name that the node at an IP address gets. It is a valid DNS label.
 #[must_use]
 pub fn default_node_name(address: &str) -> String {
