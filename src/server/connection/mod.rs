@@ -213,6 +213,9 @@ impl Connection {
         self.readable |= readable;
         self.end_announced |= ended;
         self.writable |= writable;
+        if ended && let Frontend::Service(it) = &mut self.frontend {
+            it.endpoint.has_hung_up = true;
+        }
     }
 
     /// Returns the memory of its buffers, in bytes.

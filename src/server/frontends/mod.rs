@@ -260,7 +260,8 @@ impl Frontend {
         match port {
             Port::Service(handle) | Port::LocalService(handle) => {
                 let addresses = addresses_of(socket, peer);
-                let endpoint = Endpoint { addresses, is_secure: false, certified: None };
+                let endpoint =
+                    Endpoint { addresses, is_secure: false, certified: None, has_hung_up: false };
                 Frontend::Service(Box::new(ServiceFrontend { handle, endpoint, has_begun: false }))
             }
             Port::Memcached(port) => Frontend::Memcached(Box::new(MemcachedFrontend::new(

@@ -213,6 +213,8 @@ pub struct Endpoint {
     pub is_secure: bool,
     /// The user that the client's certificate names, who may not exist.
     pub certified: Option<String>,
+    /// Whether the client has closed its end. Some of its input may still be unread.
+    pub has_hung_up: bool,
 }
 
 /// The connection that is being served.

@@ -62,6 +62,15 @@ fn a_query_waits_for_its_own_subject_and_ends_with_its_socket() {
 }
 
 #[test]
+fn a_query_ends_with_its_socket_although_another_request_follows() {
+    let (_cluster, [member]) = monitored(&[]);
+    let client = member.api.open(&"GET /v1/session/list?index=1 HTTP/1.1\r\n\r\n".repeat(2));
+    member.await_metric("blocking_queries", 1);
+    drop(client);
+    member.await_metric("blocking_queries", 0);
+}
+
+#[test]
 fn a_query_survives_an_election_and_continues_at_another_member() {
     let (mut cluster, members) = monitored::<3>(&["--quorum-timeout-ms=60000"]);
     let leader = cluster.leader();

@@ -131,14 +131,8 @@ impl Connection {
         let mut response = match self.advance(&mut current, host, client, shared, input, out) {
             Ok(Step::Done(response)) | Err(response) => response,
             Ok(Step::Wait(pause, timer)) => {
-                // A blocking query reads only to notice that its client has closed the socket.
-                let is_pipelined = current.exchange.is_some() && !input.is_empty();
                 (self.current, self.timer) = (Some(current), timer);
-                return Err(if is_pipelined && matches!(pause, Pause::NeedMore { .. }) {
-                    Pause::Replies
-                } else {
-                    pause
-                });
+                return Err(pause);
             }
         };
         let Current { route, request, body, keeps_alive, exchange, stamp, .. } = *current;

@@ -10,7 +10,7 @@ use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::{Command, ErrorCode, Op};
 
 use super::queue::{Queue, Reply};
-use crate::service::{ACCEPTED, Access, Client, Host, Pause};
+use crate::service::{ACCEPTED, Access, Client, Host, Pause, is_readable};
 
 /// The interval at which a request checks a condition that wakes no connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -26,11 +26,6 @@ pub struct Shared {
     pub responses: BTreeMap<(&'static str, &'static str, u16), u64>,
     /// Whether the node is shutting down.
     pub is_draining: bool,
-}
-
-/// Whether the state corresponds to a log index.
-pub fn is_readable(node: &Node) -> bool {
-    !node.machine().is_loading() && !node.machine().is_midway()
 }
 
 /// The state of a request after it has advanced.
@@ -295,7 +290,7 @@ impl Progress {
                 .waits
                 .must_wait(node.state(), subject, index, scope.client.id())
                 .then_some(index);
-            if unchanged.is_some() && !shared.is_draining {
+            if unchanged.is_some() && !shared.is_draining && !scope.client.endpoint.has_hung_up {
                 // The holder of a lock must learn that its member is cut off.
                 let barrier =
                     if has_leader || read.is_stale { Instant::NEVER } else { self.next_barrier };
@@ -305,7 +300,7 @@ impl Progress {
                     return self.confirm(scope);
                 }
                 if now < end {
-                    return Step::Wait(Pause::NeedMore { at_least: 1 }, end.min(barrier));
+                    return Step::Wait(Pause::Replies, end.min(barrier));
                 }
             }
         }
