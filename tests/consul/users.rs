@@ -116,6 +116,24 @@ fn key_patterns_limit_reads_listings_and_writes() {
 }
 
 #[test]
+fn a_transaction_that_writes_needs_the_permissions_for_its_reads() {
+    let (server, api) = node(&[]);
+    api.put("kv/secret", "v");
+    let mut admin = Resp::connect(server.address());
+    for (rules, statuses) in
+        [("~* +@write", [403; 3]), ("+get", [200, 200, 403]), ("+list", [200; 3])]
+    {
+        let app = add_user(&mut admin, &api, "app", rules);
+        let status = |verb| {
+            let operations = [("set", "k"), (verb, "secret")]
+                .map(|(verb, key)| json!({ "KV": { "Verb": verb, "Key": key } }));
+            app.call("PUT", "txn", json!(operations)).status
+        };
+        assert_eq!(["get", "get-or-empty", "get-tree"].map(status), statuses, "{rules}");
+    }
+}
+
+#[test]
 fn the_catalog_has_its_own_permission_and_its_keys_protect_a_session() {
     let (server, api) = node(&[]);
     let mut admin = Resp::connect(server.address());

@@ -156,6 +156,9 @@ impl Selector {
         if !self.permits_command(row, args) {
             return Err((Reason::Command, 0, row.name.as_bytes()));
         }
+        if row.about.role == Role::UsesKeysByVerb {
+            row.keys(args).try_for_each(|(at, _)| self.permits_read(args.rest(at - 1)))?;
+        }
         // `+backup` suffices alone. A category such as `+@admin` must not reveal further keys.
         let names_it = |rule: &str| rule.strip_prefix('+') == Some(row.name);
         if row.has(Flag::GrantedByName) && self.rules.iter().any(|rule| names_it(rule)) {
@@ -218,6 +221,17 @@ impl Selector {
     pub(super) fn read_patterns(&self) -> impl Iterator<Item = &[u8]> {
         let patterns = self.keys.iter().filter(|known| known.reads).map(|known| &*known.pattern);
         patterns.chain(self.all_keys.then_some(&b"*"[..]))
+    }
+
+    /// Requires `GET` or `LIST` for an operation that returns values, even beside a write.
+    fn permits_read(&self, operation: Arguments<'_>) -> Result<(), Obstacle<'static>> {
+        let name: &[u8] = match Verb::parse(operation.get(0)) {
+            Some(Verb::Get | Verb::GetOrEmpty) => b"get",
+            Some(Verb::GetTree) => b"list",
+            _ => return Ok(()),
+        };
+        let is_permitted = find(name, NEWEST).is_some_and(|it| self.permits_command(it, operation));
+        if is_permitted { Ok(()) } else { Err((Reason::Command, 1, name)) }
     }
 
     fn permits_verb(&self, verb: &[u8], key: &[u8]) -> bool {
