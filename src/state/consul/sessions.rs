@@ -1,6 +1,6 @@
 //! Creates, renews and ends sessions, and maintains the records of their locks.
 
-use kvorum_commands::acl::User;
+use kvorum_commands::acl::{DEFAULT, User};
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_commands::keyspace::KeyspaceMut;
 use kvorum_protocol::command::Call;
@@ -73,6 +73,8 @@ impl Writer<'_, '_> {
                     );
                 }
             }
+        } else if user != DEFAULT.as_bytes() {
+            return Err("NOPERM the user has been deleted".into());
         }
         self.end_session(&session);
         Ok(())

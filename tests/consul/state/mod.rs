@@ -83,13 +83,28 @@ fn random_entries_keep_the_invariants_and_replay_from_snapshots() {
     }
 }
 
-#[test]
-fn the_lock_records_of_deleted_keys_do_not_accumulate() {
-    const HELD: usize = 200;
+/// Returns a replica that has the session `s`.
+fn with_session() -> Replica {
     let mut replica = Replica::at_version(NEWEST);
     let session = Session { id: "s".into(), ..Session::default() }.encode_to_vec();
     let create = Call::encode_consul(&[b"CONSUL", b"CREATE", &session, b"127.0.0.1"]);
     replica.apply(Op::Call(Call::trusted(&create)));
+    replica
+}
+
+/// A request that is retried after its user's deletion goes on as `default`, with the former name.
+#[test]
+fn a_deleted_user_destroys_no_session() {
+    let (mut replica, destroy) =
+        (with_session(), Call::encode_consul(&[b"CONSUL", b"DESTROY", b"s", b"deleted"]));
+    replica.apply(Op::Call(Call::trusted(&destroy)));
+    assert!(replica.state.store.registry.session("s").is_some());
+}
+
+#[test]
+fn the_lock_records_of_deleted_keys_do_not_accumulate() {
+    const HELD: usize = 200;
+    let mut replica = with_session();
     for number in 0..10 * HELD {
         let key = format!("services/{number:04}/leader-lock");
         replica.call(&format!("CONSUL TXN lock {key} v 0 0 s"));
