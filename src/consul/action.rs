@@ -107,6 +107,15 @@ fn watch(key: &str, is_whole_key: bool) -> kvorum_protocol::Request<'_> {
 }
 
 impl Need {
+    /// Returns its key or prefix.
+    #[must_use]
+    pub fn key(&self) -> Option<&str> {
+        match self {
+            Need::Catalog => None,
+            Need::Key(key) | Need::Tree(key) | Need::Listing(key) => Some(key),
+        }
+    }
+
     /// Returns a request of kvorum's own protocol that needs the same permission of a user.
     #[must_use]
     pub fn request<'a>(&'a self, rules: Option<&'a User>) -> kvorum_protocol::Request<'a> {

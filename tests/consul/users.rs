@@ -55,11 +55,19 @@ fn a_token_authenticates_one_request_and_appears_in_no_log() {
         [200, 401, 403]
     );
 
+    api.call(
+        "PUT",
+        "txn?token=app:s3cret:app",
+        json!([{ "KV": { "Verb": "get", "Key": "private" } }]),
+    );
     let denials = ask(&mut admin, "ACL LOG");
     let (log, audit) = (server.terminate().stderr, std::fs::read_to_string(audit).unwrap());
-    for words in
-        [["app", "token", "DENIED"], ["app", "other", "DENIED"], ["default", "other", "consul"]]
-    {
+    for words in [
+        ["app", "token", "DENIED"],
+        ["app", "other", "DENIED"],
+        ["txn", "private", "DENIED"],
+        ["default", "other", "consul"],
+    ] {
         assert!(audit.lines().any(|line| words.iter().all(|it| line.contains(it))), "{audit}");
     }
     for text in [denials, log, audit] {

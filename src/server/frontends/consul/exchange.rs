@@ -82,8 +82,11 @@ impl Scope<'_, '_, '_> {
     }
 
     fn audit(&mut self, action: &Action, outcome: &str) {
-        let names = match action {
-            Action::Read(_) => vec![self.request.argument.as_bytes()],
+        let names: Vec<_> = match action {
+            Action::Read(read) => {
+                let keys = read.needs.iter().map(|it| it.key().unwrap_or(&self.request.argument));
+                keys.map(str::as_bytes).collect()
+            }
             Action::Write(write) => write.names.iter().map(String::as_bytes).collect(),
         };
         let name = if self.route.method == "DELETE" {
