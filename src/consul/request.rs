@@ -9,6 +9,9 @@ use crate::response::{Checked, Response};
 const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
+/// Bounds the memory of a waiting request, whose parameters may have only two bytes each.
+const PARAMETERS_MAX: usize = 256;
+
 /// A decoded request. It has no `Debug`, so that its token reaches no log.
 #[derive(Default)]
 pub struct Request {
@@ -31,6 +34,10 @@ impl Request {
     pub(crate) fn new(head: &kvorum_http::Request, argument: &str) -> Checked<Request> {
         let mut request = Request { argument: decode(argument)?, ..Request::default() };
         for pair in head.query.replace('+', " ").split('&').filter(|pair| !pair.is_empty()) {
+            if request.parameters.len() == PARAMETERS_MAX {
+                let cause = format!("the URL has more than {PARAMETERS_MAX} parameters");
+                return Err(Response::text(413, cause));
+            }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             request.parameters.push((decode(name)?, decode(value)?));
         }

@@ -78,6 +78,7 @@ fn bad_input_gets_an_error_closes_the_connection_and_changes_nothing() {
         (put(CHUNKED, "1\r\nv\r\nnonsense\r\n"), 400, "malformed"),
         (put(&format!("{CHUNKED}\r\nContent-Length: 5"), "0\r\n\r\n"), 400, "malformed"),
         (put(&format!("Cookie: {long}"), ""), 413, "16 KiB"),
+        (format!("GET /v1/kv/k?{} HTTP/1.0\r\n\r\n", "a&".repeat(257)), 413, "256 parameters"),
         (put("Content-Length: 1001\r\nExpect: 100-continue", ""), 413, "--value-bytes-max"),
         (put("Content-Length: 9999999999", &long.repeat(50)), 413, "--value-bytes-max"),
         (put(CHUNKED, &format!("ffffffff\r\n{long}")), 413, "--value-bytes-max"),
