@@ -7,6 +7,7 @@ mod clients;
 mod console;
 mod differential;
 mod dns;
+mod guarantees;
 mod harness;
 mod import;
 mod keys;
