@@ -140,6 +140,26 @@ fn the_largest_transaction_and_its_prefix_have_one_version() {
 }
 
 #[test]
+fn overlapping_trees_see_earlier_operations_with_and_without_an_index() {
+    let (_server, api, mut redis) = shared(&[]);
+    let operations = [
+        ("delete-tree", "a/1"),
+        ("set", "a/10"),
+        ("get-tree", "a/"),
+        ("delete-tree", "a/"),
+        ("get-tree", "a/"),
+        ("get-tree", "c"),
+    ];
+    for _ in 0..2 {
+        ask(&mut redis, "MSET a v a/1 v a/2 v b v c v");
+        let reply = api.put("txn", json!(operations.map(|(verb, key)| operation(verb, key))));
+        let keys = reply["Results"].as_array().unwrap().iter().map(|it| &it["KV"]["Key"]);
+        assert_eq!(keys.collect::<Vec<_>>(), ["a/10", "a/10", "a/2", "c"]);
+        assert_eq!(api.get("kv/?keys").json(), json!(["a", "b", "c"]));
+    }
+}
+
+#[test]
 fn a_plain_write_of_any_protocol_keeps_the_holder() {
     let (_server, api, mut redis) = shared(&[]);
     let holder = hold(&api, "lock", "");

@@ -3,9 +3,8 @@
 //! A transaction first computes its changes without touching the store, so a failure needs no
 //! rollback, and a transaction that only reads needs no entry.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_commands::keyspace::{Attributes, KeyspaceMut};
@@ -69,10 +68,7 @@ impl<'s> Keys<'s> {
         mut each: impl FnMut(&'s str, &'s Item) -> ControlFlow<()>,
     ) {
         self.store.database(self.db_index).range(prefix.as_bytes(), after, |item| {
-            match str::from_utf8(item.key()) {
-                Ok(key) if item.is_string() => each(key, item),
-                _ => ControlFlow::Continue(()),
-            }
+            name_of(item).map_or(ControlFlow::Continue(()), |key| each(key, item))
         });
     }
 
@@ -105,11 +101,17 @@ impl<'s> Keys<'s> {
     }
 
     fn draft<'o: 's>(self, operations: &'o [Operation<'o>]) -> Checked<Draft<'s, 'o>> {
-        let trees = operations.iter().filter(|it| it.verb.is_tree()).count();
-        check_limit("the number of operations on trees", trees, CONSUL_TREE_OPERATIONS_MAX)?;
+        let trees: Vec<_> =
+            operations.iter().filter(|it| it.verb.is_tree()).map(|it| it.key.as_bytes()).collect();
+        check_limit("the number of operations on trees", trees.len(), CONSUL_TREE_OPERATIONS_MAX)?;
+        let (has_trees, mut names) = (!trees.is_empty(), Vec::new());
+        self.store
+            .database(self.db_index)
+            .each_with_prefixes(trees, |it| names.extend(name_of(it)));
         let mut draft = Draft {
             keys: self,
             changes: BTreeMap::new(),
+            names: has_trees.then(|| names.into_iter().collect()),
             outcome: Outcome::default(),
             result_bytes: 0,
         };
@@ -132,6 +134,11 @@ impl<'s> Keys<'s> {
     }
 }
 
+/// Returns the key of an item, unless Consul's clients cannot see it.
+fn name_of(item: &Item) -> Option<&str> {
+    str::from_utf8(item.key()).ok().filter(|_| item.is_string())
+}
+
 /// The value and the metadata of a key.
 type Contents<'v> = (&'v [u8], Facts);
 
@@ -139,7 +146,9 @@ type Contents<'v> = (&'v [u8], Facts);
 struct Draft<'s, 'o> {
     keys: Keys<'s>,
     /// `None` for a deleted key.
-    changes: BTreeMap<Cow<'o, str>, Option<Contents<'o>>>,
+    changes: BTreeMap<&'s str, Option<Contents<'o>>>,
+    /// Includes the keys that its operations on trees would find now, if it has such operations.
+    names: Option<BTreeSet<&'s str>>,
     outcome: Outcome,
     result_bytes: usize,
 }
@@ -158,20 +167,19 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
         self.changes.get(key).cloned().unwrap_or_else(stored)
     }
 
-    /// Returns the keys with a prefix that are stored or changed, in order.
-    fn names(&self, prefix: &str) -> Vec<String> {
-        let changed = self.changes.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        let mut names: Vec<_> = changed
-            .map(|(key, _)| key.to_string())
-            .take_while(|key| key.starts_with(prefix))
-            .collect();
-        self.keys.range(prefix, None, |key, _| {
-            names.push(key.to_owned());
-            ControlFlow::Continue(())
-        });
-        names.sort();
-        names.dedup();
-        names
+    /// Returns those of `names` that have a prefix.
+    fn tree(&self, prefix: &'s str) -> Vec<&'s str> {
+        let later = self.names.iter().flat_map(|names| names.range(prefix..));
+        later.copied().take_while(|key| key.starts_with(prefix)).collect()
+    }
+
+    fn change(&mut self, key: &'s str, contents: Option<Contents<'o>>) {
+        match &mut self.names {
+            Some(names) if contents.is_some() => _ = names.insert(key),
+            Some(names) => _ = names.remove(key),
+            None => {}
+        }
+        self.changes.insert(key, contents);
     }
 
     fn add_result(&mut self, key: &str, (value, facts): Contents<'_>) {
@@ -189,15 +197,13 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
                 return self.write(operation, found);
             }
             Verb::Delete | Verb::DeleteCas => {
-                self.changes.extend(found.map(|_| (key.into(), None)))
+                found.into_iter().for_each(|_| self.change(key, None))
             }
-            Verb::DeleteTree => {
-                self.changes.extend(self.names(key).into_iter().map(|key| (key.into(), None)))
-            }
+            Verb::DeleteTree => self.tree(key).into_iter().for_each(|key| self.change(key, None)),
             Verb::Get | Verb::GetOrEmpty => self.add_result(key, found.unwrap_or_default()),
             Verb::GetTree => {
-                for key in self.names(key) {
-                    self.get(&key).into_iter().for_each(|found| self.add_result(&key, found));
+                for key in self.tree(key) {
+                    self.get(key).into_iter().for_each(|found| self.add_result(key, found));
                 }
             }
             Verb::CheckIndex | Verb::CheckSession => {
@@ -278,7 +284,7 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
         let is_temporary = item.is_some_and(|it| it.deadline().is_some() || it.lease().is_some());
         if is_temporary || found.is_none_or(|old| (old.0, &old.1) != (value, &facts)) {
             facts.modified = version;
-            self.changes.insert(Cow::Borrowed(key), Some((value, facts.clone())));
+            self.change(key, Some((value, facts.clone())));
         }
         self.add_result(key, (&[], facts));
         Ok(())
@@ -292,6 +298,7 @@ impl Writer<'_, '_> {
             .ok_or("ERR invalid database")?;
         let Draft { changes, outcome, .. } =
             Keys::new(self.keys.store, db_index)?.draft(operations)?;
+        let changes: Vec<_> = changes.into_iter().map(|(key, it)| (key.to_owned(), it)).collect();
         for (key, contents) in changes {
             let name = key.as_bytes();
             // A key that is deleted and written again is a new key.
@@ -313,14 +320,7 @@ impl Writer<'_, '_> {
             let delay = self.registry().lock(db_index, &key).map(|lock| lock.delayed_until_ms);
             if count > 0 || delay.is_some() {
                 let (db_index, delayed_until_ms) = (db_index.into(), delay.unwrap_or(0));
-                self.put_lock(Lock {
-                    db_index,
-                    key: key.into(),
-                    created,
-                    count,
-                    session,
-                    delayed_until_ms,
-                });
+                self.put_lock(Lock { db_index, key, created, count, session, delayed_until_ms });
             }
         }
         Ok(outcome)

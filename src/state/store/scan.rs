@@ -160,6 +160,32 @@ impl<'a> DatabaseView<'a> {
         let _ = items.into_iter().try_for_each(each);
     }
 
+    /// Calls `each`, in any order, with the items whose keys have one of some prefixes. Without an
+    /// index, a single scan serves all prefixes.
+    pub(crate) fn each_with_prefixes(
+        self,
+        mut prefixes: Vec<&[u8]>,
+        mut each: impl FnMut(&'a Item),
+    ) {
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|prefix, earlier| prefix.starts_with(earlier));
+        if prefixes.len() > 1 && self.store.orders.complete(self.index).is_none() {
+            self.store.orders.request(self.index);
+            return self.each(|item| {
+                let before = &prefixes[..prefixes.partition_point(|it| *it <= item.key())];
+                if before.last().is_some_and(|prefix| item.key().starts_with(prefix)) {
+                    each(item);
+                }
+            });
+        }
+        for prefix in prefixes {
+            self.range(prefix, None, |item| {
+                each(item);
+                ControlFlow::Continue(())
+            });
+        }
+    }
+
     fn contains(self, item: &Item) -> bool {
         item.database() == self.index
             && self.store.exists(item)
