@@ -59,6 +59,8 @@ impl Timer {
 /// Changes the registry for one entry.
 struct Writer<'w, 'a> {
     keys: &'w mut KeyspaceWriter<'a>,
+    /// The last node of which all instances are announced.
+    announced: Option<String>,
 }
 
 fn decode<M: Message + Default>(bytes: &[u8]) -> Checked<M> {
@@ -89,7 +91,7 @@ fn copies<'r, T: Kind>(records: impl Iterator<Item = Versioned<&'r T>>) -> Vec<T
 impl KeyspaceWriter<'_> {
     /// Applies a write, and returns its encoded result.
     pub(crate) fn write_consul(&mut self, write: Write<'_>) -> Checked<Vec<u8>> {
-        let (mut writer, text) = (Writer { keys: self }, String::from_utf8_lossy);
+        let (mut writer, text) = (Writer { keys: self, announced: None }, String::from_utf8_lossy);
         match write {
             Write::Transaction(operations) => {
                 return Ok(writer.transact(operations)?.encode_to_vec());
@@ -109,7 +111,7 @@ impl KeyspaceWriter<'_> {
     pub(crate) fn expire_consul_timer(&mut self, key: &[u8]) {
         self.store.remove(LEASES, key);
         let Some([timer, name @ ..]) = key.strip_prefix(CONSUL_TIMER) else { return };
-        let mut writer = Writer { keys: self };
+        let mut writer = Writer { keys: self, announced: None };
         match writer.registry().record(&String::from_utf8_lossy(name)).cloned() {
             Some(Record::Session(session)) => writer.end_session(&session),
             Some(Record::Check(check)) if *timer == Timer::Ttl as u8 => writer.expire_check(check),
@@ -188,6 +190,9 @@ impl Writer<'_, '_> {
 
     /// Announces one instance, or without an id all instances of the node.
     fn announce_instances(&mut self, node: &str, id: &str) {
+        if id.is_empty() && self.announced.replace(node.to_owned()).is_some_and(|it| it == node) {
+            return;
+        }
         let names = |it: Versioned<&Service>| (it.name.clone(), it.id.clone());
         let instances: Vec<_> = match id {
             "" => self.registry().on(node).map(names).collect(),

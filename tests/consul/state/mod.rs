@@ -5,7 +5,9 @@ pub mod workload;
 use std::collections::BTreeSet;
 
 use kvorum::core::state::State;
-use kvorum::core::state::consul::{Check, Kind, Lock, SERF_HEALTH, Service, Session, Status};
+use kvorum::core::state::consul::{
+    Check, Kind, Lock, Registration, SERF_HEALTH, Service, Session, Status,
+};
 use kvorum::core::state::store::leases::CONSUL_TIMER;
 use kvorum::disk::FileDisk;
 use kvorum::snapshot::{Downgrade, verify_backup};
@@ -114,6 +116,27 @@ fn the_lock_records_of_deleted_keys_do_not_accumulate() {
     }
     let records = replica.state.store.registry.all::<Lock>().count();
     assert!((HELD..2 * HELD).contains(&records), "{records}");
+}
+
+#[test]
+fn the_checks_of_a_node_announce_its_instances_once() {
+    let mut replica = Replica::at_version(NEWEST);
+    let mut register = |service, checks| {
+        let message =
+            Registration { caller: "127.0.0.1".into(), service, checks, ..Registration::default() };
+        let (before, call) = (
+            replica.state.store.applied(),
+            Call::encode_consul(&[b"CATALOG", b"REGISTER", &message.encode_to_vec()]),
+        );
+        replica.apply(Op::Call(Call::trusted(&call)));
+        replica.state.store.registry.changes_after(before).unwrap().count()
+    };
+    let ids = || (0..50).map(|id| id.to_string());
+    for id in ids() {
+        register(Some(Service { id, name: "web".into(), ..Service::default() }), Vec::new());
+    }
+    let changes = register(None, ids().map(|id| Check { id, ..Check::default() }).collect());
+    assert!((100..110).contains(&changes), "{changes}");
 }
 
 #[test]
