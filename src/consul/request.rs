@@ -22,7 +22,7 @@ pub struct Request {
     /// The body, as far as it has arrived.
     pub body: Vec<u8>,
     pub(crate) is_from_patroni: bool,
-    parameters: Vec<(String, String)>,
+    pub(crate) parameters: Vec<(String, String)>,
 }
 
 fn decode(text: &str) -> Checked<String> {

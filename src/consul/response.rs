@@ -19,7 +19,7 @@ macro_rules! object {
 pub(crate) use object;
 
 /// A response that is not encoded yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Response {
     /// The HTTP status.
     pub status: u16,

@@ -186,6 +186,13 @@ impl Waits {
         true
     }
 
+    /// Whether the subject of a query is known to have no change after an entry.
+    pub fn is_unchanged(&mut self, state: &State, subject: &Subject, after: LogIndex) -> bool {
+        let is_current = self.followed == state.store.applied() && !self.is_searching();
+        let (table, name) = self.table(subject);
+        is_current && table.get(name).is_some_and(|it| it.since.max(it.changed) <= after.0)
+    }
+
     /// Ends the query of a connection.
     pub fn leave(&mut self, subject: &Subject, connection: u64) {
         let is_full = self.bytes > BYTES_SOFT;

@@ -163,6 +163,19 @@ impl Route {
         self.path.starts_with("status/")
     }
 
+    /// Returns a text that two GETs share only if the same state gives them the same response.
+    #[must_use]
+    pub fn variant(&self, Context { request, user, rules, .. }: &Context<'_>) -> Option<String> {
+        let parameters = request
+            .parameters
+            .iter()
+            .filter(|(name, _)| !["index", "wait", "token"].contains(&name.as_str()));
+        let inputs =
+            (self.path, &request.argument, Vec::from_iter(parameters), rules.map(|_| user));
+        // These routes also depend on the client's node.
+        (!self.path.starts_with("agent/")).then(|| format!("{inputs:?}"))
+    }
+
     /// Checks the length of a body, or of the part that has arrived.
     ///
     /// # Errors

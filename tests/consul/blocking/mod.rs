@@ -71,6 +71,30 @@ fn a_query_ends_with_its_socket_although_another_request_follows() {
 }
 
 #[test]
+fn a_long_response_is_shared_only_for_the_same_query_state_and_permissions() {
+    let (cluster, [member]) = monitored(&[]);
+    let (api, mut admin) = (&member.api, Resp::connect(cluster.address(1)));
+    ask(&mut admin, "MSET p/b v p/c v");
+    ask(&mut admin, "ACL SETUSER app on nopass ~p/a* ~p/b* +@all");
+    let paths = [
+        "kv/p?recurse",
+        "kv/p?recurse",
+        "kv/p?keys",
+        "kv/p/a?recurse",
+        "kv/p?recurse&token=app:any",
+    ];
+    for letter in ["x", "y"] {
+        let queries = member.block(paths);
+        api.put("kv/p/a", letter.repeat(10_000));
+        for (path, mut query) in paths.into_iter().zip(queries) {
+            assert_eq!(query.answer().unwrap().body, api.get(path).body, "{path}");
+        }
+    }
+    ask(&mut admin, "ACL SETUSER app resetkeys ~p/a*");
+    assert_eq!(api.get("kv/p?recurse&token=app:any&index=1").body, api.get("kv/p/a").body);
+}
+
+#[test]
 fn a_query_survives_an_election_and_continues_at_another_member() {
     let (mut cluster, members) = monitored::<3>(&["--quorum-timeout-ms=60000"]);
     let leader = cluster.leader();

@@ -69,6 +69,7 @@ fn run(mut workload: Workload) {
         Client { id, query, subject, index: 1, body, may_return: false, member: None }
     });
     let mut clients: Vec<_> = clients.collect();
+    let mut earlier = Vec::new();
     for _ in 0..800 {
         let (entry, rng) = (workload.step(&mut replicas), &mut workload.rng);
         let bodies = QUERIES.map(|path| read(&replicas[COMPLETE].state, path).1);
@@ -87,7 +88,13 @@ fn run(mut workload: Workload) {
         // Only one member ends its turn, so a turn can have several entries.
         let member = rng.random_range(0..2);
         let (waits, state) = (&mut members[member], &replicas[member].state);
+        earlier.push((state.store.applied(), bodies.clone()));
         let woken = follow(waits, state);
+        for Client { subject, query, .. } in &clients {
+            let (applied, old) =
+                &earlier[rng.random_range(earlier.len().saturating_sub(10)..earlier.len())];
+            assert!(old[*query] == bodies[*query] || !waits.is_unchanged(state, subject, *applied));
+        }
         for client in
             clients.iter_mut().filter(|it| it.member == Some(member) && woken.contains(&it.id))
         {

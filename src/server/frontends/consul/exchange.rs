@@ -5,10 +5,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kvorum_commands::AuditClass;
-use kvorum_consul::{Action, Context, Read, Request, Response, Route, Settings, Waits, Write};
+use kvorum_consul::{
+    Action, Context, Read, Request, Response, Route, Settings, Subject, Waits, Write,
+};
 use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::{Command, ErrorCode, Op};
 
+use super::cache::Cache;
 use super::queue::{Queue, Reply};
 use crate::service::{ACCEPTED, Access, Client, Host, Pause, is_readable};
 
@@ -20,6 +23,7 @@ pub struct Shared {
     pub settings: Settings,
     pub queue: Queue,
     pub waits: Waits,
+    pub cache: Cache,
     /// The number of blocking queries that wait.
     pub blocked: usize,
     /// The number of responses, by method, route and status.
@@ -101,6 +105,28 @@ impl Scope<'_, '_, '_> {
             &names,
             outcome,
         );
+    }
+
+    /// Returns the response of a read, which blocking queries share until their subject changes.
+    fn render(&mut self, read: &Read) -> Response {
+        let node = self.host.node();
+        // An expired key is hidden before the history shows its removal.
+        let is_followed =
+            |it: &&Subject| matches!(it, Subject::Topic(_)) || node.machine().has_reported_expiry();
+        let subject = read.blocking.and(read.subject.as_ref()).filter(is_followed);
+        let Some((subject, variant)) =
+            subject.and_then(|it| Some((it, self.route.variant(&self.context())?)))
+        else {
+            return read.run(&self.context());
+        };
+        if let Some((applied, response)) = self.shared.cache.get(&variant)
+            && self.shared.waits.is_unchanged(node.state(), subject, *applied)
+        {
+            return response.clone();
+        }
+        let response = read.run(&self.context());
+        self.shared.cache.insert(variant, node.applied(), &response);
+        response
     }
 
     fn quorum_deadline(&self) -> Instant {
@@ -308,8 +334,9 @@ impl Progress {
             }
         }
         let index = read.subject.as_ref().map(|it| shared.waits.index(node.state(), it, unchanged));
-        let mut response = read.run(&scope.context());
-        response.index = Some((index.unwrap_or(node.applied().0.max(1)), has_leader));
+        let index = index.unwrap_or(node.applied().0.max(1));
+        let mut response = scope.render(read);
+        response.index = Some((index, has_leader));
         Step::Done(response)
     }
 }

@@ -2,8 +2,10 @@
 //!
 //! A `connection` frames requests, and executes one at a time as an `exchange`, for the user that
 //! `credentials` finds. [`Consul`] holds what the connections share: the `queue` of requests in the
-//! core, the blocking queries and the timers. It also runs the HTTP and TCP `checks`.
+//! core, the blocking queries with their `cache`, and the timers. It also runs the HTTP and TCP
+//! `checks`.
 
+mod cache;
 mod checks;
 mod connection;
 mod credentials;

@@ -9,6 +9,7 @@ use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::ErrorCode;
 use kvorum_state::consul::{self, Check, Session, Status};
 
+use super::cache::Cache;
 use super::checks::Checks;
 use super::connection::Connection;
 use super::exchange::Shared;
@@ -42,6 +43,7 @@ impl Consul {
                 settings,
                 queue,
                 waits,
+                cache: Cache::default(),
                 blocked: 0,
                 responses: BTreeMap::new(),
                 is_draining: false,
@@ -131,6 +133,7 @@ impl Service for Consul {
     }
 
     fn on_users_changed(&mut self) {
+        self.shared.cache.clear();
         self.wake_all();
     }
 
@@ -149,6 +152,7 @@ impl Service for Consul {
         if now >= self.sweep_at {
             self.sweep_at = now.after(SWEEP_INTERVAL);
             self.shared.waits.sweep();
+            self.shared.cache.clear();
         }
     }
 
@@ -171,7 +175,7 @@ impl Service for Consul {
 
     fn report(&self, node: &Node, report: &mut ServiceReport) {
         self.checks.report(report);
-        report.watch_bytes += self.shared.waits.bytes();
+        report.watch_bytes += self.shared.waits.bytes() + self.shared.cache.bytes();
         for ((method, route, status), count) in &self.shared.responses {
             let labels = format!(
                 "method=\"{method}\",route=\"{}\",code=\"{status}\"",
