@@ -66,6 +66,19 @@ fn an_expired_check_passes_a_lock_on_at_any_member() {
 }
 
 #[test]
+fn a_member_with_another_database_serves_no_keys() {
+    let (mut cluster, [one, _, three]) = cluster(&[]);
+    cluster.terminate(3);
+    cluster.start_node_with(3, &["--consul-listen", &three.address, "--consul-database=1"]);
+    until("it refuses", || three.get("kv/lock").body.contains("--consul-database 1").then_some(()));
+    until("the others agree", || (one.get("kv/lock").status == 404).then_some(()));
+    assert_eq!(
+        three.call("PUT", &format!("kv/lock?acquire={}", three.session("")), "").status,
+        500
+    );
+}
+
+#[test]
 fn only_the_end_of_a_session_leaves_a_lock_delay() {
     let (_server, api) = node(&[]);
     let next = api.session("");

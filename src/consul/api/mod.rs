@@ -163,6 +163,12 @@ impl Route {
         self.path.starts_with("status/")
     }
 
+    /// Whether it reads or writes keys.
+    #[must_use]
+    pub fn uses_keys(&self) -> bool {
+        matches!(self.path, "kv/" | "txn")
+    }
+
     /// Returns a text that two GETs share only if the same state gives them the same response.
     #[must_use]
     pub fn variant(&self, Context { request, user, rules, .. }: &Context<'_>) -> Option<String> {

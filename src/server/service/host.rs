@@ -161,6 +161,14 @@ impl<'a> Host<'a> {
         discovery::runs_consul_checks(self.turn.directory())
     }
 
+    /// Returns `--consul-database` of each other member that has a Consul port.
+    pub fn other_consul_databases(&self) -> impl Iterator<Item = u8> {
+        let members =
+            self.node().members().members().iter().filter(|it| it.id != self.node().config().id);
+        members
+            .filter_map(|it| discovery::Addresses::of(self.turn.directory(), it.id).consul_database)
+    }
+
     /// See [`discovery::full_members`].
     pub fn full_members(&self) -> impl Iterator<Item = NodeId> {
         discovery::full_members(self.turn.directory())

@@ -9,6 +9,7 @@ use kvorum_consul::{
     Action, Context, Read, Request, Response, Route, Settings, Subject, Waits, Write,
 };
 use kvorum_core::{Instant, Node, Refusal};
+use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, ErrorCode, Op};
 
 use super::cache::Cache;
@@ -28,6 +29,8 @@ pub struct Shared {
     pub blocked: usize,
     /// The number of responses, by method, route and status.
     pub responses: BTreeMap<(&'static str, &'static str, u16), u64>,
+    /// The fingerprint of the members' records when they last confirmed this node's database.
+    pub agreed_records: Option<u64>,
     /// Whether the node is shutting down.
     pub is_draining: bool,
 }
@@ -64,6 +67,24 @@ impl Scope<'_, '_, '_> {
             leader: node.leader(),
             random: rand::random,
         }
+    }
+
+    /// Requires the database that most Consul ports serve. In two databases, a lock would have two
+    /// holders.
+    fn check_database(&mut self) -> Result<(), Response> {
+        let records = Some(self.host.node().store().databases.fingerprint(SETTINGS));
+        let own = self.shared.settings.database;
+        let vote = |database| if database == own { 1 } else { -1 };
+        if self.shared.agreed_records != records
+            && self.host.other_consul_databases().map(vote).sum::<i32>() < 0
+        {
+            let cause = format!(
+                "other nodes do not have --consul-database {own}; use the same value on all nodes"
+            );
+            return Err(Response::text(500, cause));
+        }
+        self.shared.agreed_records = records;
+        Ok(())
     }
 
     fn authorize(&mut self, action: &Action) -> Result<(), Response> {
@@ -183,6 +204,9 @@ struct Progress {
 impl Exchange {
     /// Plans and authorizes a request.
     pub fn new(scope: &mut Scope<'_, '_, '_>) -> Result<Exchange, Response> {
+        if scope.route.uses_keys() {
+            scope.check_database()?;
+        }
         let action = scope.route.plan(&scope.context())?;
         let authorized = scope.authorize(&action);
         if scope.host.has_audit_log() {

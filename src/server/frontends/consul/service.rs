@@ -46,6 +46,7 @@ impl Consul {
                 cache: Cache::default(),
                 blocked: 0,
                 responses: BTreeMap::new(),
+                agreed_records: None,
                 is_draining: false,
             },
             checks: Checks::default(),
