@@ -40,7 +40,7 @@ fn a_token_authenticates_one_request_and_appears_in_no_log() {
         ("app", "X-Consul-Token: app:s3cret:app", 200, "true"),
         ("app", "Accept: */*", 403, "USER:PASSWORD"),
         ("other", "X-Consul-Token: s3cret:default", 200, "true"),
-        ("other", "Authorization: Bearer app:s3cret:app", 403, "Permission denied"),
+        ("other", "Authorization: Bearer app:s3cret:app", 403, "this use of \"other\""),
         ("app", "Authorization: Bearer app:s3cret:app", 200, "true"),
         ("app?token=app%3As3cret:app", "Accept: */*", 200, "true"),
         ("app?token=app:s3cret", "Accept: */*", 403, "ACL not found"),

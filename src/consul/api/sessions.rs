@@ -49,7 +49,7 @@ pub fn create(context: &Context<'_>) -> Checked<Action> {
     else {
         return Err(Response::text(
             500,
-            format!("Invalid Session TTL '{ttl}', must be between [1s=24h0m0s]"),
+            format!("Invalid Session TTL '{ttl}', must be between [1s=24h0m0s] and have a unit"),
         ));
     };
     let session = Session {

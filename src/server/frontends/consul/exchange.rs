@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kvorum_commands::AuditClass;
+use kvorum_commands::acl::{Denial, Reason};
 use kvorum_consul::{
     Action, Context, Read, Request, Response, Route, Settings, Subject, Waits, Write,
 };
@@ -92,7 +93,10 @@ impl Scope<'_, '_, '_> {
         let mut check = |request| match self.client.authorize(self.host, access, &request) {
             true => Ok(()),
             false => Err(Response::denied(
-                &access.denial_of(&request).map(|it| it.to_string()).unwrap_or_default(),
+                &access
+                    .denial_of(&request)
+                    .map(|it| explain(access.user(), &it))
+                    .unwrap_or_default(),
             )),
         };
         match action {
@@ -156,6 +160,14 @@ impl Scope<'_, '_, '_> {
 
     fn poll(&self) -> Step {
         Step::Wait(Pause::Replies, self.host.now().after(POLL_INTERVAL))
+    }
+}
+
+fn explain(user: &str, denial: &Denial) -> String {
+    let object = String::from_utf8_lossy(&denial.object);
+    match denial.reason {
+        Reason::Command => format!("user {user} needs the ACL rule +{object}"),
+        _ => format!("the key patterns of user {user} do not permit this use of {object:?}"),
     }
 }
 
