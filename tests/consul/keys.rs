@@ -79,6 +79,18 @@ fn a_member_with_another_database_serves_no_keys() {
 }
 
 #[test]
+fn a_session_does_not_take_another_hosts_check_for_its_removed_one() {
+    let (_server, api) = node(&[]);
+    for host in [1, 2] {
+        api.on_host(host)
+            .put("agent/check/register", json!({ "Name": "c", "TTL": "1h", "Status": "passing" }));
+    }
+    api.put("agent/check/deregister/c", "");
+    let refusal = api.call("PUT", "session/create", json!({ "Checks": ["c"] }));
+    assert!(refusal.body.contains("Missing check"), "{refusal:?}");
+}
+
+#[test]
 fn only_the_end_of_a_session_leaves_a_lock_delay() {
     let (_server, api) = node(&[]);
     let next = api.session("");

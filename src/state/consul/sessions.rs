@@ -8,6 +8,7 @@ use kvorum_protocol::limits::USERS;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::Args;
 
+use super::tombstones::resolve_check;
 use super::{Checked, SERF_HEALTH, Timer, Writer, check_names, copies};
 use crate::store::registry::{Check, Kind, Link, Lock, Session, Status};
 
@@ -30,7 +31,7 @@ impl Writer<'_, '_> {
         for check in &mut session.checks {
             let (node, id) = (&session.node, &check.id);
             let found = match *node == own && id != SERF_HEALTH {
-                true => registry.find_check(node, id),
+                true => resolve_check(self.keys.store, node, id),
                 false => registry.get::<Check>(node, id),
             };
             if found.is_none() && id != SERF_HEALTH {
