@@ -73,7 +73,8 @@ struct State {
     received_at: Instant,
     sent_at_last_receive: u64,
     pinged_at: Option<Instant>,
-    ping_timeout: Duration,
+    /// No PING times out before this time.
+    hashing_until: Instant,
     used_at: Instant,
     news: Option<Reply>,
     /// A reusable list of threads to wake.
@@ -396,7 +397,7 @@ impl State {
             received_at: now,
             sent_at_last_receive: 0,
             pinged_at: None,
-            ping_timeout: PING_TIMEOUT,
+            hashing_until: now,
             used_at: now,
             news: None,
             to_wake: Vec::new(),
@@ -413,12 +414,11 @@ impl State {
     fn put(&mut self, head: RequestHead, request: &Request<'_>, by: Wanted, now: Instant) -> u32 {
         if !self.waiting.is_expecting() {
             self.mark_alive(now);
-            self.ping_timeout = PING_TIMEOUT;
         }
         if let Request::Write(Command { op: Op::Call(call), .. }) = request
             && call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"ACL"))
         {
-            self.ping_timeout = HASHING_TIMEOUT;
+            self.hashing_until = now + HASHING_TIMEOUT;
         }
         let id = self.waiting.add(by);
         let before = self.output.len();
@@ -480,7 +480,7 @@ impl State {
         let more = TIMEOUT_PER_BYTE * u32::try_from(on_the_way).unwrap_or(u32::MAX);
         match self.pinged_at {
             None => self.received_at + PING_AFTER + more,
-            Some(at) => at + self.ping_timeout + more,
+            Some(at) => self.hashing_until.max(at + PING_TIMEOUT + more),
         }
     }
 
@@ -570,11 +570,6 @@ mod tests {
         thread::park_timeout(PATIENCE);
         assert!(now.elapsed() < PATIENCE, "nobody has woken it");
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn a_server_that_hashes_a_password_may_be_silent_for_longer() {
