@@ -74,7 +74,8 @@ impl MachineSettings {
                 1 => Ok(()),
                 _ => Err(format!(
                     "possible with --groups {groups}, because {protocol} clients cannot follow \
-                     redirects; use --groups 1, and scale with independent clusters"
+                     redirects; use --groups 1, after `kvorum export` and `kvorum import` if the \
+                     keys are already divided"
                 )),
             })?;
         }

@@ -51,6 +51,9 @@ const RELEASE_MAX: Duration = Duration::from_secs(1);
 /// A memory limit below this fraction of all earlier ones is taken for a mistake in the unit.
 const MEMORY_STEP_MAX: u64 = 8;
 
+/// The same bound for a store that has had no limit.
+const FIRST_MEMORY_MAX_MIN: u64 = 16 << 20;
+
 /// How a member finds its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
@@ -269,13 +272,14 @@ impl Layout {
     /// machines, which would evict most keys or refuse all writes.
     pub fn memory_refusal(&self, placement: &Placement) -> Option<String> {
         let own = self.settings.base.memory_bytes_max.filter(|_| placement.machines.len() > 1)?;
-        let lowest = placement.machines.iter().filter_map(|it| it.memory_max).min()?;
-        (own < lowest / MEMORY_STEP_MAX).then(|| {
+        let lowest = placement.machines.iter().filter_map(|it| it.memory_max).min();
+        let min = lowest.map_or(FIRST_MEMORY_MAX_MIN, |lowest| lowest / MEMORY_STEP_MAX);
+        (own < min).then(|| {
             format!(
-                "--memory-max is {}, and would also limit the machines that have {}; correct it, \
-                 or lower it by a factor of at most {MEMORY_STEP_MAX} with each restart",
+                "--memory-max is {}, and would also limit the other machines; correct it, or \
+                 lower it in steps, starting with at least {}",
                 size(own),
-                size(lowest)
+                size(min)
             )
         })
     }
