@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::{Event, LogIndex, What};
 use kvorum_state::State;
-use kvorum_state::consul::Change;
+use kvorum_state::consul::{Change, Keys};
 use kvorum_state::history::{Notification, Position, Step};
 
 /// The most entries that a search reads in one step.
@@ -114,8 +114,8 @@ impl Waits {
     fn own_index(&self, state: &State, subject: &Subject) -> Option<u64> {
         match subject {
             Subject::Key(key) => {
-                let item = state.store.item(state.metadata.db_index(self.database), key.as_bytes());
-                item.filter(|item| item.is_string()).map(|item| item.version().0)
+                let keys = Keys::new(&state.store, state.metadata.db_index(self.database)).ok()?;
+                keys.get(key).map(|item| keys.modify_index(item))
             }
             Subject::Prefix(_) => None,
             Subject::Topic(name) => Some(state.store.registry.index_of(name)),
@@ -184,6 +184,13 @@ impl Waits {
                 self.next_search.into_iter().chain(search).min_by_key(Position::delivered);
         }
         true
+    }
+
+    /// Whether the subject of a query is known to have no change after an entry.
+    pub fn is_unchanged(&mut self, state: &State, subject: &Subject, after: LogIndex) -> bool {
+        let is_current = self.followed == state.store.applied() && !self.is_searching();
+        let (table, name) = self.table(subject);
+        is_current && table.get(name).is_some_and(|it| it.since.max(it.changed) <= after.0)
     }
 
     /// Ends the query of a connection.

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kvorum_crash as crash;
 use kvorum_crash::{Suspect, inject_bug};
 use kvorum_protocol::{
-    Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term, batch,
+    Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Request, Term,
+    batch,
 };
 use kvorum_state::State;
 use kvorum_state::apply::{apply, for_each_entry};

@@ -66,6 +66,31 @@ fn an_expired_check_passes_a_lock_on_at_any_member() {
 }
 
 #[test]
+fn a_member_with_another_database_serves_no_keys() {
+    let (mut cluster, [one, _, three]) = cluster(&[]);
+    cluster.terminate(3);
+    cluster.start_node_with(3, &["--consul-listen", &three.address, "--consul-database=1"]);
+    until("it refuses", || three.get("kv/lock").body.contains("--consul-database 1").then_some(()));
+    until("the others agree", || (one.get("kv/lock").status == 404).then_some(()));
+    assert_eq!(
+        three.call("PUT", &format!("kv/lock?acquire={}", three.session("")), "").status,
+        500
+    );
+}
+
+#[test]
+fn a_session_does_not_take_another_hosts_check_for_its_removed_one() {
+    let (_server, api) = node(&[]);
+    for host in [1, 2] {
+        api.on_host(host)
+            .put("agent/check/register", json!({ "Name": "c", "TTL": "1h", "Status": "passing" }));
+    }
+    api.put("agent/check/deregister/c", "");
+    let refusal = api.call("PUT", "session/create", json!({ "Checks": ["c"] }));
+    assert!(refusal.body.contains("Missing check"), "{refusal:?}");
+}
+
+#[test]
 fn only_the_end_of_a_session_leaves_a_lock_delay() {
     let (_server, api) = node(&[]);
     let next = api.session("");
@@ -140,6 +165,26 @@ fn the_largest_transaction_and_its_prefix_have_one_version() {
 }
 
 #[test]
+fn overlapping_trees_see_earlier_operations_with_and_without_an_index() {
+    let (_server, api, mut redis) = shared(&[]);
+    let operations = [
+        ("delete-tree", "a/1"),
+        ("set", "a/10"),
+        ("get-tree", "a/"),
+        ("delete-tree", "a/"),
+        ("get-tree", "a/"),
+        ("get-tree", "c"),
+    ];
+    for _ in 0..2 {
+        ask(&mut redis, "MSET a v a/1 v a/2 v b v c v");
+        let reply = api.put("txn", json!(operations.map(|(verb, key)| operation(verb, key))));
+        let keys = reply["Results"].as_array().unwrap().iter().map(|it| &it["KV"]["Key"]);
+        assert_eq!(keys.collect::<Vec<_>>(), ["a/10", "a/10", "a/2", "c"]);
+        assert_eq!(api.get("kv/?keys").json(), json!(["a", "b", "c"]));
+    }
+}
+
+#[test]
 fn a_plain_write_of_any_protocol_keeps_the_holder() {
     let (_server, api, mut redis) = shared(&[]);
     let holder = hold(&api, "lock", "");
@@ -165,8 +210,7 @@ fn a_plain_write_of_any_protocol_keeps_the_holder() {
 #[test]
 fn a_lock_ends_with_its_key() {
     let (_server, api, mut redis) = shared(&[]);
-    let moves = ["RENAME lock other", "MOVE lock 1", "SWAPDB 0 2"];
-    for command in moves.into_iter().chain(["DEL lock", "PEXPIRE lock 1", "FLUSHALL"]) {
+    for command in ["RENAME lock other", "MOVE lock 1", "DEL lock", "PEXPIRE lock 1", "FLUSHALL"] {
         let first = hold(&api, "lock", json!({ "Behavior": "delete" }));
         ask(&mut redis, command);
         until(command, || entry(&api, "lock").is_null().then_some(()));
@@ -182,17 +226,49 @@ fn a_lock_ends_with_its_key() {
 }
 
 #[test]
-fn a_lock_moves_with_the_chosen_database() {
+fn a_lock_and_its_delay_stay_in_their_database_at_swapdb() {
     let (_server, api, mut redis) = shared(&["--consul-database=3"]);
-    let holder = hold(&api, "lock", json!({ "Behavior": "delete" }));
-    let mut run = |command| ask(&mut redis, command);
-    assert_eq!(["GET lock", "FLUSHDB", "SWAPDB 0 3"].map(&mut run), ["$-1", "+OK", "+OK"]);
-    assert_eq!(api.get("kv/?keys").body, "[]");
-    assert_eq!(["GET lock", "SWAPDB 0 3"].map(&mut run), ["$4 held", "+OK"]);
+    let holder = hold(&api, "lock", json!({ "Behavior": "delete", "LockDelay": "1m" }));
+    let (next, mut run) = (api.session(""), |command| ask(&mut redis, command));
+    assert_eq!(
+        ["MSET lock own new v", "SWAPDB 0 3", "GET lock"].map(&mut run),
+        ["+OK", "+OK", "$3 own"]
+    );
+    assert_eq!(api.get("kv/?keys").json(), json!(["lock", "new"]));
     assert_eq!(entry(&api, "lock")["Session"], holder);
-    run("SWAPDB 0 3");
+    assert!(run("EVAL return(redis.call('SWAPDB',0,3)) 0").contains("has locks"));
+
     destroy(&api, &holder);
-    assert_eq!(run("GET lock"), "$-1");
+    assert_eq!(["SWAPDB 0 3", "GET lock"].map(&mut run), ["+OK", "$3 own"]);
+    assert!(entry(&api, "lock").is_null() && !acquire(&api, "lock", &next));
+}
+
+#[test]
+fn swapdb_raises_the_index_of_each_key() {
+    let (_server, api, mut redis) = shared(&["--consul-database=1"]);
+    for line in ["MULTI", "MSET k new missing new", "SELECT 1", "SET k old", "EXEC"] {
+        ask(&mut redis, line);
+    }
+    let indexes = ["k", "missing"].map(|key| (key, api.get(&format!("kv/{key}")).index));
+    ask(&mut redis, "SWAPDB 0 1");
+    for (key, old) in indexes {
+        let new = api.get(&format!("kv/{key}?index={old}"));
+        assert!(new.index > old && new.json()[0]["ModifyIndex"] == new.index, "{new:?}");
+        assert_eq!(
+            [old, new.index].map(|it| api.put(&format!("kv/{key}?cas={it}"), "")),
+            [false, true]
+        );
+    }
+}
+
+#[test]
+fn a_session_and_the_command_lock_exclude_each_other() {
+    let (_server, api, mut redis) = shared(&[]);
+    let session = hold(&api, "first", "");
+    let is_queued = ["first", "second"]
+        .map(|key| ask(&mut redis, &format!("LOCK {key} 3600000 me")).ends_with(":0"));
+    assert_eq!(is_queued, [true, false]);
+    assert!(!acquire(&api, "second", &session));
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn a_token_authenticates_one_request_and_appears_in_no_log() {
         ("app", "X-Consul-Token: app:s3cret:app", 200, "true"),
         ("app", "Accept: */*", 403, "USER:PASSWORD"),
         ("other", "X-Consul-Token: s3cret:default", 200, "true"),
-        ("other", "Authorization: Bearer app:s3cret:app", 403, "Permission denied"),
+        ("other", "Authorization: Bearer app:s3cret:app", 403, "this use of \"other\""),
         ("app", "Authorization: Bearer app:s3cret:app", 200, "true"),
         ("app?token=app%3As3cret:app", "Accept: */*", 200, "true"),
         ("app?token=app:s3cret", "Accept: */*", 403, "ACL not found"),
@@ -55,11 +55,19 @@ fn a_token_authenticates_one_request_and_appears_in_no_log() {
         [200, 401, 403]
     );
 
+    api.call(
+        "PUT",
+        "txn?token=app:s3cret:app",
+        json!([{ "KV": { "Verb": "get", "Key": "private" } }]),
+    );
     let denials = ask(&mut admin, "ACL LOG");
     let (log, audit) = (server.terminate().stderr, std::fs::read_to_string(audit).unwrap());
-    for words in
-        [["app", "token", "DENIED"], ["app", "other", "DENIED"], ["default", "other", "consul"]]
-    {
+    for words in [
+        ["app", "token", "DENIED"],
+        ["app", "other", "DENIED"],
+        ["txn", "private", "DENIED"],
+        ["default", "other", "consul"],
+    ] {
         assert!(audit.lines().any(|line| words.iter().all(|it| line.contains(it))), "{audit}");
     }
     for text in [denials, log, audit] {
@@ -113,6 +121,24 @@ fn key_patterns_limit_reads_listings_and_writes() {
     }
     assert_eq!(app.call("DELETE", "kv/app/?recurse", "").json(), true);
     assert_eq!(api.get("kv/?keys").json(), json!(["apple", "private/a", "shared/a"]));
+}
+
+#[test]
+fn a_transaction_that_writes_needs_the_permissions_for_its_reads() {
+    let (server, api) = node(&[]);
+    api.put("kv/secret", "v");
+    let mut admin = Resp::connect(server.address());
+    for (rules, statuses) in
+        [("~* +@write", [403; 3]), ("+get", [200, 200, 403]), ("+list", [200; 3])]
+    {
+        let app = add_user(&mut admin, &api, "app", rules);
+        let status = |verb| {
+            let operations = [("set", "k"), (verb, "secret")]
+                .map(|(verb, key)| json!({ "KV": { "Verb": verb, "Key": key } }));
+            app.call("PUT", "txn", json!(operations)).status
+        };
+        assert_eq!(["get", "get-or-empty", "get-tree"].map(status), statuses, "{rules}");
+    }
 }
 
 #[test]

@@ -29,7 +29,7 @@ use crate::history::History;
 use crate::import::{is_holding, is_read_only};
 use crate::metadata::StateMetadata;
 use crate::settings;
-use crate::store::{Buffer, Fields, Item, KeyHash, PackedAttributes, Store};
+use crate::store::{Buffer, Fields, Item, KeyHash, PackedAttributes, Store, registry};
 
 pub use reader::KeyspaceReader;
 use reader::{Announced, announced_hash, found, next_random, shared};
@@ -539,7 +539,11 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         self.keep_locks([one, other].map(|database| self.metadata.db_index(database)));
         self.metadata.places.swap(usize::from(one), usize::from(other));
         for database in [one, other] {
-            self.store.note_replaced(self.metadata.db_index(database));
+            let db_index = self.metadata.db_index(database);
+            if self.metadata.rules().has_consul {
+                self.store.put(self.version, SETTINGS, &settings::swap_key(db_index), None, b"");
+            }
+            self.store.note_replaced(db_index);
             self.note(database, What::Replaced);
         }
     }
@@ -549,7 +553,9 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn has_locks(&self, database: u8) -> bool {
-        self.store.leases.locks_at(self.metadata.db_index(database)).next().is_some()
+        let db_index = self.metadata.db_index(database);
+        self.store.leases.locks_at(db_index).next().is_some()
+            || registry::locked_keys(self.store, db_index).next().is_some()
     }
 
     fn is_notified(&self, class: Class) -> bool {

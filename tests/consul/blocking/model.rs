@@ -38,9 +38,7 @@ impl Client {
         let is_exact = member == COMPLETE && !matches!(self.subject, Subject::Topic(_));
         assert!(self.may_return || !is_exact, "{self:?} returns without a change");
         let index = waits.index(state, &self.subject, None);
-        // SWAPDB can bring back an older version of a key.
-        let may_fall = matches!(self.subject, Subject::Key(_));
-        assert!(index > self.index || may_fall && index < self.index, "{self:?} gets {index}");
+        assert!(index > self.index, "{self:?} gets {index}");
         (self.index, self.body, self.may_return) = (index, bodies[self.query].clone(), false);
         self.leave(waits);
     }
@@ -71,6 +69,7 @@ fn run(mut workload: Workload) {
         Client { id, query, subject, index: 1, body, may_return: false, member: None }
     });
     let mut clients: Vec<_> = clients.collect();
+    let mut earlier = Vec::new();
     for _ in 0..800 {
         let (entry, rng) = (workload.step(&mut replicas), &mut workload.rng);
         let bodies = QUERIES.map(|path| read(&replicas[COMPLETE].state, path).1);
@@ -89,7 +88,13 @@ fn run(mut workload: Workload) {
         // Only one member ends its turn, so a turn can have several entries.
         let member = rng.random_range(0..2);
         let (waits, state) = (&mut members[member], &replicas[member].state);
+        earlier.push((state.store.applied(), bodies.clone()));
         let woken = follow(waits, state);
+        for Client { subject, query, .. } in &clients {
+            let (applied, old) =
+                &earlier[rng.random_range(earlier.len().saturating_sub(10)..earlier.len())];
+            assert!(old[*query] == bodies[*query] || !waits.is_unchanged(state, subject, *applied));
+        }
         for client in
             clients.iter_mut().filter(|it| it.member == Some(member) && woken.contains(&it.id))
         {

@@ -5,8 +5,12 @@ pub mod workload;
 use std::collections::BTreeSet;
 
 use kvorum::core::state::State;
-use kvorum::core::state::consul::{Check, Kind, Lock, SERF_HEALTH, Service, Session, Status};
+use kvorum::core::state::consul::{
+    Check, Kind, Lock, Registration, SERF_HEALTH, Service, Session, Status,
+};
 use kvorum::core::state::store::leases::CONSUL_TIMER;
+use kvorum::disk::FileDisk;
+use kvorum::snapshot::{Downgrade, verify_backup};
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
@@ -81,21 +85,58 @@ fn random_entries_keep_the_invariants_and_replay_from_snapshots() {
     }
 }
 
-#[test]
-fn the_lock_records_of_deleted_keys_do_not_accumulate() {
-    const HELD: usize = 200;
+/// Returns a replica that has the session `s`.
+fn with_session() -> Replica {
     let mut replica = Replica::at_version(NEWEST);
     let session = Session { id: "s".into(), ..Session::default() }.encode_to_vec();
     let create = Call::encode_consul(&[b"CONSUL", b"CREATE", &session, b"127.0.0.1"]);
     replica.apply(Op::Call(Call::trusted(&create)));
-    for key in 0..10 * HELD {
+    replica
+}
+
+/// A request that is retried after its user's deletion goes on as `default`, with the former name.
+#[test]
+fn a_deleted_user_destroys_no_session() {
+    let (mut replica, destroy) =
+        (with_session(), Call::encode_consul(&[b"CONSUL", b"DESTROY", b"s", b"deleted"]));
+    replica.apply(Op::Call(Call::trusted(&destroy)));
+    assert!(replica.state.store.registry.session("s").is_some());
+}
+
+#[test]
+fn the_lock_records_of_deleted_keys_do_not_accumulate() {
+    const HELD: usize = 200;
+    let mut replica = with_session();
+    for number in 0..10 * HELD {
+        let key = format!("services/{number:04}/leader-lock");
         replica.call(&format!("CONSUL TXN lock {key} v 0 0 s"));
-        if key >= HELD {
+        if number >= HELD {
             assert_eq!(replica.call(&format!("DEL {key}")), ":1");
         }
     }
     let records = replica.state.store.registry.all::<Lock>().count();
     assert!((HELD..2 * HELD).contains(&records), "{records}");
+}
+
+#[test]
+fn the_checks_of_a_node_announce_its_instances_once() {
+    let mut replica = Replica::at_version(NEWEST);
+    let mut register = |service, checks| {
+        let message =
+            Registration { caller: "127.0.0.1".into(), service, checks, ..Registration::default() };
+        let (before, call) = (
+            replica.state.store.applied(),
+            Call::encode_consul(&[b"CATALOG", b"REGISTER", &message.encode_to_vec()]),
+        );
+        replica.apply(Op::Call(Call::trusted(&call)));
+        replica.state.store.registry.changes_after(before).unwrap().count()
+    };
+    let ids = || (0..50).map(|id| id.to_string());
+    for id in ids() {
+        register(Some(Service { id, name: "web".into(), ..Service::default() }), Vec::new());
+    }
+    let changes = register(None, ids().map(|id| Check { id, ..Check::default() }).collect());
+    assert!((100..110).contains(&changes), "{changes}");
 }
 
 #[test]
@@ -151,4 +192,32 @@ fn an_earlier_cluster_version_serves_reads_and_refuses_writes() {
     assert_eq!(api.get("kv/k?raw").body, "v");
     assert_eq!(api.get("catalog/services").body, "{}");
     assert_eq!(server.status("applied"), applied);
+}
+
+#[test]
+fn a_backup_for_an_earlier_release_is_refused_only_while_a_session_or_a_service_exists() {
+    let (server, api) = node(&[]);
+    let downgrade = || {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        succeeds(kvorum().args(["--servers", server.address(), "backup"]).arg(path("new")));
+        let (disk, mut bytes) = (FileDisk::open_read_only(directory.path()), Vec::new());
+        let mut downgrade = Downgrade::open(&disk, "new", 8).unwrap()?;
+        while downgrade.append_next(&mut bytes).unwrap() {}
+        std::fs::write(path("old"), &bytes).unwrap();
+        verify_backup(&disk, "old").unwrap();
+        Some(bytes.escape_ascii().to_string())
+    };
+    ask(&mut Resp::connect(server.address()), "SWAPDB 0 1");
+    let session = api.session(json!({ "TTL": "1h" }));
+    api.put(&format!("kv/the-lock?acquire={session}"), "v");
+    assert_eq!(downgrade(), None);
+    api.put(&format!("session/destroy/{session}"), "");
+    // An id on two hosts leaves tombstones.
+    let put = |path| [1, 2].map(|host| api.on_host(host).put(path, json!({ "Name": "web" })));
+    put("agent/service/register");
+    assert_eq!(downgrade(), None);
+    put("agent/service/deregister/web");
+    let old = downgrade().unwrap();
+    assert_eq!(["the-lock", "consul-timer", "swap:"].map(|it| old.matches(it).count()), [1, 0, 0]);
 }

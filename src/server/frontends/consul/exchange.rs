@@ -5,12 +5,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kvorum_commands::AuditClass;
-use kvorum_consul::{Action, Context, Read, Request, Response, Route, Settings, Waits, Write};
+use kvorum_commands::acl::{Denial, Reason};
+use kvorum_consul::{
+    Action, Context, Read, Request, Response, Route, Settings, Subject, Waits, Write,
+};
 use kvorum_core::{Instant, Node, Refusal};
+use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, ErrorCode, Op};
 
+use super::cache::Cache;
 use super::queue::{Queue, Reply};
-use crate::service::{ACCEPTED, Access, Client, Host, Pause};
+use crate::service::{ACCEPTED, Access, Client, Host, Pause, is_readable};
 
 /// The interval at which a request checks a condition that wakes no connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -20,17 +25,15 @@ pub struct Shared {
     pub settings: Settings,
     pub queue: Queue,
     pub waits: Waits,
+    pub cache: Cache,
     /// The number of blocking queries that wait.
     pub blocked: usize,
     /// The number of responses, by method, route and status.
     pub responses: BTreeMap<(&'static str, &'static str, u16), u64>,
+    /// The fingerprint of the members' records when they last confirmed this node's database.
+    pub agreed_records: Option<u64>,
     /// Whether the node is shutting down.
     pub is_draining: bool,
-}
-
-/// Whether the state corresponds to a log index.
-pub fn is_readable(node: &Node) -> bool {
-    !node.machine().is_loading() && !node.machine().is_midway()
 }
 
 /// The state of a request after it has advanced.
@@ -67,12 +70,33 @@ impl Scope<'_, '_, '_> {
         }
     }
 
+    /// Requires the database that most Consul ports serve. In two databases, a lock would have two
+    /// holders.
+    fn check_database(&mut self) -> Result<(), Response> {
+        let records = Some(self.host.node().store().databases.fingerprint(SETTINGS));
+        let own = self.shared.settings.database;
+        let vote = |database| if database == own { 1 } else { -1 };
+        if self.shared.agreed_records != records
+            && self.host.other_consul_databases().map(vote).sum::<i32>() < 0
+        {
+            let cause = format!(
+                "other nodes do not have --consul-database {own}; use the same value on all nodes"
+            );
+            return Err(Response::text(500, cause));
+        }
+        self.shared.agreed_records = records;
+        Ok(())
+    }
+
     fn authorize(&mut self, action: &Action) -> Result<(), Response> {
         let access = self.access;
         let mut check = |request| match self.client.authorize(self.host, access, &request) {
             true => Ok(()),
             false => Err(Response::denied(
-                &access.denial_of(&request).map(|it| it.to_string()).unwrap_or_default(),
+                &access
+                    .denial_of(&request)
+                    .map(|it| explain(access.user(), &it))
+                    .unwrap_or_default(),
             )),
         };
         match action {
@@ -87,8 +111,11 @@ impl Scope<'_, '_, '_> {
     }
 
     fn audit(&mut self, action: &Action, outcome: &str) {
-        let names = match action {
-            Action::Read(_) => vec![self.request.argument.as_bytes()],
+        let names: Vec<_> = match action {
+            Action::Read(read) => {
+                let keys = read.needs.iter().map(|it| it.key().unwrap_or(&self.request.argument));
+                keys.map(str::as_bytes).collect()
+            }
             Action::Write(write) => write.names.iter().map(String::as_bytes).collect(),
         };
         let name = if self.route.method == "DELETE" {
@@ -105,12 +132,42 @@ impl Scope<'_, '_, '_> {
         );
     }
 
+    /// Returns the response of a read, which blocking queries share until their subject changes.
+    fn render(&mut self, read: &Read) -> Response {
+        let node = self.host.node();
+        // An expired key is hidden before the history shows its removal.
+        let is_followed =
+            |it: &&Subject| matches!(it, Subject::Topic(_)) || node.machine().has_reported_expiry();
+        let subject = read.blocking.and(read.subject.as_ref()).filter(is_followed);
+        let Some((subject, variant)) =
+            subject.and_then(|it| Some((it, self.route.variant(&self.context())?)))
+        else {
+            return read.run(&self.context());
+        };
+        if let Some((applied, response)) = self.shared.cache.get(&variant)
+            && self.shared.waits.is_unchanged(node.state(), subject, *applied)
+        {
+            return response.clone();
+        }
+        let response = read.run(&self.context());
+        self.shared.cache.insert(variant, node.applied(), &response);
+        response
+    }
+
     fn quorum_deadline(&self) -> Instant {
         self.host.now().after(self.host.node().config().quorum_timeout)
     }
 
     fn poll(&self) -> Step {
         Step::Wait(Pause::Replies, self.host.now().after(POLL_INTERVAL))
+    }
+}
+
+fn explain(user: &str, denial: &Denial) -> String {
+    let object = String::from_utf8_lossy(&denial.object);
+    match denial.reason {
+        Reason::Command => format!("user {user} needs the ACL rule +{object}"),
+        _ => format!("the key patterns of user {user} do not permit this use of {object:?}"),
     }
 }
 
@@ -159,6 +216,9 @@ struct Progress {
 impl Exchange {
     /// Plans and authorizes a request.
     pub fn new(scope: &mut Scope<'_, '_, '_>) -> Result<Exchange, Response> {
+        if scope.route.uses_keys() {
+            scope.check_database()?;
+        }
         let action = scope.route.plan(&scope.context())?;
         let authorized = scope.authorize(&action);
         if scope.host.has_audit_log() {
@@ -295,7 +355,7 @@ impl Progress {
                 .waits
                 .must_wait(node.state(), subject, index, scope.client.id())
                 .then_some(index);
-            if unchanged.is_some() && !shared.is_draining {
+            if unchanged.is_some() && !shared.is_draining && !scope.client.endpoint.has_hung_up {
                 // The holder of a lock must learn that its member is cut off.
                 let barrier =
                     if has_leader || read.is_stale { Instant::NEVER } else { self.next_barrier };
@@ -305,13 +365,14 @@ impl Progress {
                     return self.confirm(scope);
                 }
                 if now < end {
-                    return Step::Wait(Pause::NeedMore { at_least: 1 }, end.min(barrier));
+                    return Step::Wait(Pause::Replies, end.min(barrier));
                 }
             }
         }
         let index = read.subject.as_ref().map(|it| shared.waits.index(node.state(), it, unchanged));
-        let mut response = read.run(&scope.context());
-        response.index = Some((index.unwrap_or(node.applied().0.max(1)), has_leader));
+        let index = index.unwrap_or(node.applied().0.max(1));
+        let mut response = scope.render(read);
+        response.index = Some((index, has_leader));
         Step::Done(response)
     }
 }
