@@ -301,6 +301,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         ("read-quorum", facts.cluster.read_quorum.to_string()),
         ("replica-read-only", read_only.to_owned()),
         ("replicaof", leader.clone()),
+        ("resident-max", facts.settings.resident_max.unwrap_or(0).to_string()),
         (SCRIPT_STEPS_MAX, facts.script_steps_max.to_string()),
         ("slave-read-only", read_only.to_owned()),
         ("slaveof", leader),

@@ -80,6 +80,8 @@ pub struct Facts<'a> {
     pub server: ServerFacts<'a>,
     /// Counters and sizes.
     pub stats: StatsFacts,
+    /// Returns the fields of `INFO tiering`, or none without `--resident-max`.
+    pub tiering: &'a dyn Fn() -> Vec<(&'static str, String)>,
     /// The key counts of each database.
     pub databases: &'a [KeyCount],
     /// User information, and the result of checking the command's password.
@@ -196,6 +198,8 @@ pub struct LocalSettings {
     pub tuning: BTreeMap<&'static str, String>,
     /// `maxmemory` and its use, if the node shares it with the other members of a machine.
     pub machine_memory: Option<MachineMemory>,
+    /// `--resident-max`, which the members of a machine share.
+    pub resident_max: Option<usize>,
     /// The database of the Memcached port, if there is one.
     pub memcached_database: Option<u8>,
     /// The database of the Consul port, if there is one.
@@ -209,6 +213,7 @@ impl Default for LocalSettings {
             tracked_keys_max: 1_000_000,
             tuning: BTreeMap::new(),
             machine_memory: None,
+            resident_max: None,
             memcached_database: None,
             consul_database: None,
         }

@@ -1,5 +1,5 @@
 //! `INFO`: the sections and fields that Redis's clients and tools read, with the true values of
-//! this node, and a section of kvorum's own.
+//! this node, and two sections of kvorum's own.
 
 use std::fmt::{self, Write};
 
@@ -15,7 +15,7 @@ use crate::keyspace::KeyCount;
 type Print = fn(&mut String, &Facts<'_>) -> fmt::Result;
 
 /// `# Server` comes first because redis-cli expects a line ending before `redis_version`.
-const SECTIONS: [(&str, Print); 14] = [
+const SECTIONS: [(&str, Print); 15] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -29,6 +29,7 @@ const SECTIONS: [(&str, Print); 14] = [
     ("Latencystats", latency_stats),
     ("Cluster", cluster),
     ("Kvorum", kvorum),
+    ("Tiering", tiering),
     ("Keyspace", keyspace),
 ];
 
@@ -268,6 +269,12 @@ fn kvorum(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
         write!(text, "forwarded_writes_pending:{pending}\r\n")?;
     }
     write!(text, "relaxed:{}\r\n", cluster.relaxed.join(","))
+}
+
+fn tiering(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
+    let fields = (facts.tiering)();
+    write!(text, "tiering_enabled:{}\r\n", u8::from(!fields.is_empty()))?;
+    fields.iter().try_for_each(|(name, value)| write!(text, "{name}:{value}\r\n"))
 }
 
 /// No line for a database without keys, as in Redis.

@@ -19,6 +19,7 @@ use crate::discovery::{client_address, cluster_address, topology};
 use crate::logging;
 use crate::request::{Baseline, ClientState, Turn};
 use crate::stats::process::ProcessUse;
+use crate::stats::tiering::TieringStats;
 
 /// Calls `visit` with the current status. `login` is whether the command's password is correct.
 /// Process statistics cost two file reads, so they are included only if `wants_process`.
@@ -74,6 +75,7 @@ pub fn with_facts<R>(
             each_key: &|database, visit| state.of(database).each(visit),
             server: server_facts(turn, &data_dir),
             stats,
+            tiering: &|| tiering_stats(turn).map_or_else(Vec::new, |it| it.fields()),
             databases: &databases,
             users: UserFacts {
                 login,
@@ -270,4 +272,9 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         cpu_user_us: process.cpu_user_us,
         cpu_system_us: process.cpu_system_us,
     }
+}
+
+/// Returns the statistics of tiering, or `None` without `--resident-max`.
+pub fn tiering_stats(turn: &Turn<'_>) -> Option<TieringStats> {
+    TieringStats::new(turn.node.store(), &turn.server.values.read_times)
 }

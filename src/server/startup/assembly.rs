@@ -121,6 +121,7 @@ impl Prepared {
         server.is_reachable = is_reachable;
         server.redis = redis;
         server.values = values;
+        server.control.settings.resident_max = settings.resident_max;
         let pool = settings.supervised.as_ref().map(|it| PoolMember::join(it, &node).map(Box::new));
         server.memory_pool =
             pool.transpose().map_err(ServeError::system("open the machine's memory table"))?;

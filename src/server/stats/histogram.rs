@@ -1,5 +1,7 @@
 //! Latency histograms with fixed buckets, so that Prometheus can aggregate them across nodes.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Upper bounds of the buckets, in microseconds. A final bucket counts longer durations.
@@ -55,6 +57,25 @@ impl Histogram {
             below += within;
         }
         None
+    }
+}
+
+/// A histogram to which any thread can add.
+#[derive(Debug, Default)]
+pub struct SharedHistogram {
+    counts: [AtomicU64; BOUNDS_US.len() + 1],
+    sum_us: AtomicU64,
+}
+
+impl SharedHistogram {
+    pub fn add(&self, took: Duration) {
+        self.counts[bucket(micros(took))].fetch_add(1, Relaxed);
+        self.sum_us.fetch_add(micros(took), Relaxed);
+    }
+
+    pub fn get(&self) -> Histogram {
+        let counts = self.counts.each_ref().map(|count| count.load(Relaxed));
+        Histogram { counts, sum_us: self.sum_us.load(Relaxed) }
     }
 }
 

@@ -8,5 +8,6 @@ pub mod latencies;
 pub mod observers;
 pub mod process;
 pub mod prometheus;
+pub mod tiering;
 
 pub use counters::Counters;

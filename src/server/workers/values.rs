@@ -3,6 +3,7 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::{self, Command};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use std::{env, io};
 
 use kvorum_state::store::tier::Tiering;
@@ -10,6 +11,7 @@ use kvorum_values::{Damage, Directory, Host, Sizes, ValueFiles};
 use mio::Waker;
 
 use crate::config::Settings;
+use crate::stats::histogram::SharedHistogram;
 
 /// The directory of the value files within the data directory.
 const DIRECTORY: &str = "values";
@@ -26,6 +28,8 @@ const TEST_RESIDENT_MAX: usize = 1 << 30;
 pub struct ValueHost {
     /// Set once the reactor exists.
     pub waker: OnceLock<Arc<Waker>>,
+    /// The latencies of cold reads, including their wait for a reader thread.
+    pub read_times: SharedHistogram,
     /// Whether a machine restarts this process when it exits.
     is_supervised: bool,
 }
@@ -56,6 +60,10 @@ impl Host for ValueHost {
         if let Some(Err(error)) = self.waker.get().map(|waker| waker.wake()) {
             log::error!("cannot wake the reactor: {error}");
         }
+    }
+
+    fn on_read(&self, took: Duration) {
+        self.read_times.add(took);
     }
 
     /// Starts the program again in this process, unless the damage has occurred during startup.

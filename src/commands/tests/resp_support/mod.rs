@@ -118,6 +118,7 @@ pub fn facts() -> Facts<'static> {
         settings: &SETTINGS,
         log_level: LogLevel::Notice,
         subscription_room_bytes: 1 << 20,
+        tiering: &Vec::new,
     }
 }
 

@@ -21,7 +21,7 @@ use mio::Waker;
 use crate::busy_poll::{BusyPoll, Window};
 use crate::clock;
 use crate::config::Fsync;
-use crate::stats::histogram::{BOUNDS_US, Histogram, bucket, micros};
+use crate::stats::histogram::{Histogram, SharedHistogram, micros};
 
 /// The timing of the last group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -324,8 +324,7 @@ impl LogLoop {
 #[derive(Debug)]
 pub struct SyncTimes {
     start: Instant,
-    counts: [AtomicU64; BOUNDS_US.len() + 1],
-    sum_us: AtomicU64,
+    syncs: SharedHistogram,
     /// When the current disk operation began, in microseconds since `start`; 0 when idle.
     busy_since_us: AtomicU64,
 }
@@ -334,8 +333,7 @@ impl Default for SyncTimes {
     fn default() -> SyncTimes {
         SyncTimes {
             start: Instant::now(),
-            counts: Default::default(),
-            sum_us: AtomicU64::new(0),
+            syncs: SharedHistogram::default(),
             busy_since_us: AtomicU64::new(0),
         }
     }
@@ -354,16 +352,14 @@ impl SyncTimes {
         self.busy_since_us.store(0, Relaxed);
         let took = began_at.elapsed();
         if has_synced {
-            self.counts[bucket(micros(took))].fetch_add(1, Relaxed);
-            self.sum_us.fetch_add(micros(took), Relaxed);
+            self.syncs.add(took);
         }
         took
     }
 
     /// Returns the histogram of sync latencies.
     pub fn histogram(&self) -> Histogram {
-        let counts = std::array::from_fn(|at| self.counts[at].load(Relaxed));
-        Histogram { counts, sum_us: self.sum_us.load(Relaxed) }
+        self.syncs.get()
     }
 
     /// Returns how long the current disk operation has been running.
