@@ -290,6 +290,9 @@ impl<'a> LeasedKeys<'a> {
     pub fn ending_with(self, lease: &Item) -> usize {
         match etcd_id_of(lease.key()) {
             Some(id) => self.store.etcd.lease_key_count(id),
+            None if lease.key().starts_with(CONSUL_TIMER) => {
+                self.store.registry.locks_ending_with(&lease.key()[CONSUL_TIMER.len()..])
+            }
             None => id_of(lease.key()).map_or(0, |id| self.store.leases.keys_max(id)),
         }
     }

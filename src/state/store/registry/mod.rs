@@ -360,6 +360,13 @@ impl Registry {
         lock.filter(|lock| lock.belongs_to(item))
     }
 
+    /// Counts the locks that end with a timer, whose name is one byte and that of its record.
+    pub(super) fn locks_ending_with(&self, timer: &[u8]) -> usize {
+        let name = timer.get(1..).and_then(|it| str::from_utf8(it).ok());
+        let Some(Record::Session(session)) = name.and_then(|it| self.record(it)) else { return 0 };
+        self.linked::<Lock>(Link::LocksOf(&session.id)).count()
+    }
+
     /// Whether a session holds a key.
     #[inline]
     pub(super) fn is_held(&self, item: &Item) -> bool {
