@@ -1,6 +1,8 @@
 //! Parses HTTP request heads.
 
-use httparse::{EMPTY_HEADER, Status};
+use std::mem::MaybeUninit;
+
+use httparse::Status;
 
 /// The longest head. A browser sends the cookies of all ports of a host.
 pub const HEAD_BYTES_MAX: u16 = 16 << 10;
@@ -41,9 +43,9 @@ impl Request {
     /// # Errors
     /// The request is malformed, or the length of its body is ambiguous.
     pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
-        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-        let mut head = httparse::Request::new(&mut headers);
-        let length = match head.parse(input) {
+        let mut headers = [MaybeUninit::uninit(); HEADERS_MAX];
+        let mut head = httparse::Request::new(&mut []);
+        let length = match head.parse_with_uninit_headers(input, &mut headers) {
             Ok(Status::Complete(length)) if length <= usize::from(HEAD_BYTES_MAX) => length,
             Ok(Status::Partial) if input.len() < usize::from(HEAD_BYTES_MAX) => return Ok(None),
             Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Refused::TooLarge),
@@ -132,9 +134,9 @@ fn body_bytes(request: &Request) -> Result<usize, Refused> {
 
 /// Strips the scheme and host, which proxies may include.
 fn path_of(target: &str) -> &str {
-    match target.split_once("://") {
-        Some(("http" | "https", rest)) => rest.find('/').map_or("/", |at| &rest[at..]),
-        _ => target,
+    match target.strip_prefix("http://").or(target.strip_prefix("https://")) {
+        Some(rest) => rest.find('/').map_or("/", |at| &rest[at..]),
+        None => target,
     }
 }
 
