@@ -152,6 +152,24 @@ groups:
             Without --evict, writes are rejected at the limit: delete keys, set TTLs, or raise --memory-max. With
             --evict this is expected, and you can remove the alert.
 
+      - alert: KvorumResidentMemoryAlmostFull
+        expr: max without (group) (kvorum_resident_floor_bytes / kvorum_resident_max_bytes) > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Data that cannot be cold uses {{ $value | humanizePercentage }} of --resident-max on {{ $labels.instance }}"
+          description: >-
+            Keys, small values and large collections stay in memory. Writes are rejected at the limit, even with
+            --evict: delete keys, or raise --resident-max.
+
+      - alert: KvorumValueFilesFailing
+        expr: max without (group, state) (kvorum_resident_state{state="disk_full"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its value files"
+          description: A leader rejects writes, and a follower stops applying them. Free disk space; the log has the cause.
+
       - alert: KvorumConnectionsAlmostAll
         expr: kvorum_connections / kvorum_connections_max > 0.9
         for: 5m

@@ -17,7 +17,7 @@ pub const STEP: Duration = Duration::from_secs(5);
 const SAMPLES_MAX: usize = 720;
 
 /// The columns of a sample.
-const COLUMNS: [&str; 11] = [
+const COLUMNS: [&str; 13] = [
     "at",
     "reads",
     "writes",
@@ -29,6 +29,8 @@ const COLUMNS: [&str; 11] = [
     "sync_p99",
     "memory",
     "lag",
+    "hit_percent",
+    "cold_read_p99",
 ];
 
 type Sample = [f64; COLUMNS.len()];
@@ -134,6 +136,8 @@ fn sample(before: &Reading, now: &Reading) -> Sample {
     let quantile = |histogram: &Histogram, part| histogram.quantile_us(part).unwrap_or_default();
     let report = &now.status.report;
     let memory: u64 = report.memory.iter().map(|(_, bytes)| bytes).sum();
+    let memory = memory.saturating_sub(report.tiering.map_or(0, |it| it.cold_bytes as u64));
+    let tiering = report.tiering.as_ref().zip(before.status.report.tiering.as_ref());
     let replicas = report.members.iter().filter_map(|member| member.copy);
     let lag = replicas.map(|replica| report.node.last.0.saturating_sub(replica.durable)).max();
     let lag = lag.unwrap_or(report.node.committed.0.saturating_sub(report.node.applied.0));
@@ -149,5 +153,8 @@ fn sample(before: &Reading, now: &Reading) -> Sample {
         quantile(&now.syncs.since(&before.syncs), 0.99),
         memory as f64,
         lag as f64,
+        tiering.map_or(100.0, |(now, before)| 100.0 * now.hit_rate(Some(before))),
+        tiering
+            .map_or(0.0, |(now, before)| quantile(&now.read_times.since(&before.read_times), 0.99)),
     ]
 }

@@ -10,11 +10,12 @@ use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
 
 use crate::discovery::client_address;
-use crate::request::facts::stats_facts;
+use crate::request::facts::{stats_facts, tiering_stats};
 use crate::request::{Baseline, Turn};
 use crate::service::ServiceReport;
 use crate::stats::latencies::Latencies;
 use crate::stats::process::ProcessUse;
+use crate::stats::tiering::TieringStats;
 use crate::workers::archive::ArchiveStatus;
 
 /// A node's status at one moment. Contains no keys, values or client addresses.
@@ -40,6 +41,8 @@ pub struct Report {
     pub memory_max: Option<u64>,
     /// The memory of the whole machine; `None` without `--groups`.
     pub machine: Option<MachineMemory>,
+    /// `None` without `--resident-max`.
+    pub tiering: Option<TieringStats>,
     /// `--http-listen`.
     pub http_listen: Option<String>,
     /// Whether keys are evicted at the memory limit.
@@ -131,6 +134,7 @@ impl Report {
             memory: bytes.map(|(kind, bytes)| (kind, bytes as u64)),
             memory_max: server.config.memory_bytes_max,
             machine: server.control.settings.machine_memory,
+            tiering: tiering_stats(turn),
             http_listen: server.config.http_listen.clone(),
             evicts: server.config.evict != crate::config::Evict::None,
             is_open: server.is_open(),

@@ -72,6 +72,14 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         let (used, max, http) = (machine.used, machine.max, &report.http_listen);
         node["machine"] = json!({ "memory": used, "memory_max": max, "http": http });
     }
+    if let Some(tiering) = &report.tiering {
+        node["tiering"] = json!({
+            "resident_max": tiering.resident_max,
+            "resident": tiering.resident_bytes,
+            "floor": tiering.floor_bytes,
+            "cold": tiering.cold_bytes,
+        });
+    }
     if let Some(status @ Status { map: Some(map), .. }) = &report.shards {
         node["shards"] = shards(status, map);
     }

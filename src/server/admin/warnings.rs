@@ -4,15 +4,17 @@
 use std::time::Duration;
 
 use kvorum_core::shards::without_code;
+use kvorum_state::store::tier::Pressure;
 
 use super::pages::View;
 use crate::admin::query::ReactorStatus;
+use crate::stats::tiering::TieringStats;
 use crate::workers::archive::ArchiveStatus;
 
 /// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
-/// Applies to the memory limit and to the connection limit.
+/// Applies to the memory limits and to the connection limit.
 const USAGE_PERCENT_MAX: u64 = 90;
 
 /// Under load, even a healthy member lags by some thousand entries.
@@ -75,6 +77,7 @@ pub fn warnings(view: &View) -> Vec<Warning> {
     if let Some(status) = view.status() {
         warn_about_node(status, &mut warn);
         warn_about_members(status, &mut warn);
+        status.report.tiering.iter().for_each(|tiering| warn_about_tiering(tiering, &mut warn));
         status.report.archive.iter().for_each(|archive| warn_about_archive(archive, &mut warn));
     }
     warnings
@@ -130,6 +133,23 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     if report.stats.snapshots.has_failed {
         warn(
             "The last snapshot failed, so the log cannot be compacted".into(),
+            "See this node's log output for the cause, which is usually a full disk.",
+        );
+    }
+}
+
+fn warn_about_tiering(tiering: &TieringStats, warn: &mut impl FnMut(String, &str)) {
+    let floor = tiering.floor_bytes as u64;
+    if floor > tiering.resident_max as u64 / 100 * USAGE_PERCENT_MAX {
+        warn(
+            format!("--resident-max is nearly full: {} cannot move to the disk", size(floor)),
+            "Keys, small values and large collections stay in memory. Delete some, or raise \
+             --resident-max. At the limit, writes are rejected.",
+        );
+    }
+    if tiering.pressure == Some(Pressure::DiskFull) {
+        warn(
+            "The value files cannot be written, so the data cannot grow".into(),
             "See this node's log output for the cause, which is usually a full disk.",
         );
     }

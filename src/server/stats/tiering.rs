@@ -41,9 +41,12 @@ impl TieringStats {
         })
     }
 
-    /// Returns the fraction of the uses that needed no read from the disk.
-    pub fn hit_rate(&self) -> f64 {
-        (1.0 - self.files.reads as f64 / self.uses.max(1) as f64).max(0.0)
+    /// Returns the fraction of the uses that needed no read from the disk, since `earlier` or since
+    /// the start.
+    pub fn hit_rate(&self, earlier: Option<&TieringStats>) -> f64 {
+        let reads = self.files.reads.saturating_sub(earlier.map_or(0, |it| it.files.reads));
+        let uses = self.uses.saturating_sub(earlier.map_or(0, |it| it.uses));
+        (1.0 - reads as f64 / uses.max(1) as f64).max(0.0)
     }
 
     pub fn state(&self) -> &'static str {
@@ -63,7 +66,7 @@ impl TieringStats {
             ("resident_max", self.resident_max.to_string()),
             ("resident_bytes", self.resident_bytes.to_string()),
             ("resident_floor_bytes", self.floor_bytes.to_string()),
-            ("resident_hit_rate", format!("{:.4}", self.hit_rate())),
+            ("resident_hit_rate", format!("{:.4}", self.hit_rate(None))),
             ("cold_bytes", self.cold_bytes.to_string()),
             ("value_file_bytes", self.files.file_bytes.to_string()),
             ("value_file_live_bytes", self.files.live_bytes.to_string()),

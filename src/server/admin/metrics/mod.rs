@@ -2,6 +2,7 @@
 
 mod shards;
 mod table;
+mod tiering;
 
 use super::history::History;
 use super::pages::View;

@@ -2,6 +2,7 @@
 //! from this output.
 
 use super::shards::SHARDS;
+use super::tiering::TIERING;
 use super::{Kind, Metric, Samples, Source, seconds};
 use crate::admin::query::ReactorStatus;
 use crate::admin::report::Report;
@@ -16,7 +17,7 @@ pub const fn gauge(
     Metric { name, kind: Kind::Gauge, help, print }
 }
 
-const fn counter(
+pub const fn counter(
     name: &'static str,
     help: &'static str,
     print: fn(&Source<'_>, &mut Samples<'_>),
@@ -24,7 +25,7 @@ const fn counter(
     Metric { name, kind: Kind::Counter, help, print }
 }
 
-const fn histogram(
+pub const fn histogram(
     name: &'static str,
     help: &'static str,
     print: fn(&Source<'_>, &mut Samples<'_>),
@@ -61,8 +62,10 @@ fn of_service(source: &Source<'_>, out: &mut Samples<'_>) {
 }
 
 /// All metrics, by topic.
-pub const METRICS: [&[Metric]; 10] =
-    [&CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMCACHED, &CONSUL, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
+pub const METRICS: [&[Metric]; 11] = [
+    &CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMCACHED, &CONSUL, &MEMORY, &TIERING, &DISK, &ARCHIVE,
+    &PROCESS,
+];
 
 const ETCD: [Metric; 7] = [
     counter(
@@ -343,8 +346,8 @@ const REQUESTS: [Metric; 16] = [
 const MEMORY: [Metric; 6] = [
     gauge(
         "kvorum_memory_bytes",
-        "Memory by kind: keys (with their values), sessions, history (for watches), buffers (of \
-         connections), log (entries kept for members), watches.",
+        "Memory by kind: keys (with their values, even if cold), sessions, history (for watches), \
+         buffers (of connections), log (entries kept for members), watches.",
         |source, out| {
             for (kind, bytes) in source.report().flat_map(|report| &report.memory) {
                 out.labeled("kind", kind, bytes);

@@ -48,6 +48,17 @@ function figure(name, value) {
   return box;
 }
 
+function tieringFigures(tiering, value) {
+  const latency = value("cold_read_p99");
+  return [
+    figure(`Resident (max ${bytes(tiering.resident_max)})`, bytes(tiering.resident)),
+    figure("Always resident", tiering.floor ? bytes(tiering.floor) : "–"),
+    figure("Cold (on disk)", bytes(tiering.cold)),
+    figure("Hit rate", value("reads") || latency ? `${value("hit_percent")}\u202f%` : "–"),
+    figure("Cold read p99", latency ? micros(latency) : "–"),
+  ];
+}
+
 function showNode(status) {
   const { node, now, disk } = status;
   const value = name => (now ? (now[history.columns.indexOf(name)] ?? 0) : 0);
@@ -61,9 +72,10 @@ function showNode(status) {
   // The memory limit applies to keys and sessions. Without a limit, show the total.
   const kinds = node.memory_max ? ["keys", "sessions"] : Object.keys(node.memory);
   const memory = kinds.reduce((sum, kind) => sum + node.memory[kind], 0);
+  const subject = node.tiering ? "Data" : "Memory";
   const [label, used, max] = node.machine?.memory_max
-    ? ["Machine memory", node.machine.memory, node.machine.memory_max]
-    : ["Memory", memory, node.memory_max];
+    ? [`Machine ${subject.toLowerCase()}`, node.machine.memory, node.machine.memory_max]
+    : [subject, memory, node.memory_max];
   const requests = ["reads", "writes", "scripts", "others"].reduce(
     (sum, name) => sum + value(name),
     0,
@@ -76,6 +88,7 @@ function showNode(status) {
     figure(max ? `${label} (max ${bytes(max)})` : label, bytes(used)),
     figure(disk ? `Disk free (of ${bytes(disk.all)})` : "Disk free", disk ? bytes(disk.free) : "–"),
     figure(`Connections (max ${count(node.connections_max)})`, count(node.connections)),
+    ...(node.tiering ? tieringFigures(node.tiering, value) : []),
   );
 
   const lines = node.members.map(member => {
