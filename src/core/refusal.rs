@@ -26,6 +26,8 @@ pub enum Refusal {
     },
     /// `--memory-max` is reached; not applied.
     MemoryLimit,
+    /// The data that cannot be cold exceeds `--resident-max`; not applied.
+    ResidentLimit,
     /// The log's disk is full; not applied.
     DiskFull,
     /// The node has had too much in flight for too long; not applied.
@@ -71,7 +73,7 @@ impl Refusal {
             Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
             Refusal::SessionExpired => ErrorCode::SessionExpired,
             Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
-            Refusal::MemoryLimit => ErrorCode::MemoryLimit,
+            Refusal::MemoryLimit | Refusal::ResidentLimit => ErrorCode::MemoryLimit,
             Refusal::DiskFull => ErrorCode::DiskFull,
             Refusal::ReplyTooLarge | Refusal::RequestTooLarge => ErrorCode::TooLarge,
         }
@@ -93,6 +95,10 @@ impl Refusal {
             Refusal::QuorumTooLarge { .. } => "the quorum is larger than the number of voters",
             Refusal::MemoryLimit => {
                 "the memory limit (--memory-max) is reached, not applied; delete keys or raise it"
+            }
+            Refusal::ResidentLimit => {
+                "the data that must stay in memory exceeds the leader's --resident-max, not \
+                 applied; delete keys or raise it"
             }
             Refusal::DiskFull => {
                 "the log's disk is full, not applied; reads still work; free space and try again"
@@ -139,7 +145,7 @@ impl From<Refusal> for kvorum_etcd::Error {
         match refusal {
             Refusal::NoLeader | Refusal::NotLeader { .. } => Self::NoLeader,
             Refusal::LeaderChanged => Self::LeaderChanged,
-            Refusal::MemoryLimit | Refusal::DiskFull => Self::NoSpace,
+            Refusal::MemoryLimit | Refusal::ResidentLimit | Refusal::DiskFull => Self::NoSpace,
             Refusal::Denied => Self::PermissionDenied,
             Refusal::Busy => Self::TooManyRequests,
             Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Self::NotCapable,

@@ -11,7 +11,7 @@ use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
-use kvorum_state::store::tier::Pressure;
+use kvorum_state::store::tier::{Pressure, Tier};
 
 use crate::config::{Evict, MemoryPool};
 use crate::machine::Machine;
@@ -79,6 +79,11 @@ impl Machine {
         }
     }
 
+    /// Returns the state of tiering, for a change of its limits.
+    pub fn tier_mut(&mut self) -> Option<&mut Tier> {
+        self.state.store.tier.as_deref_mut()
+    }
+
     /// Returns the pressure on `--resident-max`, as of the last tick.
     #[inline]
     #[must_use]
@@ -104,7 +109,7 @@ impl Machine {
                 Ok(true)
             }
             Some(Pressure::DiskFull) => Err(Refusal::DiskFull),
-            Some(Pressure::MemoryFull) => Err(Refusal::MemoryLimit),
+            Some(Pressure::MemoryFull) => Err(Refusal::ResidentLimit),
         }
     }
 

@@ -1,11 +1,13 @@
 //! Fits a node into the memory limit and the CPU quota of its container.
 //!
-//! `--memory-max` limits the data. The rest of the container's limit, the *headroom*, has to hold
-//! the buffers, the program, and what the allocator wastes. The members of a machine get equal
-//! parts of it.
+//! The lower of `--memory-max` and `--resident-max` limits the data in memory. The rest of the
+//! container's limit, the *headroom*, has to hold the buffers, the program, and what the allocator
+//! wastes. The members of a machine get equal parts of it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use kvorum_state::store::tier::STEP_BYTES;
 
 use super::{Config, RawConfig};
 
@@ -14,6 +16,12 @@ const MIB: u64 = 1 << 20;
 /// The program, its stacks, the buffers of the log and of a snapshot that is being written.
 const BASE_BYTES: u64 = 20 * MIB;
 
+/// The lowest `--resident-max`.
+pub(super) const RESIDENT_BYTES_MIN: usize = 16 << 20;
+
+/// The values that wait for the disk, for a command or for a snapshot, with `--resident-max`.
+const TIERING_BYTES: u64 = 8 * STEP_BYTES as u64;
+
 /// The allocator wastes about this fraction of the data, on size classes and partly used pages.
 const WASTE_PART: u64 = 10;
 
@@ -21,18 +29,28 @@ const WASTE_PART: u64 = 10;
 /// headroom than this, the allocator does without them.
 const ROOMY_BYTES: u64 = 512 * MIB;
 
+/// The inputs of the plan that [`Config`] does not have.
+#[derive(Clone, Copy)]
+pub(crate) struct Footprint {
+    /// The number of processes that share the limits.
+    pub members: u32,
+    pub resident_max: Option<usize>,
+}
+
+const SINGLE: Footprint = Footprint { members: 1, resident_max: None };
+
 impl Config {
     /// Lowers the defaults that do not fit into these limits. Settings that `raw` gives are kept.
     #[must_use]
     pub fn within(self, raw: &RawConfig, limits: CgroupLimits) -> Config {
-        self.shared_by(1, raw, limits)
+        self.shared_by(SINGLE, raw, limits)
     }
 
-    /// Like `within`, for one of a machine's `members`, which also divide `--history-bytes` and
+    /// Like `within`, for one of a machine's members, which also divide `--history-bytes` and
     /// `--client-output-max`.
     pub(super) fn shared_by(
         mut self,
-        members: u32,
+        footprint: Footprint,
         raw: &RawConfig,
         limits: CgroupLimits,
     ) -> Config {
@@ -49,10 +67,10 @@ impl Config {
         for (bytes, min) in
             [(&mut self.history_bytes, MIB), (&mut self.client_output_bytes_max, transfer_min / 2)]
         {
-            let part = *bytes as u64 / u64::from(members);
+            let part = *bytes as u64 / u64::from(footprint.members);
             lower(bytes, part.max(min));
         }
-        let Some(headroom) = self.headroom(members) else { return self };
+        let Some(headroom) = self.headroom(footprint) else { return self };
         let fit = |bytes: &mut usize, part: u64, min: u64| lower(bytes, (headroom / part).max(min));
         if raw.get("history_bytes").is_none() {
             fit(&mut self.history_bytes, 16, MIB);
@@ -65,33 +83,57 @@ impl Config {
         self
     }
 
-    /// Without `--memory-max`, the data is assumed to take half of the container.
-    fn headroom(&self, members: u32) -> Option<u64> {
+    /// Returns the most data in memory, the flag that sets it, and its overhead in each member.
+    fn data_limit(&self, footprint: Footprint) -> Option<(u64, &'static str, u64)> {
+        let resident =
+            footprint.resident_max.map(|it| (it as u64, "--resident-max", TIERING_BYTES));
+        let all = self.memory_bytes_max.map(|it| (it, "--memory-max", 0));
+        all.into_iter().chain(resident).min_by_key(|it| it.0)
+    }
+
+    /// Data without a limit is assumed to take half of the container.
+    fn headroom(&self, footprint: Footprint) -> Option<u64> {
         let limit = self.container_bytes?;
-        Some(limit.saturating_sub(self.memory_bytes_max.unwrap_or(limit / 2)) / u64::from(members))
+        let (data, overhead) = self.data_limit(footprint).map_or((limit / 2, 0), |it| (it.0, it.2));
+        Some((limit.saturating_sub(data) / u64::from(footprint.members)).saturating_sub(overhead))
     }
 
     /// Returns whether the allocator has to save memory rather than time.
     #[must_use]
     pub fn is_memory_tight(&self) -> bool {
-        self.is_tight_for(1)
+        self.is_tight_for(SINGLE)
     }
 
-    pub(crate) fn is_tight_for(&self, members: u32) -> bool {
-        self.headroom(members).is_some_and(|headroom| headroom < ROOMY_BYTES)
+    pub(crate) fn is_tight_for(&self, footprint: Footprint) -> bool {
+        self.headroom(footprint).is_some_and(|headroom| headroom < ROOMY_BYTES)
     }
 
     /// Returns a log line about the memory that the node needs, if it runs under a limit. The line
     /// is a warning if the node does not fit.
     #[must_use]
     pub fn memory_plan(&self) -> Option<(log::Level, String)> {
-        self.plan_for(1)
+        self.plan_for(SINGLE)
     }
 
-    pub(super) fn plan_for(&self, members: u32) -> Option<(log::Level, String)> {
-        let limit = self.container_bytes?;
+    /// Logs the plan, and warns if the two limits of the data seem to be confused.
+    pub(crate) fn log_plan(&self, footprint: Footprint) {
+        if let Some((resident, all)) = footprint.resident_max.zip(self.memory_bytes_max)
+            && resident as u64 >= all
+        {
+            log::warn!(
+                "--resident-max has no effect unless it is below --memory-max, which also counts \
+                 the values on the disk; raise or remove --memory-max"
+            );
+        }
+        self.plan_for(footprint).inspect(|(level, plan)| log::log!(*level, "{plan}"));
+    }
+
+    fn plan_for(&self, footprint: Footprint) -> Option<(log::Level, String)> {
+        let (limit, members) = (self.container_bytes?, footprint.members);
+        let data = self.data_limit(footprint);
+        let base = BASE_BYTES + data.map_or(0, |(.., overhead)| overhead);
         // The history and the log cache share their batches.
-        let fixed = BASE_BYTES.saturating_add(self.history_bytes.max(self.log_cache_bytes) as u64);
+        let fixed = base.saturating_add(self.history_bytes.max(self.log_cache_bytes) as u64);
         let fixed = fixed.saturating_mul(members.into());
         let subject = match members {
             1 => "the node".to_owned(),
@@ -100,7 +142,7 @@ impl Config {
         let fits = (limit / 5 * 4).min(limit.saturating_sub(fixed) / (WASTE_PART + 1) * WASTE_PART);
         let fits = (fits / MIB).max(1);
         let start = format!("the container's memory limit (cgroup) is {} MiB", limit / MIB);
-        let Some(data) = self.memory_bytes_max else {
+        let Some((data, flag, _)) = data else {
             let line = format!(
                 "{start} and --memory-max is not set, so the kernel kills the node when its data \
                  outgrows the limit; set --memory-max to at most {fits}mb"
@@ -110,7 +152,7 @@ impl Config {
         let needed = data.saturating_add(data / WASTE_PART).saturating_add(fixed);
         let clients = self.client_output_bytes_max.saturating_add(self.client_input_bytes_max);
         let line = format!(
-            "{start}; with --memory-max full ({} MiB) {subject} needs about {} MiB, and up to {} \
+            "{start}; with {flag} full ({} MiB) {subject} needs about {} MiB, and up to {} \
              MiB more for slow clients",
             data / MIB,
             needed.div_ceil(MIB),
@@ -119,7 +161,12 @@ impl Config {
         Some(match needed <= limit {
             true => (log::Level::Info, line),
             false => {
-                let remedy = format!("lower --memory-max to {fits}mb, or raise the limit");
+                let remedy =
+                    if footprint.resident_max.is_some() && fits * MIB < RESIDENT_BYTES_MIN as u64 {
+                        "raise the limit".to_owned()
+                    } else {
+                        format!("lower {flag} to {fits}mb, or raise the limit")
+                    };
                 (log::Level::Warn, format!("{line}; the kernel may kill it: {remedy}"))
             }
         })
@@ -278,10 +325,24 @@ mod tests {
     fn the_members_of_a_machine_divide_the_headroom() {
         let raw = RawConfig::gather(&with_data("3gb"), []).unwrap();
         let limits = CgroupLimits { memory_bytes: Some(4096 * MIB), has_cpu_quota: false };
-        let config = Config::new(&raw).unwrap().shared_by(8, &raw, limits);
-        assert_eq!((buffers_mib(&config), config.is_tight_for(8)), ([4, 8, 32, 64], true));
-        let (_, line) = config.plan_for(8).unwrap();
+        let machine = Footprint { members: 8, ..SINGLE };
+        let config = Config::new(&raw).unwrap().shared_by(machine, &raw, limits);
+        assert_eq!((buffers_mib(&config), config.is_tight_for(machine)), ([4, 8, 32, 64], true));
+        let (_, line) = config.plan_for(machine).unwrap();
         assert!(line.contains("8 members needs about 3604 MiB, and up to 768 MiB"), "{line}");
+    }
+
+    #[test]
+    fn cold_values_need_no_space_in_the_container() {
+        let raw = RawConfig::gather(&with_data("100gb"), []).unwrap();
+        let limits = CgroupLimits { memory_bytes: Some(1024 * MIB), has_cpu_quota: false };
+        let plan = |mib: usize| {
+            let node = Footprint { members: 1, resident_max: Some(mib << 20) };
+            Config::new(&raw).unwrap().shared_by(node, &raw, limits).plan_for(node).unwrap()
+        };
+        let (level, line) = plan(2048);
+        assert!(level == log::Level::Warn && line.contains("--resident-max to 819mb"), "{line}");
+        assert_eq!(plan(819).0, log::Level::Info);
     }
 
     /// Reads the limits from a tree of these files, for which `@` stands in `mounts`.

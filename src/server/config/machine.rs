@@ -9,7 +9,7 @@ use kvorum_protocol::shards::GROUPS_MAX;
 use kvorum_protocol::{Member, NodeId, Role};
 
 use super::error::Conflict;
-use super::{CgroupLimits, Config, ConfigError, RawConfig, Settings, given, value};
+use super::{CgroupLimits, Config, ConfigError, Footprint, RawConfig, Settings, given, value};
 
 /// The settings of which any one makes `kvorum serve` run a machine.
 const KEYS: [&str; 5] = ["groups", "voters", "zone", "leader_zone", "repair_after"];
@@ -25,6 +25,8 @@ pub struct MachineSettings {
     pub policy: Policy,
     /// The number of members that it is expected to run.
     pub members: u32,
+    /// The memory for the keys and values of all members, if cold values move to the disk.
+    pub resident_max: Option<usize>,
     /// Its zone.
     pub zone: Option<String>,
     /// The file with the secret of the machines, if one is configured.
@@ -67,7 +69,7 @@ impl MachineSettings {
             // A machine that is added later shares the file of the first ones.
             raw.remove("member");
         }
-        let base = Settings::new(&raw, limits)?.base;
+        let Settings { base, resident_max, .. } = Settings::new(&raw, limits)?;
         let groups = count(&raw, "groups", GROUPS_MAX as u64)?.unwrap_or(1);
         for (key, protocol) in [("memcached_listen", "Memcached"), ("consul_listen", "Consul")] {
             given(&raw, key, |_| match groups {
@@ -89,9 +91,10 @@ impl MachineSettings {
         };
         let secret_file = given(&raw, "machine_secret_file", value::file)?;
         let members = expected_members(&policy, listed.len());
-        let base = Config::new(&raw)?.shared_by(members, &raw, limits);
+        let base = Config::new(&raw)?.shared_by(Footprint { members, resident_max }, &raw, limits);
         Ok(Some(MachineSettings {
             members,
+            resident_max,
             secret_file: secret_file.or_else(|| base.cluster_secret_file.clone()),
             zone: given(&raw, "zone", value::name)?,
             values: raw.into_values(),
@@ -101,10 +104,9 @@ impl MachineSettings {
         }))
     }
 
-    /// Like [`Config::memory_plan`], for all members together.
-    #[must_use]
-    pub fn memory_plan(&self) -> Option<(log::Level, String)> {
-        self.base.plan_for(self.members)
+    /// Logs the [memory plan](Config::memory_plan) of all members together.
+    pub fn log_memory_plan(&self) {
+        self.base.log_plan(Footprint { members: self.members, resident_max: self.resident_max });
     }
 }
 

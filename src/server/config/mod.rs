@@ -20,6 +20,7 @@ use kvorum_protocol::{Limits, Member, MemberList, NodeId, Notices, Quorum, Role,
 use log::LevelFilter;
 
 pub use container::CgroupLimits;
+pub(crate) use container::Footprint;
 pub use error::{ConfigError, Origin, redacted};
 pub use flags::{ServeFlags, SettingFlags};
 pub use kvorum_storage::Fsync;

@@ -4,9 +4,10 @@ use kvorum_consul::target::Networks;
 use kvorum_etcd::limits::Limits;
 use kvorum_protocol::limits::{DATABASES, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
 
+use super::container::RESIDENT_BYTES_MIN;
 use super::{
-    CgroupLimits, Config, ConfigError, FollowerWrites, RawConfig, Supervised, given, number, size,
-    value,
+    CgroupLimits, Config, ConfigError, FollowerWrites, Footprint, RawConfig, Supervised, given,
+    number, size, value,
 };
 
 /// All settings of one node.
@@ -92,7 +93,7 @@ impl MemcachedSettings {
 fn resident_max(word: &str) -> Result<usize, String> {
     let bytes = value::size(word, u64::MAX).ok().and_then(|bytes| bytes.try_into().ok());
     bytes
-        .filter(|bytes| *bytes >= 16 << 20)
+        .filter(|bytes| *bytes >= RESIDENT_BYTES_MIN)
         .ok_or("a size of at least 16mb, such as 512mb or 4GiB".into())
 }
 
@@ -195,13 +196,14 @@ impl Settings {
     pub fn new(raw: &RawConfig, limits: CgroupLimits) -> Result<Settings, ConfigError> {
         let supervised = Supervised::new(raw)?;
         let members = supervised.as_ref().map_or(1, |it| it.members);
-        let base = Config::new(raw)?.shared_by(members, raw, limits);
+        let resident_max = given(raw, "resident_max", resident_max)?;
+        let base = Config::new(raw)?.shared_by(Footprint { members, resident_max }, raw, limits);
         Ok(Settings {
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
             memcached: MemcachedSettings::new(raw)?,
             consul: ConsulSettings::new(raw)?,
-            resident_max: given(raw, "resident_max", resident_max)?,
+            resident_max,
             spills_everything: given(raw, "spill_everything", value::boolean)?.unwrap_or(false),
             supervised,
             reduces_history: raw.get("history_bytes").is_none(),

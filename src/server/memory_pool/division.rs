@@ -29,6 +29,17 @@ impl Usage {
     }
 }
 
+/// A member's figures for `--resident-max`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Residency {
+    /// The memory that it would use without a limit.
+    pub demand: u64,
+    /// The part that it cannot spill.
+    pub floor: u64,
+    /// The floor without the second copy of moving keys.
+    pub counted_floor: u64,
+}
+
 /// The memory figures in a [`MemoryTable`](super::MemoryTable).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Figures {

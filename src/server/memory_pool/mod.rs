@@ -2,12 +2,14 @@
 //!
 //! Each member publishes its usage in the machine's `table`, computes its own limit from the usage
 //! of the others (`division`), and passes that to its core. Only a leader can refuse writes or
-//! evict keys, so each follower sends it its limit, and the lowest one applies.
+//! evict keys, so each follower sends it its limit, and the lowest one applies. `resident`
+//! divides `--resident-max` through the same table.
 //!
 //! The second copy of moving keys does not count. Otherwise a move between two members of a nearly
 //! full machine would evict keys or refuse writes, although it needs no memory in the end.
 
 mod division;
+mod resident;
 mod settings;
 mod table;
 
@@ -23,14 +25,16 @@ use kvorum_state::store::SlotState;
 
 use crate::config::Supervised;
 use crate::presence::Presence;
-use division::{Figures, Sizes, Usage, scale};
+use division::{Figures, Residency, Sizes, Usage, scale};
+use table::Contents;
 
+pub use resident::claim_resident_share;
 pub use table::MemoryTable;
 
 /// The shortest time between two reads of the table, and between two small updates of it.
 const INTERVAL: Duration = Duration::from_millis(5);
 
-/// The interval at which an idle leader with a surplus checks whether it has to evict.
+/// The interval at which an idle member with a surplus checks whether it has to evict or spill.
 const SURPLUS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A change by this fraction of the even share is published at once.
@@ -53,6 +57,9 @@ pub struct PoolMember {
     figures: Figures,
     settings: settings::Values,
     sizes: Sizes,
+    /// The machine's `--resident-max`, and the published figures for it.
+    resident_max: Option<u64>,
+    residency: Residency,
     /// The limit that the node sends as a follower, and the lowest that it has received as leader.
     own_limit: Option<u64>,
     followers_limit: Option<u64>,
@@ -69,7 +76,11 @@ pub struct PoolMember {
 
 impl PoolMember {
     /// Opens the table that the machine has passed as standard input.
-    pub fn join(supervised: &Supervised, node: &Node) -> io::Result<PoolMember> {
+    pub fn join(
+        supervised: &Supervised,
+        resident_max: Option<usize>,
+        node: &Node,
+    ) -> io::Result<PoolMember> {
         let mut member = PoolMember {
             table: MemoryTable::inherit()?,
             group: supervised.group,
@@ -77,6 +88,8 @@ impl PoolMember {
             figures: Figures::default(),
             settings: settings::Values::default(),
             sizes: Sizes::default(),
+            resident_max: resident_max.map(|it| it as u64),
+            residency: Residency::default(),
             own_limit: None,
             followers_limit: None,
             published: (u64::MAX, LogIndex(0)),
@@ -115,7 +128,7 @@ impl PoolMember {
         let (bytes, slots) = (node.state().bytes() as u64, &node.state().store.slots);
         let current = (bytes, slots.record_version());
         if current == self.published || node.machine().is_loading() {
-            return;
+            return self.publish_residency(node);
         }
         if bytes.abs_diff(self.published.0) >= self.urgent_bytes || current.1 != self.published.1 {
             self.read_at = now;
@@ -126,6 +139,20 @@ impl PoolMember {
         (self.sizes, self.published) = (measure(node), current);
         self.publish_at = now.after(INTERVAL);
         self.table.publish(self.group, self.sizes);
+        self.publish_residency(node);
+    }
+
+    fn publish_residency(&mut self, node: &Node) {
+        let residency = resident::measure(node, self.uncounted());
+        if std::mem::replace(&mut self.residency, residency) != residency {
+            self.table.publish_residency(self.group, residency);
+            self.deadline = self.deadline.min(self.read_at);
+        }
+    }
+
+    /// Returns the size of the second copy of moving keys, as of the last publication.
+    fn uncounted(&self) -> u64 {
+        self.published.0.saturating_sub(self.sizes[0])
     }
 
     /// Updates the node's limit if a read is due.
@@ -135,7 +162,8 @@ impl PoolMember {
         }
         self.read_at = now.after(INTERVAL);
         self.deadline = self.read_at;
-        let (figures, values) = self.table.read(node.config().evict)?;
+        let Contents { figures, settings: values, residencies } =
+            self.table.read(node.config().evict)?;
         let former = std::mem::replace(&mut self.settings, values);
         if former != values {
             self.read_at = now;
@@ -150,6 +178,12 @@ impl PoolMember {
         } else if figures == self.figures {
             self.deadline = now.after(SURPLUS_INTERVAL);
         }
+        if let Some(total) = self.resident_max
+            && resident::apply(node, self.group, total, self.uncounted(), &residencies)
+                == Some(true)
+        {
+            self.deadline = self.deadline.min(now.after(SURPLUS_INTERVAL));
+        }
         self.figures = figures;
         let Figures { limit, ref members, .. } = self.figures;
         self.urgent_bytes = limit.map_or(u64::MAX, |limit| limit / self.members / URGENT_PART);
@@ -161,13 +195,12 @@ impl PoolMember {
             MemoryPool { total, share, groups: members.iter().map(|it| it.0).collect() }
         });
         let bytes = self.published.0;
-        let uncounted = bytes.saturating_sub(usage.total());
         let own = allowance.as_ref().map(|it| it.limit);
         // Rounding saves a frame for each small write to another group.
         self.own_limit =
             own.and_then(|it| it.max(1).checked_next_multiple_of(self.urgent_bytes.max(1)));
         let lowest = self.followers_limit.into_iter().chain(own).min();
-        let lowest = lowest.map(|it| it.saturating_add(uncounted));
+        let lowest = lowest.map(|it| it.saturating_add(self.uncounted()));
         node.machine_mut().set_memory_pool(pool, lowest);
         let used = members.iter().map(|it| it.1.total()).sum();
         let free = allowance.map_or(u64::MAX, |it| it.free);

@@ -1,7 +1,8 @@
 //! The in-memory file through which a machine and its members exchange their memory figures.
 //!
-//! It is an array of records: the limit, the settings, and the sizes of each group. A record has
-//! three numbers and their XOR, because a read is not atomic with respect to a write.
+//! It is an array of records: the limit, the settings, and the sizes and the residency of each
+//! group. A record has three numbers and their XOR, because a read is not atomic with respect to a
+//! write.
 
 use std::fs::File;
 use std::io;
@@ -12,13 +13,21 @@ use kvorum_core::Evict;
 use kvorum_protocol::shards::{GROUPS_MAX, ROOT};
 use rustix::fs::{MemfdFlags, fcntl_get_seals, memfd_create};
 
-use super::division::{Figures, Sizes, Usage};
+use super::division::{Figures, Residency, Sizes, Usage};
 use super::settings::{self, Values};
 
 const LIMIT: usize = 0;
 const FIRST_SETTING: usize = 1;
 const FIRST_GROUP: usize = FIRST_SETTING + settings::COUNT;
+const GROUP_RECORDS: usize = 2;
 const RECORD_BYTES: usize = 32;
+
+pub(super) struct Contents {
+    pub figures: Figures,
+    pub settings: Values,
+    /// The members with `--resident-max`, by group.
+    pub residencies: Vec<(u32, Residency)>,
+}
 
 /// A machine's memory limit, and the memory that each of its members uses.
 #[derive(Debug)]
@@ -52,7 +61,7 @@ impl MemoryTable {
     /// Returns the machine's limit, which `CONFIG SET` may have changed.
     #[must_use]
     pub fn limit(&self) -> Option<u64> {
-        self.read(Evict::None)?.0.limit
+        self.read(Evict::None)?.figures.limit
     }
 
     pub(super) fn set_limit(&self, limit: Option<u64>) {
@@ -66,10 +75,16 @@ impl MemoryTable {
     /// Releases the memory of a removed member. A member that only restarts keeps its memory.
     pub fn release(&self, group: u32) {
         self.publish(group, Sizes::default());
+        self.publish_residency(group, Residency::default());
     }
 
     pub(super) fn publish(&self, group: u32, sizes: Sizes) {
-        self.write(FIRST_GROUP + (group - ROOT) as usize, sizes);
+        self.write(first_record(group), sizes);
+    }
+
+    pub(super) fn publish_residency(&self, group: u32, residency: Residency) {
+        let Residency { demand, floor, counted_floor } = residency;
+        self.write(first_record(group) + 1, [demand, floor, counted_floor]);
     }
 
     fn write(&self, record: usize, [first, second, third]: [u64; 3]) {
@@ -81,8 +96,8 @@ impl MemoryTable {
     }
 
     /// Returns `None` if the read has failed or has overlapped a write.
-    pub(super) fn read(&self, policy: Evict) -> Option<(Figures, Values)> {
-        let mut buffer = [0; (FIRST_GROUP + GROUPS_MAX) * RECORD_BYTES];
+    pub(super) fn read(&self, policy: Evict) -> Option<Contents> {
+        let mut buffer = [0; (FIRST_GROUP + GROUPS_MAX * GROUP_RECORDS) * RECORD_BYTES];
         let length = self.0.read_at(&mut buffer, 0).ok()?;
         let (words, _) = buffer[..length].as_chunks::<8>();
         let mut records = words.as_chunks::<4>().0.iter().map(|record| {
@@ -95,10 +110,19 @@ impl MemoryTable {
             let [is_set, value, _] = record?;
             *setting = (is_set > 0).then_some(value);
         }
-        for (group, record) in (ROOT..).zip(records) {
-            let sizes = record?;
+        let mut residencies = Vec::new();
+        for group in (ROOT..).take(records.len().div_ceil(GROUP_RECORDS)) {
+            let sizes = records.next()??;
+            let [demand, floor, counted_floor] = records.next().unwrap_or(Some([0; 3]))?;
+            residencies.extend(
+                (demand > 0).then_some((group, Residency { demand, floor, counted_floor })),
+            );
             members.extend((sizes[0] > 0).then(|| (group, Usage::new(sizes, policy))));
         }
-        Some((Figures { limit, members }, settings))
+        Some(Contents { figures: Figures { limit, members }, settings, residencies })
     }
+}
+
+fn first_record(group: u32) -> usize {
+    FIRST_GROUP + (group - ROOT) as usize * GROUP_RECORDS
 }

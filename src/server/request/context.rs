@@ -65,6 +65,8 @@ pub struct ServerContext {
     pub buffers: BufferTotals,
     /// The shared memory limit; `None` unless a machine runs this node.
     pub memory_pool: Option<Box<PoolMember>>,
+    /// The earliest time of the next warning about `--resident-max`.
+    pub(super) resident_warning_at: Instant,
     /// The host of the value files.
     pub values: Arc<ValueHost>,
     /// Users and their permissions.
@@ -109,6 +111,7 @@ impl ServerContext {
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),
             memory_pool: None,
+            resident_warning_at: Instant::default(),
             values: Arc::default(),
             users,
             control: Control::default(),

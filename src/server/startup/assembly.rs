@@ -115,6 +115,9 @@ impl Prepared {
         }
         let fsync = config.fsync;
         let is_tls_required = config.client_tls == TlsMode::Required;
+        if let Some(file) = &shared.audit {
+            values.audit.get_or_init(|| file.clone());
+        }
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
         let users = Users::new(config.require_login, credentials.password, awaited);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
@@ -122,7 +125,10 @@ impl Prepared {
         server.redis = redis;
         server.values = values;
         server.control.settings.resident_max = settings.resident_max;
-        let pool = settings.supervised.as_ref().map(|it| PoolMember::join(it, &node).map(Box::new));
+        let pool = settings
+            .supervised
+            .as_ref()
+            .map(|it| PoolMember::join(it, settings.resident_max, &node).map(Box::new));
         server.memory_pool =
             pool.transpose().map_err(ServeError::system("open the machine's memory table"))?;
         server.shards.logins.machine_password = credentials.machine_password;

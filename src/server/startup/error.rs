@@ -146,7 +146,7 @@ pub enum ServeError {
         /// The address.
         address: String,
     },
-    /// The join file or the audit log cannot be used.
+    /// The join file, the audit log or the directory of the value files cannot be used.
     #[error("cannot access {path}: {source}; {}", advice(.source))]
     File {
         /// The file.

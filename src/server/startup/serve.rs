@@ -18,7 +18,7 @@ use super::data::join::AskMembers;
 use super::data::{self, directory, outvoted};
 use super::error::ServeError;
 use super::ports::EarlyPorts;
-use crate::config::{Config, LogFormat, Relaxed, Settings};
+use crate::config::{Config, Footprint, LogFormat, Relaxed, Settings};
 use crate::frontends::{consul, dns};
 use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
@@ -50,11 +50,13 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
 /// A one-line message with the failure, its location and the remedy.
 pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeError> {
     let config = &settings.base;
-    if config.is_tight_for(settings.supervised.as_ref().map_or(1, |it| it.members)) {
+    let members = settings.supervised.as_ref().map_or(1, |it| it.members);
+    let footprint = Footprint { members, resident_max: settings.resident_max };
+    if config.is_tight_for(footprint) {
         crate::allocator::save_memory();
     }
-    if let Some((level, plan)) = config.memory_plan().filter(|_| settings.supervised.is_none()) {
-        log::log!(level, "{plan}");
+    if settings.supervised.is_none() {
+        config.log_plan(footprint);
     }
     let manager = match settings.supervised {
         Some(_) => ServiceManager::of_member(),
@@ -196,6 +198,11 @@ fn announce(id: NodeId, listen: SocketAddr) {
 /// Descriptors for everything but connections: log, listeners, poll and spares.
 const RESERVED_DESCRIPTORS: u64 = 64;
 
+/// The most value files that are open, with several terabytes of data. They get at most this
+/// fraction of a low limit, so that clients can still connect.
+const VALUE_FILES_MAX: u64 = 1024;
+const VALUE_FILES_PART: u64 = 4;
+
 // Connections that are being refused must leave enough for the log to open its next segment.
 const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED_DESCRIPTORS);
 
@@ -208,11 +215,12 @@ fn raise_descriptor_limit(settings: &Settings, others: usize) -> usize {
     let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
     let checks = settings.consul.listen.as_ref().map_or(0, |_| consul::descriptors() as u64);
     let dns = settings.consul.dns_listen.as_ref().map_or(0, |_| dns::CONNECTIONS_MAX as u64);
-    let values = settings.resident_max.map_or(0, |_| crate::workers::values::DESCRIPTORS);
+    let mut limit = getrlimit(Resource::Nofile);
+    let values = VALUE_FILES_MAX.min(limit.maximum.unwrap_or(u64::MAX) / VALUE_FILES_PART);
+    let values = settings.resident_max.map_or(0, |_| values);
     let reserved =
         RESERVED_DESCRIPTORS + values + peer::descriptors(others) + http + console + checks + dns;
     let wanted = connections_max as u64 + reserved;
-    let mut limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);
     if current >= wanted {
         return connections_max;

@@ -193,3 +193,45 @@ fn an_abandoned_group_is_refilled_within_the_limit_and_is_not_created_again() {
     assert!((1..=2).all(|id| machines.member(id, 3).is_none()));
     assert!((0..54).all(|at| client.get(format!("key:{at}")).unwrap().is_some()));
 }
+
+#[test]
+fn one_group_has_all_resident_memory_until_another_needs_its_share() {
+    let machines = Machines::start(1, "--groups 2 --resident-max 16mb");
+    let [first, second] = &mut connect(&machines, [1, 2]);
+    assert!(ask(second, "CONFIG GET resident-max").contains(&LIMIT.to_string()));
+    let await_all = |member: &mut Resp| {
+        until("it has all", || (info(member, "resident_max") > LIMIT / 10 * 9).then_some(()));
+    };
+    await_all(first);
+    assert_eq!(write(first, 200), 200);
+    assert_eq!(info(first, "cold_bytes"), 0);
+
+    assert_eq!(write(second, 200), 200);
+    until("both fit", || {
+        (info(first, "resident_bytes") + info(second, "resident_bytes") <= LIMIT).then_some(())
+    });
+    assert!(info(first, "cold_bytes") > 0 && info(second, "cold_bytes") > 0);
+    ask(first, "FLUSHALL");
+    await_all(second);
+}
+
+#[test]
+fn writes_are_refused_only_when_the_keys_of_all_groups_exceed_the_resident_memory() {
+    let mut machines = Machines::prepare(1, "");
+    machines
+        .set_flags(&format!("--resident-max 16mb --cluster-listen {}", machines.spare_range(1)));
+    machines.run_machine(1, "");
+    let (client, padding) = (machines.client(), "k".repeat(VALUE_BYTES));
+    (0..190).for_each(|at| _ = client.set(format!("{{{at}}}{padding}"), "").unwrap());
+    (0..100).for_each(|at| _ = client.set(at.to_string(), &padding).unwrap());
+
+    machines.terminate(1);
+    machines.run_machine(1, "--groups 2");
+    let client = machines.client();
+    machines.wait_for("the slots are divided", |list| {
+        ["a", "b", "c", "d"].iter().for_each(|key| _ = client.set(key, "value").unwrap());
+        counts(list, "voters") == [2] && list["settled"] == true
+    });
+    let refusal = (0..200).find_map(|at| client.set(format!("{{a}}{at}{padding}"), "").err());
+    assert!(refusal.unwrap().to_string().contains("--resident-max"));
+}

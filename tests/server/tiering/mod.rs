@@ -1,1 +1,3 @@
 //! Servers with cold values (`--resident-max`).
+
+mod settings;

@@ -21,7 +21,7 @@ use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED, Shards};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 9] = [
+const REFUSALS: [Refusal; 10] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -31,6 +31,7 @@ const REFUSALS: [Refusal; 9] = [
     Refusal::Sharded(REMOVED),
     Refusal::Sharded(OUTDATED),
     Refusal::Sharded(LOST),
+    Refusal::ResidentLimit,
 ];
 
 /// Returns the refusal that a report's code stands for.

@@ -10,6 +10,7 @@ pub mod first_members;
 pub mod join;
 pub mod outvoted;
 pub mod repair;
+mod values;
 
 use std::sync::Arc;
 
@@ -32,7 +33,6 @@ const DIRECT_IO: bool = true;
 pub struct Opened {
     /// The host of the value files.
     pub values: Arc<ValueHost>,
-
     /// The directory.
     pub disk: Arc<dyn Disk>,
     /// The recovered data.
@@ -67,9 +67,7 @@ pub fn open(
     let invited = invitation.as_ref().map(|invitation: &Invitation| invitation.cluster);
     let cluster = invited.or(configured.map(MemberList::cluster_id));
     let values = ValueHost::new(settings);
-    let tiering = values
-        .open(settings)
-        .map_err(ServeError::system("reset the directory of the value files"))?;
+    let tiering = values::open(settings, values.clone())?;
     let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
     let recovery = &data.recovery;
     if let Some(former) = recovery.former_end() {

@@ -76,6 +76,9 @@ pub enum Pressure {
 pub struct Tier {
     /// The settings. The limit may change at any time.
     pub settings: Tiering,
+    /// Replaces `resident_max` as the limit of the [floor](Self::floor_bytes), for a member that
+    /// can get more memory from its machine.
+    pub floor_max: Option<usize>,
     /// The reads in progress.
     pub fetches: RefCell<Fetches>,
     /// The pressure at the last call of [`maintain`].
@@ -96,6 +99,7 @@ impl Tier {
             heat: Heat::new(settings.resident_max),
             settings,
             fetches,
+            floor_max: None,
             pressure: None,
             uses,
             sweep,
@@ -197,7 +201,9 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
     }
     tier.sweep.floor_bytes = tier.sweep.floor_bytes.min(tier.resident_bytes(store));
     tier.pressure = match tier.lags(store, 1) {
-        _ if tier.sweep.is_full(tier.settings.resident_max) => Some(Pressure::MemoryFull),
+        _ if tier.sweep.is_full(tier.floor_max.unwrap_or(tier.settings.resident_max)) => {
+            Some(Pressure::MemoryFull)
+        }
         true if tier.settings.files.has_failed() => Some(Pressure::DiskFull),
         true => Some(Pressure::Lag),
         false => None,

@@ -1,0 +1,54 @@
+//! Opens the value files.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use kvorum_state::store::tier::Tiering;
+use kvorum_values::{Directory, Host, Sizes, ValueFiles};
+use rustix::fs::{Access, access};
+
+use crate::config::Settings;
+use crate::memory_pool::claim_resident_share;
+use crate::startup::error::ServeError;
+
+/// The directory of the value files within the data directory.
+const DIRECTORY: &str = "values";
+
+/// The settings of `--spill-everything`, with which few values stay in unwritten blocks.
+const TEST_SIZES: Sizes = Sizes { block_bytes: 4 << 10, segment_bytes_min: 1 << 20 };
+const TEST_RESIDENT_MAX: usize = 1 << 30;
+
+/// Deletes the files of the last run, and starts new ones if the settings ask for them. The data
+/// directory must be locked.
+pub fn open(settings: &Settings, host: Arc<dyn Host>) -> Result<Option<Tiering>, ServeError> {
+    let path = settings.base.data.join(DIRECTORY);
+    let directory = clear(&path).map_err(|source| ServeError::File { path, source });
+    let spills_everything = settings.spills_everything;
+    let resident_max = match (settings.resident_max, &settings.supervised) {
+        (Some(total), Some(member)) => claim_resident_share(member, total)
+            .map_err(ServeError::system("open the machine's memory table"))?,
+        (Some(total), None) => total,
+        (None, _) if spills_everything => TEST_RESIDENT_MAX,
+        (None, _) => {
+            if let Err(error) = directory {
+                log::warn!("obsolete value files may remain: {error}");
+            }
+            return Ok(None);
+        }
+    };
+    let sizes = if spills_everything { TEST_SIZES } else { Sizes::default() };
+    let files = Arc::new(ValueFiles::new(Box::new(directory?), host, sizes));
+    files.start().map_err(ServeError::system("start the threads of the value files"))?;
+    Ok(Some(Tiering { files, resident_max, spills_everything }))
+}
+
+/// Also fails for a read-only directory or a dangling link, which would otherwise go unnoticed
+/// until the memory is full.
+fn clear(path: &Path) -> io::Result<Directory> {
+    let directory = Directory::clear(path)?;
+    if path.symlink_metadata().is_ok() {
+        access(path, Access::WRITE_OK | Access::EXEC_OK)?;
+    }
+    Ok(directory)
+}
