@@ -33,7 +33,10 @@ impl Directory {
             for entry in fs::read_dir(path)? {
                 let file = entry?.path();
                 if file.extension().is_some_and(|it| it == EXTENSION) {
-                    fs::remove_file(file)?;
+                    fs::remove_file(&file).map_err(|error| {
+                        let message = format!("cannot delete {}: {error}", file.display());
+                        io::Error::new(error.kind(), message)
+                    })?;
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -71,13 +72,16 @@ fn an_unusable_directory_stops_only_a_node_that_needs_it() {
     let mut server = Server::start(&[]);
     server.terminate();
     let (values, target) = (server.data().join("values"), server.data().with_extension("target"));
-    let check = || {
+    let check = |path: &Path| {
         let Err(exit) = Server::try_start(server.data(), &[LIMIT]) else { panic!("it started") };
-        assert!(exit.error_line().contains(values.to_str().unwrap()), "{exit:?}");
+        assert!(exit.error_line().contains(path.to_str().unwrap()), "{exit:?}");
     };
     symlink(&target, &values).unwrap();
-    check();
+    check(&values);
     fs::write(&target, "").unwrap();
-    check();
+    check(&values);
+    fs::remove_file(&values).unwrap();
+    fs::create_dir_all(values.join("1.values")).unwrap();
+    check(&values.join("1.values"));
     Server::start_in(server.data(), &["--spill-everything=false"]);
 }
