@@ -1,6 +1,8 @@
 //! Registers and removes nodes, services and checks.
 
-use kvorum_protocol::limits::{CONSUL, CONSUL_OUTPUT_BYTES_MAX, LEASES};
+use kvorum_protocol::limits::{
+    CONSUL, CONSUL_OUTPUT_BYTES_MAX, CONSUL_TAG_BYTES_MAX, CONSUL_TAGS_MAX, LEASES,
+};
 use kvorum_protocol::shards::ROOT;
 use prost::Message;
 
@@ -13,12 +15,6 @@ use crate::store::Store;
 use crate::store::registry::{
     Check, Kind, Link, Node, Probe, Registry, Service, Session, Status, default_node_name,
 };
-
-/// The most tags of an instance. Each is a name in DNS.
-const TAGS_MAX: usize = 1024;
-
-/// Their longest total length. Responses repeat them for each check of the instance.
-const TAG_BYTES_MAX: usize = 64 << 10;
 
 /// The check of an agent's node. It always passes, because kvorum does not monitor hosts.
 pub const SERF_HEALTH: &str = "serfHealth";
@@ -139,11 +135,11 @@ impl Writer<'_, '_> {
         let names = service.iter().flat_map(|it| [&it.id, &it.name]).chain([&node.name]);
         check_names(names.chain(checks.iter().map(|it| &it.id)), checks.len())?;
         if let Some(Service { tags, .. }) = service {
-            check_limit("the number of tags", tags.len(), TAGS_MAX)?;
+            check_limit("the number of tags", tags.len(), CONSUL_TAGS_MAX)?;
             check_limit(
                 "the length of all tags",
                 tags.iter().map(String::len).sum(),
-                TAG_BYTES_MAX,
+                CONSUL_TAG_BYTES_MAX,
             )?;
         }
         if self.keys.database != CONSUL && checks.iter().any(|it| it.probe.is_some()) {
