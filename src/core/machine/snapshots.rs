@@ -99,6 +99,7 @@ impl Machine {
         let State { store, metadata, .. } = &self.state;
         let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
         rest.store.tier = store.tier.as_ref().map(|tier| Tier::new(tier.settings.clone()));
+        rest.store.tier.iter().for_each(|tier| tier.inherit(store));
         rest.history = self.state.history.restarted();
         rest.scripts.inherit(&mut self.state.scripts);
         rest.has_local_password = self.state.has_local_password;
@@ -119,6 +120,7 @@ impl Machine {
         state.history = std::mem::take(&mut self.state.history);
         // All nodes must order their keys identically, so that a SCAN can resume on any of them.
         state.store.rekey(self.state.store.secret());
+        state.store.tier.iter().for_each(|tier| tier.inherit(&self.state.store));
         self.state = state;
         inject_bug!(self, EtcdIndexLostAtInstall, self.state.store.etcd = Default::default());
         self.set_notices(self.notices());

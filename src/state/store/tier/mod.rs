@@ -169,6 +169,11 @@ impl Tier {
         }
     }
 
+    /// Takes over the statistics from the tier of a replaced store.
+    pub fn inherit(&self, former: &Store) {
+        self.uses.set(former.tier.as_ref().map_or(0, |it| it.uses.get()));
+    }
+
     #[inline(never)]
     pub(crate) fn note_read(&self, hash: KeyHash, item: &Item) {
         if !item.is_absent() && item.value_len() >= VALUE_BYTES_MIN {
@@ -199,7 +204,8 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
         in_use.extend(tier.fetches.get_mut().pinned());
         tier.spill(store, in_use);
     }
-    tier.sweep.floor_bytes = tier.sweep.floor_bytes.min(tier.resident_bytes(store));
+    let resident_bytes = tier.resident_bytes(store);
+    tier.sweep.discount(store, resident_bytes, tier.sweep.is_full(tier.settings.resident_max));
     tier.pressure = match tier.lags(store, 1) {
         _ if tier.sweep.is_full(tier.floor_max.unwrap_or(tier.settings.resident_max)) => {
             Some(Pressure::MemoryFull)

@@ -75,9 +75,20 @@ pub(super) struct Sweep {
     /// The size of the items when a second pass found the floor above the limit. The first may have
     /// lasted for hours, and counted keys that are gone.
     confirmed_at: Option<usize>,
+    /// The number of items that the floor includes.
+    items: usize,
 }
 
 impl Sweep {
+    /// Lowers the floor in proportion to the deleted keys, since no further pass may follow.
+    pub fn discount(&mut self, store: &Store, resident_bytes: usize, is_full: bool) {
+        if !is_full && store.len() < self.items {
+            self.floor_bytes -= self.floor_bytes / self.items * (self.items - store.len());
+            self.items = store.len();
+        }
+        self.floor_bytes = self.floor_bytes.min(resident_bytes);
+    }
+
     pub fn is_full(&self, resident_max: usize) -> bool {
         self.floor_bytes > resident_max && self.confirmed_at.is_some()
     }
@@ -140,6 +151,7 @@ impl Tier {
             let index_bytes = store.bytes() - store.item_bytes - store.stray_bytes() + heat.bytes();
             let is_too_hot = sweep.hot_bytes > HOT_FACTOR_FORCED * sweep.freed_bytes;
             *sweep = Sweep {
+                items: store.len(),
                 forced_bytes: if is_too_hot { sweep.hot_bytes / (HOT_FACTOR_MAX + 1) } else { 0 },
                 confirmed_at: (sweep.floor_bytes > settings.resident_max)
                     .then_some(store.item_bytes),
