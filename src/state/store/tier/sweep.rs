@@ -1,8 +1,8 @@
 //! Chooses the values to spill, with a variant of the CLOCK algorithm.
 //!
 //! A hand moves through the table, and spills each value that was read less than twice since it
-//! came into memory. The other values are *hot*. They cool down only while they take most of the
-//! memory, so a scan or an import displaces none of them.
+//! came into memory. The other values are *hot*. They cool down slowly unless they take most of the
+//! memory, so a scan or an import displaces none that is still in use.
 
 use std::cell::Cell;
 
@@ -21,6 +21,9 @@ const HOT_FACTOR_MAX: usize = 3;
 
 /// Beyond this multiple, cooling is too slow, and the next pass also spills some hot values.
 const HOT_FACTOR_FORCED: usize = 16;
+
+/// One in this many passes always cools, or values that are no longer read could stay forever.
+const COOLING_INTERVAL: u64 = 8;
 
 /// A slice ends once it has freed this much.
 const SLICE_BYTES: usize = 512 << 10;
@@ -63,6 +66,7 @@ pub(super) struct Sweep {
     bucket: usize,
     /// The number of the bucket's items that it has passed.
     passed: usize,
+    completed_passes: u64,
     is_cooling: bool,
     /// This much is freed regardless of heat.
     forced_bytes: usize,
@@ -143,7 +147,9 @@ impl Tier {
                 forced_bytes: if is_too_hot { sweep.hot_bytes / (HOT_FACTOR_MAX + 1) } else { 0 },
                 confirmed_at: (sweep.floor_bytes > settings.resident_max)
                     .then_some(store.item_bytes),
-                is_cooling: sweep.hot_bytes > HOT_FACTOR_MAX * sweep.freed_bytes,
+                completed_passes: sweep.completed_passes + 1,
+                is_cooling: sweep.hot_bytes > HOT_FACTOR_MAX * sweep.freed_bytes
+                    || sweep.completed_passes.is_multiple_of(COOLING_INTERVAL),
                 floor_bytes: sweep.fixed_bytes + index_bytes,
                 ..Sweep::default()
             };
