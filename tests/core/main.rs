@@ -13,5 +13,6 @@ mod model;
 mod one_state;
 mod raft_rs;
 mod scripts;
+mod tiering;
 
 use kvorum_test_support as support;

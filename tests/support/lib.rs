@@ -23,6 +23,7 @@ pub mod linearizable;
 pub mod log_workload;
 pub mod machines;
 pub mod memory_disk;
+pub mod memory_volume;
 pub mod mirror;
 pub mod mock;
 pub mod package;

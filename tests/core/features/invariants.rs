@@ -7,7 +7,7 @@ use kvorum::core::state::leases::look;
 use kvorum::core::state::store::Item;
 use kvorum::core::state::store::leases::id_of;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
-use kvorum::snapshot::{self, Export};
+use kvorum::snapshot::{self, Export, LoadOptions};
 use kvorum_collections::CollectionRef;
 use kvorum_collections::stream::{self, StreamId};
 use kvorum_commands::ExportOptions;
@@ -17,6 +17,7 @@ use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Term};
 use super::DATABASES;
 use super::model::{Group, Key, Model, Name, Stream, Value};
 use crate::support::memory_disk::MemoryDisk;
+use crate::support::memory_volume::MemoryVolume;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("the test writes text")
@@ -132,7 +133,9 @@ pub fn the_export_is_the_state(state: &mut State, model: &Model) -> State {
     let expected = unleased.map(|(name, key)| (name.clone(), (string(&key.value), key.expires_at)));
     assert_eq!(exported, expected.collect());
     let (secret, bounds) = (state.store.secret(), SessionBounds::default());
-    snapshot::load(&*disk, &info, Some(cluster), 1, secret, bounds).unwrap().1
+    let tiering = state.store.tier.is_some().then(|| MemoryVolume::default().spilling_everything());
+    let options = LoadOptions { tiering, ..LoadOptions::default() };
+    snapshot::load_with(&*disk, &info, Some(cluster), 1, secret, bounds, options).unwrap().1
 }
 
 /// Returns the key, its value if that is a string, and its expiry time.

@@ -3,7 +3,7 @@
 //! A seed draws commands of all [`families`] and sends them alone, in transactions and in scripts,
 //! as different users, between expiry, eviction, changes of permissions and restarts from a
 //! snapshot. Each reply is compared with the [`model`], and the [`invariants`] are checked after
-//! each step. `KVORUM_FEATURES_SEEDS=100` searches longer.
+//! each step. Odd seeds have cold values. `KVORUM_FEATURES_SEEDS=100` searches longer.
 
 mod collections;
 mod families;
@@ -13,6 +13,7 @@ mod model;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use kvorum::core::state::State;
+use kvorum::core::state::store::tier::Tier;
 use kvorum_commands::acl::{DEFAULT, User, in_name_of};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
@@ -24,6 +25,7 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
 
 use crate::one_state::mirror::Mirror;
+use crate::support::memory_volume::{MemoryVolume, spill};
 use crate::support::replica::Replica;
 use families::{FAMILIES, Row};
 use model::{Key, Model, Name, Reply};
@@ -121,6 +123,10 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         let mut replica = Replica::at_version(cluster_version::NEWEST);
+        if seed % 2 == 1 {
+            replica.state.store.tier =
+                Some(Tier::new(MemoryVolume::default().spilling_everything()));
+        }
         let mirror = mirror_of(&mut replica.state);
         let model = Model { time: replica.time_ms, ..Model::default() };
         let rng = SmallRng::seed_from_u64(seed);
@@ -270,6 +276,7 @@ impl World {
     }
 
     fn step(&mut self) {
+        spill(&mut self.replica.state.store);
         let limited = *LIMITED_USERS.choose(&mut self.rng).unwrap();
         self.model.user = if self.rng.random_bool(0.6) { DEFAULT } else { limited };
         self.model.index = self.replica.state.store.applied().next().0;
@@ -295,6 +302,7 @@ impl World {
         invariants::each_lock_has_one_holder(state, model);
         self.mirror.read(state, state.store.applied());
         self.mirror.check(state, seed);
+        spill(&mut state.store);
         let loaded = invariants::the_export_is_the_state(state, model);
         invariants::keys_are_those_of_the_model(&loaded, model);
         invariants::memory_and_hash_are_counted_right(state, &loaded);
@@ -317,6 +325,9 @@ fn all_features_together_behave_as_the_model() {
                 world.step();
                 world.check(seed);
             }
+            let tier = world.replica.state.store.tier.take();
+            let reads = |tier: &Tier| tier.settings.files.statistics().reads;
+            assert!(tier.is_none_or(|tier| reads(&tier) > 0), "no value was cold");
         }));
         let last = &world.story[world.story.len().saturating_sub(40)..];
         assert!(result.is_ok(), "seed {seed} failed after these steps:\n{}", last.join("\n"));

@@ -1,6 +1,7 @@
 //! Determinism: the same entries produce the same keys and the same hash after each entry. A seeded
 //! random log ([`draw`]) is replayed from the start and from snapshots, with different hash
-//! secrets, slice sizes and timing of background work, and with and without indexes.
+//! secrets, slice sizes and timing of background work, and with and without indexes and cold
+//! values.
 
 mod draw;
 pub mod mirror;
@@ -11,9 +12,10 @@ use std::sync::Arc;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::{Applied, Outcome};
-use kvorum::core::state::store::{Fields, HashSecret};
+use kvorum::core::state::store::tier::Tier;
+use kvorum::core::state::store::{ColdItems, Fields, HashSecret};
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
-use kvorum::snapshot::{self, SnapshotWriter};
+use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
@@ -24,6 +26,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::support::memory_disk::MemoryDisk;
+use crate::support::memory_volume::{MemoryVolume, spill};
 use crate::support::replica::contents;
 
 /// The number of logs.
@@ -84,9 +87,11 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
         state,
         |state| &state.store,
         |state, entry| {
+            spill(&mut state.store);
             let mut outcome = apply(state, time, entry);
             while state.slice.is_midway() {
                 state.store.do_maintenance();
+                spill(&mut state.store);
                 outcome = apply(state, time, entry);
             }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
@@ -152,10 +157,14 @@ impl Walk {
             self.writer.sessions(slice.sessions, &body).unwrap();
             return false;
         }
+        spill(&mut state.store);
         let slice = state.store.walk(places, rng.random_range(100..2000), &mut body);
         self.writer.items(slice.items, &body).unwrap();
         while let Some((items, strays)) = state.store.take_strays() {
             self.writer.items(items, &strays).unwrap();
+        }
+        while let Some(items) = ColdItems::take(&mut state.store) {
+            self.writer.cold_items(&items).unwrap();
         }
         slice.is_last
     }
@@ -167,6 +176,8 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
     let rng = &mut SmallRng::seed_from_u64(seed);
     let disk = MemoryDisk::new();
     let mut state = State::new(HashSecret(rng.random()), BOUNDS);
+    let tiering = |is_cold: bool| is_cold.then(|| MemoryVolume::default().spilling_everything());
+    state.store.tier = tiering(seed % 2 == 1).map(Tier::new);
     let mut walk: Option<Walk> = None;
     let mut snapshots = 0;
     for (number, batch) in log.iter().enumerate() {
@@ -188,7 +199,17 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
                     let info = writer.finish().unwrap();
                     let secret = HashSecret(rng.random());
                     let disk: Arc<_> = disk.handle();
-                    let loaded = snapshot::load(&*disk, &info, Some(CLUSTER), 2, secret, BOUNDS);
+                    let options =
+                        LoadOptions { tiering: tiering(snapshots % 4 == 1), on_chunk: None };
+                    let loaded = snapshot::load_with(
+                        &*disk,
+                        &info,
+                        Some(CLUSTER),
+                        2,
+                        secret,
+                        BOUNDS,
+                        options,
+                    );
                     replay_from(loaded.unwrap().1, &log[next..], expected, rng);
                     snapshots += 1;
                 }

@@ -7,6 +7,7 @@ use kvorum_commands::run_read;
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
 use kvorum_core::state::apply::{apply, for_each_entry};
+use kvorum_core::state::store::tier::Tier;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::cluster_version::HARDENED;
@@ -17,6 +18,7 @@ use kvorum_protocol::limits::{
 use kvorum_protocol::resp::{Args, Shape, Version, encode};
 use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term};
 
+use crate::memory_volume::{MemoryVolume, spill};
 use crate::reply;
 
 /// A command and its arguments.
@@ -70,6 +72,12 @@ impl Cluster {
         let mut cluster = Cluster { replicas, version, next: LogIndex(1), time, memory_limit };
         cluster.raise(version);
         cluster
+    }
+
+    /// Makes all values of the first replica cold after each entry.
+    pub fn spill_everything(&mut self) {
+        self.replicas[0].store.tier =
+            Some(Tier::new(MemoryVolume::default().spilling_everything()));
     }
 
     pub fn raise(&mut self, version: u16) {
@@ -191,6 +199,7 @@ impl Cluster {
                     ControlFlow::Continue(())
                 },
             );
+            spill(&mut state.store);
             (outcome, state.script_steps() - steps, state.hash())
         });
         let replies = self.replicas.each_ref().map(|state| &state.reply);

@@ -4,6 +4,8 @@
 //! assertions and overflow checks, and [`bounded`] limits their allocations.
 
 pub mod cluster;
+#[path = "../../support/memory_volume.rs"]
+pub mod memory_volume;
 pub mod reply;
 
 use std::alloc::System;

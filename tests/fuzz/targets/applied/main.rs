@@ -2,9 +2,10 @@
 //! cluster version.
 //!
 //! Two replicas apply each log. They differ in their hash secret, in the size of their slices, in
-//! the scripts that they have cached and in the garbage in their interpreter's memory. Neither may
-//! crash, and they must agree on every reply, every step count and their whole contents. Lua runs
-//! under AddressSanitizer and UBSan. `KVORUM_FUZZ_SHOW=1` prints the commands and the replies.
+//! the scripts that they have cached and in the garbage in their interpreter's memory. In every
+//! fourth log, one has cold values. Neither may crash, and they must agree on every reply, every
+//! step count and their whole contents. Lua runs under AddressSanitizer and UBSan.
+//! `KVORUM_FUZZ_SHOW=1` prints the commands and the replies.
 #![no_main]
 
 mod choices;
@@ -47,6 +48,10 @@ static NAMES: LazyLock<Value> = LazyLock::new(|| ask(&["EVAL_RO", LIST_FUNCTIONS
 fuzz_target!(|input: &[u8]| bounded(MEMORY_BYTES_MAX, || {
     let choices = &mut Choices::new(input);
     let mut cluster = Cluster::new(COMMANDS + *choices.pick(&[0, 1, NEWEST - COMMANDS]));
+    // Spilling visits all buckets, which is slow with coverage instrumentation.
+    if input.len().is_multiple_of(4) {
+        cluster.spill_everything();
+    }
     START.iter().for_each(|line| cluster.call(0, &words(&Vec::from_iter(line.split(' ')))));
     if cluster.version >= STREAMS {
         templates::START.lines().for_each(|line| cluster.call(0, &templates::fill(line, choices)));

@@ -1,0 +1,215 @@
+//! The policies and the bounds of a store with `--resident-max`.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use kvorum::core::state::store::tier::{self, Pressure, STEP_BYTES, Tier, Waiter};
+use kvorum_protocol::{Op, Read, Request, cluster_version};
+use kvorum_values::{Sizes, ValueFiles};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::support::memory_volume::{Fault, MemoryVolume, spill};
+use crate::support::replica::Replica;
+
+const RESIDENT_MAX: usize = 2 << 20;
+const SIZES: Sizes = Sizes { block_bytes: 128 << 10, segment_bytes_min: 512 << 10 };
+const VALUE_BYTES: usize = 8000;
+/// The values of these keys take four times the limit.
+const KEYS: usize = 1000;
+
+fn value(key: usize) -> Vec<u8> {
+    format!("{key:08}").repeat(VALUE_BYTES / 8).into_bytes()
+}
+
+struct Node {
+    replica: Replica,
+    volume: MemoryVolume,
+    files: Arc<ValueFiles>,
+}
+
+impl Node {
+    fn loaded() -> Node {
+        let (mut replica, volume) =
+            (Replica::at_version(cluster_version::NEWEST), MemoryVolume::default());
+        let tiering = volume.tiering(RESIDENT_MAX, SIZES);
+        replica.state.store.tier = Some(Tier::new(tiering.clone()));
+        let mut node = Node { replica, volume, files: tiering.files };
+        node.set(0..KEYS);
+        node
+    }
+
+    fn tier(&self) -> &Tier {
+        self.replica.state.store.tier.as_ref().unwrap()
+    }
+
+    fn resident_bytes(&self) -> usize {
+        self.tier().resident_bytes(&self.replica.state.store)
+    }
+
+    /// Runs turns and jobs until a reactor would sleep.
+    fn settle(&mut self) {
+        let store = &mut self.replica.state.store;
+        for _ in 0..10_000 {
+            store.do_maintenance();
+            spill(store);
+            let is_woken = self.volume.take_wake_up() && !self.files.has_failed();
+            let has_work = store.tier.as_ref().is_some_and(|tier| tier.has_work(store));
+            if !(is_woken || has_work || store.needs_maintenance()) {
+                return;
+            }
+        }
+        panic!("the store is in a busy loop");
+    }
+
+    fn set(&mut self, keys: impl IntoIterator<Item = usize>) {
+        for key in keys {
+            self.replica.apply(Op::Set { key: key.to_string().as_bytes(), value: &value(key) });
+            self.settle();
+        }
+    }
+
+    fn fetch(&self, connection: u64, key: usize) -> bool {
+        let (waiter, key) = (Waiter::Connection(connection), key.to_string());
+        self.replica.state.fetch(waiter, &Request::Read(Read::Get(key.as_bytes())))
+    }
+
+    /// Checks values as a client would, and returns the number of reads from the files.
+    fn get(&mut self, keys: Range<usize>) -> u64 {
+        let before = self.files.statistics().reads;
+        for key in keys {
+            if !self.fetch(0, key) {
+                while self.files.run_job(0) {}
+                self.settle();
+                assert!(self.fetch(0, key), "a fetched value stays until it is used");
+            }
+            let (state, name) = (&self.replica.state, key.to_string().into_bytes());
+            assert!(
+                state.found(state.store.table.hash(&name), &name).unwrap().value() == value(key)
+            );
+        }
+        self.files.statistics().reads - before
+    }
+
+    /// Returns keys whose values are only in the files.
+    fn absent<const N: usize>(&self) -> [usize; N] {
+        let item = |key: &usize| self.replica.state.store.item(0, key.to_string().as_bytes());
+        let mut keys = (0..KEYS).filter(|key| item(key).is_some_and(|it| it.is_absent()));
+        [(); N].map(|()| keys.next().unwrap())
+    }
+}
+
+#[test]
+fn the_accounting_returns_to_zero() {
+    let changes = [
+        "GET K",
+        "DEL K",
+        "SET K short",
+        "APPEND K x",
+        "SETRANGE K 100000 x",
+        "SETBIT K 1 1",
+        "EXPIRE K 100",
+        "PERSIST K",
+        "RENAME K a-longer-name-of-K",
+        "COPY K copy-K",
+        "MOVE K 1",
+    ];
+    let (mut node, mut rng) = (Node::loaded(), SmallRng::seed_from_u64(0));
+    for change in changes.iter().cycle().take(KEYS) {
+        node.replica.call(&change.replace('K', &rng.random_range(0..KEYS / 2).to_string()));
+        node.settle();
+    }
+    let store = &node.replica.state.store;
+    assert_eq!(store.bytes(), store.bytes_from_scratch());
+    assert_eq!(node.replica.call("FLUSHALL"), "+OK");
+    node.settle();
+    assert_eq!((node.files.accounted(), node.files.statistics().live_bytes), ((0, 0), 0));
+    assert!(node.volume.bytes() <= SIZES.segment_bytes_min, "only the open segment remains");
+}
+
+#[test]
+fn overwrites_keep_the_memory_and_the_files_bounded() {
+    let (mut node, mut rng) = (Node::loaded(), SmallRng::seed_from_u64(0));
+    for _ in 0..5 * KEYS {
+        node.set([rng.random_range(0..KEYS)]);
+        assert!(node.resident_bytes() <= RESIDENT_MAX);
+        assert!(node.volume.bytes() <= 2 * (KEYS * VALUE_BYTES + SIZES.segment_bytes_min));
+    }
+    let (statistics, stored_bytes) = (node.files.statistics(), 6 * KEYS * VALUE_BYTES);
+    assert!(statistics.written_bytes < 2 * stored_bytes as u64, "{statistics:?}");
+    assert_eq!(statistics.reads, 0);
+    node.get(0..KEYS);
+}
+
+#[test]
+fn neither_a_scan_nor_a_bulk_load_displaces_a_hot_value() {
+    let (mut node, hot) = (Node::loaded(), || 0..KEYS / 20);
+    assert_eq!([(); 8].map(|()| node.get(hot()))[6..], [0, 0]);
+    assert!(node.get(hot().end..KEYS) > 0);
+    assert_eq!(node.get(hot()), 0, "after a scan");
+    node.set(KEYS..2 * KEYS);
+    assert_eq!(node.get(hot()), 0, "after a bulk load");
+}
+
+#[test]
+fn a_new_hot_set_replaces_the_old_one() {
+    let (mut node, count) = (Node::loaded(), RESIDENT_MAX / 2 / VALUE_BYTES);
+    for first in [0, count] {
+        let reads = [(); 100].map(|()| node.get(first..first + count));
+        assert!(reads.ends_with(&[0]), "{reads:?}");
+    }
+}
+
+#[test]
+fn an_unchanged_value_is_written_once() {
+    let mut node = Node::loaded();
+    assert!(node.get(0..KEYS) > 0 && node.get(0..KEYS) > 0);
+    assert!(node.files.statistics().written_bytes < (KEYS * (VALUE_BYTES + 8)) as u64);
+}
+
+#[test]
+fn a_stalled_read_delays_only_its_client() {
+    let mut node = Node::loaded();
+    let [stalled, other] = node.absent();
+    assert!(!node.fetch(1, stalled) && !node.fetch(2, other));
+    assert!(node.files.run_job(1));
+    tier::maintain(&mut node.replica.state.store, |_| Vec::new());
+    assert_eq!(node.tier().fetches.borrow().ready, [Waiter::Connection(2)]);
+    assert!(!node.fetch(1, stalled) && node.fetch(2, other));
+
+    // The late result must not replace a newer value.
+    node.replica.call(&format!("SET {stalled} newer"));
+    node.settle();
+    assert!(node.fetch(1, stalled));
+    assert_eq!(node.replica.call(&format!("GET {stalled}")), "$5 newer");
+    assert_eq!(node.files.statistics().blocking_reads, 0);
+}
+
+#[test]
+fn a_damaged_value_is_reported_and_never_loaded() {
+    for fault in [Fault::Unreadable, Fault::FlippedBit] {
+        let mut node = Node::loaded();
+        let [key] = node.absent();
+        node.volume.set_fault(Some(fault));
+        assert!(!node.fetch(1, key));
+        node.settle();
+        assert!(node.files.damage().is_some() && !node.fetch(1, key));
+        assert_eq!(node.absent(), [key]);
+    }
+}
+
+#[test]
+fn reads_keep_the_memory_bounded_while_the_disk_is_full() {
+    let mut node = Node::loaded();
+    node.set(KEYS..4 * KEYS);
+    node.volume.set_fault(Some(Fault::Full));
+    node.set(4 * KEYS..11 * KEYS / 2);
+    assert_eq!(node.tier().pressure, Some(Pressure::DiskFull));
+    node.get(0..11 * KEYS / 2);
+    assert!(node.resident_bytes() <= RESIDENT_MAX + 4 * STEP_BYTES);
+
+    node.volume.set_fault(None);
+    node.settle();
+    assert_eq!(node.tier().pressure, None);
+    assert!(node.resident_bytes() <= RESIDENT_MAX);
+}

@@ -1,0 +1,132 @@
+//! Value files in memory, with fault injection. They have no threads, so a test delays a job by
+//! not running it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kvorum_core::state::store::Store;
+use kvorum_core::state::store::tier::{self, Tiering};
+use kvorum_values::{ALIGNMENT, Damage, Host, SegmentFile, Sizes, ValueFiles, Volume};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Writes fail.
+    Full,
+    /// Reads fail.
+    Unreadable,
+    /// Reads return a wrong bit.
+    FlippedBit,
+}
+
+/// The volume and the host of one set of value files. Clones share their contents.
+#[derive(Clone, Default)]
+pub struct MemoryVolume(Arc<Mutex<Contents>>);
+
+#[derive(Default)]
+struct Contents {
+    files: BTreeMap<u64, Vec<u8>>,
+    fault: Option<Fault>,
+    is_woken: bool,
+}
+
+impl MemoryVolume {
+    /// Returns the settings of a node with `--resident-max`.
+    pub fn tiering(&self, resident_max: usize, sizes: Sizes) -> Tiering {
+        let files = ValueFiles::new(Box::new(self.clone()), Arc::new(self.clone()), sizes);
+        Tiering { files: Arc::new(files), resident_max, spills_everything: false }
+    }
+
+    /// Returns settings that spill all values, with so small files that a few values cause
+    /// compactions.
+    pub fn spilling_everything(&self) -> Tiering {
+        let sizes = Sizes { block_bytes: 64, segment_bytes_min: 2 * ALIGNMENT };
+        Tiering { spills_everything: true, ..self.tiering(16 << 20, sizes) }
+    }
+
+    pub fn set_fault(&self, fault: Option<Fault>) {
+        self.contents().fault = fault;
+    }
+
+    /// Returns the size of all files.
+    pub fn bytes(&self) -> usize {
+        self.contents().files.values().map(Vec::len).sum()
+    }
+
+    /// Returns whether a job has requested a turn since the last call.
+    pub fn take_wake_up(&self) -> bool {
+        std::mem::take(&mut self.contents().is_woken)
+    }
+
+    fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Host for MemoryVolume {
+    fn wake(&self) {
+        self.contents().is_woken = true;
+    }
+
+    fn abort(&self, damage: &Damage) -> ! {
+        panic!("{damage}")
+    }
+}
+
+impl Volume for MemoryVolume {
+    fn segment(&self, number: u64, capacity: usize) -> Box<dyn SegmentFile> {
+        Box::new(File { volume: self.clone(), number, capacity })
+    }
+}
+
+struct File {
+    volume: MemoryVolume,
+    number: u64,
+    capacity: usize,
+}
+
+impl SegmentFile for File {
+    fn path(&self) -> PathBuf {
+        format!("{}.values", self.number).into()
+    }
+
+    fn write(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        let mut contents = self.volume.contents();
+        if contents.fault == Some(Fault::Full) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let file = contents.files.entry(self.number).or_default();
+        assert_eq!(offset, file.len().next_multiple_of(ALIGNMENT), "writes are sequential");
+        assert!(offset + bytes.len() <= self.capacity, "the file exceeds its capacity");
+        file.extend_from_slice(&[0; ALIGNMENT][..offset - file.len()]);
+        file.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn read(&self, offset: usize, len: usize, take: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+        let contents = self.volume.contents();
+        let mut bytes = contents.files[&self.number][offset..][..len].to_vec();
+        match contents.fault {
+            Some(Fault::Unreadable) => return Err(io::Error::other("injected error")),
+            Some(Fault::FlippedBit) => bytes[0] ^= 1,
+            Some(Fault::Full) | None => {}
+        }
+        take(&bytes);
+        Ok(())
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        self.volume.contents().files.remove(&self.number);
+    }
+}
+
+/// Does the tiering work of one turn, and runs its jobs. The next call takes their results.
+pub fn spill(store: &mut Store) {
+    tier::maintain(store, |_| Vec::new());
+    if let Some(tier) = &store.tier {
+        while tier.settings.files.run_job(0) || tier.settings.files.write_block() {}
+    }
+}
