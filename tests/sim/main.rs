@@ -32,9 +32,10 @@ use std::ops::Range;
 use kvorum::crash::injected_bugs::Bug;
 
 use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, USER_SEEDS};
+use crate::world::COLD_SEEDS;
 
 /// The short form.
-const SEEDS: Range<u64> = 0..100;
+const SEEDS: Range<u64> = 0..90;
 
 /// The seeds of the short form that also have etcd clients.
 const SEEDS_WITH_ETCD: Range<u64> = ETCD_SEEDS..ETCD_SEEDS + 30;
@@ -119,9 +120,16 @@ fn blocked_pops_lose_no_element_and_no_wake_up() {
 }
 
 #[test]
+fn cold_values_break_no_invariant() {
+    for (first, count) in [(SEEDS.end, 6), (BLOCKING_SEEDS, 2), (shards::RANDOM_SEEDS.start, 1)] {
+        run(COLD_SEEDS + first..COLD_SEEDS + first + count, |_| {});
+    }
+}
+
+#[test]
 fn a_seed_determines_all_events() {
     let replay = |seed| runner::replay(seed, None, LINES);
-    for seed in 0..8 {
+    for seed in (0..7).chain([COLD_SEEDS]) {
         let (once, again) = (replay(seed), replay(seed));
         assert_eq!(once.hash, again.hash, "seed {seed}");
         assert_ne!(once.hash, replay(seed + 1).hash);

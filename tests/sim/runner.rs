@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::shards::{self, Store};
 use crate::world::time::SECOND;
 use crate::world::trace::Trace;
-use crate::world::{Tally, Test, Violation};
+use crate::world::{COLD_SEEDS, Tally, Test, Violation};
 
 /// A seed that violates an invariant.
 #[derive(Debug)]
@@ -48,13 +48,15 @@ fn catch_panics() {
 const WORLDS: &str = "worlds";
 
 fn simulate(seed: u64, bug: Option<Bug>, trace: Trace) -> Report {
-    let run = if shards::has_seed(seed) { run_test::<Store> } else { run_test::<Cluster> };
+    let run =
+        if shards::has_seed(seed & !COLD_SEEDS) { run_test::<Store> } else { run_test::<Cluster> };
     run(seed, bug, trace)
 }
 
 /// Runs one seed. A panic of the code under test counts as a violation.
 fn run_test<T: Test>(seed: u64, bug: Option<Bug>, trace: Trace) -> Report {
-    let mut world = T::create(seed, bug);
+    let mut world = T::create(seed & !COLD_SEEDS, bug);
+    world.has_cold_values = seed & COLD_SEEDS != 0;
     world.trace = trace;
     let result = panic::catch_unwind(AssertUnwindSafe(|| T::run(&mut world)))
         .unwrap_or_else(|_| Err(Violation { rule: "no assertion fails", what: PANIC.take() }))

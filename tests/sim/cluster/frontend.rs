@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kvorum::core::state::store::tier::Waiter;
 use kvorum::core::{Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutcome};
-use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Response};
+use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Request, Response};
 
 use super::clients::{Operation, key_bytes};
 use super::{Event, World, blocking};
@@ -112,6 +113,9 @@ impl World {
         let last_write = self.test.frontends[place].last_writes.entry(op.connection).or_default();
         let context = ReadContext { to, after: *last_write, hash: None, options };
         let read = |node: &mut Node, read: Read<'_>| {
+            if !node.state().fetch(Waiter::Connection(number.into()), &Request::Read(read)) {
+                return Served::Later;
+            }
             Served::of_read(node.read(now, &context, &read, &mut Vec::new()))
         };
         let mut write = |node: &mut Node, op: Op<'_>| {

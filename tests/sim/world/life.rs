@@ -13,6 +13,7 @@ use super::image::{LogImage, Observed};
 use super::log::LogThread;
 use super::snapshots::{CLUSTER, SnapshotThread};
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
+use super::values::ValueThreads;
 use super::{Checked, Event, Observation, Place, Process, ProcessEvent, Test, World};
 use crate::memory_disk::Loss;
 
@@ -35,6 +36,7 @@ pub struct Recovered {
     image: LogImage,
     snapshot: Option<LogEnd>,
     kept: Vec<SnapshotInfo>,
+    values: Option<ValueThreads>,
 }
 
 impl<T: Test> World<T> {
@@ -47,10 +49,11 @@ impl<T: Test> World<T> {
         if self.machines[place].is_up() || self.machines[place].is_out {
             return Ok(());
         }
-        let Recovered { recovery, writer, image, snapshot, kept } = match self.recover(place)? {
-            Ok(recovered) => recovered,
-            Err(error) => return self.fail_to_start(place, &*error),
-        };
+        let Recovered { recovery, writer, image, snapshot, kept, values } =
+            match self.recover(place)? {
+                Ok(recovered) => recovered,
+                Err(error) => return self.fail_to_start(place, &*error),
+            };
         self.note_node(place, || format!("starts: term={} last={}", image.term, image.end()));
         let log_bytes = image.bytes_after(snapshot.unwrap_or_default().index);
         T::observe(self, place, Observation::Recovered(&image, snapshot))?;
@@ -70,6 +73,7 @@ impl<T: Test> World<T> {
             log,
             fetcher: Fetcher::new(disk.clone()),
             snapshots: SnapshotThread::new(disk, &self.setup),
+            values,
             inbox: Vec::new(),
             members_version: 0,
             busy_turns: 0,
@@ -99,7 +103,9 @@ impl<T: Test> World<T> {
     /// Reads a disk. The inner error is that of a disk that cannot be read.
     pub fn recover(&mut self, place: Place) -> Checked<Result<Recovered, Box<dyn Error>>> {
         let (node, disk) = (self.machines[place].id, self.machines[place].disk.handle());
-        let (kept, loaded) = match self.load_newest_snapshot(place) {
+        let values = self.draw_value_threads();
+        let tiering = values.as_ref().map(|threads| &threads.tiering);
+        let (kept, loaded) = match self.load_newest_snapshot(place, tiering) {
             Ok(found) => found,
             Err(error) => return Ok(Err(error.into())),
         };
@@ -109,7 +115,8 @@ impl<T: Test> World<T> {
                 T::observe(self, place, Observation::Snapshot(&head, &state))?;
                 Recovery::from_snapshot(head, state)
             }
-            None => Recovery::with_session_bounds(self.chance.seed(), self.setup.sessions),
+            None => Recovery::with_session_bounds(self.chance.seed(), self.setup.sessions)
+                .with_tiering(tiering.cloned()),
         }
         .of(node);
         recovery.bug = self.bug;
@@ -125,7 +132,7 @@ impl<T: Test> World<T> {
         let mut observed = Observed { recovery, image: LogImage::default() };
         let opened = wal::open(disk, config, &mut observed).map_err(Box::from);
         let Observed { recovery, image } = observed;
-        Ok(opened.map(|(writer, _)| Recovered { recovery, writer, image, snapshot, kept }))
+        Ok(opened.map(|(writer, _)| Recovered { recovery, writer, image, snapshot, kept, values }))
     }
 
     /// Handles a failed start, which only a failing, full or damaged disk may cause.

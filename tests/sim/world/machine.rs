@@ -14,6 +14,7 @@ use super::log::LogThread;
 use super::requests::RequestQueue;
 use super::snapshots::SnapshotThread;
 use super::time::{Clock, Time};
+use super::values::ValueThreads;
 use super::{Checked, ensure};
 use crate::memory_disk::MemoryDisk;
 
@@ -53,6 +54,7 @@ pub struct Process {
     pub(super) log: LogThread,
     pub(super) fetcher: Fetcher,
     pub(super) snapshots: SnapshotThread,
+    pub(super) values: Option<ValueThreads>,
     /// The input since the last turn.
     pub(super) inbox: Vec<Input>,
     /// The membership version that the peer connections reflect.

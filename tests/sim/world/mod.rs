@@ -15,6 +15,7 @@ pub mod snapshots;
 pub mod time;
 pub mod trace;
 mod turn;
+mod values;
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -42,6 +43,7 @@ use trace::Trace;
 pub use life::Death;
 pub use log::DiskOptions;
 pub use machine::{Input, Machine, Place, Process, id_of, member, place_of};
+pub use values::COLD_SEEDS;
 
 /// The longest time from an event to the turn that handles it.
 const TURN_DELAY_MAX: Time = 100 * MICROSECOND;
@@ -167,6 +169,9 @@ enum ProcessEvent {
     ReadSnapshot(SnapshotFetch),
     SnapshotWork,
     SnapshotRequest,
+    ValueWork,
+    /// The shutdown that a damaged value has caused is complete.
+    DamagedValue,
 }
 
 pub struct World<T: Test> {
@@ -175,6 +180,8 @@ pub struct World<T: Test> {
     pub setup: Setup,
     /// The bug that is injected into all nodes.
     pub bug: Option<Bug>,
+    /// Whether processes may spill their values.
+    pub has_cold_values: bool,
     pub chance: Chance,
     pub now: Time,
     /// The origin of virtual time, for code that takes an [`Instant`]. It differs in every run, so
@@ -222,6 +229,7 @@ impl<T: Test> World<T> {
             machines.extend(ids.map(|id| Machine::new(group, id, members.get(id).is_none())));
         }
         World {
+            has_cold_values: false,
             now: 0,
             epoch: Instant::now(),
             queue: Queue::new(),
@@ -271,6 +279,8 @@ impl<T: Test> World<T> {
                 ProcessEvent::ReadSnapshot(fetch) => self.read_snapshot(place, &fetch),
                 ProcessEvent::SnapshotWork => self.work_on_snapshots(place)?,
                 ProcessEvent::SnapshotRequest => self.request_snapshot(place),
+                ProcessEvent::ValueWork => self.work_on_values(place),
+                ProcessEvent::DamagedValue => self.restart_after_damage(place),
             },
             Event::FreeSpace(place) => self.free_space(place),
             Event::Test(event) => T::handle(self, event)?,

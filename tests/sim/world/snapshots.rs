@@ -6,9 +6,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use kvorum::core::state::State;
+use kvorum::core::state::store::tier::Tiering;
 use kvorum::core::{Answer, Reply, SnapshotFetch, SnapshotHead};
 use kvorum::disk::Disk;
-use kvorum::snapshot::{self, PartReader, SnapshotError, SnapshotInfo};
+use kvorum::snapshot::{self, LoadOptions, PartReader, SnapshotError, SnapshotInfo};
 use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotSizes, SnapshotWork, Trigger};
 use kvorum_protocol::ClusterId;
 
@@ -59,12 +60,13 @@ impl<T: Test> World<T> {
     pub(super) fn load_newest_snapshot(
         &mut self,
         place: Place,
+        tiering: Option<&Tiering>,
     ) -> Result<(Vec<SnapshotInfo>, Option<Loaded>), SnapshotError> {
         let disk = self.machines[place].disk.handle();
         snapshot::remove_temporary_files(&*disk)?;
         let mut kept = snapshot::list(&*disk)?;
         while let Some(newest) = kept.first() {
-            match self.load_snapshot(place, newest) {
+            match self.load_snapshot(place, newest, tiering.cloned()) {
                 Ok(loaded) => return Ok((kept, Some(loaded))),
                 Err(error) if self.machines[place].is_damaged => {
                     self.note_node(place, || format!("skips a snapshot: {error}"));
@@ -80,9 +82,11 @@ impl<T: Test> World<T> {
         &mut self,
         place: Place,
         info: &SnapshotInfo,
+        tiering: Option<Tiering>,
     ) -> Result<Loaded, SnapshotError> {
         let (disk, secret) = (&self.machines[place].disk, self.chance.seed());
-        snapshot::load(disk, info, Some(CLUSTER), 1, secret, self.setup.sessions)
+        let options = LoadOptions { tiering, ..LoadOptions::default() };
+        snapshot::load_with(disk, info, Some(CLUSTER), 1, secret, self.setup.sessions, options)
     }
 
     pub(super) fn schedule_snapshot(&mut self, place: Place) {
@@ -120,8 +124,11 @@ impl<T: Test> World<T> {
             thread.head = Some(head.clone());
         }
         let (mut results, mut duration) = (Vec::new(), MILLISECOND);
-        thread.work.handle(job, &mut |done| results.push(done));
         let has_jobs = !thread.jobs.is_empty();
+        let fault = self.draw_read_fault(4.0).filter(|_| matches!(job, SnapshotJob::ColdItems(_)));
+        self.with_value_fault(place, fault, |world| {
+            world.process(place).snapshots.work.handle(job, &mut |done| results.push(done));
+        });
         for done in results {
             self.check_snapshot(place, &done)?;
             if matches!(done, SnapshotDone::Arrived(..) | SnapshotDone::Loaded(..)) {
@@ -151,12 +158,13 @@ impl<T: Test> World<T> {
             | SnapshotDone::Loaded(_, Err(error)) => {
                 self.note_node(place, || format!("no snapshot: {error}"));
                 let rule = "a snapshot fails only with its disk";
-                self.machines[place].ensure(is_doomed || is_full, rule, error)
+                let has_failed = is_doomed || is_full || self.has_damaged_value(place);
+                self.machines[place].ensure(has_failed, rule, error)
             }
             SnapshotDone::Loaded(_, Ok(loaded)) => {
                 T::observe(self, place, Observation::Snapshot(&loaded.0, &loaded.1))
             }
-            SnapshotDone::Written(info) => match self.load_snapshot(place, info) {
+            SnapshotDone::Written(info) => match self.load_snapshot(place, info, None) {
                 Ok((head, state)) => {
                     self.note_node(place, || format!("has written snapshot {}", info.index));
                     assert_eq!(Some(&head), self.process(place).snapshots.head.as_deref());

@@ -45,6 +45,7 @@ impl<T: Test> World<T> {
         self.machines[place].process = Some(process);
         group.map_or(Ok(()), |group| self.write_log(place, group))?;
         if self.machines[place].is_up() {
+            self.schedule_value_work(place, 0.0);
             self.follow_removals(place);
         }
         T::after_turn(self, place);
@@ -238,7 +239,8 @@ impl<T: Test> Turn<'_, T> {
         let what = format_args!("{status:?}");
         replica.check_invariants().or_else(|rule| machine.ensure(false, rule, what))?;
         let has_progress = has_applied || node.machine().is_midway();
-        let is_maintaining = node.store().needs_maintenance();
+        let is_maintaining = node.store().needs_maintenance()
+            || node.store().tier.as_ref().is_some_and(|tier| tier.has_work(node.store()));
         let is_busy = !has_progress && !is_maintaining && replica.has_expired_timer(now);
         *busy_turns = if is_busy { *busy_turns + 1 } else { 0 };
         machine.ensure(*busy_turns < BUSY_TURNS_MAX, "a turn handles its expired timers", what)?;
