@@ -293,6 +293,11 @@ impl Cluster {
         exit
     }
 
+    /// Waits until a node has restarted itself.
+    pub fn wait_for_restart(&mut self, id: usize) {
+        self.node_mut(id).next_line().expect("the node becomes ready again");
+    }
+
     /// Sends SIGTERM to a node, and waits for its exit.
     pub fn terminate(&mut self, id: usize) -> Exit {
         let exit = self.node_mut(id).terminate();

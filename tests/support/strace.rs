@@ -40,6 +40,13 @@ impl Strace {
         Strace::attach(pid, &["-e", &format!("trace={calls}"), "-o", file])
     }
 
+    /// Stalls the reads and writes of one file, and records their starts for [`count`].
+    pub fn stall_file(pid: u32, file: &Path, record: &Path) -> Strace {
+        let [file, record] = [file, record].map(|path| path.to_str().expect("UTF-8"));
+        let (trace, inject) = ("trace=pread64,pwrite64", "inject=all:delay_enter=600s");
+        Strace::attach(pid, &["-P", file, "-e", trace, "-e", inject, "-o", record])
+    }
+
     fn attach(pid: u32, arguments: &[&str]) -> Strace {
         Strace::try_attach(pid, arguments).unwrap_or_else(|reason| panic!("{reason}"))
     }
@@ -75,7 +82,7 @@ impl Drop for Strace {
     }
 }
 
-/// How many calls a [`Strace::record`] file has; it must have been detached.
+/// Returns the number of calls that strace has recorded in a file so far.
 pub fn count(file: &Path) -> usize {
     let text = std::fs::read_to_string(file).expect("strace has written it");
     let is_call = |line: &&str| line.contains('(') && !line.contains("resumed>");

@@ -1,3 +1,4 @@
 //! Servers with cold values (`--resident-max`).
 
+mod faults;
 mod settings;
