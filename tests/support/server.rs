@@ -13,16 +13,19 @@ use super::process::Process;
 use super::strace::Strace;
 use super::{deadline, until};
 
-/// The binary under test, with none of this environment's settings. `TEST_KVORUM` selects another
-/// build of it.
+/// Set this variable to `true` to run any test with cold values.
+pub const SPILL_EVERYTHING: &str = "KVORUM_SPILL_EVERYTHING";
+
+/// The binary under test, with none of this environment's settings but [`SPILL_EVERYTHING`].
+/// `TEST_KVORUM` selects another build of it.
 pub fn kvorum() -> Command {
-    if let Some(binary) = std::env::var_os("TEST_KVORUM") {
-        return kvorum_at(Path::new(&binary));
-    }
     // Cargo puts the tests into `deps/`, and the binaries into the directory above it.
     let test = std::env::current_exe().expect("the test binary has a path");
     let profile = test.ancestors().nth(2).expect("the test binary is in a target directory");
-    kvorum_at(&profile.join("kvorum"))
+    let binary = std::env::var_os("TEST_KVORUM").map_or(profile.join("kvorum"), PathBuf::from);
+    let mut command = kvorum_at(&binary);
+    command.envs(std::env::var_os(SPILL_EVERYTHING).map(|value| (SPILL_EVERYTHING, value)));
+    command
 }
 
 /// Like [`kvorum`], for any build.

@@ -73,6 +73,12 @@ fn a_single_node_replies_like_memcached() {
 }
 
 #[test]
+fn a_node_with_cold_values_replies_like_memcached() {
+    let (_node, address) = node(&[&FLAGS[..], &["--spill-everything=true"]].concat());
+    compare(&address, 2 << 32);
+}
+
+#[test]
 fn a_follower_replies_like_memcached() {
     let (cluster, addresses) = cluster(&[&FLAGS[..], &["--election-timeout-ms", "1000"]].concat());
     compare(&addresses[cluster.followers()[0] - 1], 1 << 32);

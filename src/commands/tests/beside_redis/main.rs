@@ -7,6 +7,7 @@
 
 mod acl;
 mod arrays;
+mod cold;
 mod draw;
 mod dump;
 mod geo;
@@ -427,20 +428,24 @@ fn difference(
     sequence: &[Command],
     hooks: Hooks,
 ) -> Option<Difference> {
-    let mut node = Node::new();
+    let (mut node, mut server) = (Node::new(), cold::connection());
+    let mut ask = |time_ms, command: &Command| match &mut server {
+        Some(stream) => redis::ask(stream, command),
+        None => node.ask(time_ms, command),
+    };
     let hello = words(&format!("HELLO {version}"));
     for command in [words("RESET"), hello.clone(), words("FLUSHALL")] {
         redis.ask(&command);
     }
     let began = Instant::now();
-    node.ask(now(), &hello);
+    ask(now(), &hello);
     let mut is_timed = false;
     for command in sequence {
         if compares_deadlines(command) {
             redis.ask(&words("DEBUG SLEEP 0.003"));
         }
         let time_ms = now();
-        let (theirs, ours) = (redis.ask(command), node.ask(time_ms, command));
+        let (theirs, ours) = (redis.ask(command), ask(time_ms, command));
         if is_short(command) {
             redis.ask(&words("DEBUG SLEEP 0.003"));
         }

@@ -266,9 +266,9 @@ impl KeyspaceMut for Model {
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
         let found = self.find(key);
         let deadline = found.and_then(|found| found.deadline);
-        let mut collection = match found.map(|found| found.value) {
+        let mut collection = match found.map(|found| found.value.get()) {
             Some(Value::Collection(found)) if found.kind() == kind => found.to_owned(),
-            Some(other) => panic!("a {} is updated as a {}", other.type_name(), kind.name()),
+            Some(_) => panic!("another type is updated as a {}", kind.name()),
             None => Collection::new(kind),
         };
         let is_large = |collection: &Collection| matches!(collection, Collection::Large(_));
