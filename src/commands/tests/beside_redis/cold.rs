@@ -1,5 +1,5 @@
 //! With `KVORUM_SPILL_EVERYTHING=true`, the sequences run on a server with cold values instead of
-//! the model. Pass `--workspace`, which builds that server.
+//! the model. Run `cargo build` first.
 
 use std::net::TcpStream;
 
