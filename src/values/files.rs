@@ -146,11 +146,17 @@ impl ValueFiles {
         self.0.shared.blocking(|| self.0.write_block())
     }
 
-    /// Waits until there is [capacity](Self::has_capacity), however long the disk stays full.
-    pub fn await_capacity(&self) {
+    /// Waits until there is [capacity](Self::has_capacity), and returns true. If the disk is full,
+    /// returns false instead, unless the capacity `is_required`.
+    #[must_use]
+    pub fn await_capacity(&self, is_required: bool) -> bool {
         while !self.has_capacity() {
+            if self.has_failed() && !is_required {
+                return false;
+            }
             self.0.write_or_pause();
         }
+        true
     }
 
     /// Whether the disk keeps up with the appended values.

@@ -132,8 +132,8 @@ impl BucketLoader<'_> {
         self.loaded.add(&item);
         if let Some(tiering) = &self.spills_to
             && tiering.may_spill(&item)
+            && tiering.files.await_capacity(tiering.must_spill(self.loaded.item_bytes))
         {
-            tiering.files.await_capacity();
             item.spill(&tiering.files);
         }
         if item.has_to_do_with_leases() {

@@ -164,7 +164,7 @@ fn any_restart_may_change_the_setting_and_deletes_leftover_files() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_until_it_has_space() {
+fn a_full_disk_refuses_writes_but_allows_restarts_and_deletions() {
     if !disk::is_allowed() {
         return;
     }
@@ -175,15 +175,22 @@ fn a_full_disk_refuses_writes_until_it_has_space() {
     let (keys, refusal) =
         replies.find(|(_, reply)| reply != "+OK ").expect("the memory is bounded");
     assert!(refusal.contains("full"), "{refusal}");
+    check(&server, 0..keys);
+    let log = server.kill().stderr;
+    let message = format!("cannot write the value file {}", first_file(&server).display());
+    assert_eq!(log.matches(&message).count(), 1, "{log}");
+
+    // The first start replays the log, and the second loads a snapshot.
+    server.start_again();
+    assert_eq!(ask(&mut connect(&server), "SAVE"), "+OK");
+    server.kill();
+    server.start_again();
+    let mut client = connect(&server);
     assert_eq!(ask(&mut client, &format!("DEL 0 {keys}")), ":1");
-    check(&server, 1..keys);
 
     drop(ballast);
     until("writes succeed again", || (set(&mut client, keys) == "+OK ").then_some(()));
     check(&server, 1..=keys);
-    let log = server.kill().stderr;
-    let message = format!("cannot write the value file {}", first_file(&server).display());
-    assert_eq!(log.matches(&message).count(), 1, "{log}");
 }
 
 #[test]

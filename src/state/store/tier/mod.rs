@@ -59,6 +59,12 @@ impl Tiering {
             && item.lease().is_none()
             && first_deadline(item).is_none()
     }
+
+    /// Whether a snapshot's loader must spill more of its items, even if the disk is full.
+    pub(super) fn must_spill(&self, item_bytes: usize) -> bool {
+        let resident_bytes = item_bytes.saturating_add_signed(-self.files.accounted().0);
+        resident_bytes.saturating_sub(self.resident_max) > 3 * STEP_BYTES
+    }
 }
 
 /// The reason why the store should not grow now.
@@ -214,10 +220,11 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
 /// Does all pending work, and waits for the disk. For a replay of the log, which has no turns.
 pub fn catch_up(store: &mut Store) {
     while let Some(tier) = &store.tier {
-        tier.settings.files.await_capacity();
+        // A node that has filled its disk must start again, so that keys can be deleted.
+        let has_capacity = tier.settings.files.await_capacity(tier.excess(store) > 4 * STEP_BYTES);
         store.do_maintenance();
         maintain(store, |_| Vec::new());
-        if !store.tier.as_ref().is_some_and(|tier| tier.excess(store) > 0) {
+        if !has_capacity || store.tier.as_ref().is_none_or(|tier| tier.excess(store) == 0) {
             break;
         }
     }
