@@ -1,8 +1,11 @@
 //! Loads a snapshot into an empty state in parallel. Each thread fills a range of the store's
 //! buckets.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use kvorum_core::state::State;
@@ -17,7 +20,7 @@ use super::error::SnapshotError;
 use super::layout::{CHUNK_HEADER_BYTES, Fault, Kind, snapshot_name};
 use super::reader::{corrupt, read_head};
 use super::sequence::{ChunkLocation, Sequence};
-use crate::disk::{Contents, Disk};
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Contents, Disk, ReadFile};
 
 /// The minimum encoded size of an item.
 const ITEM_BYTES_MIN: u64 = 12;
@@ -64,9 +67,13 @@ pub fn load_with(
         (if tiering.is_some() { 1 } else { threads }, on_chunk.unwrap_or(&|| {}));
     let name = snapshot_name(info.index);
     let io = |source| SnapshotError::Io { action: "read", path: disk.path(&name), source };
-    let contents = disk.read(&name).map_err(io)?;
+    let opened = match tiering {
+        Some(_) => disk.open_to_read(&name).and_then(|it| Ok((it.bytes()?, File::Open(it.into())))),
+        None => disk.read(&name).map(|it| (it.len() as u64, File::Whole(it))),
+    };
+    let (file_bytes, file) = opened.map_err(io)?;
     let is_streamed = threads == 1;
-    let source = Source { disk, name: &name, contents: &contents, is_streamed, on_chunk };
+    let source = Source { disk, name: &name, file: &file, file_bytes, is_streamed, on_chunk };
     let Outline { head, locations, last } = source.outline(cluster)?;
     if head.end.index != info.index {
         let (found, expected) = (head.end.index, info.index);
@@ -105,10 +112,17 @@ struct Outline {
     last: ChunkLocation,
 }
 
+enum File {
+    Whole(Contents),
+    /// A file that may exceed the memory. Not every disk can map it.
+    Open(Mutex<Box<dyn ReadFile>>),
+}
+
 struct Source<'a> {
     disk: &'a dyn Disk,
     name: &'a str,
-    contents: &'a Contents,
+    file: &'a File,
+    file_bytes: u64,
     /// Whether a single thread reads the file in one pass, so that pages can be released after use.
     is_streamed: bool,
     on_chunk: &'a (dyn Fn() + Sync),
@@ -120,15 +134,16 @@ type Stop = (ChunkLocation, SnapshotError);
 impl<'a> Source<'a> {
     /// Reads all headers, and the first and the last chunk.
     fn outline(&self, cluster: Option<ClusterId>) -> Result<Outline, SnapshotError> {
-        let mut sequence = Sequence::new(self.contents.len() as u64);
+        let mut sequence = Sequence::new(self.file_bytes);
         let first = self.next_location(&mut sequence)?;
-        let (_, head) = read_head(self.disk, self.name, &first, self.bytes(&first)?, cluster)?;
+        let (_, head) = read_head(self.disk, self.name, &first, &self.bytes(&first)?, cluster)?;
         let mut locations = Vec::new();
         while !sequence.has_ended() {
             locations.push(self.next_location(&mut sequence)?);
         }
         let last = locations.pop().expect("a complete sequence has an end chunk");
-        let body = self.body(&last)?;
+        let bytes = self.bytes(&last)?;
+        let body = self.body(&last, &bytes)?;
         let totals = sequence.check_totals(body, head.keys);
         totals.map_err(|fault| corrupt(self.disk, self.name, &last, fault))?;
         // Validate the key count, because the table is sized from it before any key is read.
@@ -150,31 +165,39 @@ impl<'a> Source<'a> {
             }
         };
         sequence.expect_header().map_err(fault)?;
-        let start = usize::try_from(offset).expect("the offset is inside the mapped file");
-        self.read_ahead(start, CHUNK_HEADER_BYTES)?;
-        let header = self.contents[start..].first_chunk().expect("the header length was checked");
-        sequence.next(header).map_err(fault)
+        let header = self.read(offset, CHUNK_HEADER_BYTES)?;
+        sequence.next(header.first_chunk().expect("the header is complete")).map_err(fault)
     }
 
     /// All bytes of a chunk.
-    fn bytes(&self, location: &ChunkLocation) -> Result<&'a [u8], SnapshotError> {
-        let start = usize::try_from(location.offset).expect("the offset is inside the mapped file");
-        self.read_ahead(start, location.bytes())?;
-        Ok(&self.contents[start..start + location.bytes()])
+    fn bytes(&self, location: &ChunkLocation) -> Result<Cow<'a, [u8]>, SnapshotError> {
+        self.read(location.offset, location.bytes())
     }
 
     /// The body of a chunk, checked.
-    fn body(&self, location: &ChunkLocation) -> Result<&'a [u8], SnapshotError> {
-        let bytes = self.bytes(location)?;
+    fn body<'b>(
+        &self,
+        location: &ChunkLocation,
+        bytes: &'b [u8],
+    ) -> Result<&'b [u8], SnapshotError> {
         location.body(bytes).map_err(|fault| corrupt(self.disk, self.name, location, fault))
     }
 
-    fn read_ahead(&self, start: usize, bytes: usize) -> Result<(), SnapshotError> {
+    fn read(&self, offset: u64, len: usize) -> Result<Cow<'a, [u8]>, SnapshotError> {
         (self.on_chunk)();
-        if self.is_streamed {
-            self.contents.release();
-        }
-        let read = self.contents.read_ahead_of(start..start + bytes);
+        let start = usize::try_from(offset).expect("the offset is inside the file");
+        let read = match self.file {
+            File::Whole(contents) => {
+                if self.is_streamed {
+                    contents.release();
+                }
+                contents.read_ahead_of(start..start + len).map(|()| contents[start..][..len].into())
+            }
+            File::Open(file) => {
+                read_unaligned(&**file.lock().unwrap_or_else(PoisonError::into_inner), start, len)
+                    .map(Cow::Owned)
+            }
+        };
         let path = || self.disk.path(self.name);
         read.map_err(|source| SnapshotError::Io { action: "read", path: path(), source })
     }
@@ -187,13 +210,15 @@ impl<'a> Source<'a> {
     ) -> Result<(), SnapshotError> {
         let mut ids = HashSet::new();
         for location in locations.iter().filter(|location| location.header.kind == Kind::Sessions) {
-            let loaded = location.sessions(self.body(location)?, head.end.index, |id, session| {
-                if !ids.insert(id) {
-                    return Err(Fault::Duplicate);
-                }
-                state.sessions.load(id, session);
-                Ok(())
-            });
+            let bytes = self.bytes(location)?;
+            let loaded =
+                location.sessions(self.body(location, &bytes)?, head.end.index, |id, session| {
+                    if !ids.insert(id) {
+                        return Err(Fault::Duplicate);
+                    }
+                    state.sessions.load(id, session);
+                    Ok(())
+                });
             loaded.map_err(|fault| corrupt(self.disk, self.name, location, fault))?;
         }
         Ok(())
@@ -209,8 +234,8 @@ impl<'a> Source<'a> {
         let keys = usize::try_from(head.keys).unwrap_or(usize::MAX);
         // The items that must stay in memory may come last, so none stays unless all fit.
         let tiering = state.store.tier.as_ref().map(|tier| tier.settings.clone());
-        let tiering =
-            tiering.filter(|it| it.spills_everything || self.contents.len() > it.resident_max / 2);
+        let tiering = tiering
+            .filter(|it| it.spills_everything || self.file_bytes > it.resident_max as u64 / 2);
         let mut loaders = state.store.loaders(threads, keys);
         loaders.iter_mut().for_each(|loader| loader.spills_to.clone_from(&tiering));
         // The first fault stops all threads, since the load has failed.
@@ -267,11 +292,21 @@ impl<'a> Source<'a> {
         loader: &mut BucketLoader<'_>,
         head: &SnapshotHead,
     ) -> Result<(), SnapshotError> {
-        let body = self.body(location)?;
+        let bytes = self.bytes(location)?;
+        let body = self.body(location, &bytes)?;
         let loaded = location.items(body, head.end.index, |item| {
             let is_new = loader.insert_own(&item);
             is_new.then_some(()).ok_or(Fault::Duplicate)
         });
         loaded.map_err(|fault| corrupt(self.disk, self.name, location, fault))
     }
+}
+
+fn read_unaligned(file: &dyn ReadFile, start: usize, len: usize) -> io::Result<Vec<u8>> {
+    let skipped = start % BLOCK_BYTES;
+    let mut buffer = AlignedBuffer::new();
+    buffer.extend_zeros((skipped + len).next_multiple_of(BLOCK_BYTES));
+    let read = file.read_at((start - skipped) as u64, buffer.as_mut_slice())?;
+    let bytes = buffer.as_slice()[..read].get(skipped..skipped + len);
+    Ok(bytes.ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
 }
