@@ -2,6 +2,7 @@
 //!
 //! A first pass checks the keys and finds the missing ones, and a second one writes.
 
+use std::env;
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -21,6 +22,8 @@ use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::Map;
+use kvorum_server::config::parse_resident_max;
+use kvorum_state::store::ColdItems;
 use kvorum_storage::archive::ArchiveError;
 use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 
@@ -28,7 +31,7 @@ use super::import_redis::kept;
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use crate::Error;
 use crate::output::{Progress, counted, warn};
-use crate::restore::{History, PointFlags, RestoreError, map_of};
+use crate::restore::{History, PointFlags, RestoreError, Spill, map_of};
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::open_catalog;
@@ -82,6 +85,11 @@ pub(crate) struct RecoverFlags {
     /// Recover even if the keys do not seem to fit in the server's --memory-max
     #[arg(long)]
     ignore_memory_max: bool,
+
+    /// Memory for the keys and values of an archive; other values move to temporary files in
+    /// $TMPDIR, or else /var/tmp. A backup file needs no limit [default: none]
+    #[arg(long, value_name = "SIZE", value_parser = parse_resident_max)]
+    resident_max: Option<usize>,
 }
 
 impl RecoverFlags {
@@ -154,7 +162,10 @@ impl Source {
         match (flags.at.point(), &flags.sources[..]) {
             (Some(point), sources) => {
                 kvorum_crash::install(false);
-                let (history, first) = History::open(sources, point, flags.at.cluster)?;
+                // /tmp is often in memory.
+                let directory = env::var_os("TMPDIR").unwrap_or("/var/tmp".into()).into();
+                let spill = Spill { resident_max: flags.resident_max, directory };
+                let (history, first) = History::open(sources, point, flags.at.cluster, spill)?;
                 let map = map_of(&first.remains);
                 if history.clusters.len() == 1 {
                     warn_if_partial(map);
@@ -204,6 +215,9 @@ impl Source {
                 body.clear();
                 is_last = store.walk(usize::MAX, SLICE_BYTES, &mut body).is_last;
                 each_item_in(&body, |item| values.item(item))?;
+                while let Some(items) = ColdItems::take(store) {
+                    each_item_in(&items.encode().map_err(failed)?.1, |item| values.item(item))?;
+                }
             }
             drop(store.end_walk());
             values.finish_large()

@@ -9,7 +9,7 @@ use kvorum_server::config::LISTEN_DEFAULT;
 use kvorum_state::store::HashSecret;
 use kvorum_storage::archive::{ArchiveError, Catalog, Point, Rebuilt, Rfc3339};
 
-use super::load_threads;
+use super::{Spill, load_threads};
 use crate::Error;
 use crate::output::Progress;
 use crate::wal::{open_catalog, warn};
@@ -25,6 +25,7 @@ pub(crate) struct Archived {
 /// The archives of one store.
 pub(crate) struct History {
     catalog: Catalog,
+    spill: Spill,
     pub point: Point,
     /// The clusters whose logs contain the point, or only the one that was requested.
     pub clusters: Vec<ClusterId>,
@@ -40,6 +41,7 @@ impl Archived {
         catalog: &Catalog,
         point: Point,
         cluster: Option<ClusterId>,
+        spill: &Spill,
     ) -> Result<Archived, Error> {
         let range = catalog.select(point, cluster)?;
         let mut progress = Progress::new("replaying the log", "MiB");
@@ -47,7 +49,7 @@ impl Archived {
         let secret = HashSecret(rand::random());
         let members = MemberList::lone(NodeId(1), LISTEN_DEFAULT).expect("it is valid");
         let Rebuilt { remains, avoided } =
-            range.rebuild(point, members, secret, load_threads(), &mut report)?;
+            range.rebuild(point, members, secret, load_threads(), spill.start()?, &mut report)?;
         progress.end();
         warn(&avoided)?;
         Ok(Archived { cluster: range.cluster, remains, highest: catalog.highest() })
@@ -61,6 +63,7 @@ impl History {
         sources: &[PathBuf],
         point: Point,
         cluster: Option<ClusterId>,
+        spill: Spill,
     ) -> Result<(History, Archived), Error> {
         let catalog = open_catalog(sources)?;
         let candidates = match catalog.select(point, cluster) {
@@ -68,16 +71,16 @@ impl History {
             range => Vec::from_iter(range?.coverage()),
         };
         let clusters: Vec<ClusterId> = candidates.iter().map(|it| it.cluster).collect();
-        let first = Archived::read(&catalog, point, Some(clusters[0]))?;
+        let first = Archived::read(&catalog, point, Some(clusters[0]), &spill)?;
         let groups = map_of(&first.remains).map_or(&[][..], |map| &map.groups);
         if !clusters[1..].iter().all(|id| groups.iter().any(|it| it.cluster == id.0)) {
             return Err(ArchiveError::Ambiguous { point, candidates }.into());
         }
-        Ok((History { catalog, point, clusters }, first))
+        Ok((History { catalog, spill, point, clusters }, first))
     }
 
     pub fn read(&self, point: Point, cluster: ClusterId) -> Result<Archived, Error> {
-        Archived::read(&self.catalog, point, Some(cluster))
+        Archived::read(&self.catalog, point, Some(cluster), &self.spill)
     }
 
     /// Returns the point in a group's own log. An archive that ends earlier may be that of an idle

@@ -68,7 +68,8 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
     kvorum_crash::install(false);
     let sources;
     let root = if let Some(point) = flags.at.point() {
-        let (history, first) = History::open(&flags.sources, point, flags.at.cluster)?;
+        let (history, first) =
+            History::open(&flags.sources, point, flags.at.cluster, machine.spill())?;
         sources = Sources { history: Some(history), ..Sources::default() };
         match map_of(&first.remains).filter(|map| map.own != ROOT) {
             Some(map) => sources.read(flags, machine, map.group(ROOT).ok_or(mismatch(map.own))?)?,
@@ -228,7 +229,7 @@ impl Sources {
         });
         let skipped = if flags.group.unwrap_or(ROOT) == number { &flags.skipped[..] } else { &[] };
         let stopped = self.stopped.iter().filter(|it| it.0 == number).map(|(_, path)| {
-            let stopped = Stopped::read(path, &machine.members, skipped)?;
+            let stopped = Stopped::read(path, machine, skipped)?;
             stopped.print()?;
             let origin = Origin::new(stopped.cluster, &stopped.remains.head, margin)?;
             Ok(Contents::of_state(origin, stopped.remains))

@@ -3,6 +3,7 @@
 
 mod history;
 mod machine;
+mod spill;
 mod stopped;
 mod target;
 
@@ -20,6 +21,7 @@ use kvorum_protocol::shards::{GROUPS_MAX, Map, ROOT};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, Member, MemberList, NodeId, Role};
 use kvorum_server::config::{
     CgroupLimits, Config, LISTEN_DEFAULT, MachineSettings, RawConfig, ServeFlags,
+    parse_resident_max, resident_max_of,
 };
 use kvorum_state::store::VERSION_END;
 use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
@@ -34,6 +36,7 @@ use crate::shard::VERSION_MARGIN_DEFAULT;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::{TIME_HELP, open_catalog, parse_time};
 pub(super) use history::{Archived, History, map_of};
+pub(super) use spill::Spill;
 use stopped::Stopped;
 use target::Target;
 
@@ -81,8 +84,8 @@ pub(super) struct RestoreFlags {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(VOTERS_MAX)))]
     voters: Option<u32>,
-    /// The node's TOML file, as for `kvorum serve`; provides data, id, member, learner, groups and
-    /// voters
+    /// The node's TOML file, as for `kvorum serve`; provides data, id, member, learner, groups,
+    /// voters and resident_max
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The data directory to create; it must be empty or not exist
@@ -111,6 +114,11 @@ pub(super) struct RestoreFlags {
     /// than those issued after the backup; use the same value for every node
     #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN_DEFAULT)]
     version_margin: u64,
+
+    /// Memory for the keys and values of a data directory or an archive; other values move to
+    /// temporary files in --data. A backup file needs no limit [default: none]
+    #[arg(long, value_name = "SIZE", value_parser = parse_resident_max)]
+    resident_max: Option<usize>,
 }
 
 fn voter(text: &str) -> Result<Member, String> {
@@ -313,7 +321,8 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
 fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), Error> {
     let target = Target::lock(&node.data)?;
     kvorum_crash::install(false);
-    let mut archived = Archived::read(&open_catalog(&flags.sources)?, point, flags.at.cluster)?;
+    let mut archived =
+        Archived::read(&open_catalog(&flags.sources)?, point, flags.at.cluster, &node.spill())?;
     let (end, keys) = (archived.remains.head.end, archived.remains.state.store.keys());
     let (version, time) = (end.index, Rfc3339(end.time));
     writeln!(io::stdout(), "recovered: version={version} time={time} keys={keys}")?;
@@ -335,7 +344,7 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
     })?;
     let target = Target::lock(&node.data)?;
     kvorum_crash::install(false);
-    let mut stopped = Stopped::read(source, &node.members, &flags.skipped)?;
+    let mut stopped = Stopped::read(source, node, &flags.skipped)?;
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;
     let restored = restore_state(node, &target, &origin, &mut stopped.remains)?;
@@ -498,6 +507,7 @@ struct NewNode {
     members: MemberList,
     /// Whether its configuration file has `join`.
     has_join: bool,
+    resident_max: Option<usize>,
     /// A machine has this setting or the next one.
     groups: Option<u32>,
     voters: Option<u32>,
@@ -507,13 +517,21 @@ impl NewNode {
     /// Merges the flags and the configuration file. The environment is ignored, because it may
     /// describe a node of the old cluster.
     fn of(flags: &RestoreFlags) -> Result<NewNode, Error> {
-        let (mut groups, mut voters) = (flags.groups, flags.voters);
+        let RestoreFlags { mut groups, mut voters, resident_max, .. } = *flags;
         if flags.config.is_none() {
             let id = NodeId(flags.id.unwrap_or(1));
             let listed = flags.members.iter().chain(&flags.learners).cloned().collect();
             let data = flags.data.clone().expect("required without --config");
             let members = members(id, listed)?;
-            return Ok(NewNode { id, data, members, has_join: false, groups, voters });
+            return Ok(NewNode {
+                id,
+                data,
+                members,
+                has_join: false,
+                groups,
+                voters,
+                resident_max,
+            });
         }
         let serve = ServeFlags {
             config: flags.config.clone(),
@@ -546,7 +564,12 @@ impl NewNode {
         let Config { id, data, members: list, .. } = config;
         let members = list.map_or_else(|| members(id, Vec::new()), Ok)?;
         let data = flags.data.clone().unwrap_or(data);
-        Ok(NewNode { id, data, members, has_join, groups, voters })
+        let resident_max = resident_max.or(resident_max_of(&raw)?);
+        Ok(NewNode { id, data, members, has_join, groups, voters, resident_max })
+    }
+
+    fn spill(&self) -> Spill {
+        Spill { resident_max: self.resident_max, directory: self.data.clone() }
     }
 }
 

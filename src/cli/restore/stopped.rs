@@ -5,13 +5,14 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use kvorum_core::{Recovery, ReplayError, SalvagedState, SessionBounds};
-use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList};
+use kvorum_protocol::{ClusterId, LogIndex, Lsn};
 use kvorum_state::store::HashSecret;
+use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::{Disk, DiskError, FileDisk};
-use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
+use kvorum_storage::snapshot::{self, LoadOptions, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
 
-use super::{RestoreError, load_threads};
+use super::{NewNode, RestoreError, load_threads};
 use crate::Error;
 use crate::output::Progress;
 
@@ -31,7 +32,7 @@ impl Stopped {
     /// the `skipped` indexes are not applied.
     pub(super) fn read(
         directory: &Path,
-        members: &MemberList,
+        node: &NewNode,
         skipped: &[u64],
     ) -> Result<Stopped, Error> {
         let disk = FileDisk::open_stopped(directory).map_err(|error| match error {
@@ -39,11 +40,12 @@ impl Stopped {
             error => RestoreError::Disk(error),
         })?;
         let owner = wal::owner(&disk);
-        let mut notes = Vec::new();
-        let snapshot = load_newest(&disk, owner.map(|owner| owner.cluster), &mut notes)?;
+        let (mut notes, tiering) = (Vec::new(), node.spill().start()?);
+        let snapshot =
+            load_newest(&disk, owner.map(|owner| owner.cluster), tiering.as_ref(), &mut notes)?;
         let (snapshot_index, mut recovery) = match snapshot {
             Some((info, recovery)) => (info.index, recovery),
-            None => (LogIndex(0), Recovery::new(HashSecret(rand::random()))),
+            None => (LogIndex(0), Recovery::new(HashSecret(rand::random())).with_tiering(tiering)),
         };
         recovery = recovery.skipping(skipped.iter().copied().map(LogIndex));
         let mut last = None;
@@ -58,7 +60,7 @@ impl Stopped {
             note_damage(&salvaged, &mut notes);
         }
         let was_alone = recovery.members().is_some_and(|list| list.members().len() == 1);
-        let remains = recovery.into_remains(members.clone());
+        let remains = recovery.into_remains(node.members.clone());
         let index = remains.head.end.index;
         if index == LogIndex(0) {
             return Err(RestoreError::Nothing { path: directory.to_owned(), notes }.into());
@@ -106,12 +108,22 @@ impl Stopped {
 fn load_newest(
     disk: &dyn Disk,
     cluster: Option<ClusterId>,
+    tiering: Option<&Tiering>,
     notes: &mut Vec<String>,
 ) -> Result<Option<(SnapshotInfo, Recovery)>, SnapshotError> {
     let threads = load_threads();
     let secret = HashSecret(rand::random());
     for info in snapshot::list(disk)? {
-        match snapshot::load(disk, &info, cluster, threads, secret, SessionBounds::default()) {
+        let options = LoadOptions { tiering: tiering.cloned(), ..LoadOptions::default() };
+        match snapshot::load_with(
+            disk,
+            &info,
+            cluster,
+            threads,
+            secret,
+            SessionBounds::default(),
+            options,
+        ) {
             Ok((head, state)) => return Ok(Some((info, Recovery::from_snapshot(head, state)))),
             Err(error) => notes.push(format!("snapshot ignored: {error}")),
         }

@@ -104,9 +104,10 @@ fn failed(path: &Path, source: io::Error) -> RestoreError {
 }
 
 /// Whether a fresh volume may contain this name: `lost+found`, quota files, and hidden files such
-/// as `.nfs0001`, `.snapshot` and `.Trash-0`. A node uses none of these names.
+/// as `.nfs0001`, `.snapshot` and `.Trash-0`. `values` is only a cache, and may be a mount point.
 fn is_of_volume(name: &str) -> bool {
     name.starts_with('.')
+        || name == "values"
         || ["lost+found", "aquota.user", "aquota.group", "quota.user", "quota.group"]
             .contains(&name)
 }

@@ -93,8 +93,8 @@ pub fn with_remedy(error: &kvorum_client::Error) -> String {
             let rule = message.split('\'').nth(1).map_or("~*".into(), |name| format!("+{name}"));
             format!("{error}; grant it with `kvorum user set USER '{rule}'` or ACL SETUSER")
         }
-        Cause::MemoryLimit if !message.contains("--memory-max") => {
-            format!("{error}; raise --memory-max")
+        Cause::MemoryLimit if !message.contains("-max") => {
+            format!("{error}; raise --memory-max or --resident-max")
         }
         _ => error.to_string(),
     }

@@ -90,7 +90,19 @@ impl MemcachedSettings {
     }
 }
 
-fn resident_max(word: &str) -> Result<usize, String> {
+/// Returns `--resident-max` alone.
+///
+/// # Errors
+/// It is invalid.
+pub fn resident_max_of(raw: &RawConfig) -> Result<Option<usize>, ConfigError> {
+    given(raw, "resident_max", resident_max)
+}
+
+/// Parses `--resident-max`.
+///
+/// # Errors
+/// A description of the valid values.
+pub fn resident_max(word: &str) -> Result<usize, String> {
     let bytes = value::size(word, u64::MAX).ok().and_then(|bytes| bytes.try_into().ok());
     bytes
         .filter(|bytes| *bytes >= RESIDENT_BYTES_MIN)

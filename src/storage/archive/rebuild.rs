@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use kvorum_core::state::store::HashSecret;
+use kvorum_core::state::store::tier::Tiering;
 use kvorum_core::{LogEnd, Recovery, SalvagedState, SessionBounds};
 use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::{Batch, BatchBuilder, Lsn, MemberList};
@@ -10,7 +11,7 @@ use kvorum_protocol::{Batch, BatchBuilder, Lsn, MemberList};
 use super::error::ArchiveError;
 use super::point::{Coverage, Point};
 use super::range::Range;
-use crate::snapshot;
+use crate::snapshot::{self, LoadOptions};
 
 /// The state at a point.
 pub struct Rebuilt {
@@ -35,6 +36,7 @@ impl Range {
         members: MemberList,
         secret: HashSecret,
         threads: usize,
+        tiering: Option<Tiering>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Rebuilt, ArchiveError> {
         let coverage = self.coverage().filter(|coverage| coverage.contains(point));
@@ -45,7 +47,9 @@ impl Range {
             ArchiveError::Interrupted { point, cause: Box::new(cause), intact }
         };
         let mut avoided = Vec::new();
-        let Some((mut end, mut recovery)) = self.load(point, secret, threads, &mut avoided) else {
+        let Some((mut end, mut recovery)) =
+            self.load(point, secret, threads, tiering, &mut avoided)
+        else {
             return Err(interrupted(avoided.swap_remove(0), LogEnd::default()));
         };
         recovery.start(Lsn(0), end.term, None, end);
@@ -81,18 +85,22 @@ impl Range {
         point: Point,
         secret: HashSecret,
         threads: usize,
+        tiering: Option<Tiering>,
         errors: &mut Vec<ArchiveError>,
     ) -> Option<(LogEnd, Recovery)> {
         let bases = self.bases.iter().rev();
         for (disk, base) in bases.filter(|(_, base)| point.includes(base.end.index, base.end.time))
         {
             let (cluster, bounds) = (Some(self.cluster), SessionBounds::default());
-            match snapshot::load(&**disk, &base.info, cluster, threads, secret, bounds) {
+            let options = LoadOptions { tiering: tiering.clone(), ..LoadOptions::default() };
+            match snapshot::load_with(
+                &**disk, &base.info, cluster, threads, secret, bounds, options,
+            ) {
                 Ok((head, state)) => return Some((head.end, Recovery::from_snapshot(head, state))),
                 Err(error) => errors.push(error.into()),
             }
         }
-        self.is_complete().then(|| (LogEnd::default(), Recovery::new(secret)))
+        self.is_complete().then(|| (LogEnd::default(), Recovery::new(secret).with_tiering(tiering)))
     }
 }
 

@@ -194,7 +194,7 @@ pub fn at(version: u64) -> Point {
 pub fn restore(disks: &[&MemoryDisk], point: Point) -> Result<u64, ArchiveError> {
     let catalog = catalog(disks);
     let range = catalog.select(point, None)?;
-    let remains = range.rebuild(point, members(), HashSecret(2), 1, &mut |_| {})?.remains;
+    let remains = range.rebuild(point, members(), HashSecret(2), 1, None, &mut |_| {})?.remains;
     let (store, last) = (&remains.state.store, remains.head.end.index.0);
     assert_eq!(store.keys() as u64, last);
     for version in 1..=last {

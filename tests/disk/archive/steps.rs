@@ -162,7 +162,7 @@ fn a_version_inside_a_gap_is_restored_as_the_state_before_it() {
     let catalog = catalog(&[&archive]);
     for (version, keys) in [(3, 3), (4, 4), (5, 4), (500, 4), (1004, 4), (1005, 5), (1007, 6)] {
         let range = catalog.select(at(version), None).unwrap();
-        let rebuilt = range.rebuild(at(version), members(), HashSecret(2), 1, &mut |_| {});
+        let rebuilt = range.rebuild(at(version), members(), HashSecret(2), 1, None, &mut |_| {});
         let remains = rebuilt.unwrap().remains;
         assert_eq!((remains.head.end.index.0, remains.state.store.keys()), (version, keys));
     }
