@@ -63,7 +63,7 @@ pub use classify::blocking::{Pop, blocking_of, each_push};
 pub use classify::observed::{AuditClass, Observed};
 pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
-pub use classify::values::each_needed_value;
+pub use classify::values::{Needed, each_needed_value};
 pub use classify::{counts_as_write, each_read_key};
 pub use classify::{may_need_all_keys, runs_keyless_script};
 pub use command_error::{code_of_refusal, host_and_port};

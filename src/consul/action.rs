@@ -3,11 +3,13 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
+use kvorum_commands::Needed;
 use kvorum_commands::acl::User;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Limits, MemberList, NodeId, Watch};
 use kvorum_state::State;
 use kvorum_state::consul::{Keys, Registry};
+use kvorum_state::store::{Item, needed_items};
 
 use crate::request::Request;
 use crate::response::{Checked, Response};
@@ -173,6 +175,23 @@ impl Read {
     #[must_use]
     pub fn lists_keys(&self) -> bool {
         self.needs.iter().any(|need| matches!(need, Need::Tree(_) | Need::Listing(_)))
+    }
+
+    /// Calls `each` for the items whose values it reads.
+    pub fn needed_items<'a>(&self, context: &Context<'a>, each: &mut dyn FnMut(&'a Item)) {
+        let Context { state, settings, request, rules, .. } = *context;
+        let db_index = state.metadata.db_index(settings.database);
+        let mut visit = |needed| needed_items(&state.store, db_index, needed, each);
+        for need in &self.needs {
+            match need {
+                Need::Key(key) => visit(Needed::Key(key.as_bytes())),
+                Need::Tree(prefix) => visit(Needed::tree(prefix)),
+                Need::Listing(prefix) if !request.has("keys") => {
+                    listable_parts(prefix, rules).into_iter().map(Needed::tree).for_each(&mut visit)
+                }
+                Need::Listing(_) | Need::Catalog => {}
+            }
+        }
     }
 
     /// Returns the response, without its index.

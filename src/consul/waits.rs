@@ -283,7 +283,9 @@ impl Waits {
     ) -> Option<Position> {
         let applied = state.store.applied();
         for _ in 0..count {
-            match state.read_whole_history(&mut position, applied, |it| self.mark(it, woken)) {
+            // Only the keys matter, so no value is looked up.
+            match state.history.read(&mut position, applied, |_, _| None, |it| self.mark(it, woken))
+            {
                 Step::Entry => {}
                 Step::End => break,
                 Step::Lost => return None,

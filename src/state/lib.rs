@@ -246,8 +246,8 @@ impl State {
     /// Calls `each` for the items whose values a request declares.
     pub fn needed_items<'a>(&'a self, request: &Request<'_>, each: &mut dyn FnMut(&'a Item)) {
         let mut args = self.read_args.take();
-        kvorum_commands::each_needed_value(request, &mut args, &mut |database, key| {
-            self.store.item(self.metadata.db_index(database), key).into_iter().for_each(&mut *each);
+        kvorum_commands::each_needed_value(request, &mut args, &mut |database, needed| {
+            store::needed_items(&self.store, self.metadata.db_index(database), needed, each);
         });
         args.trim();
         self.read_args.set(args);

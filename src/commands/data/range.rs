@@ -45,44 +45,60 @@ pub fn lists_keys(call: Call<'_>) -> bool {
     call.iter().next().is_some_and(|name| is(name, "list"))
 }
 
+pub(crate) struct ListOptions<'a> {
+    pub limit: usize,
+    pub after: Option<&'a [u8]>,
+    pub has_values: bool,
+    pub has_types: bool,
+    has_sizes: bool,
+}
+
+impl ListOptions<'_> {
+    pub(crate) fn parse(args: Arguments<'_>, cluster_version: u16) -> Checked<ListOptions<'_>> {
+        let (mut limit, mut after, mut has_values) = (PAGE_KEYS_MAX, None, false);
+        let (mut words, mut has_types, mut has_sizes) = (args.from(2), false, false);
+        while let Some(option) = words.next() {
+            if is(option, "WITHVALUES") {
+                has_values = true;
+                continue;
+            }
+            if is(option, "WITHTYPES") && Rules::of(cluster_version).lists_types {
+                has_types = true;
+                continue;
+            }
+            if is(option, "WITHSIZES") && Rules::of(cluster_version).lists_sizes {
+                has_sizes = true;
+                continue;
+            }
+            let value = words.next().ok_or(CommandError::Syntax)?;
+            if is(option, "LIMIT") {
+                let count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0);
+                limit = limit.min(count.ok_or(CommandError::Words("ERR LIMIT must be positive"))?);
+            } else if is(option, "AFTER") {
+                after = Some(value);
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        Ok(ListOptions { limit, after, has_values, has_types, has_sizes })
+    }
+}
+
 /// Replies with whether more keys follow, the version that was read, and the keys. `WITHVALUES`
 /// adds each key's version and value, `WITHTYPES` its type, and `WITHSIZES` its memory usage.
 fn list(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    let (mut limit, mut after, mut has_values) = (PAGE_KEYS_MAX, None, false);
-    let (mut words, mut has_types, mut has_sizes) = (args.from(2), false, false);
-    while let Some(option) = words.next() {
-        if is(option, "WITHVALUES") {
-            has_values = true;
-            continue;
-        }
-        if is(option, "WITHTYPES") && Rules::of(reply.cluster_version).lists_types {
-            has_types = true;
-            continue;
-        }
-        if is(option, "WITHSIZES") && Rules::of(reply.cluster_version).lists_sizes {
-            has_sizes = true;
-            continue;
-        }
-        let value = words.next().ok_or(CommandError::Syntax)?;
-        if is(option, "LIMIT") {
-            let count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0);
-            limit = limit.min(count.ok_or(CommandError::Words("ERR LIMIT must be positive"))?);
-        } else if is(option, "AFTER") {
-            after = Some(value);
-        } else {
-            return Err(CommandError::Syntax);
-        }
-    }
+    let ListOptions { limit, after, has_values, has_types, has_sizes } =
+        ListOptions::parse(args, reply.cluster_version)?;
     let (mut page, mut count, mut has_more) = (Vec::new(), 0, false);
     keys.range(args.get(1), after, &mut |key, found| {
-        let value = match found.value.string_len() {
-            _ if !has_values => &[][..],
-            Some(_) => found.value.as_string().unwrap_or_default(),
-            None if has_types => &[],
+        let value_len = match found.value.string_len() {
+            _ if !has_values => 0,
+            Some(len) => len,
+            None if has_types => 0,
             // Without its type, a collection would look like an empty string.
             None => return ControlFlow::Continue(()),
         };
-        let bytes = key.len() + value.len();
+        let bytes = key.len() + value_len;
         has_more = count == limit || count > 0 && page.len() + bytes > PAGE_BYTES_MAX;
         if has_more {
             return ControlFlow::Break(());
@@ -92,7 +108,8 @@ fn list(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Chec
         page.bulk(key);
         if has_values {
             page.unsigned(found.version.0);
-            page.bulk(value);
+            let string = found.value.string_len().and_then(|_| found.value.as_string());
+            page.bulk(string.unwrap_or_default());
         }
         if has_types {
             page.bulk(found.value.type_name().as_bytes());

@@ -6,6 +6,7 @@ use kvorum_protocol::resp::Args;
 use kvorum_protocol::{LogIndex, Request};
 use kvorum_state::State;
 use kvorum_state::apply::Entry;
+use kvorum_state::store::needed_items;
 use kvorum_state::store::tier::{self, Pressure, Waiter};
 
 use super::Node;
@@ -43,8 +44,10 @@ impl Node {
                 each_needed_value(
                     &Request::Read(read.borrow()),
                     &mut args,
-                    &mut |database, key| {
-                        keys.push(store.table.hash_in(metadata.db_index(database), key));
+                    &mut |database, needed| {
+                        needed_items(store, metadata.db_index(database), needed, &mut |item| {
+                            keys.push(store.table.hash_in(item.database(), item.key()));
+                        });
                     },
                 );
                 true

@@ -13,7 +13,8 @@ use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 use kvorum_state::shards::items::MovedItem;
 use kvorum_state::store::leases::{Lock, Terms};
-use kvorum_state::store::{EncodedItem, Fields, Form, Item, Name, name_of, slot_of};
+use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::{EncodedItem, Fields, Form, Item, Name, Store, name_of, slot_of};
 use kvorum_state::{State, leases};
 
 /// One call visits about this many items of the table, so that clients are served in between.
@@ -42,6 +43,8 @@ pub(super) struct Copier {
     is_resending: bool,
     /// The slots of the heavy values that this round has sent again.
     pub(super) heavy_slots: BTreeSet<u16>,
+    /// The last call of `fill` has stopped at a value that is being fetched.
+    pub(super) awaits_values: bool,
 }
 
 /// A value that is being sent in parts.
@@ -77,7 +80,7 @@ fn number_of(state: &State, db_index: u8) -> u8 {
         .unwrap_or(db_index)
 }
 
-/// Appends an item, unless it needs a [`Transfer`]. Returns whether it has.
+/// Appends an item, unless it is absent or needs a [`Transfer`]. Returns whether it has.
 fn put_whole(
     state: &State,
     item: &Item,
@@ -87,9 +90,8 @@ fn put_whole(
     if item.lease().is_some_and(|id| slot_of_lease(id).is_none()) {
         return Err(Pinned(hash_slot(item.key())));
     }
-    let is_long =
-        item.is_string() && item.database() < DATABASES && item.value().len() > piece_bytes;
-    if is_long || item.large().is_some() {
+    let is_long = item.is_string() && item.database() < DATABASES && item.value_len() > piece_bytes;
+    if is_long || item.is_absent() || item.large().is_some() {
         return Ok(false);
     }
     let (mut encoded, value) = (portable(state, item), &mut Vec::new());
@@ -131,6 +133,7 @@ impl Copier {
         out: &mut Vec<u8>,
     ) -> Result<(), Pinned> {
         let mut visited = 0;
+        self.awaits_values = false;
         while out.len() < piece_bytes && visited < VISITED_SOFT && !self.has_ended_round(state) {
             if self.transfer.is_some() {
                 let before = out.len();
@@ -142,6 +145,9 @@ impl Copier {
                     }
                 }
                 visited += VISITED_SOFT / BASELESS_PART;
+            } else if !self.fetch(&state.store, piece_bytes - out.len()) {
+                self.awaits_values = true;
+                break;
             } else if let Some(name) = self.round.pop_first() {
                 self.put_named(state, name, piece_bytes, out)?;
                 visited += 1;
@@ -159,6 +165,23 @@ impl Copier {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the round's next value is in memory. If not, fetches about `bytes_soft`.
+    fn fetch(&self, store: &Store, bytes_soft: usize) -> bool {
+        let Some(tier) = &store.tier else { return true };
+        let find = |name: &Name| store.stored_item(name[0], &name[1..]);
+        !self.round.first().and_then(find).is_some_and(Item::is_absent)
+            || tier.fetch(store, Waiter::Move, &|each| {
+                let (mut items, mut bytes) =
+                    (self.round.iter().take(VISITED_SOFT).filter_map(find), 0);
+                while bytes < bytes_soft
+                    && let Some(item) = items.next()
+                {
+                    each(item);
+                    bytes += item.bytes();
+                }
+            })
     }
 
     /// Appends the present value of a key, or starts its transfer.

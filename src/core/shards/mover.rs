@@ -376,7 +376,13 @@ fn copy(machine: &mut Machine, leader: &mut Leader, departure: &Departure) -> Op
             }
             let encoded = mover.encode_piece(machine, &departure.order, fence);
             encoded.unwrap_or_else(|pinned| mover.refuse(pinned));
-            machine.raft.now()
+            match &mover.attempt {
+                // The values wake the leader earlier, unless it cannot work when they arrive.
+                Some(attempt) if attempt.copier.awaits_values => {
+                    machine.raft.now().after(RETRY_MAX)
+                }
+                _ => machine.raft.now(),
+            }
         }
     };
     if leader.mover.pending.is_none() {

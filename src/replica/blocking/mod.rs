@@ -291,8 +291,12 @@ impl<C: Credentials> Waiters<C> {
         inject_bug!(self, WakeUpLost, return);
         while !node.machine().is_loading() {
             node.machine().skip_sets(position, |key| queues.has_key(key));
-            let step =
-                node.machine().read_whole_history(position, |notification| match *notification {
+            // Only the keys matter, so no value is looked up.
+            let step = node.state().history.read(
+                position,
+                node.applied(),
+                |_, _| None,
+                |notification| match *notification {
                     Notification::Event(event) | Notification::Collection(event, _) => {
                         match event.what {
                             What::Set { key, .. }
@@ -308,7 +312,8 @@ impl<C: Credentials> Waiters<C> {
                     Notification::Named { .. }
                     | Notification::Published { .. }
                     | Notification::Handover(_) => {}
-                });
+                },
+            );
             match step {
                 Step::Entry => {}
                 Step::End => return,

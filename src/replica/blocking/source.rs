@@ -50,13 +50,17 @@ impl Target {
 }
 
 impl Source {
-    /// Returns how many waiters the applied state can serve.
+    /// Returns how many waiters the applied state can serve. A cold collection is not read, and
+    /// counts as one element until the first pop has brought it into memory.
     pub fn supply(&self, node: &Node) -> usize {
-        let found = collection(node, self.database, &self.key);
-        let stream = found.and_then(|it| it.stream());
+        let found = item(node, self.database, &self.key);
+        let stream = found.and_then(as_stream);
         match &self.target {
             Target::List | Target::SortedSet => {
-                found.filter(|it| it.kind() == self.target.kind()).map_or(0, |it| it.len())
+                match found.filter(|it| it.form().kind() == Some(self.target.kind())) {
+                    Some(item) if item.is_cold() => 1,
+                    found => found.and_then(Item::collection).map_or(0, |it| it.len()),
+                }
             }
             Target::After(id) if stream.is_some_and(|it| it.has_entry_after(*id)) => usize::MAX,
             Target::After(_) => 0,
@@ -87,11 +91,11 @@ pub fn item<'n>(node: &'n Node, database: u8, key: &[u8]) -> Option<&'n Item> {
     node.store().item(node.state().metadata.db_index(database), key)
 }
 
-fn collection<'n>(node: &'n Node, database: u8, key: &[u8]) -> Option<CollectionRef<'n>> {
-    item(node, database, key)?.collection()
+fn as_stream(item: &Item) -> Option<&Stream> {
+    CollectionRef::Large(item.large()?).stream()
 }
 
 /// Like [`item`], for a stream.
 pub fn stream<'n>(node: &'n Node, database: u8, key: &[u8]) -> Option<&'n Stream> {
-    collection(node, database, key)?.stream()
+    as_stream(item(node, database, key)?)
 }

@@ -62,6 +62,7 @@ impl Protocol for BinaryFrontend {
                 }
                 out.is_last = next.end == input.len();
                 if let Err(pause) = self.execute(client, turn, next, out) {
+                    fetch_values(turn, ahead.iter().flatten().filter(|it| it.end > next.end));
                     return Served { consumed, pause };
                 }
                 consumed = next.end;
@@ -191,6 +192,16 @@ impl BinaryFrontend {
         let Some(error) = self.fatal_error.take_if(|_| self.waiting == 0) else { return };
         let message = error.to_string();
         self.encode_fatal(&Response::Error { code: error.code(), message: &message }, out);
+    }
+}
+
+/// Starts to fetch the cold values of frames that wait for an earlier one.
+#[cold]
+fn fetch_values<'a>(turn: &Turn<'_>, frames: impl Iterator<Item = &'a Ahead<'a>>) {
+    let state = turn.node.state();
+    let Some(tier) = &state.store.tier else { return };
+    for request in frames.filter_map(|it| it.frame.request.as_ref().ok()) {
+        state.needed_items(request, &mut |item| _ = tier.fetch_ahead(&state.store, item));
     }
 }
 

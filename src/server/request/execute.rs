@@ -198,7 +198,9 @@ impl ClientState {
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         // A write waits here too, because its entry would delay all later ones.
-        if !turn.node.state().fetch(Waiter::Connection(self.id), request) {
+        if matches!(request, Request::Read(_) | Request::Write(_))
+            && !turn.node.state().fetch(Waiter::Connection(self.id), request)
+        {
             return Outcome::Later;
         }
         let response = match request {

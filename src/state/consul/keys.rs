@@ -162,8 +162,9 @@ fn error(cause: String) -> Result<(), Failure> {
 }
 
 impl<'s, 'o: 's> Draft<'s, 'o> {
-    fn get(&self, key: &str) -> Option<Contents<'s>> {
-        let stored = || self.keys.get(key).map(|item| (item.value(), self.keys.facts(item)));
+    /// Returns the contents of a key whose stored string is `item`.
+    fn get(&self, key: &str, item: Option<&'s Item>) -> Option<Contents<'s>> {
+        let stored = || item.map(|item| (item.value(), self.keys.facts(item)));
         self.changes.get(key).cloned().unwrap_or_else(stored)
     }
 
@@ -190,7 +191,8 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
     }
 
     fn execute(&mut self, operation: &'o Operation<'o>) -> Result<(), Failure> {
-        let (key, found) = (&*operation.key, self.get(&operation.key));
+        let (key, found) =
+            (&*operation.key, self.get(&operation.key, self.keys.get(&operation.key)));
         self.check(operation, found.as_ref().map(|(_, facts)| facts))?;
         match operation.verb {
             Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock => {
@@ -203,7 +205,9 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
             Verb::Get | Verb::GetOrEmpty => self.add_result(key, found.unwrap_or_default()),
             Verb::GetTree => {
                 for key in self.tree(key) {
-                    self.get(key).into_iter().for_each(|found| self.add_result(key, found));
+                    // As in a listing, this is no use of the key.
+                    let item = self.keys.store.item(self.keys.db_index, key.as_bytes());
+                    self.get(key, item).into_iter().for_each(|found| self.add_result(key, found));
                 }
             }
             Verb::CheckIndex | Verb::CheckSession => {

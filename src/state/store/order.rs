@@ -13,7 +13,7 @@ use super::positions::Positions;
 use super::{BUCKETS, Databases, Store, Table};
 
 /// A store with at most this many items is indexed immediately.
-const ITEMS_AT_ONCE: usize = 2048;
+pub(super) const ITEMS_AT_ONCE: usize = 2048;
 
 /// The indexes of a store.
 #[derive(Default)]
@@ -172,7 +172,8 @@ impl Store {
     /// Whether a database has a complete index, so that [`range`](super::DatabaseView::range) takes
     /// time proportional to its result. If not, starts building it.
     pub fn order(&mut self, database: u8) -> bool {
-        if self.orders.start(database) {
+        // With tiering, the search for the values of a listing has already requested the index.
+        if self.orders.start(database) || self.tier.is_some() {
             let is_small = self.len() <= ITEMS_AT_ONCE && self.sweeping.is_none();
             while is_small && self.table.is_settled() && self.orders.needs_maintenance() {
                 self.orders.put_in_order(&self.table, &self.databases);

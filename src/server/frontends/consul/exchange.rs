@@ -12,6 +12,7 @@ use kvorum_consul::{
 use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, ErrorCode, Op};
+use kvorum_state::store::tier::Waiter;
 
 use super::cache::Cache;
 use super::queue::{Queue, Reply};
@@ -132,8 +133,18 @@ impl Scope<'_, '_, '_> {
         );
     }
 
-    /// Returns the response of a read, which blocking queries share until their subject changes.
-    fn render(&mut self, read: &Read) -> Response {
+    /// Runs a read, or returns `None` while its cold values are fetched.
+    fn run(&self, read: &Read) -> Option<Response> {
+        let (context, waiter) = (self.context(), Waiter::Connection(self.client.id()));
+        let store = &context.state.store;
+        let is_resident = store.tier.as_ref().is_none_or(|tier| {
+            tier.fetch(store, waiter, &|each| read.needed_items(&context, each))
+        });
+        is_resident.then(|| read.run(&context))
+    }
+
+    /// Like `run`, but blocking queries share a response until their subject changes.
+    fn render(&mut self, read: &Read) -> Option<Response> {
         let node = self.host.node();
         // An expired key is hidden before the history shows its removal.
         let is_followed =
@@ -142,16 +153,16 @@ impl Scope<'_, '_, '_> {
         let Some((subject, variant)) =
             subject.and_then(|it| Some((it, self.route.variant(&self.context())?)))
         else {
-            return read.run(&self.context());
+            return self.run(read);
         };
         if let Some((applied, response)) = self.shared.cache.get(&variant)
             && self.shared.waits.is_unchanged(node.state(), subject, *applied)
         {
-            return response.clone();
+            return Some(response.clone());
         }
-        let response = read.run(&self.context());
+        let response = self.run(read)?;
         self.shared.cache.insert(variant, node.applied(), &response);
-        response
+        Some(response)
     }
 
     fn quorum_deadline(&self) -> Instant {
@@ -302,6 +313,10 @@ impl Exchange {
 
 impl Progress {
     fn submit(&mut self, scope: &mut Scope<'_, '_, '_>, write: &Write) -> Result<Step, Response> {
+        let request = kvorum_protocol::Request::Write(Command::new(Op::Call(write.call())));
+        if !scope.host.node().state().fetch(Waiter::Connection(scope.client.id()), &request) {
+            return Ok(Step::Wait(Pause::Replies, Instant::NEVER));
+        }
         let (connection, principal) = (Some(scope.client.id()), scope.access.principal());
         match scope.shared.queue.write(scope.host, connection, write.call(), principal) {
             Ok(true) => {
@@ -371,7 +386,9 @@ impl Progress {
         }
         let index = read.subject.as_ref().map(|it| shared.waits.index(node.state(), it, unchanged));
         let index = index.unwrap_or(node.applied().0.max(1));
-        let mut response = scope.render(read);
+        let Some(mut response) = scope.render(read) else {
+            return Step::Wait(Pause::Replies, Instant::NEVER);
+        };
         response.index = Some((index, has_leader));
         Step::Done(response)
     }

@@ -1,10 +1,12 @@
 //! Serves Memcached's protocols, which [`kvorum_memcached`] decodes and encodes.
 //!
 //! An operation is a call of the command table, so it is authorized, forwarded and observed like a
-//! Redis command. `reads` answers most reads without a call, and `stats` describes the node.
+//! Redis command. `reads` answers most reads without a call, `values` fetches their cold values,
+//! and `stats` describes the node.
 
 mod reads;
 mod stats;
+mod values;
 
 use std::rc::Rc;
 
@@ -152,6 +154,10 @@ impl Protocol for MemcachedFrontend {
             };
             match request {
                 Ok(length) => self.unconsumed = length,
+                Err(Pause::Backlog) => {
+                    self.fetch_ahead(turn.node.state(), &input[consumed..], context);
+                    break Pause::Backlog;
+                }
                 Err(pause) => break pause,
             }
             self.barrier.advance(self.unconsumed);
@@ -231,6 +237,9 @@ impl MemcachedFrontend {
         match action {
             Action::Operate(_) if exchange.turn.server.shards.is_split() => {
                 self.refuse(exchange, ErrorCode::BadRequest, SPLIT)
+            }
+            Action::Operate(operation) if !self.fetch_values(exchange, operation) => {
+                Err(Pause::Backlog)
             }
             Action::Operate(operation) => match self.read(exchange, operation, scratch)? {
                 true => Ok(()),

@@ -45,6 +45,12 @@ impl Item {
         self.reference::<Cold>().map(|cold| cold.record.extent())
     }
 
+    /// Whether the value is on the disk. It may also be loaded.
+    #[inline]
+    pub fn is_cold(&self) -> bool {
+        self.extent().is_some()
+    }
+
     /// Whether the value is only on the disk.
     #[inline(always)]
     pub fn is_absent(&self) -> bool {

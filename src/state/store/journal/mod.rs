@@ -48,6 +48,15 @@ pub(super) struct Journal {
 }
 
 impl Journal {
+    /// Calls `each` for the items of the next page, if its round has begun.
+    pub(super) fn next_items<'a>(&self, store: &'a Store, each: &mut dyn FnMut(&'a super::Item)) {
+        if let Some(journal) = &self.active
+            && let Some(session) = &*journal.session.borrow()
+        {
+            session.next_items(store, each);
+        }
+    }
+
     fn end(&mut self, discarded: &mut Discarded) {
         let session = self.active.take().and_then(|journal| journal.session.into_inner());
         session.into_iter().flat_map(Session::into_collections).for_each(|it| discarded.push(it));

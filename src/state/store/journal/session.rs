@@ -9,7 +9,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::Noted;
 use crate::metadata::StateMetadata;
-use crate::store::Store;
+use crate::store::{Item, Store};
 
 /// A page ends with the record that takes it past this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -32,6 +32,12 @@ struct Task {
     key: Option<Box<[u8]>>,
     /// The key is from the journal, so it is likely to change again.
     has_changed: bool,
+}
+
+impl Task {
+    fn item<'a>(&self, store: &'a Store) -> Option<&'a Item> {
+        store.item(self.db_index, self.key.as_ref()?)
+    }
 }
 
 /// A large collection that is being sent.
@@ -84,6 +90,18 @@ impl Session {
         self.unused
     }
 
+    /// Calls `each` for the items of about one page.
+    pub(super) fn next_items<'a>(&self, store: &'a Store, each: &mut dyn FnMut(&'a Item)) {
+        let (mut items, mut bytes) =
+            (self.tasks.iter().take(ROUND_KEYS).filter_map(|task| task.item(store)), 0);
+        while bytes < PAGE_BYTES
+            && let Some(item) = items.next()
+        {
+            each(item);
+            bytes += item.bytes();
+        }
+    }
+
     /// Appends a page, and returns the end of the round if the page is its last.
     pub(super) fn read(
         &mut self,
@@ -103,6 +121,11 @@ impl Session {
                 if !self.continue_transfer(page) {
                     break;
                 }
+            } else if store.tier.is_some()
+                && self.tasks.front().and_then(|task| task.item(store)).is_some_and(Item::is_absent)
+            {
+                // The next request fetches the value.
+                break;
             } else if let Some(task) = self.tasks.pop_front() {
                 self.encode(store, metadata, task, page);
             } else {

@@ -33,6 +33,8 @@ pub enum Waiter {
     Entry,
     /// The next request of a connection.
     Connection(u64),
+    /// The next piece of a slot move.
+    Move,
 }
 
 /// The values of a waiter.
