@@ -63,7 +63,8 @@ fn listed(cluster_version: u16) -> Vec<String> {
 }
 
 /// The beginnings of kvorum's own commands that are newer than cluster version 5.
-const OWN: [&str; 7] = ["changes", "config|record", "import", "lease|", "locks", "mc", "shard"];
+const OWN: [&str; 9] =
+    ["catalog", "changes", "config|record", "consul", "import", "lease|", "locks", "mc", "shard"];
 
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
