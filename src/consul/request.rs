@@ -26,6 +26,9 @@ pub struct Request {
 }
 
 fn decode(text: &str) -> Checked<String> {
+    if !text.contains('%') {
+        return Ok(text.to_owned());
+    }
     let text = percent_decode_str(text).decode_utf8();
     Ok(text.map_err(|_| Response::invalid("the URL is not UTF-8"))?.into_owned())
 }
