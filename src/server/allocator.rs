@@ -364,6 +364,19 @@ fn leave_core(core: usize) {
     }
 }
 
+/// Returns the anonymous resident memory, or 0 without `/proc`. With `purges`, free memory is
+/// released first.
+#[must_use]
+pub fn anonymous_bytes(purges: bool) -> usize {
+    if purges {
+        release_free_memory();
+    }
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let [resident, shared] =
+        [1, 2].map(|at| statm.split(' ').nth(at).and_then(|it| it.parse().ok()).unwrap_or(0_usize));
+    resident.saturating_sub(shared) * rustix::param::page_size()
+}
+
 /// Returns free memory to the kernel now. mimalloc would do so later, and meanwhile use fresh pages
 /// for other threads.
 pub fn release_free_memory() {

@@ -255,6 +255,12 @@ impl ValueFiles {
         mem::take(&mut lock(&self.0.completed))
     }
 
+    /// Returns the process.
+    #[must_use]
+    pub fn host(&self) -> &dyn Host {
+        &*self.0.shared.host
+    }
+
     /// Returns the units of writing.
     #[must_use]
     pub fn sizes(&self) -> Sizes {

@@ -48,6 +48,12 @@ pub trait Host: Send + Sync {
     /// Records the latency of a cold read.
     fn on_read(&self, _took: Duration) {}
 
+    /// Returns the anonymous memory of the process, or 0 if it is unknown. With `purges`, the
+    /// allocator first returns its free pages to the kernel.
+    fn process_bytes(&self, _purges: bool) -> usize {
+        0
+    }
+
     /// Ends the process, because a running command needs a damaged value.
     fn abort(&self, damage: &Damage) -> !;
 }

@@ -32,6 +32,10 @@ impl Spill {
 }
 
 impl Host for Spill {
+    fn process_bytes(&self, purges: bool) -> usize {
+        kvorum_server::allocator::anonymous_bytes(purges)
+    }
+
     fn abort(&self, damage: &Damage) -> ! {
         warn(damage);
         process::exit(1)

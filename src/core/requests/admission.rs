@@ -129,7 +129,7 @@ impl Admission {
         {
             return Ok(None);
         }
-        if !machine.has_resident_memory(may_wait, command)? {
+        if machine.tier_pressure().is_some() && !machine.has_resident_memory(may_wait, command)? {
             return Ok(None);
         }
         let index = machine.raft.log_mut().push(command);

@@ -39,6 +39,10 @@ impl Host for ValueHost {
         }
     }
 
+    fn process_bytes(&self, purges: bool) -> usize {
+        crate::allocator::anonymous_bytes(purges)
+    }
+
     fn on_read(&self, took: Duration) {
         self.read_times.add(took);
     }

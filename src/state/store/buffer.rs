@@ -72,6 +72,11 @@ impl Buffer {
         size_of::<Head>() + self.capacity()
     }
 
+    /// Returns a copy with the same capacity.
+    pub(super) fn duplicate(&self) -> Buffer {
+        Buffer::with_capacity(self.as_ref(), self.capacity())
+    }
+
     /// Returns the size of a new allocation for `len` bytes.
     pub(super) fn heap_bytes_for(len: usize) -> usize {
         size_of::<Head>() + rounded(len)

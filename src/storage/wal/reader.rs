@@ -189,7 +189,7 @@ fn read_with(reader: &mut Reader<'_>, sequences: &[u64]) -> Result<ReadLog, WalE
     // Read the next segment on a second thread during replay, to keep page faults and cold disk
     // reads off the critical path.
     std::thread::scope(|scope| {
-        let (send, segments) = sync_channel(1);
+        let (send, segments) = sync_channel(0);
         scope.spawn(move || {
             for sequence in sequences {
                 if send.send((*sequence, read(disk, *sequence))).is_err() {

@@ -50,7 +50,9 @@ impl RespFrontend {
         let (number, start) = (command.begin(&mut self.state), out.len());
         let is_timed = turn.server.control.slow_log.times(number, args.len());
         let began = (is_timed && command.reads()).then(clock::monotonic);
-        if hash.is_some_and(|hash| self.read_now(client, turn, (command, args), hash, slot, out)) {
+        if let Some(hash) = hash
+            && self.read_now(client, turn, (command, args), hash, slot, out)
+        {
             client.admission_deadline = None;
             turn.server.latencies.answer(Group::Read);
         } else {
@@ -105,7 +107,7 @@ impl RespFrontend {
     }
 
     /// Appends the reply to a read. Returns false, and appends nothing, if it needs a request.
-    #[inline]
+    #[inline(always)]
     fn read_now(
         &mut self,
         client: &ClientState,

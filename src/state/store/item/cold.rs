@@ -62,6 +62,10 @@ impl Item {
         self.reference::<Cold>()?.loaded.get()
     }
 
+    pub(super) fn loaded_mut(&mut self) -> Option<&mut Item> {
+        self.reference_mut::<Cold>()?.loaded.get_mut()
+    }
+
     /// Returns the value for a command, without reading it.
     #[inline(always)]
     pub(crate) fn lazy_value(&self) -> LazyValue<'_> {

@@ -25,6 +25,7 @@
 
 mod cold;
 mod shape;
+mod vacated;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
@@ -46,6 +47,7 @@ use cold::Cold;
 use shape::{
     DEADLINE, INDIRECT, LEASE, LONG_VALUE_BYTES, LOW_VERSION_BITS, Shape, Storage, TYPED, WIDE,
 };
+pub(super) use vacated::Vacated;
 
 const ALIGN: usize = 8;
 
@@ -75,7 +77,7 @@ impl Reference for Cold {}
 const _: () = assert!(size_of::<Buffer>() != size_of::<Large>());
 const _: () =
     assert!(size_of::<Cold>() > size_of::<Buffer>() && size_of::<Cold>() > size_of::<Large>());
-const _: () = assert!(align_of::<Cold>() <= ALIGN);
+const _: () = assert!(align_of::<Cold>() <= ALIGN && align_of::<u64>() == ALIGN);
 const _: () = assert!(align_of::<Buffer>() <= ALIGN && align_of::<Large>() <= ALIGN);
 
 /// An item as it was when it was [shared](Item::share), unaffected by later writes to its key.
@@ -447,6 +449,21 @@ impl Item {
             (Some(large), _) => own + large.heap_bytes(),
             (_, Some(buffer)) => own + buffer.heap_bytes(),
             _ => self.bytes_if_resident(),
+        }
+    }
+
+    /// Moves the item to a new allocation, and returns the former one.
+    fn reallocate(&mut self) -> Vec<u64> {
+        let bytes = self.own_bytes();
+        // SAFETY: nothing points into an item, so its bytes can move. Every size class is a whole
+        // number of words, so the vector frees the former allocation with its layout.
+        unsafe {
+            let Some(header) = NonNull::new(alloc(layout(bytes))) else {
+                handle_alloc_error(layout(bytes))
+            };
+            header.copy_from_nonoverlapping(self.header, bytes);
+            let former = std::mem::replace(&mut self.header, header);
+            Vec::from_raw_parts(former.as_ptr().cast(), 0, bytes / ALIGN)
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Residency is local to a node, and no command can observe it: [`Item::value`] reads an absent
 //! value itself. All the rest only saves memory or time. `sweep` spills values, `fetches` loads
-//! them before a command needs them, and `compaction` empties sparse segments.
+//! them before a command needs them, `compaction` empties sparse segments, and `evacuation`
+//! defragments the heap.
 //!
 //! The store tries to stay below its *target*. If writes outrun the disk, the excess grows, and
 //! these measures apply in turn:
@@ -15,6 +16,7 @@
 //! | four times | an entry that is being applied waits for the disk |
 
 mod compaction;
+mod evacuation;
 mod fetches;
 mod sweep;
 
@@ -27,6 +29,7 @@ use kvorum_values::{Completed, Location, ValueFiles};
 use super::field_expiry::first_deadline;
 use super::{Item, KeyHash, Store, Table, bucket_of};
 use compaction::Compaction;
+use evacuation::Evacuation;
 pub use fetches::{Demand, Fetches, Waiter};
 use sweep::{Heat, Sweep};
 
@@ -94,6 +97,9 @@ pub struct Tier {
     heat: Heat,
     sweep: Sweep,
     compaction: Compaction,
+    evacuation: Evacuation,
+    /// The resident bytes after the last call of [`maintain`].
+    former_bytes: usize,
 }
 
 impl Tier {
@@ -107,6 +113,8 @@ impl Tier {
             fetches,
             floor_max: None,
             pressure: None,
+            evacuation: Evacuation::default(),
+            former_bytes: 0,
             uses,
             sweep,
             compaction,
@@ -159,6 +167,7 @@ impl Tier {
         self.can_shrink(store)
             || self.compaction.can_continue(&self.settings.files)
             || self.fetches.borrow().has_work()
+            || self.evacuation.is_running()
     }
 
     fn can_shrink(&self, store: &Store) -> bool {
@@ -204,14 +213,17 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
         }
     }
     tier.compaction.advance(&store.table, &tier.settings.files);
+    let allocated = tier.resident_bytes(store).saturating_sub(tier.former_bytes);
+    let target = tier.settings.resident_max.max(tier.former_bytes);
+    tier.evacuation.advance(&mut store.table, tier.settings.files.host(), allocated, target);
     if tier.can_shrink(store) || tier.settings.spills_everything {
         // Those reads may wait for entries, which wait for memory.
         let mut in_use = if tier.excess(store) > STEP_BYTES { Vec::new() } else { in_use(store) };
         in_use.extend(tier.fetches.get_mut().pinned());
         tier.spill(store, in_use);
     }
-    let resident_bytes = tier.resident_bytes(store);
-    tier.sweep.discount(store, resident_bytes, tier.sweep.is_full(tier.settings.resident_max));
+    tier.former_bytes = tier.resident_bytes(store);
+    tier.sweep.discount(store, tier.former_bytes, tier.sweep.is_full(tier.settings.resident_max));
     tier.pressure = match tier.lags(store, 1) {
         _ if tier.sweep.is_full(tier.floor_max.unwrap_or(tier.settings.resident_max)) => {
             Some(Pressure::MemoryFull)
