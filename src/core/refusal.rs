@@ -101,7 +101,7 @@ impl Refusal {
                  applied; delete keys or raise it"
             }
             Refusal::DiskFull => {
-                "the log's disk is full, not applied; reads still work; free space and try again"
+                "the disk is full, not applied; reads still work; free space and try again"
             }
             Refusal::Busy => "too many writes are pending, not applied; try again later",
             Refusal::SessionExpired => {

@@ -1,5 +1,5 @@
 //! Servers with cold values (`--resident-max`).
 
 mod faults;
-mod settings;
 mod paths;
+mod settings;

@@ -59,7 +59,7 @@ impl Dns {
     /// # Errors
     /// A UDP port is in use, or the thread cannot start.
     pub fn start(
-        listener: impl Listen + Send + 'static,
+        listener: impl Listen,
         addresses: &[SocketAddr],
         datacenter: String,
     ) -> io::Result<Dns> {

@@ -64,7 +64,7 @@ impl Answers {
 
 /// Binds the UDP sockets, and starts the thread.
 pub fn spawn(
-    listener: impl Listen + Send + 'static,
+    listener: impl Listen,
     addresses: &[SocketAddr],
     datacenter: String,
     updates: Receiver<Update>,
