@@ -71,7 +71,7 @@ pub enum ErrorCode {
     Busy = 0x16,
     /// `--memory-max` is reached; deletes still work.
     MemoryLimit = 0x17,
-    /// The log's disk is full; reads still work.
+    /// The disk is full; reads still work.
     DiskFull = 0x18,
     /// The write's session has expired or never existed. This attempt was not applied; the outcome
     /// of earlier attempts is unknown.

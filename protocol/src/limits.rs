@@ -244,7 +244,7 @@ pub const CONSUL_CHECKS_MAX: usize = 256;
 /// The most tags of an instance. Each is a name in DNS.
 pub const CONSUL_TAGS_MAX: usize = 1024;
 
-/// Their longest total length. Responses repeat them for each check of the instance.
+/// Longest total of the tags. Responses repeat them for each check of the instance.
 pub const CONSUL_TAG_BYTES_MAX: usize = 64 << 10;
 
 /// The output of a check is truncated to this length.

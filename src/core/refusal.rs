@@ -28,7 +28,7 @@ pub enum Refusal {
     MemoryLimit,
     /// The data that cannot be cold exceeds `--resident-max`; not applied.
     ResidentLimit,
-    /// The log's disk is full; not applied.
+    /// The disk is full; not applied.
     DiskFull,
     /// The node has had too much in flight for too long; not applied.
     Busy,
@@ -98,7 +98,7 @@ impl Refusal {
             }
             Refusal::ResidentLimit => {
                 "the data that must stay in memory exceeds the leader's --resident-max, not \
-                 applied; delete keys or raise it"
+                 applied; delete keys, or restart with a higher limit"
             }
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; free space and try again"

@@ -21,15 +21,25 @@ const RESERVED_BYTES: u64 = 64 << 20;
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// The directory of the value files.
-pub struct Directory(PathBuf);
+pub struct Directory {
+    path: PathBuf,
+    /// Keeps out a node whose `values` is a link to the same directory.
+    _lock: Option<File>,
+}
 
 impl Directory {
-    /// Deletes the value files in a directory, which need not exist. No other process may use it.
+    /// Deletes the value files in a directory, which need not exist.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Any I/O error, or another process uses the directory.
     pub fn clear(path: &Path) -> io::Result<Directory> {
-        if path.try_exists()? {
+        let lock = path.try_exists()?.then(|| File::open(path)).transpose()?;
+        if let Some(lock) = &lock {
+            if matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+                return Err(io::Error::other(
+                    "another node uses this directory; give each its own",
+                ));
+            }
             for entry in fs::read_dir(path)? {
                 let file = entry?.path();
                 if file.extension().is_some_and(|it| it == EXTENSION) {
@@ -40,13 +50,13 @@ impl Directory {
                 }
             }
         }
-        Ok(Directory(path.to_owned()))
+        Ok(Directory { path: path.to_owned(), _lock: lock })
     }
 }
 
 impl Volume for Directory {
     fn segment(&self, number: u64, capacity: usize) -> Box<dyn SegmentFile> {
-        let path = self.0.join(format!("{number:08}.{EXTENSION}"));
+        let path = self.path.join(format!("{number:08}.{EXTENSION}"));
         Box::new(DirectFile { path, capacity, file: OnceLock::new(), map: OnceLock::new() })
     }
 }
@@ -70,6 +80,9 @@ impl DirectFile {
             File::options().read(true).write(true).create_new(true).mode(0o600).open(&self.path)?;
         // Without direct I/O, the values also pass through the page cache.
         _ = fcntl_setfl(&file, OFlags::DIRECT);
+        // Otherwise each read would check the access time.
+        _ = rustix::fs::fcntl_getfl(&file)
+            .and_then(|flags| fcntl_setfl(&file, flags | OFlags::NOATIME));
         Ok(self.file.get_or_init(|| file))
     }
 }

@@ -100,6 +100,17 @@ impl Node {
 }
 
 #[test]
+fn the_floor_follows_each_write() {
+    let mut node = Node::loaded();
+    let floor = |node: &Node| node.tier().floor_bytes(&node.replica.state.store);
+    let (before, key) = (floor(&node), "k".repeat(10_000));
+    node.replica.call(&format!("SET {key} v"));
+    assert!(floor(&node) > before + key.len());
+    node.replica.call(&format!("DEL {key}"));
+    assert!(floor(&node) < before + key.len() / 2);
+}
+
+#[test]
 fn the_accounting_returns_to_zero() {
     let changes = [
         "GET K",

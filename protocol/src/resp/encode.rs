@@ -380,6 +380,8 @@ impl<'o> Reply<'o> {
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged if shape.is_write() => "INDOUBT",
             // A read is always safe to retry.
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged => "TRYAGAIN",
+            // Redis's text would name the wrong limit.
+            ErrorCode::MemoryLimit if message.contains("--resident-max") => "OOM",
             ErrorCode::MemoryLimit => return self.error(OUT_OF_MEMORY.as_bytes()),
             ErrorCode::DiskFull => "MISCONF",
         };

@@ -113,14 +113,16 @@ impl Machine {
         }
     }
 
-    /// Whether a write neither grows the data nor makes a cold value resident.
+    /// Whether a write does not grow the data, and any cold value that it changes still fits.
     #[cold]
     pub(crate) fn needs_no_memory(&self, command: &Command<'_>) -> bool {
         let mut has_cold = false;
         self.state.needed_items(&kvorum_protocol::Request::Write(*command), &mut |item| {
             has_cold |= item.extent().is_some()
         });
-        !has_cold && MemoryNeed::of(&command.op, NEWEST) == MemoryNeed::None
+        let store = &self.state.store;
+        (!has_cold || store.tier.as_ref().is_none_or(|tier| tier.has_reserve(store)))
+            && MemoryNeed::of(&command.op, NEWEST) == MemoryNeed::None
     }
 
     /// Returns how many more bytes of writes the margin takes.

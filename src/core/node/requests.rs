@@ -96,7 +96,7 @@ impl Node {
 
     /// Whether the caller may execute a read of named keys on the [state](Node::state) itself,
     /// because [`read`](Node::read) would do so at once.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn may_read_now(&self, quorum: Option<Quorum>, after: LogIndex) -> bool {
         !self.shards.checks_slots(&self.machine)
@@ -115,7 +115,7 @@ impl Node {
     ///
     /// # Errors
     /// The key holds a collection.
-    #[inline]
+    #[inline(always)]
     pub fn get_now(&mut self, hash: KeyHash, key: &[u8]) -> Result<Option<&Item>, Refusal> {
         let found = as_string(self.machine.state.found(hash, key))?;
         self.requests.read_counts.count(found.is_some());

@@ -123,7 +123,7 @@ impl Requests {
     }
 
     /// Whether a read that must see entry `after` need not wait. The fast path around `defer`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn may_read_now(
         &self,
         machine: &Machine,

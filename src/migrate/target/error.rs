@@ -94,7 +94,7 @@ pub fn with_remedy(error: &kvorum_client::Error) -> String {
             format!("{error}; grant it with `kvorum user set USER '{rule}'` or ACL SETUSER")
         }
         Cause::MemoryLimit if !message.contains("-max") => {
-            format!("{error}; raise --memory-max or --resident-max")
+            format!("{error}; raise --memory-max")
         }
         _ => error.to_string(),
     }

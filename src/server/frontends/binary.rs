@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use kvorum_commands::Spelled;
 use kvorum_commands::{CommandNumber, command_of};
 use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_collection_change,
     encode_response, encode_response_at, encode_value_head,
 };
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, KeyChange, Limits, LogIndex, Read, Request, Response};
 use kvorum_state::store::{Item, KeyHash};
 
@@ -62,7 +64,13 @@ impl Protocol for BinaryFrontend {
                 }
                 out.is_last = next.end == input.len();
                 if let Err(pause) = self.execute(client, turn, next, out) {
-                    fetch_values(turn, ahead.iter().flatten().filter(|it| it.end > next.end));
+                    if pause == Pause::Backlog {
+                        fetch_values(
+                            client,
+                            turn,
+                            ahead.iter().flatten().filter(|it| it.end > next.end),
+                        );
+                    }
                     return Served { consumed, pause };
                 }
                 consumed = next.end;
@@ -197,11 +205,20 @@ impl BinaryFrontend {
 
 /// Starts to fetch the cold values of frames that wait for an earlier one.
 #[cold]
-fn fetch_values<'a>(turn: &Turn<'_>, frames: impl Iterator<Item = &'a Ahead<'a>>) {
+fn fetch_values<'a>(
+    client: &ClientState,
+    turn: &Turn<'_>,
+    frames: impl Iterator<Item = &'a Ahead<'a>>,
+) {
     let state = turn.node.state();
     let Some(tier) = &state.store.tier else { return };
+    let mut args = Args::new();
     for request in frames.filter_map(|it| it.frame.request.as_ref().ok()) {
-        state.needed_items(request, &mut |item| _ = tier.fetch_ahead(&state.store, item));
+        if let Spelled::Command(args, _) = Spelled::of(request, &mut args)
+            && client.refusal_of(args).is_none()
+        {
+            state.needed_items(request, &mut |item| _ = tier.fetch_ahead(&state.store, item));
+        }
     }
 }
 

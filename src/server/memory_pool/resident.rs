@@ -1,9 +1,7 @@
 //! Divides a machine's `--resident-max` among its members.
 //!
 //! Each member gets its *floor*, the memory that it cannot spill. The rest is divided like
-//! evictable data. A member measures its floor only while it spills, so the floor may be far above
-//! the share at that time. Writes are therefore refused only when the sum of the floors exceeds the
-//! machine's limit.
+//! evictable data. Writes are refused only when the sum of the floors exceeds the machine's limit.
 
 use std::io;
 
@@ -29,7 +27,7 @@ pub(super) fn measure(node: &Node, uncounted: u64) -> Residency {
         None => Residency::default(),
         Some(_) if node.machine().is_loading() => LOADING,
         Some(tier) => {
-            let floor = tier.floor_bytes() as u64;
+            let floor = tier.floor_bytes(store) as u64;
             Residency {
                 demand: store.bytes().max(tier.resident_bytes(store)) as u64,
                 floor,

@@ -530,7 +530,7 @@ impl ClientState {
     /// Whether an authorized read of named keys may run on the state, without a request. The first
     /// one may not, because its request marks the connection as a user of the data. That does not
     /// apply on a cluster port, which passes the `slot` of the keys.
-    #[inline]
+    #[inline(always)]
     pub fn may_read_now(
         &self,
         turn: &mut Turn<'_>,

@@ -6,7 +6,7 @@ use kvorum_protocol::resp::{Args, Decoded, Decoder};
 use kvorum_state::State;
 use kvorum_state::store::{KeyHash, Store};
 
-use crate::request::Turn;
+use crate::request::{ClientState, Turn};
 
 /// The most commands decoded ahead.
 const COMMANDS_MAX: usize = 16;
@@ -68,7 +68,13 @@ impl Lookahead {
 
     /// Starts to fetch the cold values of the remaining commands, with which `input` begins.
     #[cold]
-    pub fn fetch_values(&self, state: &State, database: u8, mut input: &[u8]) {
+    pub fn fetch_values(
+        &self,
+        client: &ClientState,
+        state: &State,
+        database: u8,
+        mut input: &[u8],
+    ) {
         let (store, db_index) = (&state.store, state.metadata.db_index(database));
         let Some(tier) = &store.tier else { return };
         for next in &self.commands[self.next..self.end] {
@@ -78,7 +84,9 @@ impl Lookahead {
             let mut items = command
                 .needed_values(next.args.of(bytes))
                 .filter_map(|key| store.item(db_index, key));
-            if !items.all(|item| tier.fetch_ahead(store, item)) {
+            if client.refusal_of(next.args.of(bytes)).is_none()
+                && !items.all(|item| tier.fetch_ahead(store, item))
+            {
                 return;
             }
         }
@@ -115,6 +123,12 @@ impl Lookahead {
             return;
         }
         store.table.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
+        if let Some(tier) = &store.tier {
+            self.commands[..self.end]
+                .iter()
+                .filter_map(|next| next.hash)
+                .for_each(|hash| tier.prefetch(&store.table, hash));
+        }
         if has_elements {
             self.prefetch_elements(store, input);
         }

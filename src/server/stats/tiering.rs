@@ -31,7 +31,7 @@ impl TieringStats {
         Some(TieringStats {
             resident_max: tier.settings.resident_max,
             resident_bytes: tier.resident_bytes(store),
-            floor_bytes: tier.floor_bytes(),
+            floor_bytes: tier.floor_bytes(store),
             cold_bytes: usize::try_from(saved - loaded).unwrap_or(0),
             pressure: tier.pressure,
             // The store counts a use only if the value has arrived before the command.

@@ -20,7 +20,8 @@ pub struct BucketLoader<'a> {
     /// The initial capacity of each bucket.
     keys_per_bucket: usize,
     /// If set, all values that can be cold are spilled at once.
-    pub spills_to: Option<Tiering>,
+    pub spills: bool,
+    tiering: Option<&'a Tiering>,
     loaded: Loaded,
 }
 
@@ -30,6 +31,7 @@ pub struct BucketLoader<'a> {
 pub struct Loaded {
     databases: [Database; DB_SLOTS],
     item_bytes: usize,
+    spillable_bytes: isize,
     table_bytes: usize,
     deadlines: Vec<(LogTimeMs, KeyHash)>,
     leases: Leases,
@@ -52,7 +54,8 @@ impl Store {
             first_bucket,
             buckets,
             keys_per_bucket: keys / BUCKETS,
-            spills_to: None,
+            spills: false,
+            tiering: self.tier.as_ref().map(|tier| &tier.settings),
             loaded: Loaded::default(),
         };
         parts.map(loader).collect()
@@ -64,6 +67,7 @@ impl Store {
             database.take_in(part);
         }
         self.item_bytes += loaded.item_bytes;
+        self.tier.iter_mut().for_each(|tier| tier.spillable_bytes += loaded.spillable_bytes);
         self.table.bytes += loaded.table_bytes;
         self.deadlines.extend(loaded.deadlines);
         self.leases.take_in(loaded.leases);
@@ -130,7 +134,9 @@ impl BucketLoader<'_> {
         }
         let Some(mut item) = first_item(item) else { return false };
         self.loaded.add(&item);
-        if let Some(tiering) = &self.spills_to
+        self.loaded.spillable_bytes += self.tiering.map_or(0, |it| it.spillable_bytes(&item));
+        if let Some(tiering) = self.tiering
+            && self.spills
             && tiering.may_spill(&item)
             && tiering.files.await_capacity(tiering.must_spill(self.loaded.item_bytes))
         {

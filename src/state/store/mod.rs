@@ -230,6 +230,9 @@ impl Store {
     }
 
     /// Returns what [`bytes`](Store::bytes) should be. It passes over all items.
+    ///
+    /// # Panics
+    /// If the count of the bytes that can be spilled is wrong.
     #[must_use]
     pub fn bytes_from_scratch(&self) -> usize {
         let (mut deadlines, mut leases) = (Deadlines::default(), Leases::default());
@@ -240,6 +243,10 @@ impl Store {
             bytes += item.bytes();
             item.own_deadline().into_iter().for_each(|deadline| deadlines.insert(deadline, hash));
             leases.insert(hash, item);
+        }
+        if let Some(tier) = &self.tier {
+            let spillable = self.table.items().map(|item| tier.settings.spillable_bytes(item));
+            assert_eq!(spillable.sum::<isize>(), tier.spillable_bytes);
         }
         bytes += self.field_expiry.bytes() + self.registry.bytes;
         bytes + deadlines.bytes() + leases.bytes() + self.orders.bytes() + self.stray_bytes()
@@ -398,6 +405,7 @@ impl Store {
     #[inline]
     fn forget(&mut self, hash: KeyHash, item: &Item) {
         self.item_bytes -= item.bytes();
+        self.tier.iter_mut().for_each(|tier| tier.count(-1, item));
         self.leave_indexes(hash, item);
         if !item.is_string() {
             self.field_expiry.remove(item);
@@ -424,6 +432,7 @@ impl Store {
     #[inline]
     fn insert(&mut self, hash: KeyHash, item: Item) {
         self.item_bytes += item.bytes();
+        self.tier.iter_mut().for_each(|tier| tier.count(1, &item));
         self.databases[item.database()].add(&item);
         self.orders.insert(&item);
         self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.insert(hash, &item));

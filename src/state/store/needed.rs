@@ -19,7 +19,7 @@ pub fn needed_items<'a>(
         Needed::Key(key) => store.item(db_index, key).into_iter().for_each(each),
         Needed::Changes => store.journal.next_items(store, each),
         // A read first waits for the ordered index. An entry does not, and reads the values
-        // itstore.
+        // itself.
         Needed::Range { .. }
             if store.len() > ITEMS_AT_ONCE && store.orders.complete(db_index).is_none() => {}
         Needed::Range { prefix, after, count_max, bytes_soft, counts_collections } => {

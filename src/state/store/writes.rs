@@ -167,12 +167,14 @@ impl Store {
         if !item.rewrite(version, &fields, value) {
             let count = Count::of(item);
             self.item_bytes -= item.bytes();
+            self.tier.iter_mut().for_each(|tier| tier.count(-1, item));
             match buffer {
                 Some(_) => *item = string_item(version, &fields, key, source),
                 None => item.set_value(value),
             }
             item.set_fields(version, &fields);
             self.item_bytes += item.bytes();
+            self.tier.iter_mut().for_each(|tier| tier.count(1, item));
             totals.resize(count, Count::of(item));
             self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, count));
         }
@@ -214,8 +216,10 @@ impl Store {
             self.leases.remove(hash, item);
         }
 
+        self.tier.iter_mut().for_each(|tier| tier.count(-1, item));
         let result = change(item, &mut fields, &mut self.scratch);
         item.set_fields(version, &fields);
+        self.tier.iter_mut().for_each(|tier| tier.count(1, item));
 
         let after = (item.value_term(print), Count::of(item), item.bytes());
         totals.digest.add(after.0.wrapping_sub(term));

@@ -233,11 +233,11 @@ impl<'a> Source<'a> {
     ) -> Result<(), SnapshotError> {
         let keys = usize::try_from(head.keys).unwrap_or(usize::MAX);
         // The items that must stay in memory may come last, so none stays unless all fit.
-        let tiering = state.store.tier.as_ref().map(|tier| tier.settings.clone());
-        let tiering = tiering
-            .filter(|it| it.spills_everything || self.file_bytes > it.resident_max as u64 / 2);
+        let tiering = state.store.tier.as_ref().map(|tier| &tier.settings);
+        let spills = tiering
+            .is_some_and(|it| it.spills_everything || self.file_bytes > it.resident_max as u64 / 2);
         let mut loaders = state.store.loaders(threads, keys);
-        loaders.iter_mut().for_each(|loader| loader.spills_to.clone_from(&tiering));
+        loaders.iter_mut().for_each(|loader| loader.spills = spills);
         // The first fault stops all threads, since the load has failed.
         let stopped = AtomicBool::new(false);
         let results: Vec<Result<Loaded, Stop>> = thread::scope(|scope| {

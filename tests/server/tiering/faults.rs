@@ -206,7 +206,7 @@ fn keys_that_fill_the_limit_cause_refusals_until_some_are_deleted() {
     store(&server, 0..KEYS);
     let mut replies = (0..200).map(|batch| (batch, run(&server, "MSET", batch)));
     let (batches, refusal) = replies.find(|(_, it)| it != "+OK ").expect("the memory is bounded");
-    assert!(refusal.starts_with("-OOM"), "{refusal}");
+    assert!(refusal.starts_with("-OOM") && refusal.contains("--resident-max"), "{refusal}");
 
     server.kill();
     server.start_again();

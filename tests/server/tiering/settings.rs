@@ -56,6 +56,17 @@ fn a_refusal_names_the_resident_limit() {
 }
 
 #[test]
+fn two_nodes_do_not_share_a_directory() {
+    let [shared, one, other] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    for data in [&one, &other] {
+        symlink(&shared, data.path().join("values")).unwrap();
+    }
+    let _first = Server::start_in(one.path(), &[LIMIT]);
+    let Err(exit) = Server::try_start(other.path(), &[LIMIT]) else { panic!("it started") };
+    assert!(exit.error_line().contains("another node uses"), "{exit:?}");
+}
+
+#[test]
 fn confused_limits_cause_a_warning() {
     let log = Server::start(&["--resident-max=32mb", "--memory-max=16mb"]).terminate().stderr;
     assert!(log.contains("--resident-max has no effect"), "{log}");

@@ -22,7 +22,7 @@ pub const TIERING: [Metric; 10] = [
     }),
     gauge(
         "kvorum_resident_floor_bytes",
-        "Resident bytes that cannot move to the disk; 0 until values have been moved.",
+        "Resident bytes that cannot move to the disk.",
         |source, out| source.tiering().for_each(|it| out.one(it.floor_bytes)),
     ),
     gauge(

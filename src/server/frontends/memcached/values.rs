@@ -1,6 +1,7 @@
 //! Fetches the cold values of reads, which may be answered without a call.
 
 use kvorum_memcached::{Action, Context, Decoded, Decoder, Operation, Verb};
+use kvorum_protocol::resp::Args;
 use kvorum_state::State;
 use kvorum_state::store::Item;
 use kvorum_state::store::tier::Waiter;
@@ -27,9 +28,16 @@ impl MemcachedFrontend {
 
     /// Starts to fetch the values of the pipelined reads with which `input` begins.
     #[cold]
-    pub(super) fn fetch_ahead(&self, state: &State, input: &[u8], context: Context) {
+    pub(super) fn fetch_ahead(
+        &self,
+        client: &crate::request::ClientState,
+        state: &State,
+        input: &[u8],
+        context: Context,
+    ) {
         let Some(tier) = &state.store.tier else { return };
         let (mut input, mut key) = (&input[..input.len().min(AHEAD_BYTES_MAX)], Vec::new());
+        let (mut args, mut call) = (Args::new(), Vec::new());
         for _ in 0..AHEAD_REQUESTS_MAX {
             let Decoded::Request(request) = Decoder::default().decode(input, context, &mut key)
             else {
@@ -37,6 +45,9 @@ impl MemcachedFrontend {
             };
             if let Action::Operate(operation) = &request.action
                 && is_read(operation)
+                && client
+                    .refusal_of(args.load(operation.call(self.port.database, &mut call)))
+                    .is_none()
                 && !self.items(state, operation).all(|item| tier.fetch_ahead(&state.store, item))
             {
                 return;

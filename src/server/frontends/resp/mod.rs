@@ -127,6 +127,7 @@ impl Protocol for RespFrontend {
                         }
                         Err(Pause::Backlog) => {
                             ahead.fetch_values(
+                                client,
                                 turn.node.state(),
                                 self.state.database(),
                                 &rest[length..],

@@ -247,6 +247,7 @@ impl Clients {
         if let Some(tier) = &node.store().tier {
             for waiter in &tier.fetches.borrow().ready {
                 if let Waiter::Connection(id) = *waiter {
+                    self.backlog.remove(id);
                     self.connections.enqueue(id).into_iter().for_each(Connection::end_backlog);
                 }
             }
@@ -657,6 +658,16 @@ impl RetryQueue {
             self.deadline = Instant::NEVER;
         }
         self.ids.pop_front()
+    }
+
+    /// Removes a connection that an event has resumed.
+    fn remove(&mut self, id: u64) {
+        if let Some(at) = self.ids.iter().position(|it| *it == id) {
+            self.ids.remove(at);
+        }
+        if self.ids.is_empty() {
+            self.deadline = Instant::NEVER;
+        }
     }
 
     /// Restarts the timer if it has expired, and returns whether it has.

@@ -58,7 +58,7 @@ impl Item {
     }
 
     #[inline(always)]
-    pub(super) fn loaded(&self) -> Option<&Item> {
+    pub(crate) fn loaded(&self) -> Option<&Item> {
         self.reference::<Cold>()?.loaded.get()
     }
 
@@ -115,12 +115,6 @@ impl Item {
         self.reference_mut::<Cold>().expect("the item is cold").record = record;
     }
 
-    /// Returns the memory that the item takes while it is absent.
-    #[inline]
-    pub(crate) fn bytes_if_absent(&self) -> usize {
-        self.bytes_with(Storage::of::<Cold>())
-    }
-
     #[inline(never)]
     pub(super) fn bytes_if_resident(&self) -> usize {
         match self.value_len() {
@@ -134,8 +128,10 @@ impl Item {
         allocated_bytes(self.shape().with_storage(value), self.key_len(), self.trailer())
     }
 
-    fn saved_bytes(&self) -> isize {
-        self.bytes_if_resident().cast_signed() - self.bytes_if_absent().cast_signed()
+    /// Returns the memory that the item saves while it is absent.
+    pub(crate) fn saved_bytes(&self) -> isize {
+        self.bytes_if_resident().cast_signed()
+            - self.bytes_with(Storage::of::<Cold>()).cast_signed()
     }
 
     /// Takes a cold item out of the totals of its files.

@@ -20,6 +20,9 @@ const BASE_BYTES: usize = 8 * STEP_BYTES;
 const CHECK_BYTES: usize = 2 << 20;
 const TURN_BYTES: usize = 1 << 10;
 
+/// The items that a turn visits while the pass lags, which takes a few milliseconds.
+const URGENT_ITEMS: usize = 64 * SLICE_ITEMS;
+
 /// Copying this much takes as long as visiting an item.
 const VISIT_BYTES: usize = 128;
 
@@ -27,6 +30,8 @@ const VISIT_BYTES: usize = 128;
 pub(super) struct Evacuation {
     /// The next bucket, during a pass.
     bucket: Option<usize>,
+    /// The bucket that the pass should have reached.
+    due: usize,
     part: usize,
     vacated: Vacated,
     unchecked_bytes: usize,
@@ -59,12 +64,14 @@ impl Evacuation {
                 self.vacated = Vacated::default();
                 let bytes = host.process_bytes(true);
                 self.futile_bytes = if bytes + margin / 4 > self.bytes_before { bytes } else { 0 };
-                (self.bucket, self.part) = (None, (self.part + 1) % PARTS);
+                (self.bucket, self.due, self.part) = (None, 0, (self.part + 1) % PARTS);
             }
             Some(mut number) => {
-                let (end_min, part, mut work) =
-                    (number + allocated * BUCKETS / margin, self.part, 0);
-                while number < BUCKETS && (number < end_min || work < SLICE_ITEMS) {
+                self.due = self.due.max(number) + allocated * BUCKETS / margin;
+                let (part, mut work) = (self.part, 0);
+                while number < BUCKETS
+                    && work < if number < self.due { URGENT_ITEMS } else { SLICE_ITEMS }
+                {
                     table.buckets[number].iter().for_each(Item::prefetch_key);
                     for item in table.buckets[number].iter_mut() {
                         work += 1 + self.vacated.add(item, |at| at / REGION_BYTES % PARTS == part)

@@ -80,6 +80,11 @@ impl Fetches {
         }
     }
 
+    /// Lets the waiters of a replaced store try again.
+    pub(super) fn adopt_waiters(&mut self, former: &Fetches) {
+        self.queued.extend(former.pins.keys().chain(&former.queued));
+    }
+
     /// Whether the next turn can let a queued waiter start.
     pub(super) fn has_work(&self) -> bool {
         !self.queued.is_empty() && self.reads.is_empty()

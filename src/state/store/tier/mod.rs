@@ -63,6 +63,12 @@ impl Tiering {
             && first_deadline(item).is_none()
     }
 
+    /// Returns the memory that an item saves while it is absent, or 0 if it cannot be cold.
+    #[inline]
+    pub(super) fn spillable_bytes(&self, item: &Item) -> isize {
+        if self.may_spill(item) { item.saved_bytes() } else { 0 }
+    }
+
     /// Whether a snapshot's loader must spill more of its items, even if the disk is full.
     pub(super) fn must_spill(&self, item_bytes: usize) -> bool {
         let resident_bytes = item_bytes.saturating_add_signed(-self.files.accounted().0);
@@ -94,6 +100,8 @@ pub struct Tier {
     pub pressure: Option<Pressure>,
     /// The number of times that commands have used a value that can be cold.
     pub uses: Cell<u64>,
+    /// The sum of `Tiering::spillable_bytes` of all items.
+    pub(super) spillable_bytes: isize,
     heat: Heat,
     sweep: Sweep,
     compaction: Compaction,
@@ -115,6 +123,7 @@ impl Tier {
             pressure: None,
             evacuation: Evacuation::default(),
             former_bytes: 0,
+            spillable_bytes: 0,
             uses,
             sweep,
             compaction,
@@ -130,17 +139,32 @@ impl Tier {
             + self.heat.bytes()
     }
 
-    /// Returns the part of the resident bytes that cannot be spilled, as of the last sweep.
+    /// Returns the part of the resident bytes that cannot be spilled.
+    #[inline]
     #[must_use]
-    pub fn floor_bytes(&self) -> usize {
-        self.sweep.floor_bytes
+    pub fn floor_bytes(&self, store: &Store) -> usize {
+        (store.bytes() - store.stray_bytes()).saturating_add_signed(-self.spillable_bytes)
+            + self.heat.bytes()
+    }
+
+    /// Counts an item that enters the store (`sign` 1), or leaves it (-1).
+    #[inline(never)]
+    pub(super) fn count(&mut self, sign: isize, item: &Item) {
+        self.spillable_bytes += sign * self.settings.spillable_bytes(item);
+    }
+
+    /// Prefetches into the CPU cache what a read needs besides its item.
+    #[inline(never)]
+    pub fn prefetch(&self, table: &Table, hash: KeyHash) {
+        kvorum_collections::prefetch(self.heat.of(hash).as_ptr().cast_const());
+        table.items_with(hash).filter_map(Item::loaded).for_each(Item::prefetch);
     }
 
     /// Returns the resident bytes above the target. Some values may always stay, or each write
     /// would start a pass over all keys.
     #[inline]
     fn excess(&self, store: &Store) -> usize {
-        let floor = self.sweep.floor_bytes;
+        let floor = self.floor_bytes(store);
         let target = self.settings.resident_max.max(floor + STEP_BYTES.min(floor / 4));
         self.resident_bytes(store)
             .saturating_sub(target.saturating_add(self.fetches.borrow().pinned_bytes))
@@ -161,6 +185,12 @@ impl Tier {
         self.lags(store, 2)
     }
 
+    /// Whether a write may still make a cold value resident while the disk is full.
+    #[must_use]
+    pub fn has_reserve(&self, store: &Store) -> bool {
+        self.excess(store) < 4 * STEP_BYTES
+    }
+
     /// Whether [`maintain`] has work that waits for no job.
     #[must_use]
     pub fn has_work(&self, store: &Store) -> bool {
@@ -176,7 +206,7 @@ impl Tier {
             files.accounted().1.unsigned_abs().saturating_sub(self.fetches.borrow().pinned_bytes)
         };
         match files.has_capacity() {
-            true => excess > 0 || self.sweep.is_unconfirmed(store, self.settings.resident_max),
+            true => excess > 0,
             false => {
                 excess > if files.has_failed() { 0 } else { 3 * STEP_BYTES }
                     && unpinned() > STEP_BYTES / 2
@@ -184,9 +214,11 @@ impl Tier {
         }
     }
 
-    /// Takes over the statistics from the tier of a replaced store.
+    /// Takes over the statistics and the waiters from the tier of a replaced store.
     pub fn inherit(&self, former: &Store) {
-        self.uses.set(former.tier.as_ref().map_or(0, |it| it.uses.get()));
+        let Some(former) = &former.tier else { return };
+        self.uses.set(former.uses.get());
+        self.fetches.borrow_mut().adopt_waiters(&former.fetches.borrow());
     }
 
     #[inline(never)]
@@ -223,9 +255,9 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
         tier.spill(store, in_use);
     }
     tier.former_bytes = tier.resident_bytes(store);
-    tier.sweep.discount(store, tier.former_bytes, tier.sweep.is_full(tier.settings.resident_max));
+
     tier.pressure = match tier.lags(store, 1) {
-        _ if tier.sweep.is_full(tier.floor_max.unwrap_or(tier.settings.resident_max)) => {
+        _ if tier.floor_bytes(store) > tier.floor_max.unwrap_or(tier.settings.resident_max) => {
             Some(Pressure::MemoryFull)
         }
         true if tier.settings.files.has_failed() => Some(Pressure::DiskFull),

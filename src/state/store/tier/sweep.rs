@@ -55,7 +55,7 @@ impl Heat {
 
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "only the low bits are used")]
-    fn of(&self, hash: KeyHash) -> &Cell<u8> {
+    pub fn of(&self, hash: KeyHash) -> &Cell<u8> {
         &self.counters[hash.0 as usize & (self.counters.len() - 1)]
     }
 }
@@ -72,36 +72,6 @@ pub(super) struct Sweep {
     forced_bytes: usize,
     freed_bytes: usize,
     hot_bytes: usize,
-    /// The memory of the visited items if all possible values were spilled.
-    fixed_bytes: usize,
-    /// The same for the whole store, as of the last pass.
-    pub floor_bytes: usize,
-    /// The size of the items when a second pass found the floor above the limit. The first may have
-    /// lasted for hours, and counted keys that are gone.
-    confirmed_at: Option<usize>,
-    /// The number of items that the floor includes.
-    items: usize,
-}
-
-impl Sweep {
-    /// Lowers the floor in proportion to the deleted keys, since no further pass may follow.
-    pub fn discount(&mut self, store: &Store, resident_bytes: usize, is_full: bool) {
-        if !is_full && store.len() < self.items {
-            self.floor_bytes -= self.floor_bytes / self.items * (self.items - store.len());
-            self.items = store.len();
-        }
-        self.floor_bytes = self.floor_bytes.min(resident_bytes);
-    }
-
-    pub fn is_full(&self, resident_max: usize) -> bool {
-        self.floor_bytes > resident_max && self.confirmed_at.is_some()
-    }
-
-    /// Whether a floor above the limit must be measured again, as it must after deletions.
-    pub fn is_unconfirmed(&self, store: &Store, resident_max: usize) -> bool {
-        let excess = self.floor_bytes.saturating_sub(resident_max);
-        excess > 0 && self.confirmed_at.is_none_or(|bytes| store.item_bytes + excess <= bytes)
-    }
 }
 
 impl Tier {
@@ -124,13 +94,7 @@ impl Tier {
                     return;
                 }
                 (sweep.passed, visited) = (sweep.passed + 1, visited + 1);
-                let is_cold = item.extent().is_some();
-                if !is_cold && !settings.may_spill(item) {
-                    sweep.fixed_bytes += item.bytes();
-                    continue;
-                }
-                sweep.fixed_bytes += item.bytes_if_absent();
-                if item.is_absent() {
+                if item.is_absent() || !settings.may_spill(item) {
                     continue;
                 }
                 let (hash, bytes) = (store.table.hasher.hash_of(item), item.bytes());
@@ -141,7 +105,9 @@ impl Tier {
                 {
                     count.update(|count| count - u8::from(sweep.is_cooling));
                     sweep.hot_bytes += bytes;
-                } else if (is_cold || has_capacity) && in_use.binary_search(&hash).is_err() {
+                } else if (item.extent().is_some() || has_capacity)
+                    && in_use.binary_search(&hash).is_err()
+                {
                     count.set(0);
                     item.spill(&settings.files);
                     // A long value loses its spare capacity.
@@ -152,17 +118,14 @@ impl Tier {
             (sweep.bucket, sweep.passed) = (sweep.bucket + 1, 0);
         }
         if sweep.bucket == BUCKETS {
-            let index_bytes = store.bytes() - store.item_bytes - store.stray_bytes() + heat.bytes();
             let is_too_hot = sweep.hot_bytes > HOT_FACTOR_FORCED * sweep.freed_bytes;
             *sweep = Sweep {
-                items: store.len(),
                 forced_bytes: if is_too_hot { sweep.hot_bytes / (HOT_FACTOR_MAX + 1) } else { 0 },
-                confirmed_at: (sweep.floor_bytes > settings.resident_max)
-                    .then_some(store.item_bytes),
+
                 completed_passes: sweep.completed_passes + 1,
                 is_cooling: sweep.hot_bytes > HOT_FACTOR_MAX * sweep.freed_bytes
                     || sweep.completed_passes.is_multiple_of(COOLING_INTERVAL),
-                floor_bytes: sweep.fixed_bytes + index_bytes,
+
                 ..Sweep::default()
             };
         }
