@@ -193,7 +193,7 @@ impl Export<'_> {
         // A broken connection may have delivered a tally without its write.
         self.seen = Some(guard.look(&mut redis.nodes)?);
 
-        let (mut stopped_at, mut written_at) = (None, Instant::now());
+        let (mut stopped_at, mut written_at, mut has_copied) = (None, Instant::now(), false);
         loop {
             if self.stop.is_set() {
                 stopped_at.get_or_insert_with(Instant::now);
@@ -221,8 +221,10 @@ impl Export<'_> {
                 Some(_) if written_at.elapsed() < IDLE_MIN => Phase::InSync,
                 Some(_) => Phase::SafeToSwitch,
             };
+            // A stop ends the first copy, but not the one that a `SWAPDB` has caused.
+            has_copied |= synced_at.is_some();
             let goes_on = |at: Instant| {
-                self.status.phase == Phase::CatchingUp && at.elapsed() < DRAIN_TIMEOUT
+                has_copied && self.status.phase < Phase::InSync && at.elapsed() < DRAIN_TIMEOUT
             };
             if stopped_at.is_some_and(|at| !goes_on(at)) {
                 redis.evictions.check(&mut redis.nodes)?.inspect(|line| (self.notify)(line));
