@@ -280,6 +280,24 @@ groups:
             kvorum machine list gives the cause and the remedy. This is expected during a rolling restart that changes
             --groups or another setting that the machines must agree on.
 
+      - alert: KvorumConsulChecksCritical
+        expr: max by (job) (kvorum_consul_checks{status="critical"}) > 0
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $value }} health checks of Consul services are critical"
+          description: >-
+            DNS omits their instances. /v1/health/state/critical lists the checks with their output. This is expected
+            during consul maint.
+
+      - alert: KvorumDnsFailing
+        expr: sum by (job, instance) (rate(kvorum_dns_queries_total{code="SERVFAIL"}[1m])) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} answers DNS queries with SERVFAIL"
+          description: The node has not reached a leader since its start. Check kvorum status and the node's log.
+
       - alert: KvorumPromiseRelaxed
         expr: max without (group) (kvorum_relaxed) == 1
         for: 10m

@@ -222,19 +222,17 @@ impl<'a> Operation<'a> {
     /// Encodes its call in `scratch`.
     #[inline]
     pub fn call<'s>(&self, database: u8, scratch: &'s mut Vec<u8>) -> Call<'s> {
-        // A constant name is copied without a call.
-        let mut call = match self.verb {
-            Verb::Get => CallBuilder::new(database, b"MCGET", scratch),
-            Verb::GetAndTouch => CallBuilder::new(database, b"MCGAT", scratch),
-            Verb::Fetch if self.options.creates() => {
-                CallBuilder::new(database, b"MCGETADD", scratch)
-            }
-            Verb::Fetch => CallBuilder::new(database, b"MCGETEX", scratch),
-            Verb::Set => CallBuilder::new(database, b"MCSET", scratch),
-            Verb::Delete => CallBuilder::new(database, b"MCDEL", scratch),
-            Verb::Count => CallBuilder::new(database, b"MCINCR", scratch),
-            Verb::Flush => CallBuilder::new(database, b"MCFLUSH", scratch),
+        let name = match self.verb {
+            Verb::Get => "MCGET",
+            Verb::GetAndTouch => "MCGAT",
+            Verb::Fetch if self.options.creates() => "MCGETADD",
+            Verb::Fetch => "MCGETEX",
+            Verb::Set => "MCSET",
+            Verb::Delete => "MCDEL",
+            Verb::Count => "MCINCR",
+            Verb::Flush => "MCFLUSH",
         };
+        let mut call = CallBuilder::new(database, name.as_bytes(), scratch);
         if let (Verb::GetAndTouch, Some(expiry)) = (self.verb, self.options.expiry()) {
             call.push(itoa::Buffer::new().format(expiry.0).as_bytes());
         }

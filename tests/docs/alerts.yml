@@ -203,3 +203,17 @@ tests:
           - { labels: '{alertname="KvorumMachineLost"}', value: 1 }
           - { labels: '{alertname="KvorumMachineWaits"}', value: 1 }
           - { labels: '{alertname="KvorumPlacementBlocked"}', value: 1 }
+
+  - name: failing Consul checks and DNS queries
+    interval: 15s
+    input_series:
+      - { series: 'kvorum_consul_checks{job="kvorum", instance="a", status="critical"}', values: 2x80 }
+      - { series: 'kvorum_consul_checks{job="kvorum", instance="b", status="critical"}', values: 2x80 }
+      - { series: 'kvorum_dns_queries_total{job="kvorum", instance="a", code="SERVFAIL"}', values: 0+1x80 }
+      - { series: 'kvorum_dns_queries_total{job="kvorum", instance="b", code="NXDOMAIN"}', values: 0+1x80 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"Kvorum(Consul|Dns).*"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="KvorumConsulChecksCritical"}', value: 1 }
+          - { labels: '{alertname="KvorumDnsFailing"}', value: 1 }
