@@ -25,8 +25,8 @@ const PING_AFTER: Duration = TICK;
 /// The timeout of that PING.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Its timeout after `ACL SETUSER`. The server reads no request while it hashes the passwords, and
-/// a retry would start again.
+/// The timeout of a ping after `ACL SETUSER`. The server reads no request while it hashes the
+/// passwords, and a retry would restart the hashing.
 const HASHING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Extends both timeouts for each byte in transit. This sets the slowest link that counts as alive.

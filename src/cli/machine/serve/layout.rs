@@ -51,7 +51,7 @@ const RELEASE_MAX: Duration = Duration::from_secs(1);
 /// A memory limit below this fraction of all earlier ones is taken for a mistake in the unit.
 const MEMORY_STEP_MAX: u64 = 8;
 
-/// The same bound for a store that has had no limit.
+/// In a store that has had no memory limit, a limit below this is taken for a mistake in the unit.
 const FIRST_MEMORY_MAX_MIN: u64 = 16 << 20;
 
 /// How a member finds its group.
