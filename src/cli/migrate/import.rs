@@ -145,7 +145,7 @@ impl ImportFlags {
 
 pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
     if flags.keep_existing && flags.replace {
-        let reason = "--replace deletes all existing keys; choose one of the two";
+        let reason = "--replace deletes or overwrites existing keys; choose one of the two";
         return Err(Error::Usage(invalid("--keep-existing", reason)));
     }
     if flags.memcached_database.is_some()

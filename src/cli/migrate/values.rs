@@ -6,6 +6,7 @@ use kvorum_collections::{Collection, CollectionRef, Element, Large};
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb;
 use kvorum_core::SnapshotHead;
+use kvorum_core::state::consul::is_registered;
 use kvorum_migrate::files::Name;
 use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES};
 use kvorum_protocol::shards::{Map, SlotSet, hash_slot};
@@ -212,7 +213,7 @@ impl<'a> Values<'a> {
     fn place(&mut self, item: &EncodedItem<'_>) -> Option<Place> {
         let fields = &item.fields;
         self.all.etcd += u64::from(fields.database == ETCD);
-        self.all.consul += u64::from(fields.database == CONSUL);
+        self.all.consul += u64::from(fields.database == CONSUL && is_registered(item.key));
         let database = self.metadata.database_at(fields.database)?;
         if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(item.key)))
             || !(self.selects)(database, item.key)

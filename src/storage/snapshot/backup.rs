@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use kvorum_core::etcd::{KeyCounter, Totals};
+use kvorum_core::state::consul::is_registered;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_protocol::limits::{CONSUL, DATABASES, ETCD, SETTINGS};
 use kvorum_protocol::shards::{
@@ -45,7 +46,7 @@ pub struct Verified {
     pub map: Option<Map>,
     /// The size of the etcd keyspace, if that has been written.
     pub etcd: Option<Totals>,
-    /// The number of records of Consul's catalog, sessions and locks.
+    /// The number of records of Consul's catalog and sessions.
     pub consul_records: u64,
 }
 
@@ -147,7 +148,7 @@ fn verify_section(
                 keys_by_slot[usize::from(hash_slot(item.key))] += 1;
             } else if item.fields.database == ETCD {
                 etcd.read(item.key, item.value);
-            } else if item.fields.database == CONSUL {
+            } else if item.fields.database == CONSUL && is_registered(item.key) {
                 consul_records += 1;
             } else if let Some(record) = record_in(&item) {
                 map = Some(record.map);

@@ -31,6 +31,7 @@ use base64::prelude::BASE64_STANDARD;
 use kvorum_collections::stream::{ConsumerKey, GroupKey, Metadata, Part};
 use kvorum_collections::{CollectionRef, Element, Field, Kind, Piece};
 use kvorum_commands::ExportOptions;
+use kvorum_core::state::consul::is_registered;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
@@ -283,7 +284,7 @@ impl<'a> Export<'a> {
             if matches!(fields.form, Form::Large(_)) {
                 self.progress = Progress { offset: 0, total: self.totals.pop_front() };
             }
-            self.omits_consul |= fields.database == CONSUL;
+            self.omits_consul |= fields.database == CONSUL && is_registered(item.key);
             // Users, scripts and leases are in databases that have no number.
             let Some(database) = self.metadata.database_at(fields.database) else { continue };
             if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(key))) {

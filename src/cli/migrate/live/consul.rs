@@ -71,7 +71,7 @@ fn warn_about_differences(summary: &Summary) {
     for (count, difference) in [
         (summary.sessions, "sessions are not copied"),
         (summary.held, "held locks become free, so stop their holders before the cutover"),
-        (summary.ephemeral, "keys that the end of their session deletes are not copied"),
+        (summary.ephemeral, "keys held by a session with Behavior=delete are not copied"),
         (summary.proxies, "Connect proxies and gateways are not copied"),
         (summary.checks, checks),
         (summary.renamed_nodes, "nodes lose their name if their address is already in the catalog"),
