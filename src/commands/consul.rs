@@ -57,6 +57,16 @@ impl Verb {
         matches!(self, Set | Cas | Lock | Unlock | Delete | DeleteCas | DeleteTree)
     }
 
+    /// Whether it needs the stored value of its key. A write that changes nothing keeps the
+    /// version.
+    #[must_use]
+    pub fn reads_value(self) -> bool {
+        matches!(
+            self,
+            Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock | Verb::Get | Verb::GetOrEmpty
+        )
+    }
+
     /// Whether its key is a prefix.
     #[must_use]
     pub fn is_tree(self) -> bool {

@@ -149,7 +149,10 @@ impl<'a> LazyValue<'a> {
     #[inline]
     #[must_use]
     pub fn as_string(self) -> Option<&'a [u8]> {
-        self.get().as_string()
+        match self {
+            LazyValue::Cold(_) if self.string_len().is_none() => None,
+            _ => self.get().as_string(),
+        }
     }
 
     /// Returns the length of a string, or `None` for a collection.

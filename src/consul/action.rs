@@ -9,8 +9,10 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{Limits, MemberList, NodeId, Watch};
 use kvorum_state::State;
 use kvorum_state::consul::{Keys, Registry};
+use kvorum_state::store::tier::{Demand, Waiter};
 use kvorum_state::store::{Item, needed_items};
 
+use crate::rendering::Stage;
 use crate::request::Request;
 use crate::response::{Checked, Response};
 use crate::target::Networks;
@@ -78,6 +80,12 @@ impl<'a> Context<'a> {
     pub(crate) fn keys(&self) -> Checked<Keys<'a>> {
         let db_index = self.state.metadata.db_index(self.settings.database);
         Keys::new(&self.state.store, db_index).map_err(Response::of_error)
+    }
+
+    /// Whether values are in memory. If not, fetches them for the waiter.
+    pub(crate) fn fetch(&self, waiter: Waiter, demand: Demand<'_, 'a>) -> bool {
+        let store = &self.state.store;
+        store.tier.as_ref().is_none_or(|tier| tier.fetch(store, waiter, demand))
     }
 
     /// Returns the name of the client's node.
@@ -154,7 +162,7 @@ pub enum Action {
     Write(Write),
 }
 
-type Run = dyn Fn(&Context<'_>) -> Checked;
+type Begin = dyn Fn(&Context<'_>) -> Checked<Stage>;
 type Finish = dyn Fn(&Context<'_>, &[u8]) -> Checked;
 
 /// A read of the state.
@@ -167,7 +175,7 @@ pub struct Read {
     pub subject: Option<Subject>,
     /// The index and the longest wait of a blocking query.
     pub blocking: Option<(u64, Duration)>,
-    run: Box<Run>,
+    pub(crate) begin: Box<Begin>,
 }
 
 impl Read {
@@ -177,27 +185,18 @@ impl Read {
         self.needs.iter().any(|need| matches!(need, Need::Tree(_) | Need::Listing(_)))
     }
 
-    /// Calls `each` for the items whose values it reads.
-    pub fn needed_items<'a>(&self, context: &Context<'a>, each: &mut dyn FnMut(&'a Item)) {
-        let Context { state, settings, request, rules, .. } = *context;
+    /// Calls `each` for the items whose values it needs to begin.
+    pub(crate) fn needed_items<'a>(&self, context: &Context<'a>, each: &mut dyn FnMut(&'a Item)) {
+        let Context { state, settings, .. } = *context;
         let db_index = state.metadata.db_index(settings.database);
         let mut visit = |needed| needed_items(&state.store, db_index, needed, each);
         for need in &self.needs {
             match need {
                 Need::Key(key) => visit(Needed::Key(key.as_bytes())),
                 Need::Tree(prefix) => visit(Needed::tree(prefix)),
-                Need::Listing(prefix) if !request.has("keys") => {
-                    listable_parts(prefix, rules).into_iter().map(Needed::tree).for_each(&mut visit)
-                }
                 Need::Listing(_) | Need::Catalog => {}
             }
         }
-    }
-
-    /// Returns the response, without its index.
-    #[must_use]
-    pub fn run(&self, context: &Context<'_>) -> Response {
-        (self.run)(context).unwrap_or_else(|error| error)
     }
 }
 
@@ -234,13 +233,23 @@ impl Action {
         subject: Option<Subject>,
         run: impl Fn(&Context<'_>) -> Checked + 'static,
     ) -> Checked<Action> {
+        Action::sliced(request, needs, subject, move |context| run(context).map(Stage::Done))
+    }
+
+    /// Returns a read whose response may be long.
+    pub(crate) fn sliced(
+        request: &Request,
+        needs: Vec<Need>,
+        subject: Option<Subject>,
+        begin: impl Fn(&Context<'_>) -> Checked<Stage> + 'static,
+    ) -> Checked<Action> {
         let (is_stale, blocking) = (request.has("stale"), request.blocking()?);
         if is_stale && request.has("consistent") {
             return Err(Response::invalid(
                 "Cannot specify ?stale with ?consistent, conflicting semantics.",
             ));
         }
-        Ok(Action::Read(Read { needs, is_stale, subject, blocking, run: Box::new(run) }))
+        Ok(Action::Read(Read { needs, is_stale, subject, blocking, begin: Box::new(begin) }))
     }
 
     /// Returns a read that needs neither a permission nor a leader.
@@ -250,7 +259,7 @@ impl Action {
             is_stale: true,
             subject: None,
             blocking: None,
-            run: Box::new(run),
+            begin: Box::new(move |context| run(context).map(Stage::Done)),
         }))
     }
 

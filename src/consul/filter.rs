@@ -165,7 +165,7 @@ impl Parser<'_> {
 
     fn term(&mut self, depth: usize) -> Parsed<Expression> {
         if depth > DEPTH_MAX {
-            Err(format!("it has more than {DEPTH_MAX} levels"))
+            Err(format!("the expression is nested more than {DEPTH_MAX} levels deep"))
         } else if self.take("not") {
             Ok(Expression::Not(self.term(depth + 1)?.into()))
         } else if self.take("(") {

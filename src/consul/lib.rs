@@ -3,7 +3,8 @@
 //! A [`Route`] turns a [`Request`] into an [`Action`]: a read of the state, or a call of `CONSUL`
 //! or `CATALOG`, which [`kvorum_state::consul`] applies. `api` has the routes, `fields` reads their
 //! JSON bodies and [`filter`] their filters. [`Waits`] decides when a blocking query returns, and
-//! [`target`] which addresses a check may connect to. [`probe`] has the protocol of a check.
+//! [`target`] which addresses a check may connect to. [`probe`] has the protocol of a check. A
+//! [`Rendering`] executes a read in slices.
 
 mod action;
 mod api;
@@ -11,6 +12,7 @@ pub mod dns;
 mod fields;
 pub mod filter;
 pub mod probe;
+mod rendering;
 mod request;
 mod response;
 pub mod target;
@@ -18,6 +20,7 @@ mod waits;
 
 pub use action::{Action, Context, Need, Read, Settings, Write};
 pub use api::Route;
+pub use rendering::{Rendering, Slice};
 pub use request::{Request, parse_duration};
 pub use response::Response;
 pub use waits::{Subject, Waits};

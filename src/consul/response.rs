@@ -23,8 +23,10 @@ pub(crate) use object;
 pub struct Response {
     /// The HTTP status.
     pub status: u16,
-    /// `X-Consul-Index`, and whether the member knows a leader.
-    pub index: Option<(u64, bool)>,
+    /// `X-Consul-Index`.
+    pub index: Option<u64>,
+    /// `X-Consul-KnownLeader`, which is sent with the index.
+    pub has_leader: bool,
     /// The body.
     pub body: Vec<u8>,
     is_json: bool,
@@ -33,7 +35,7 @@ pub struct Response {
 impl Response {
     /// Creates a response in plain text.
     pub fn text(status: u16, body: impl Into<Vec<u8>>) -> Response {
-        Response { status, index: None, body: body.into(), is_json: false }
+        Response { status, index: None, has_leader: false, body: body.into(), is_json: false }
     }
 
     /// Creates the response to an unauthorized request.
@@ -47,9 +49,7 @@ impl Response {
     }
 
     pub(crate) fn json(value: impl Serialize) -> Response {
-        let mut body = Vec::new();
-        put_json(&mut body, value);
-        Response { is_json: true, ..Response::text(200, body) }
+        Response { is_json: true, ..Response::text(200, to_json(value)) }
     }
 
     /// Converts the text of an error reply.
@@ -61,6 +61,12 @@ impl Response {
             ("NOPERM", cause) => Response::denied(cause),
             (_, cause) => Response::text(500, cause),
         }
+    }
+
+    /// Sets the index.
+    #[must_use]
+    pub fn with_index(self, index: u64) -> Response {
+        Response { index: Some(index), ..self }
     }
 
     /// Indents a JSON body of a size that a person could read.
@@ -89,46 +95,56 @@ impl Response {
             "\r\nX-Content-Type-Options: nosniff\r\nContent-Length: ",
             digits.format(self.body.len()),
         ]);
-        if let Some((index, has_leader)) = self.index {
+        if let Some(index) = self.index {
             put(&["\r\nX-Consul-Index: ", digits.format(index), "\r\nX-Consul-LastContact: 0"]);
-            put(&["\r\nX-Consul-KnownLeader: ", if has_leader { "true" } else { "false" }]);
+            put(&["\r\nX-Consul-KnownLeader: ", if self.has_leader { "true" } else { "false" }]);
         }
         put(&["\r\nConnection: ", if keeps_alive { "keep-alive" } else { "close" }, "\r\n\r\n"]);
         out.extend_from_slice(&self.body);
     }
 }
 
-fn put_json(out: &mut Vec<u8>, value: impl Serialize) {
-    serde_json::to_writer(out, &value).expect("all maps have string keys");
+pub(crate) fn to_json(value: impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(&value).expect("all maps have string keys")
 }
 
-/// Builds a JSON array of bounded size.
-#[derive(Default)]
-pub(crate) struct Array(Vec<u8>);
+/// Builds a JSON body of bounded size from the elements of an array or an object.
+pub(crate) struct Sequence {
+    body: Vec<u8>,
+    has_elements: bool,
+}
 
-impl Array {
+impl Sequence {
     /// Values grow by a third in base64.
     const BYTES_MAX: usize = 2 * kvorum_protocol::limits::REPLY_BYTES_MAX;
 
-    pub(crate) fn push(&mut self, element: impl Serialize) -> Checked<()> {
-        self.0.push(if self.is_empty() { b'[' } else { b',' });
-        put_json(&mut self.0, element);
-        if self.0.len() > Array::BYTES_MAX {
-            let limit = Array::BYTES_MAX >> 20;
-            return Err(Response::text(
-                413,
-                format!("the response exceeds {limit} MiB; use a longer prefix or a filter"),
-            ));
+    pub fn new(start: impl Into<Vec<u8>>) -> Sequence {
+        Sequence { body: start.into(), has_elements: false }
+    }
+
+    pub fn check_size(bytes: usize) -> Checked<()> {
+        if bytes <= Sequence::BYTES_MAX {
+            return Ok(());
         }
-        Ok(())
+        let limit = Sequence::BYTES_MAX >> 20;
+        Err(Response::text(
+            413,
+            format!("the response exceeds {limit} MiB; use a longer prefix or a filter"),
+        ))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub fn reserve(&mut self, bytes: usize) {
+        self.body.reserve(bytes);
     }
 
-    pub(crate) fn finish(mut self) -> Response {
-        self.0.extend_from_slice(if self.is_empty() { b"[]" } else { b"]" });
-        Response { is_json: true, ..Response::text(200, self.0) }
+    pub fn push(&mut self, json: &[u8]) -> Checked<()> {
+        self.body.extend(std::mem::replace(&mut self.has_elements, true).then_some(b','));
+        self.body.extend_from_slice(json);
+        Sequence::check_size(self.body.len())
+    }
+
+    pub fn finish(mut self, end: &str) -> Response {
+        self.body.extend_from_slice(end.as_bytes());
+        Response { is_json: true, ..Response::text(200, self.body) }
     }
 }

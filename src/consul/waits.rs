@@ -283,9 +283,7 @@ impl Waits {
     ) -> Option<Position> {
         let applied = state.store.applied();
         for _ in 0..count {
-            // Only the keys matter, so no value is looked up.
-            match state.history.read(&mut position, applied, |_, _| None, |it| self.mark(it, woken))
-            {
+            match state.read_history_keys(&mut position, applied, |it| self.mark(it, woken)) {
                 Step::Entry => {}
                 Step::End => break,
                 Step::Lost => return None,
@@ -295,22 +293,10 @@ impl Waits {
     }
 
     fn mark(&mut self, notification: &Notification<'_>, woken: &mut Vec<u64>) {
-        let (version, key) = match *notification {
-            Notification::Skipped { version, database, key } if database == self.database => {
-                (version, key)
-            }
-            Notification::Event(Event { version, database, what }) if database == self.database => {
-                match what {
-                    What::Set { key, .. }
-                    | What::Deleted(key)
-                    | What::Expired(key)
-                    | What::Evicted(key) => (version, key),
-                    What::Replaced => return self.mark_all_keys(version, woken),
-                }
-            }
-            Notification::Handover(_) => return self.mark_all_keys(self.followed, woken),
-            _ => return,
+        let Some((version, key)) = key_change(notification, self.database, self.followed) else {
+            return;
         };
+        let Some(key) = key else { return self.mark_all_keys(version, woken) };
         self.keys.get_mut(key).into_iter().for_each(|it| it.mark(version, woken));
         for length in self.lengths.range(..=key.len()) {
             self.prefixes
@@ -326,4 +312,26 @@ impl Waits {
             .chain(self.prefixes.values_mut())
             .for_each(|it| it.mark(version, woken));
     }
+}
+
+/// Returns the version and the key of a change of a database's strings. Without a key, all may have
+/// changed.
+pub(crate) fn key_change<'a>(
+    notification: &Notification<'a>,
+    own_database: u8,
+    applied: LogIndex,
+) -> Option<(LogIndex, Option<&'a [u8]>)> {
+    let (version, database, key) = match *notification {
+        Notification::Skipped { version, database, key } => (version, database, Some(key)),
+        Notification::Event(Event { version, database, what }) => match what {
+            What::Set { key, .. }
+            | What::Deleted(key)
+            | What::Expired(key)
+            | What::Evicted(key) => (version, database, Some(key)),
+            What::Replaced => (version, database, None),
+        },
+        Notification::Handover(_) => (applied, own_database, None),
+        _ => return None,
+    };
+    (database == own_database).then_some((version, key))
 }

@@ -371,10 +371,8 @@ pub fn anonymous_bytes(purges: bool) -> usize {
     if purges {
         release_free_memory();
     }
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let [resident, shared] =
-        [1, 2].map(|at| statm.split(' ').nth(at).and_then(|it| it.parse().ok()).unwrap_or(0_usize));
-    resident.saturating_sub(shared) * rustix::param::page_size()
+    crate::stats::process::resident_and_shared_bytes()
+        .map_or(0, |(all, shared)| all.saturating_sub(shared))
 }
 
 /// Returns free memory to the kernel now. mimalloc would do so later, and meanwhile use fresh pages

@@ -219,6 +219,16 @@ impl State {
         self.history.read(position, applied, find, each)
     }
 
+    /// Like `read_whole_history`, but looks up no value, so a write may arrive as `Skipped`.
+    pub fn read_history_keys<'a>(
+        &'a self,
+        position: &mut Position,
+        applied: LogIndex,
+        each: impl FnMut(&Notification<'a>),
+    ) -> Step {
+        self.history.read(position, applied, |_, _| None, each)
+    }
+
     /// Returns the way in which a group of a sharded store treats a read. `note` is called for each
     /// target.
     #[inline(never)]

@@ -255,7 +255,7 @@ impl ValueFiles {
         mem::take(&mut lock(&self.0.completed))
     }
 
-    /// Returns the process.
+    /// Returns the interface to the process that uses the files.
     #[must_use]
     pub fn host(&self) -> &dyn Host {
         &*self.0.shared.host

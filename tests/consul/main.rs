@@ -13,6 +13,7 @@ mod import;
 mod keys;
 mod locks;
 mod port;
+mod slices;
 mod state;
 mod tools;
 mod users;

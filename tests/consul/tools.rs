@@ -191,4 +191,38 @@ fn settings_that_differ_between_members_cause_a_warning() {
     let mut second = Process::start(command.arg(cluster.data(2)).args([1, 2].map(member)));
     second.stderr.wait_for("node 1 has --consul-datacenter west and this node has dc1");
     second.stderr.wait_for("--consul-check-networks 127.0.0.0/8 and this node has none");
+    let status = kvorum().args(["--servers", cluster.address(1), "status"]).run();
+    check(status, 0, &["has --consul-datacenter west and", "has none; use the same value"]);
+}
+
+#[test]
+fn a_change_of_a_check_is_logged() {
+    let (mut server, api) = node(&[]);
+    register(&api);
+    api.put("agent/check/pass/service:web", "");
+    api.put("agent/check/fail/service:web?note=two%0Alines", "");
+    api.get("agent/checks");
+    let log = server.terminate().stderr;
+    assert_eq!(
+        log.matches(r#"the check "service:web" on "ip-127-0-0-1" is now"#).count(),
+        2,
+        "{log}"
+    );
+    assert!(log.contains(r#"critical, with the output "two\nlines""#), "{log}");
+}
+
+#[test]
+fn an_export_does_not_warn_about_sessions_that_have_ended() {
+    let ((server, api), temp) = (node(&[]), tempfile::tempdir().unwrap());
+    let (at, session) = (temp.path().display(), api.session(""));
+    api.put(&format!("kv/k?acquire={session}"), "v");
+    api.put(&format!("session/destroy/{session}"), "");
+    for line in [format!("backup {at}/b"), format!("export --from {at}/b -"), "export -".into()] {
+        let output = kvorum().args(["--servers", server.address()]).args(line.split(' ')).run();
+        let text = format!("{output:?}");
+        assert!(
+            output.status.success() && !text.contains("Consul") && !text.contains("consul_records"),
+            "{text}"
+        );
+    }
 }

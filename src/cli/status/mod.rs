@@ -3,6 +3,7 @@
 //! The given servers are queried first, then the members that they report, then the other groups of
 //! a sharded store.
 
+mod conditions;
 pub(super) mod versions;
 
 use std::io::{self, IsTerminal as _, Write as _};
@@ -264,10 +265,12 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let own = rows.iter().find_map(|row| row.field("group"));
     let prefix = own.map(|number| format!("group {number}: ")).unwrap_or_default();
     let notes = suspension(&rows, &client).into_iter().chain(versions::notes(&rows, is_held));
+    let notes = notes.chain(conditions::warnings(&rows));
     problems.extend(notes.map(|it| format!("{prefix}{it}")));
     for (number, group) in groups {
         let notes = leader_problem(&group, &client).into_iter().chain(suspension(&group, &client));
-        let notes = notes.chain(versions::notes(&group, is_held));
+        let notes =
+            notes.chain(versions::notes(&group, is_held)).chain(conditions::warnings(&group));
         problems.extend(notes.map(|it| format!("group {number}: {it}")));
         rows.extend(group);
     }

@@ -84,8 +84,10 @@ fn of_call(call: Call<'_>, args: &mut Args, each: &mut dyn FnMut(u8, Needed<'_>)
             "list" => listed_values(args).into_iter().for_each(each),
             "changes|read" => each(Needed::Changes),
             "consul|txn" | "consul|remove" => {
-                let operations = Operation::parse_all(args).into_iter().flatten();
-                let trees = operations.filter(|it| it.verb == Verb::GetTree);
+                let operations = Operation::parse_all(args).unwrap_or_default();
+                let reads = operations.iter().filter(|it| it.verb.reads_value());
+                reads.for_each(|it| each(Needed::Key(it.key.as_bytes())));
+                let trees = operations.iter().filter(|it| it.verb == Verb::GetTree);
                 trees.take(CONSUL_TREE_OPERATIONS_MAX).for_each(|it| each(Needed::tree(&it.key)));
             }
             _ => {}

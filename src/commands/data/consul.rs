@@ -34,6 +34,8 @@ const KEYS: About = About {
     complexity: "O(N) where N is the number of keys",
     arguments: &[many(argument("operation", Kind::Block(OPERATION)))],
     role: Role::UsesKeysByVerb,
+    // That depends on the verbs; see `each_needed_value`.
+    needs_values: Some(|_| false),
     ..FAMILY
 };
 
@@ -107,7 +109,7 @@ const CATALOG_ROWS: &[CommandSpec] = &[
 
 fn operations(args: Arguments<'_>) -> Checked<Vec<Operation<'_>>> {
     if args.len() > 2 + CONSUL_OPERATIONS_MAX * OPERATION.len() {
-        return Err(Words("ERR the transaction has too many operations"));
+        return Err(Words("ERR the transaction has more than 16384 operations; split it"));
     }
     Operation::parse_all(args).ok_or(Words("ERR syntax error"))
 }
@@ -149,7 +151,7 @@ fn list(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked
     Ok(())
 }
 
-/// Checks that a member has created the command, so that its user and address are true.
+/// Checks that the command comes from the Consul port, so that its user and address can be trusted.
 fn of_port(keys: &mut dyn KeyspaceMut) -> Checked<&mut dyn KeyspaceMut> {
     let refusal = Words("ERR sessions are available only on the port of --consul-listen");
     if keys.database() == CONSUL { Ok(keys) } else { Err(refusal) }

@@ -108,8 +108,7 @@ fn list(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Chec
         page.bulk(key);
         if has_values {
             page.unsigned(found.version.0);
-            let string = found.value.string_len().and_then(|_| found.value.as_string());
-            page.bulk(string.unwrap_or_default());
+            page.bulk(found.value.as_string().unwrap_or_default());
         }
         if has_types {
             page.bulk(found.value.type_name().as_bytes());

@@ -1,6 +1,8 @@
 //! The reads of `/v1/catalog/`, `/v1/health/` and `/v1/agent/`.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use kvorum_state::consul::{
     Check, Node, Registry, SERF_HEALTH, Service, Status, Topic, Versioned, resolve_service,
@@ -10,16 +12,20 @@ use serde::Serialize;
 use super::views;
 use crate::action::{Action, Context, Need};
 use crate::filter::Filter;
-use crate::response::{Array, Checked, Response, object};
+use crate::rendering::{Budget, Stage};
+use crate::response::{Checked, Response, Sequence, object, to_json};
 use crate::waits::Subject;
 
-/// A read of the registry, with the parameters that narrow its result.
-pub struct Query<'a> {
-    context: &'a Context<'a>,
-    filter: Option<&'a Filter>,
-    datacenter: &'a str,
-    pub registry: &'a Registry,
-    pub argument: &'a str,
+/// A snapshot of the registry, with the parameters that narrow the result of a read.
+pub struct Query {
+    pub registry: Registry,
+    pub argument: String,
+    filter: Option<Rc<Filter>>,
+    tags: Vec<String>,
+    node_labels: Vec<String>,
+    datacenter: String,
+    caller: IpAddr,
+    budget: Budget,
 }
 
 fn invalid_filter(cause: String) -> Response {
@@ -30,86 +36,99 @@ fn invalid_filter(cause: String) -> Response {
 pub fn query(
     context: &Context<'_>,
     topic: Topic<'_>,
-    run: impl Fn(&Query<'_>) -> Checked + 'static,
+    run: impl AsyncFn(&Query) -> Checked + Copy + 'static,
 ) -> Checked<Action> {
-    let filter =
-        context.request.given("filter").map(Filter::parse).transpose().map_err(invalid_filter)?;
-    Action::read(
-        context.request,
-        vec![Need::Catalog],
-        Some(Subject::Topic(topic.name())),
-        move |context| {
-            let (datacenter, argument) = (&context.settings.datacenter, &context.request.argument);
-            run(&Query {
-                context,
-                filter: filter.as_ref(),
-                datacenter,
-                registry: context.registry(),
-                argument,
-            })
-        },
-    )
+    let filter = context.request.given("filter").map(Filter::parse).transpose();
+    let (filter, subject) =
+        (filter.map_err(invalid_filter)?.map(Rc::new), Subject::Topic(topic.name()));
+    Action::sliced(context.request, vec![Need::Catalog], Some(subject), move |context| {
+        let query = Query {
+            registry: context.registry().snapshot(),
+            argument: context.request.argument.clone(),
+            filter: filter.clone(),
+            tags: context
+                .request
+                .all("tag")
+                .filter(|it| !it.is_empty())
+                .map(String::from)
+                .collect(),
+            node_labels: context.request.all("node-meta").map(String::from).collect(),
+            datacenter: context.settings.datacenter.clone(),
+            caller: context.caller,
+            budget: Budget::default(),
+        };
+        Ok(Stage::Encoding(Box::pin(async move { run(&query).await })))
+    })
 }
 
-impl<'a> Query<'a> {
+impl Query {
     fn passes(&self, element: &impl Serialize) -> Checked<bool> {
-        let Some(filter) = self.filter else { return Ok(true) };
+        let Some(filter) = &self.filter else { return Ok(true) };
         filter.matches(&serde_json::to_value(element).unwrap_or_default()).map_err(invalid_filter)
     }
 
-    /// Responds with the elements that pass the filter.
-    pub fn list(&self, elements: impl IntoIterator<Item = impl Serialize>) -> Checked {
-        let mut array = Array::default();
-        for element in elements {
-            if self.passes(&element)? {
-                array.push(element)?;
+    /// Appends an element if it passes the filter. In an object, it has an id.
+    async fn push(
+        &self,
+        sequence: &mut Sequence,
+        id: Option<&str>,
+        element: Option<impl Serialize>,
+    ) -> Checked<()> {
+        let mut json = Vec::new();
+        if let Some(element) = element
+            && self.passes(&element)?
+        {
+            json = to_json(element);
+            if let Some(id) = id {
+                json = [to_json(id), json].join(&b':');
             }
+            sequence.push(&json)?;
         }
-        Ok(array.finish())
+        self.budget.spend(json.len()).await;
+        Ok(())
     }
 
-    /// Returns the elements that pass the filter, by id.
-    fn map<T: Serialize>(
+    /// Responds with an array. `None` stands for a record that was examined and omitted.
+    pub async fn list(
         &self,
-        elements: impl Iterator<Item = (&'a String, T)>,
-    ) -> Checked<BTreeMap<&'a String, T>> {
-        elements
-            .filter_map(|it| self.passes(&it.1).map(|passes| passes.then_some(it)).transpose())
-            .collect()
+        elements: impl IntoIterator<Item = Option<impl Serialize>>,
+    ) -> Checked {
+        let mut array = Sequence::new("[");
+        for element in elements {
+            self.push(&mut array, None, element).await?;
+        }
+        Ok(array.finish("]"))
+    }
+
+    /// Returns the name of the client's node.
+    fn agent(&self) -> String {
+        self.registry.agent_at(&self.caller.to_string())
     }
 
     /// Returns a node if it has the labels in `node-meta`.
-    fn node(&self, name: &str) -> Option<Versioned<&'a Node>> {
-        let mut labels =
-            self.context.request.all("node-meta").map(|it| it.split_once(':').unwrap_or((it, "")));
+    fn node(&self, name: &str) -> Option<Versioned<&Node>> {
+        let mut labels = self.node_labels.iter().map(|it| it.split_once(':').unwrap_or((it, "")));
         self.registry.node(name).filter(|node| {
             labels.all(|(name, value)| node.meta.get(name).is_some_and(|it| it == value))
         })
     }
 
-    /// Returns the instances of the service in the argument that have each `tag`, with their nodes.
-    fn instances(&self) -> impl Iterator<Item = (Versioned<&'a Node>, Versioned<&'a Service>)> {
-        self.registry.instances(self.argument).filter_map(|service| {
-            let has = |tag: &str| {
-                tag.is_empty() || service.tags.iter().any(|it| it.eq_ignore_ascii_case(tag))
-            };
-            Some((
-                self.node(&service.node).filter(|_| self.context.request.all("tag").all(has))?,
-                service,
-            ))
-        })
+    /// Returns the node of an instance, if both match `tag` and `node-meta`.
+    fn node_of(&self, service: &Service) -> Option<Versioned<&Node>> {
+        let has = |tag: &String| service.tags.iter().any(|it| it.eq_ignore_ascii_case(tag));
+        self.node(&service.node).filter(|_| self.tags.iter().all(has))
     }
 
-    fn services_on(&self, node: &str) -> Checked<impl Serialize + use<'a>> {
-        self.map(self.registry.on::<Service>(node).map(|it| (&it.record.id, views::service(it))))
+    /// Appends the instances of a node to an object.
+    async fn services_on(&self, node: &str, mut object: Sequence) -> Checked<Sequence> {
+        for service in self.registry.on::<Service>(node) {
+            self.push(&mut object, Some(&service.id), Some(views::service(service))).await?;
+        }
+        Ok(object)
     }
 
-    fn checks(&self, checks: impl Iterator<Item = Versioned<&'a Check>>) -> Checked {
-        self.list(
-            checks
-                .filter(|it| self.node(&it.node).is_some())
-                .map(|it| views::check(it, self.registry)),
-        )
+    fn check<'a>(&'a self, check: Versioned<&'a Check>) -> Option<impl Serialize> {
+        self.node(&check.node).map(|_| views::check(check, &self.registry))
     }
 }
 
@@ -122,108 +141,116 @@ fn named_node<'a>(context: &Context<'a>) -> Checked<Topic<'a>> {
 }
 
 pub fn nodes(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Nodes, |query| {
-        let nodes = query.registry.all::<Node>().filter_map(|it| query.node(&it.name));
-        query.list(nodes.map(|it| views::node(it, query.datacenter)))
+    query(context, Topic::Nodes, async |query| {
+        let nodes = query.registry.all::<Node>().map(|it| query.node(&it.name));
+        query.list(nodes.map(|it| Some(views::node(it?, &query.datacenter)))).await
     })
 }
 
 pub fn node(context: &Context<'_>) -> Checked<Action> {
-    query(context, named_node(context)?, |query| {
-        let services = query.services_on(query.argument)?;
-        let node = query.registry.node(query.argument).map(|it| views::node(it, query.datacenter));
-        Ok(Response::json(node.map(|node| object! { Node: node, Services: services })))
+    query(context, named_node(context)?, async |query| {
+        let Some(node) = query.registry.node(&query.argument) else {
+            return Ok(Response::json(()));
+        };
+        let node = to_json(views::node(node, &query.datacenter));
+        let start = Sequence::new([br#"{"Node":"#, &node[..], br#","Services":{"#].concat());
+        Ok(query.services_on(&query.argument, start).await?.finish("}}"))
     })
 }
 
 pub fn services(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Services, |query| {
-        let mut tags = BTreeMap::<_, BTreeSet<&str>>::new();
+    query(context, Topic::Services, async |query| {
+        let mut tags = BTreeMap::<_, BTreeSet<&String>>::new();
         for service in query.registry.all::<Service>() {
             if let Some(node) = query.node(&service.node)
-                && query.passes(&views::instance(&node, service, query.datacenter))?
+                && query.passes(&views::instance(&node, service, &query.datacenter))?
             {
-                tags.entry(&service.record.name)
-                    .or_default()
-                    .extend(service.record.tags.iter().map(String::as_str));
+                tags.entry(&service.record.name).or_default().extend(&service.record.tags);
             }
+            query.budget.spend(service.tags.iter().map(String::len).sum()).await;
         }
         Ok(Response::json(tags))
     })
 }
 
 pub fn instances(context: &Context<'_>) -> Checked<Action> {
-    query(context, named_service(context)?, |query| {
-        query.list(
-            query.instances().map(|(node, it)| views::instance(node.record, it, query.datacenter)),
-        )
+    query(context, named_service(context)?, async |query| {
+        let instances = query
+            .registry
+            .instances(&query.argument)
+            .map(|it| Some(views::instance(query.node_of(&it)?.record, it, &query.datacenter)));
+        query.list(instances).await
     })
 }
 
 pub fn health(context: &Context<'_>) -> Checked<Action> {
     let only_passing = context.request.boolean("passing")?.unwrap_or(false);
-    query(context, named_service(context)?, move |query| {
-        let registry = query.registry;
-        let instances = query
-            .instances()
-            .filter(|(_, it)| !only_passing || registry.status_of(it) == Status::Passing);
-        query.list(instances.map(|(node, service)| {
-            let checks: Vec<_> =
-                registry.checks_of(&service).map(|it| views::check(it, registry)).collect();
-            let (node, service) = (views::node(node, query.datacenter), views::service(service));
-            object! { Node: node, Service: service, Checks: checks }
-        }))
+    query(context, named_service(context)?, async move |query| {
+        let registry = &query.registry;
+        let instances = registry.instances(&query.argument).map(|service| {
+            let node = views::node(query.node_of(&service)?, &query.datacenter);
+            let checks = registry.checks_of(&service).map(|it| {
+                (!only_passing || it.status() == Status::Passing)
+                    .then(|| views::check(it, registry))
+            });
+            let checks = checks.collect::<Option<Vec<_>>>()?;
+            Some(object! { Node: node, Service: views::service(service), Checks: checks })
+        });
+        query.list(instances).await
     })
 }
 
 pub fn service_checks(context: &Context<'_>) -> Checked<Action> {
-    query(context, named_service(context)?, |query| {
-        let checks =
-            query.registry.instances(query.argument).flat_map(|it| query.registry.checks_of(&it));
-        let mut checks: Vec<_> = checks.filter(|check| !check.service.is_empty()).collect();
-        checks.sort_by_key(|it| (&it.record.node, &it.record.id));
-        query.checks(checks.into_iter())
+    query(context, named_service(context)?, async |query| {
+        let mut sorted = BTreeMap::new();
+        for service in query.registry.instances(&query.argument) {
+            let checks = query.registry.checks_of(&service).filter(|it| !it.service.is_empty());
+            sorted.extend(checks.map(|it| ((&it.record.node, &it.record.id), it)));
+            query.budget.spend(0).await;
+        }
+        query.list(sorted.into_values().map(|it| query.check(it))).await
     })
 }
 
 pub fn node_checks(context: &Context<'_>) -> Checked<Action> {
-    query(context, named_node(context)?, |query| query.checks(query.registry.on(query.argument)))
+    query(context, named_node(context)?, async |query| {
+        query.list(query.registry.on(&query.argument).map(|it| query.check(it))).await
+    })
 }
 
 pub fn checks_by_status(context: &Context<'_>) -> Checked<Action> {
     context.request.required("check state")?;
-    query(context, Topic::Checks, |query| {
-        query.checks(
-            query
-                .registry
-                .all::<Check>()
-                .filter(|it| ["any", it.status().name()].contains(&query.argument)),
-        )
+    query(context, Topic::Checks, async |query| {
+        let has_status = |it: &Check| ["any", it.status().name()].contains(&&*query.argument);
+        let checks = query.registry.all::<Check>();
+        query.list(checks.map(|it| query.check(has_status(&it).then_some(it)?))).await
     })
 }
 
 pub fn agent_services(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Services, |query| {
-        query.services_on(&query.context.node()).map(Response::json)
+    query(context, Topic::Services, async |query| {
+        Ok(query.services_on(&query.agent(), Sequence::new("{")).await?.finish("}"))
     })
 }
 
 pub fn agent_service(context: &Context<'_>) -> Checked<Action> {
     context.request.required("service ID")?;
-    query(context, Topic::Services, |query| {
-        let service =
-            resolve_service(&query.context.state.store, &query.context.node(), query.argument);
-        let unknown = || Response::text(404, format!("unknown service ID: {}", query.argument));
+    let subject = Subject::Topic(Topic::Services.name());
+    Action::read(context.request, vec![Need::Catalog], Some(subject), |context| {
+        let id = &context.request.argument;
+        let service = resolve_service(&context.state.store, &context.node(), id);
+        let unknown = || Response::text(404, format!("unknown service ID: {id}"));
         service.map(views::service).map(Response::json).ok_or_else(unknown)
     })
 }
 
 pub fn agent_checks(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Checks, |query| {
-        let checks =
-            query.registry.on::<Check>(&query.context.node()).filter(|it| it.id != SERF_HEALTH);
-        query
-            .map(checks.map(|it| (&it.record.id, views::check(it, query.registry))))
-            .map(Response::json)
+    query(context, Topic::Checks, async |query| {
+        let mut object = Sequence::new("{");
+        for check in query.registry.on::<Check>(&query.agent()).filter(|it| it.id != SERF_HEALTH) {
+            let view = views::check(check, &query.registry);
+            query.push(&mut object, Some(&check.id), Some(view)).await?;
+        }
+        Ok(object.finish("}"))
     })
 }

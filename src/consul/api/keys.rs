@@ -1,7 +1,5 @@
 //! `/v1/kv/` and `/v1/txn`.
 
-use std::ops::ControlFlow;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_commands::consul::{Operation, Verb};
@@ -10,15 +8,17 @@ use kvorum_state::consul::{Facts, Outcome};
 use prost::Message;
 use serde::Serialize;
 
-use crate::action::{Action, Context, Need, listable_parts};
+use super::Listing;
+use crate::action::{Action, Context, Need};
 use crate::fields::{self, Field};
+use crate::rendering::Stage;
 use crate::request::Request;
-use crate::response::{Array, Checked, Response, object};
+use crate::response::{Checked, Response, object};
 use crate::waits::Subject;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry<'a> {
+pub struct Entry<'a> {
     lock_index: u64,
     key: &'a str,
     flags: u64,
@@ -29,7 +29,7 @@ struct Entry<'a> {
     modify_index: u64,
 }
 
-fn entry<'a>(key: &'a str, value: &[u8], facts: &'a Facts) -> Entry<'a> {
+pub fn entry<'a>(key: &'a str, value: &[u8], facts: &'a Facts) -> Entry<'a> {
     Entry {
         lock_index: facts.lock_count,
         key,
@@ -44,11 +44,11 @@ fn entry<'a>(key: &'a str, value: &[u8], facts: &'a Facts) -> Entry<'a> {
 pub fn get(&Context { request, .. }: &Context<'_>) -> Checked<Action> {
     let key = || request.argument.clone();
     if request.has("recurse") || request.has("keys") {
-        return Action::read(
+        return Action::sliced(
             request,
             vec![Need::Listing(key())],
             Some(Subject::Prefix(key())),
-            list,
+            |context| Ok(Stage::Listing(Box::new(Listing::new(context)))),
         );
     }
     request.required("key name")?;
@@ -60,40 +60,6 @@ pub fn get(&Context { request, .. }: &Context<'_>) -> Checked<Action> {
             Some(item) => Response::json([entry(key, item.value(), &keys.facts(item))]),
         })
     })
-}
-
-fn list(context: &Context<'_>) -> Checked {
-    let (keys, request, mut array) = (context.keys()?, context.request, Array::default());
-    let (prefix, only_names) = (&request.argument, request.has("keys"));
-    // Consul accepts both spellings.
-    let separator =
-        request.given("separator").or(request.given("seperator")).filter(|_| only_names);
-    // The end of the last directory, whose other keys are skipped. UTF-8 has no byte 0xff.
-    let mut after: Option<Vec<u8>> = None;
-    for part in listable_parts(prefix, context.rules) {
-        loop {
-            let (mut directory, mut pushed) = (None, Ok(()));
-            keys.range(part, after.as_deref(), |key, item| {
-                directory = separator.and_then(|it| {
-                    Some(&key[..prefix.len() + key[prefix.len()..].find(it)? + it.len()])
-                });
-                pushed = match only_names {
-                    true => array.push(directory.unwrap_or(key)),
-                    false => array.push(entry(key, item.value(), &keys.facts(item))),
-                };
-                if directory.is_some() || pushed.is_err() {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            });
-            pushed?;
-            let Some(directory) = directory else { break };
-            after = Some([directory.as_bytes(), &[0xff]].concat());
-        }
-    }
-    let is_missing = array.is_empty() && !(only_names && prefix.is_empty());
-    Ok(if is_missing { Response::text(404, "") } else { array.finish() })
 }
 
 /// Returns the verb of the only one of these parameters that is present.

@@ -3,6 +3,7 @@
 use core::net::SocketAddr;
 
 use kvorum_protocol::{Member, Role};
+use kvorum_state::consul::{Check, SERF_HEALTH, Service};
 use serde_json::{Value, json};
 
 use super::uuid;
@@ -11,6 +12,7 @@ use crate::response::{Checked, Response};
 
 /// The release of Consul whose API is served. Clients select features by it.
 const VERSION: &str = "1.7.3";
+const REVISION: &str = concat!("kvorum-", env!("CARGO_PKG_VERSION"));
 
 /// Stands for the peer port of a single node, which has none.
 const SERVER_PORT: u16 = 8300;
@@ -38,6 +40,30 @@ fn describe(context: &Context<'_>, name: &str, address: &str, role: &str) -> Val
     })
 }
 
+/// Returns the sections that `consul info` prints. All values must be strings.
+fn stats(context: &Context<'_>) -> Value {
+    let (registry, node) = (context.registry(), context.node());
+    let checks = registry.on::<Check>(&node).filter(|it| it.id != SERF_HEALTH);
+    json!({
+        "agent": {
+            "checks": checks.count().to_string(),
+            "services": registry.on::<Service>(&node).count().to_string(),
+        },
+        "build": { "revision": REVISION, "version": VERSION },
+        "consul": {
+            "known_servers": context.members.members().len().to_string(),
+            "leader_addr": leader_address(context),
+            "server": "false",
+        },
+        "raft": { "applied_index": context.state.store.applied().to_string() },
+    })
+}
+
+fn leader_address(context: &Context<'_>) -> String {
+    let leader = context.leader.and_then(|leader| context.members.get(leader));
+    leader.map(|it| address(context, it)).unwrap_or_default()
+}
+
 pub fn own(context: &Context<'_>) -> Checked {
     let node = context.node();
     let member = describe(context, &node, &format!("{}:0", context.caller), "node");
@@ -45,12 +71,12 @@ pub fn own(context: &Context<'_>) -> Checked {
         "Datacenter": context.settings.datacenter,
         "NodeName": node,
         "NodeID": "",
-        "Revision": concat!("kvorum-", env!("CARGO_PKG_VERSION")),
+        "Revision": REVISION,
         "Server": false,
         "Version": VERSION,
     });
     Ok(Response::json(json!({
-        "Config": config, "Member": member, "DebugConfig": {}, "Meta": {}, "Stats": {},
+        "Config": config, "Member": member, "DebugConfig": {}, "Meta": {}, "Stats": stats(context),
     })))
 }
 
@@ -64,8 +90,7 @@ pub fn list(context: &Context<'_>) -> Checked {
 }
 
 pub fn leader(context: &Context<'_>) -> Checked {
-    let leader = context.leader.and_then(|leader| context.members.get(leader));
-    Ok(Response::json(leader.map(|it| address(context, it)).unwrap_or_default()))
+    Ok(Response::json(leader_address(context)))
 }
 
 pub fn peers(context: &Context<'_>) -> Checked {

@@ -114,15 +114,15 @@ pub fn renew(context: &Context<'_>) -> Checked<Action> {
 }
 
 pub fn info(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Session(context.request.required("session")?), |query| {
-        query.list(query.registry.session(query.argument).map(view))
+    query(context, Topic::Session(context.request.required("session")?), async |query| {
+        query.list([query.registry.session(&query.argument).map(view)]).await
     })
 }
 
 /// Lists all sessions, or those of the node in the argument.
 pub fn list(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Sessions, |query| {
-        let (all, node) = (query.registry.all::<Session>(), query.argument);
-        query.list(all.filter(|it| node.is_empty() || it.node == node).map(view))
+    query(context, Topic::Sessions, async |query| {
+        let (all, node) = (query.registry.all::<Session>(), &query.argument);
+        query.list(all.map(|it| (node.is_empty() || it.node == *node).then(|| view(it)))).await
     })
 }

@@ -118,7 +118,7 @@ impl Machine {
     pub(crate) fn needs_no_memory(&self, command: &Command<'_>) -> bool {
         let mut has_cold = false;
         self.state.needed_items(&kvorum_protocol::Request::Write(*command), &mut |item| {
-            has_cold |= item.extent().is_some()
+            has_cold |= item.is_cold()
         });
         let store = &self.state.store;
         (!has_cold || store.tier.as_ref().is_none_or(|tier| tier.has_reserve(store)))

@@ -318,12 +318,19 @@ impl Machine {
         self.state.history.set_notices(notices);
     }
 
+    /// Whether the state corresponds to a log index.
+    #[inline]
+    #[must_use]
+    pub fn is_readable(&self) -> bool {
+        !self.is_loading() && !self.is_midway()
+    }
+
     /// Whether the log has removed all expired keys. If so, a watcher that has received all events
     /// up to [`applied`](crate::Node::applied) knows exactly which keys exist.
     #[must_use]
     pub fn has_reported_expiry(&self) -> bool {
         let time = self.state.store.time();
-        let is_whole = !self.is_loading() && !self.is_midway();
-        is_whole && self.state.store.deadlines.first_unskipped().is_none_or(|first| first > time)
+        self.is_readable()
+            && self.state.store.deadlines.first_unskipped().is_none_or(|first| first > time)
     }
 }

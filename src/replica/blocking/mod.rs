@@ -291,12 +291,8 @@ impl<C: Credentials> Waiters<C> {
         inject_bug!(self, WakeUpLost, return);
         while !node.machine().is_loading() {
             node.machine().skip_sets(position, |key| queues.has_key(key));
-            // Only the keys matter, so no value is looked up.
-            let step = node.state().history.read(
-                position,
-                node.applied(),
-                |_, _| None,
-                |notification| match *notification {
+            let step = node.state().read_history_keys(position, node.applied(), |notification| {
+                match *notification {
                     Notification::Event(event) | Notification::Collection(event, _) => {
                         match event.what {
                             What::Set { key, .. }
@@ -312,8 +308,8 @@ impl<C: Credentials> Waiters<C> {
                     Notification::Named { .. }
                     | Notification::Published { .. }
                     | Notification::Handover(_) => {}
-                },
-            );
+                }
+            });
             match step {
                 Step::Entry => {}
                 Step::End => return,
@@ -603,8 +599,7 @@ impl<C: Credentials> Waiters<C> {
         if !self.queues.is_consistent() {
             return Err("a waiter is in the queues of its keys, and in no others");
         }
-        let has_seen_all =
-            !node.machine().is_loading() && !node.machine().is_midway() && !self.have_slots_changed;
+        let has_seen_all = node.machine().is_readable() && !self.have_slots_changed;
         if has_seen_all && self.queues.has_missed_element(|source| source.supply(node)) {
             return Err("a waiter whose key has an element is woken");
         }

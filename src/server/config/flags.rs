@@ -26,7 +26,8 @@ pub struct SettingFlags {
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
     pub memcached_listen: Option<String>,
 
-    /// Database of Memcached's items, which flush_all empties; the same on all nodes [default: 15]
+    /// Database of Memcached's items, which flush_all empties; must match on all nodes [default:
+    /// 15]
     #[arg(long, value_name = "N", help_heading = "Network")]
     pub memcached_database: Option<String>,
 
@@ -38,16 +39,16 @@ pub struct SettingFlags {
     #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
     pub dns_listen: Option<String>,
 
-    /// Database of Consul's keys; the same on all nodes [default: 0]
+    /// Database of Consul's keys; must match on all nodes [default: 0]
     #[arg(long, value_name = "N", help_heading = "Consul")]
     pub consul_database: Option<String>,
 
-    /// Name of the datacenter in Consul's API and in DNS; the same on all nodes [default: dc1]
+    /// Name of the datacenter in Consul's API and in DNS; must match on all nodes [default: dc1]
     #[arg(long, value_name = "NAME", help_heading = "Consul")]
     pub consul_datacenter: Option<String>,
 
     /// Networks that HTTP and TCP checks may connect to, besides the address that registered them;
-    /// the same on all nodes [default: none]
+    /// must match on all nodes [default: none]
     #[arg(long, value_name = "CIDR,...", help_heading = "Consul")]
     pub consul_check_networks: Option<String>,
 

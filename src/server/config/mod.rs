@@ -28,7 +28,7 @@ pub use machine::{MachineSettings, Supervised};
 pub use raw::RawConfig;
 pub use relaxed::Relaxed;
 pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};
-pub use settings::{resident_max as parse_resident_max, resident_max_of};
+pub use settings::{parse_resident_max, resident_max_of};
 pub use suggest::{closest_name, setting_of_redis};
 pub use value::{is_wildcard, name as parse_name};
 

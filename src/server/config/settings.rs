@@ -95,14 +95,15 @@ impl MemcachedSettings {
 /// # Errors
 /// It is invalid.
 pub fn resident_max_of(raw: &RawConfig) -> Result<Option<usize>, ConfigError> {
-    given(raw, "resident_max", resident_max)
+    let parse = |word: &str| (word != "none").then(|| parse_resident_max(word)).transpose();
+    Ok(given(raw, "resident_max", parse)?.flatten())
 }
 
 /// Parses `--resident-max`.
 ///
 /// # Errors
 /// A description of the valid values.
-pub fn resident_max(word: &str) -> Result<usize, String> {
+pub fn parse_resident_max(word: &str) -> Result<usize, String> {
     let bytes = value::size(word, u64::MAX).ok().and_then(|bytes| bytes.try_into().ok());
     bytes
         .filter(|bytes| *bytes >= RESIDENT_BYTES_MIN)
@@ -208,7 +209,7 @@ impl Settings {
     pub fn new(raw: &RawConfig, limits: CgroupLimits) -> Result<Settings, ConfigError> {
         let supervised = Supervised::new(raw)?;
         let members = supervised.as_ref().map_or(1, |it| it.members);
-        let resident_max = given(raw, "resident_max", resident_max)?;
+        let resident_max = resident_max_of(raw)?;
         let base = Config::new(raw)?.shared_by(Footprint { members, resident_max }, raw, limits);
         Ok(Settings {
             redis: RedisSettings::new(raw, &base)?,

@@ -84,7 +84,7 @@ impl<'a> Addresses<&'a str> {
     }
 
     /// Returns the flags that must be equal on all members with their port, and their values.
-    fn common_flags(self) -> [(&'static str, Option<String>); 4] {
+    pub fn common_flags(self) -> [(&'static str, Option<String>); 4] {
         [
             ("--memcached-database", self.memcached_database.map(|it| it.to_string())),
             ("--consul-database", self.consul_database.map(|it| it.to_string())),
@@ -130,13 +130,16 @@ pub(super) fn advertise(recorder: &mut Recorder<'_>) {
 /// Warns when another member starts to serve Memcached or Consul clients with other settings.
 pub(super) fn compare_flags(recorder: &mut Recorder<'_>) {
     let own = Addresses::of(recorder.directory(), recorder.node.config().id).common_flags();
+    let members =
+        recorder.node.members().members().iter().filter(|_| own.iter().any(|it| it.1.is_some()));
+    let mut all = Vec::from_iter(
+        members.map(|it| (it.id, Addresses::of(recorder.directory(), it.id).common_flags())),
+    );
     for (at, (flag, own)) in own.into_iter().enumerate() {
         let Some(own) = own else { continue };
-        let other = recorder.node.members().members().iter().find_map(|member| {
-            let value =
-                Addresses::of(recorder.directory(), member.id).common_flags()[at].1.take()?;
-            (value != own).then_some((member.id, value))
-        });
+        let other = all
+            .iter_mut()
+            .find_map(|(id, flags)| Some((*id, flags[at].1.take_if(|it| *it != own)?)));
         if recorder.discovery.other_flags[at] != other
             && let Some((id, value)) = &other
         {

@@ -85,7 +85,7 @@ impl PubSub {
         let PubSub { subscribers, trackers, .. } = self;
         let notices = node.machine().notices();
         loop {
-            let step = node.machine().read_whole_history(&mut position, |item| {
+            let step = node.state().read_history_keys(&mut position, node.applied(), |item| {
                 subscribers.on_event(item, notices, sender);
                 if let Notification::Event(event) | Notification::Collection(event, _) = item {
                     trackers.on_event(event, node, sender);

@@ -368,14 +368,7 @@ impl Host for Reactor {
         clients.follow_users(&mut group.replica);
         clients.follow_store(now, &mut group.replica);
         clients.note_forwarded(&group.replica.node, &group.replica.out.forwarded);
-        let mut notify =
-            |group: &mut RaftGroup| clients.notify_before_replies(now, &mut group.replica);
-        // Reading the history may need a cold value.
-        if group.replica.node.store().tier.is_some() {
-            group.run_commands(notify)
-        } else {
-            notify(group)
-        }
+        clients.notify_before_replies(now, &mut group.replica);
         Ok(())
     }
 

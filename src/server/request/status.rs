@@ -7,9 +7,10 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response, shards};
 
 use super::facts::{with_cluster, with_facts};
-use crate::discovery::client_address;
+use crate::discovery::{Addresses, client_address};
 use crate::peer::Peers;
 use crate::request::{ClientState, Turn};
+use crate::stats::tiering;
 
 /// Answers WHO_IS_LEADER with the leader's client address, if known.
 pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {
@@ -129,6 +130,12 @@ fn line(turn: &Turn<'_>) -> String {
     }
     if turn.server.shards.logins.is_run_by_machine() {
         line += " machine=yes";
+    }
+    for (flag, value) in Addresses::of(turn.directory(), turn.node.config().id).common_flags() {
+        line.extend(value.map(|value| format!(" {}={value}", flag[2..].replace('-', "_"))));
+    }
+    if let Some(tier) = &turn.node.store().tier {
+        line.extend([" tiering=", tiering::state(tier.pressure)]);
     }
     if turn.node.suspension().is_some() {
         line += " suspended=yes";

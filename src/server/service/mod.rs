@@ -92,11 +92,6 @@ pub trait Service {
     fn report(&self, node: &Node, report: &mut ServiceReport);
 }
 
-/// Whether the state corresponds to a log index.
-pub fn is_readable(node: &Node) -> bool {
-    !node.machine().is_loading() && !node.machine().is_midway()
-}
-
 /// The numbers of all services.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceReport {

@@ -33,11 +33,17 @@ pub fn descriptors() -> (u64, u64) {
     (open as u64, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
 }
 
-/// Returns the resident set size; see proc_pid_statm(5).
+/// Returns the resident set size.
 pub fn resident_bytes() -> Option<u64> {
+    resident_and_shared_bytes().map(|(resident, _)| resident as u64)
+}
+
+/// Also returns the part that files back; see proc_pid_statm(5).
+pub fn resident_and_shared_bytes() -> Option<(usize, usize)> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
+    let bytes =
+        |at| Some(statm.split(' ').nth(at)?.parse::<usize>().ok()? * rustix::param::page_size());
+    bytes(1).zip(bytes(2))
 }
 
 /// Lets another thread check whether a thread makes progress.

@@ -49,20 +49,11 @@ impl TieringStats {
         (1.0 - reads as f64 / uses.max(1) as f64).max(0.0)
     }
 
-    pub fn state(&self) -> &'static str {
-        match self.pressure {
-            None => "ok",
-            Some(Pressure::Lag) => "throttled",
-            Some(Pressure::DiskFull) => "disk_full",
-            Some(Pressure::MemoryFull) => "memory_full",
-        }
-    }
-
     /// Returns the fields of `INFO tiering`.
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let quantile = |part| format!("{:.0}", self.read_times.quantile_us(part).unwrap_or(0.0));
         vec![
-            ("tiering_state", self.state().to_owned()),
+            ("tiering_state", state(self.pressure).to_owned()),
             ("resident_max", self.resident_max.to_string()),
             ("resident_bytes", self.resident_bytes.to_string()),
             ("resident_floor_bytes", self.floor_bytes.to_string()),
@@ -77,5 +68,15 @@ impl TieringStats {
             ("cold_read_p50_usec", quantile(0.5)),
             ("cold_read_p99_usec", quantile(0.99)),
         ]
+    }
+}
+
+/// Returns the value of `tiering_state`.
+pub fn state(pressure: Option<Pressure>) -> &'static str {
+    match pressure {
+        None => "ok",
+        Some(Pressure::Lag) => "throttled",
+        Some(Pressure::DiskFull) => "disk_full",
+        Some(Pressure::MemoryFull) => "memory_full",
     }
 }

@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::tombstones::{resolve_check, resolve_service};
 use super::{
-    Action, Catalog, Checked, NOT_FOUND, Registration, Timer, Update, Writer, check_limit,
+    Action, Catalog, Change, Checked, NOT_FOUND, Registration, Timer, Update, Writer, check_limit,
     check_names, copies,
 };
 use crate::store::Store;
@@ -260,7 +260,12 @@ impl Writer<'_, '_> {
         if check.status() == Status::Critical {
             self.end_sessions(Link::SessionsWith(&check.node, &check.id));
         }
+        let old = self.registry().get::<Check>(&check.node, &check.id);
+        let change = old
+            .filter(|old| old.status() != check.status())
+            .map(|_| Change::Status(check.node.clone(), check.id.clone(), check.status()));
         self.put(check);
+        change.into_iter().for_each(|change| self.note(change));
     }
 
     pub(super) fn expire_check(&mut self, check: Check) {

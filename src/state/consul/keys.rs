@@ -59,17 +59,17 @@ impl<'s> Keys<'s> {
         self.store.read(hash, self.db_index, key.as_bytes())
     }
 
-    /// Calls `each`, in order and until it breaks, for the keys with a prefix that sort after
-    /// `after`.
+    /// Calls `each`, in order and until it breaks, for the items with a prefix that sort after
+    /// `after`. It gets the key of those that Consul's clients can see.
     pub fn range(
         self,
         prefix: &str,
         after: Option<&[u8]>,
-        mut each: impl FnMut(&'s str, &'s Item) -> ControlFlow<()>,
+        mut each: impl FnMut(Option<&'s str>, &'s Item) -> ControlFlow<()>,
     ) {
-        self.store.database(self.db_index).range(prefix.as_bytes(), after, |item| {
-            name_of(item).map_or(ControlFlow::Continue(()), |key| each(key, item))
-        });
+        self.store
+            .database(self.db_index)
+            .range(prefix.as_bytes(), after, |item| each(name_of(item), item));
     }
 
     /// Returns `ModifyIndex`. `SWAPDB` counts as a write of each key, because the versions that it
@@ -162,9 +162,11 @@ fn error(cause: String) -> Result<(), Failure> {
 }
 
 impl<'s, 'o: 's> Draft<'s, 'o> {
-    /// Returns the contents of a key whose stored string is `item`.
-    fn get(&self, key: &str, item: Option<&'s Item>) -> Option<Contents<'s>> {
-        let stored = || item.map(|item| (item.value(), self.keys.facts(item)));
+    /// Returns the contents of a key whose stored string is `item`. An unneeded value may be left
+    /// empty.
+    fn get(&self, key: &str, item: Option<&'s Item>, needs_value: bool) -> Option<Contents<'s>> {
+        let value = |item: &'s Item| if needs_value { item.value() } else { &[] };
+        let stored = || item.map(|item| (value(item), self.keys.facts(item)));
         self.changes.get(key).cloned().unwrap_or_else(stored)
     }
 
@@ -191,12 +193,12 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
     }
 
     fn execute(&mut self, operation: &'o Operation<'o>) -> Result<(), Failure> {
-        let (key, found) =
-            (&*operation.key, self.get(&operation.key, self.keys.get(&operation.key)));
+        let (key, item) = (&*operation.key, self.keys.any(&operation.key));
+        let found = self.get(key, item.filter(|it| it.is_string()), operation.verb.reads_value());
         self.check(operation, found.as_ref().map(|(_, facts)| facts))?;
         match operation.verb {
             Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock => {
-                return self.write(operation, found);
+                return self.write(operation, item, found);
             }
             Verb::Delete | Verb::DeleteCas => {
                 found.into_iter().for_each(|_| self.change(key, None))
@@ -205,9 +207,11 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
             Verb::Get | Verb::GetOrEmpty => self.add_result(key, found.unwrap_or_default()),
             Verb::GetTree => {
                 for key in self.tree(key) {
-                    // As in a listing, this is no use of the key.
+                    // As in a listing, this does not count as an access for eviction.
                     let item = self.keys.store.item(self.keys.db_index, key.as_bytes());
-                    self.get(key, item).into_iter().for_each(|found| self.add_result(key, found));
+                    self.get(key, item, true)
+                        .into_iter()
+                        .for_each(|found| self.add_result(key, found));
                 }
             }
             Verb::CheckIndex | Verb::CheckSession => {
@@ -266,10 +270,11 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
     fn write(
         &mut self,
         operation: &'o Operation<'o>,
+        item: Option<&Item>,
         found: Option<Contents<'s>>,
     ) -> Result<(), Failure> {
         let Operation { verb, key, value, flags, session, .. } = operation;
-        let (item, version) = (self.keys.any(key), self.keys.store.applied().0);
+        let version = self.keys.store.applied().0;
         if item.is_some_and(|item| !item.is_string()) {
             return error(format!(r#"key "{key}" holds a Redis collection; use another key"#));
         }

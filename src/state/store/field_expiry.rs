@@ -33,7 +33,7 @@ pub struct FieldExpiry {
 #[inline(always)]
 pub(super) fn first_deadline(item: &Item) -> Option<u64> {
     // A hash with a field TTL is never cold.
-    if item.is_string() || item.extent().is_some() {
+    if item.is_string() || item.is_cold() {
         return None;
     }
     item.collection()?.first_deadline()

@@ -68,7 +68,7 @@ impl Store {
         let mut work = self.table.buckets[bucket].len();
         self.table.buckets[bucket].iter().for_each(Item::prefetch);
         for item in self.table.buckets[bucket].iter_mut() {
-            if item.extent().is_none() && item.value().len() <= DEFRAGMENTED_BYTES_MAX {
+            if !item.is_cold() && item.value().len() <= DEFRAGMENTED_BYTES_MAX {
                 work += item.value().len() / 256;
                 self.item_bytes -= item.bytes();
                 *item = match item.large() {

@@ -1,4 +1,4 @@
-//! Finds the items whose values a request needs. That counts as no use of them.
+//! Finds the items whose values a request needs, without counting an access.
 
 use std::ops::ControlFlow;
 

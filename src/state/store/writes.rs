@@ -316,7 +316,7 @@ impl Store {
             self.move_item(before, item);
         }
         let item = self.table.find_mut(hash, database, key)?;
-        if item.extent().is_some() {
+        if item.is_cold() {
             *item = item.with_fields(item.version(), &item.fields());
         }
         let buffer = item.buffer_mut()?;

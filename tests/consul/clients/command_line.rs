@@ -67,6 +67,7 @@ fn keys_services_watches_and_locks_survive_a_failover() {
     let mut shell = Shell { program, deployment: Deployment::start("~app/* +catalog") };
     check_keys(&shell);
     check_catalog(&shell);
+    assert!(shell.run("info").contains("known_servers = 3"));
     assert_eq!(shell.run("lock -n=2 app/semaphore echo held"), "held");
 
     let mut keys = shell.start("watch -type=keyprefix -prefix=app/config/ cat");

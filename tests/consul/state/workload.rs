@@ -6,11 +6,12 @@ use kvorum::core::state::State;
 use kvorum::core::state::consul::{
     Check, Node, Registration, SERF_HEALTH, Service, Session, SessionCheck, Update,
 };
+use kvorum::core::state::store::tier::Waiter;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_consul::target::Networks;
-use kvorum_consul::{Action, Context, Route, Settings, Subject};
+use kvorum_consul::{Action, Context, Rendering, Route, Settings, Slice, Subject};
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, Limits, LogIndex, MemberList, NodeId, Op, Term};
@@ -237,6 +238,20 @@ fn members() -> MemberList {
 
 /// Executes a GET, and returns its subject and the body of its response.
 pub fn read(state: &State, path: &str) -> (Subject, String) {
+    let mut rendering = Rendering::default();
+    loop {
+        if let Some(result) = read_slice(state, path, &mut rendering) {
+            return result;
+        }
+    }
+}
+
+/// Like `read`, but executes one slice.
+pub fn read_slice(
+    state: &State,
+    path: &str,
+    rendering: &mut Rendering,
+) -> Option<(Subject, String)> {
     let caller = Ipv4Addr::LOCALHOST.into();
     let settings = &Settings {
         database: 0,
@@ -259,8 +274,10 @@ pub fn read(state: &State, path: &str) -> (Subject, String) {
         random: || 0,
     };
     let Ok(Action::Read(read)) = route.plan(&context) else { panic!("{path} is not a read") };
-    let body = String::from_utf8(read.run(&context).body).unwrap();
-    (read.subject.unwrap(), body)
+    let Slice::Last(response) = rendering.advance(&read, &context, Waiter::Connection(0)) else {
+        return None;
+    };
+    Some((read.subject.unwrap(), String::from_utf8(response.body).unwrap()))
 }
 
 /// Replaces a state with its own snapshot, under another hash secret.

@@ -7,9 +7,10 @@
 
 use kvorum_consul::dns::{Code, Feed, Responder, Transport};
 use kvorum_consul::filter::Filter;
-use kvorum_consul::{Action, Context, Response, Route, Settings, parse_duration};
+use kvorum_consul::{Action, Context, Rendering, Response, Route, Settings, Slice, parse_duration};
 use kvorum_core::state::consul::Registry;
 use kvorum_core::state::store::Store;
+use kvorum_core::state::store::tier::Waiter;
 use kvorum_fuzz::cluster::Cluster;
 use kvorum_fuzz::{LIMITS, bounded, decoder_bytes};
 use kvorum_protocol::cluster_version::NEWEST;
@@ -104,7 +105,16 @@ fn serve(cluster: &mut Cluster, line: &[u8]) -> Option<Response> {
         };
     }
     Some(match route.plan(context!()).ok()? {
-        Action::Read(read) => read.run(context!()),
+        Action::Read(read) => {
+            let mut rendering = Rendering::default();
+            loop {
+                if let Slice::Last(response) =
+                    rendering.advance(&read, context!(), Waiter::Connection(0))
+                {
+                    break response;
+                }
+            }
+        }
         Action::Write(write) => {
             let reply = cluster.ask(0, &write.call().iter().map(Vec::from).collect());
             write.finish(context!(), &reply)

@@ -226,8 +226,7 @@ impl Forwarding {
         machine: &mut Machine,
         out: &mut Output,
     ) -> bool {
-        let may_run =
-            !machine.applying.is_paused() && !machine.is_midway() && !machine.is_loading();
+        let may_run = !machine.applying.is_paused() && machine.is_readable();
         if self.reads.is_empty() || !may_run {
             return false;
         }

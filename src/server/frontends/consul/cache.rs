@@ -5,9 +5,6 @@ use foldhash::HashMap;
 use kvorum_consul::Response;
 use kvorum_protocol::LogIndex;
 
-/// A shorter response is rendered again.
-const BODY_BYTES_MIN: usize = 8 << 10;
-
 /// A cache of this size is emptied before it grows.
 const BYTES_SOFT: usize = 32 << 20;
 
@@ -28,9 +25,6 @@ impl Cache {
     }
 
     pub fn insert(&mut self, variant: String, applied: LogIndex, response: &Response) {
-        if response.body.len() < BODY_BYTES_MIN {
-            return;
-        }
         if self.bytes >= BYTES_SOFT {
             self.clear();
         }

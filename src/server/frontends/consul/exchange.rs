@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use kvorum_commands::AuditClass;
 use kvorum_commands::acl::{Denial, Reason};
-use kvorum_consul::{
-    Action, Context, Read, Request, Response, Route, Settings, Subject, Waits, Write,
-};
+use kvorum_consul::{Action, Context, Read, Request, Response, Route, Settings, Waits, Write};
 use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, ErrorCode, Op};
@@ -16,7 +14,8 @@ use kvorum_state::store::tier::Waiter;
 
 use super::cache::Cache;
 use super::queue::{Queue, Reply};
-use crate::service::{ACCEPTED, Access, Client, Host, Pause, is_readable};
+use super::render::{Render, Schedule};
+use crate::service::{ACCEPTED, Access, Client, Host, Pause};
 
 /// The interval at which a request checks a condition that wakes no connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -27,6 +26,7 @@ pub struct Shared {
     pub queue: Queue,
     pub waits: Waits,
     pub cache: Cache,
+    pub schedule: Schedule,
     /// The number of blocking queries that wait.
     pub blocked: usize,
     /// The number of responses, by method, route and status.
@@ -56,7 +56,7 @@ pub struct Scope<'a, 'h, 'c> {
 }
 
 impl Scope<'_, '_, '_> {
-    fn context(&self) -> Context<'_> {
+    pub fn context(&self) -> Context<'_> {
         let node = self.host.node();
         Context {
             request: self.request,
@@ -133,38 +133,6 @@ impl Scope<'_, '_, '_> {
         );
     }
 
-    /// Runs a read, or returns `None` while its cold values are fetched.
-    fn run(&self, read: &Read) -> Option<Response> {
-        let (context, waiter) = (self.context(), Waiter::Connection(self.client.id()));
-        let store = &context.state.store;
-        let is_resident = store.tier.as_ref().is_none_or(|tier| {
-            tier.fetch(store, waiter, &|each| read.needed_items(&context, each))
-        });
-        is_resident.then(|| read.run(&context))
-    }
-
-    /// Like `run`, but blocking queries share a response until their subject changes.
-    fn render(&mut self, read: &Read) -> Option<Response> {
-        let node = self.host.node();
-        // An expired key is hidden before the history shows its removal.
-        let is_followed =
-            |it: &&Subject| matches!(it, Subject::Topic(_)) || node.machine().has_reported_expiry();
-        let subject = read.blocking.and(read.subject.as_ref()).filter(is_followed);
-        let Some((subject, variant)) =
-            subject.and_then(|it| Some((it, self.route.variant(&self.context())?)))
-        else {
-            return self.run(read);
-        };
-        if let Some((applied, response)) = self.shared.cache.get(&variant)
-            && self.shared.waits.is_unchanged(node.state(), subject, *applied)
-        {
-            return Some(response.clone());
-        }
-        let response = self.run(read)?;
-        self.shared.cache.insert(variant, node.applied(), &response);
-        Some(response)
-    }
-
     fn quorum_deadline(&self) -> Instant {
         self.host.now().after(self.host.node().config().quorum_timeout)
     }
@@ -222,6 +190,7 @@ struct Progress {
     /// The earliest time of its next barrier. With a numeric read quorum, a barrier can succeed
     /// without a leader.
     next_barrier: Instant,
+    render: Option<Render>,
 }
 
 impl Exchange {
@@ -250,6 +219,7 @@ impl Exchange {
             submission,
             deadline: scope.quorum_deadline(),
             wait_end: None,
+            render: None,
             next_barrier: scope.host.now(),
         };
         authorized.map(|()| Exchange {
@@ -283,6 +253,7 @@ impl Exchange {
         if !self.is_submitted() && std::mem::replace(&mut self.generation, generation) != generation
         {
             scope.authorize(&self.action)?;
+            self.progress.end_render(scope.shared, scope.client.id());
         }
         let progress = &mut self.progress;
         match (&self.action, &progress.submission) {
@@ -292,7 +263,7 @@ impl Exchange {
             }
             (Action::Read(_), Submission::Unsent) => Ok(progress.confirm(scope)),
             (Action::Write(write), Submission::Unsent) => progress.submit(scope, write),
-            _ if !is_readable(scope.host.node()) => Ok(scope.poll()),
+            _ if !scope.host.node().machine().is_readable() => Ok(scope.poll()),
             (Action::Write(write), Submission::Answered(Ok(reply))) => {
                 Ok(Step::Done(write.finish(&scope.context(), reply)))
             }
@@ -301,7 +272,8 @@ impl Exchange {
     }
 
     /// Releases the shared state of a request that is answered or canceled.
-    pub fn end(self, shared: &mut Shared, connection: u64) {
+    pub fn end(mut self, shared: &mut Shared, connection: u64) {
+        self.progress.end_render(shared, connection);
         if let (Action::Read(Read { subject: Some(subject), .. }), Some(_)) =
             (&self.action, self.progress.wait_end)
         {
@@ -369,8 +341,12 @@ impl Progress {
             unchanged = shared
                 .waits
                 .must_wait(node.state(), subject, index, scope.client.id())
-                .then_some(index);
-            if unchanged.is_some() && !shared.is_draining && !scope.client.endpoint.has_hung_up {
+                .then_some(index)
+                // An index from a member that was ahead does not apply to an older response.
+                .filter(|index| self.render.as_ref().is_none_or(|it| *index <= it.version.0));
+            let is_ending =
+                self.render.is_some() || shared.is_draining || scope.client.endpoint.has_hung_up;
+            if unchanged.is_some() && !is_ending {
                 // The holder of a lock must learn that its member is cut off.
                 let barrier =
                     if has_leader || read.is_stale { Instant::NEVER } else { self.next_barrier };
@@ -384,12 +360,20 @@ impl Progress {
                 }
             }
         }
-        let index = read.subject.as_ref().map(|it| shared.waits.index(node.state(), it, unchanged));
-        let index = index.unwrap_or(node.applied().0.max(1));
-        let Some(mut response) = scope.render(read) else {
-            return Step::Wait(Pause::Replies, Instant::NEVER);
+        let render = self.render.get_or_insert_with(|| Render::new(node.applied()));
+        let mut response = match render.advance(scope, read) {
+            Ok(response) => response,
+            Err(timer) => return Step::Wait(Pause::Replies, timer),
         };
-        response.index = Some((index, has_leader));
+        if let (Some(subject), Some(_)) = (&read.subject, unchanged) {
+            response.index =
+                Some(scope.shared.waits.index(scope.host.node().state(), subject, unchanged));
+        }
+        response.has_leader = has_leader;
         Step::Done(response)
+    }
+
+    fn end_render(&mut self, shared: &mut Shared, connection: u64) {
+        self.render.take().into_iter().for_each(|it| it.end(&mut shared.schedule, connection));
     }
 }

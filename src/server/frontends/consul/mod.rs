@@ -3,7 +3,7 @@
 //! A `connection` frames requests, and executes one at a time as an `exchange`, for the user that
 //! `credentials` finds. [`Consul`] holds what the connections share: the `queue` of requests in the
 //! core, the blocking queries with their `cache`, and the timers. It also runs the HTTP and TCP
-//! `checks`.
+//! `checks`, and logs their changes in `status_log`. `render` schedules long responses.
 
 mod cache;
 mod checks;
@@ -11,7 +11,9 @@ mod connection;
 mod credentials;
 mod exchange;
 mod queue;
+mod render;
 mod service;
+mod status_log;
 
 pub use checks::descriptors;
 pub use service::Consul;

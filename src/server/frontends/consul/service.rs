@@ -14,7 +14,9 @@ use super::checks::Checks;
 use super::connection::Connection;
 use super::exchange::Shared;
 use super::queue::Queue;
-use crate::service::{Client, Host, Served, Service, ServiceReport, is_readable};
+use super::render::Schedule;
+use super::status_log::StatusLog;
+use crate::service::{Client, Host, Served, Service, ServiceReport};
 
 /// The subject of a blocking query is remembered for at least this long after the query.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
@@ -24,6 +26,7 @@ pub struct Consul {
     connections: HashMap<u64, Connection>,
     shared: Shared,
     checks: Checks,
+    status_log: StatusLog,
     /// The connections that the reactor must serve.
     woken: Vec<u64>,
     /// The timer of each connection that has one.
@@ -44,12 +47,14 @@ impl Consul {
                 queue,
                 waits,
                 cache: Cache::default(),
+                schedule: Schedule::default(),
                 blocked: 0,
                 responses: BTreeMap::new(),
                 agreed_records: None,
                 is_draining: false,
             },
             checks: Checks::default(),
+            status_log: StatusLog::default(),
             woken: Vec::new(),
             timers: BTreeSet::new(),
             sweep_at: Instant::default(),
@@ -123,10 +128,10 @@ impl Service for Consul {
 
     fn on_applied(&mut self, node: &Node) {
         self.checks.follow(node);
-        if is_readable(node) {
+        if node.machine().is_readable() {
             self.shared.waits.follow(node.state(), &mut self.woken);
         }
-        self.is_searching = is_readable(node) && self.shared.waits.is_searching();
+        self.is_searching = node.machine().is_readable() && self.shared.waits.is_searching();
     }
 
     fn has_watchers(&self) -> bool {
@@ -141,6 +146,10 @@ impl Service for Consul {
     fn advance(&mut self, host: &mut Host<'_>) {
         let (now, has_leader) = (host.now(), host.node().leader().is_some());
         self.checks.advance(host, &mut self.shared);
+        if host.node().machine().is_readable() {
+            self.status_log.follow(host.node(), now, self.checks.is_running);
+        }
+        self.woken.append(&mut self.shared.schedule.woken);
         self.shared.queue.submit_barrier(host);
         self.deliver();
         self.on_applied(host.node());
@@ -162,7 +171,7 @@ impl Service for Consul {
     }
 
     fn deadline(&self) -> Instant {
-        if self.is_searching || !self.woken.is_empty() {
+        if self.is_searching || !self.woken.is_empty() || !self.shared.schedule.woken.is_empty() {
             return Instant::default();
         }
         self.timers.first().map_or(Instant::NEVER, |(timer, _)| *timer).min(self.checks.deadline())
@@ -190,9 +199,10 @@ impl Service for Consul {
         gauge("kvorum_consul_blocking_queries", String::new(), self.shared.blocked);
         gauge("kvorum_consul_sessions", String::new(), registry.all::<Session>().count());
         gauge("kvorum_consul_instances", String::new(), registry.all::<consul::Service>().count());
-        for status in Status::ALL {
-            let checks = registry.all::<Check>().filter(|check| check.status() == status);
-            gauge("kvorum_consul_checks", format!("status=\"{}\"", status.name()), checks.count());
+        let mut counts = [0; Status::ALL.len()];
+        registry.all::<Check>().for_each(|it| counts[it.status() as usize] += 1);
+        for (status, count) in Status::ALL.into_iter().zip(counts) {
+            gauge("kvorum_consul_checks", format!("status=\"{}\"", status.name()), count);
         }
     }
 }

@@ -21,7 +21,7 @@ use kvorum_core::{Instant, Node, ReadOutcome, Refusal};
 use kvorum_http::Listen;
 use kvorum_protocol::Response;
 
-use crate::service::{Host, Service, ServiceReport, is_readable};
+use crate::service::{Host, Service, ServiceReport};
 pub use worker::CONNECTIONS_MAX;
 use worker::Shared;
 
@@ -90,7 +90,7 @@ impl Service for Dns {
     }
 
     fn on_applied(&mut self, node: &Node) {
-        if self.progress != Progress::Following || !is_readable(node) {
+        if self.progress != Progress::Following || !node.machine().is_readable() {
             return;
         }
         while let Some(update) = self.unsent.take().or_else(|| self.feed.poll(node.store())) {
@@ -113,7 +113,8 @@ impl Service for Dns {
             };
         }
         self.on_applied(host.node());
-        let is_following = self.progress == Progress::Following && is_readable(host.node());
+        let is_following =
+            self.progress == Progress::Following && host.node().machine().is_readable();
         self.retry_at = match is_following && self.unsent.is_none() {
             true if self.feed.is_scanning() => host.now(),
             true => Instant::NEVER,

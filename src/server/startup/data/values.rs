@@ -48,7 +48,15 @@ pub fn open(settings: &Settings, host: Arc<dyn Host>) -> Result<Option<Tiering>,
 fn clear(path: &Path) -> io::Result<Directory> {
     let directory = Directory::clear(path)?;
     if path.symlink_metadata().is_ok() {
-        access(path, Access::WRITE_OK | Access::EXEC_OK)?;
+        access(path, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
+            match path.read_link() {
+                Ok(target) => io::Error::other(format!(
+                    "cannot write to its target {}: {error}; create or mount that directory",
+                    target.display()
+                )),
+                Err(_) => error.into(),
+            }
+        })?;
     }
     Ok(directory)
 }

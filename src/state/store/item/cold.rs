@@ -45,6 +45,12 @@ impl Item {
         self.reference::<Cold>().map(|cold| cold.record.extent())
     }
 
+    /// Returns the extent of a value that is only on the disk.
+    #[inline]
+    pub(crate) fn absent_extent(&self) -> Option<&Extent> {
+        self.extent().filter(|_| self.is_absent())
+    }
+
     /// Whether the value is on the disk. It may also be loaded.
     #[inline]
     pub fn is_cold(&self) -> bool {

@@ -6,7 +6,7 @@
 mod locks;
 mod records;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::{Bound, Deref};
 
 use kvorum_protocol::LogIndex;
@@ -14,6 +14,7 @@ use kvorum_protocol::limits::CONSUL;
 pub(crate) use locks::{exchange_locks, locked_keys};
 use prost::Message;
 pub use records::*;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::{Item, Store};
 
@@ -75,6 +76,8 @@ pub enum Change {
     Instance(String, String),
     /// The check with this node and id.
     Check(String, String),
+    /// The check with this node and id has this new status. It follows a `Check`.
+    Status(String, String, Status),
 }
 
 /// A key of a secondary index.
@@ -209,7 +212,7 @@ impl<T> Deref for Versioned<&T> {
     }
 }
 
-impl Versioned<Box<Record>> {
+impl Versioned<Record> {
     fn view<T: Kind>(&self) -> Option<Versioned<&T>> {
         Some(Versioned {
             record: T::of(&self.record)?,
@@ -222,13 +225,14 @@ impl Versioned<Box<Record>> {
 /// All records, with secondary indexes and a journal of their changes.
 #[derive(Default)]
 pub struct Registry {
-    records: BTreeMap<String, Versioned<Box<Record>>>,
+    records: RedBlackTreeMapSync<String, Versioned<Record>>,
     /// The key of each [`Link`], with the name of a record.
-    links: BTreeSet<(String, String)>,
+    links: RedBlackTreeSetSync<(String, String)>,
     changes: VecDeque<(LogIndex, Change)>,
     /// The journal has all changes after this entry.
     journal_start: LogIndex,
     pub(super) bytes: usize,
+    lock_count: usize,
 }
 
 impl Registry {
@@ -249,8 +253,20 @@ impl Registry {
         is_valid.then_some(registry)
     }
 
+    /// Returns a copy without the journal, in constant time.
+    #[must_use]
+    pub fn snapshot(&self) -> Registry {
+        Registry {
+            records: self.records.clone(),
+            links: self.links.clone(),
+            changes: VecDeque::new(),
+            journal_start: LogIndex(u64::MAX),
+            ..*self
+        }
+    }
+
     pub(crate) fn record(&self, name: &str) -> Option<&Record> {
-        self.records.get(name).map(|it| &*it.record)
+        self.records.get(name).map(|it| &it.record)
     }
 
     /// Returns an instance or a check.
@@ -278,8 +294,8 @@ impl Registry {
 
     /// Returns the records of a type whose names sort after `name`.
     pub fn after<T: Kind>(&self, name: &str) -> impl Iterator<Item = Versioned<&T>> + use<'_, T> {
-        let range = (Bound::Excluded(name.max(T::PREFIX)), Bound::Unbounded);
-        self.records.range::<str, _>(range).map_while(|(_, it)| it.view())
+        let range = (Bound::Excluded(name.max(T::PREFIX).to_owned()), Bound::Unbounded);
+        self.records.range(range).map_while(|(_, it)| it.view())
     }
 
     /// Returns the instances or the checks of a node.
@@ -295,8 +311,9 @@ impl Registry {
         &'a self,
         link: Link<'_>,
     ) -> impl Iterator<Item = Versioned<&'a T>> + use<'a, T> {
-        let start = (link.key(), String::new());
-        let links = self.links.range(&start..).take_while(move |(key, _)| *key == start.0);
+        let key = link.key();
+        let links =
+            self.links.range((key.clone(), String::new())..).take_while(move |it| it.0 == key);
         links.filter_map(|(_, name)| self.records.get(name)?.view())
     }
 
@@ -348,7 +365,7 @@ impl Registry {
 
     /// Returns the lock of a key name, which may belong to an earlier key with that name.
     pub(crate) fn lock(&self, db_index: u8, key: &str) -> Option<&Lock> {
-        if self.records.is_empty() {
+        if self.lock_count == 0 {
             return None;
         }
         Lock::of(self.record(&Lock::name(db_index.into(), key))?)
@@ -370,7 +387,7 @@ impl Registry {
     /// Whether a session holds a key.
     #[inline]
     pub(super) fn is_held(&self, item: &Item) -> bool {
-        !self.links.is_empty() && self.lock_of(item).is_some_and(|lock| !lock.session.is_empty())
+        self.lock_count > 0 && self.lock_of(item).is_some_and(|lock| !lock.session.is_empty())
     }
 
     /// Returns the index of the topic with this name. It is never 0, and grows with each change.
@@ -400,15 +417,20 @@ impl Registry {
 
     fn insert(&mut self, name: String, record: Record, created: u64, modified: u64) {
         self.bytes += record.bytes();
-        self.links.extend(record.links().iter().map(|link| (link.key(), name.clone())));
-        self.records.insert(name, Versioned { record: Box::new(record), created, modified });
+        self.lock_count += usize::from(matches!(record, Record::Lock(_)));
+        for link in record.links() {
+            self.links.insert_mut((link.key(), name.clone()));
+        }
+        self.records.insert_mut(name, Versioned { record, created, modified });
     }
 
-    fn remove(&mut self, name: &str) -> Option<Versioned<Box<Record>>> {
-        let old = self.records.remove(name)?;
+    fn remove(&mut self, name: &str) -> Option<Versioned<Record>> {
+        let old = self.records.get(name)?.clone();
+        self.records.remove_mut(name);
         self.bytes -= old.record.bytes();
+        self.lock_count -= usize::from(matches!(old.record, Record::Lock(_)));
         for link in old.record.links() {
-            self.links.remove(&(link.key(), name.to_owned()));
+            self.links.remove_mut(&(link.key(), name.to_owned()));
         }
         Some(old)
     }
@@ -442,13 +464,13 @@ impl Store {
             old.as_ref().map_or(version.0, |old| old.created),
             version.0,
         );
-        old.map(|old| *old.record)
+        old.map(|old| old.record)
     }
 
     /// Removes a record of the registry, and returns it.
     pub(crate) fn deregister(&mut self, name: &str) -> Option<Record> {
         let old = self.registry.remove(name)?;
         self.remove(CONSUL, name.as_bytes());
-        Some(*old.record)
+        Some(old.record)
     }
 }

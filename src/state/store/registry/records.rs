@@ -199,7 +199,7 @@ pub struct Session {
     /// The TTL as the client has written it.
     #[prost(string, tag = 4)]
     pub ttl: String,
-    /// It ends this long after its last renewal; 0 for never.
+    /// The session expires this long after its last renewal; 0 for never.
     #[prost(uint64, tag = 5)]
     pub ttl_ms: u64,
     /// Its keys cannot be acquired for this long after its end.

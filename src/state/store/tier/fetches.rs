@@ -15,7 +15,7 @@ use crate::store::{Item, KeyHash, Store};
 const PINNED_BYTES_SOFT: usize = 2 * STEP_BYTES;
 const SMALL_DEMAND_BYTES: usize = 16 << 10;
 
-/// The most reads of one waiter at a time, so that those of others get in between.
+/// The most concurrent reads of one waiter, so that other waiters are not starved.
 const READS_PER_WAITER: usize = 32;
 
 /// No value is fetched ahead while this many bytes are being read. A read counts with at least a
@@ -129,9 +129,7 @@ impl Fetches {
                 let hash = store.table.hash_of(item);
                 pins.keys.push(hash);
                 pins.bytes += item.bytes();
-                pins.unread.extend(
-                    item.extent().filter(|_| item.is_absent()).map(|it| (hash, it.clone())),
-                );
+                pins.unread.extend(item.absent_extent().map(|it| (hash, it.clone())));
             }
         });
         if pins.unread.is_empty() {
@@ -184,7 +182,7 @@ impl Tier {
     /// progress.
     #[inline]
     pub fn fetch_ahead(&self, store: &Store, item: &Item) -> bool {
-        let Some(extent) = item.extent().filter(|_| item.is_absent()) else { return true };
+        let Some(extent) = item.absent_extent() else { return true };
         let mut fetches = self.fetches.borrow_mut();
         let has_capacity = fetches.read_bytes < AHEAD_BYTES_MAX;
         if has_capacity {

@@ -105,9 +105,7 @@ impl Tier {
                 {
                     count.update(|count| count - u8::from(sweep.is_cooling));
                     sweep.hot_bytes += bytes;
-                } else if (item.extent().is_some() || has_capacity)
-                    && in_use.binary_search(&hash).is_err()
-                {
+                } else if (item.is_cold() || has_capacity) && in_use.binary_search(&hash).is_err() {
                     count.set(0);
                     item.spill(&settings.files);
                     // A long value loses its spare capacity.

@@ -68,7 +68,7 @@ impl ColdQueue {
     /// Queues an item if it is absent, and returns whether it is.
     #[inline]
     pub fn takes(&mut self, bucket: usize, item: &Item) -> bool {
-        let Some(extent) = item.extent().filter(|_| item.is_absent()) else { return false };
+        let Some(extent) = item.absent_extent() else { return false };
         let (version, fields, mut start) = (item.version(), item.fields(), Vec::new());
         EncodedItem { version, fields, key: item.key(), value: &[] }
             .encode_start(extent.value_len(), &mut start);

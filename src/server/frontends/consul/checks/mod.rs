@@ -26,7 +26,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::exchange::Shared;
 use super::queue::Queue;
-use crate::service::{Host, ServiceReport, is_readable, monotonic};
+use crate::service::{Host, ServiceReport, monotonic};
 use prober::{Finished, Job, Key, Prober};
 
 /// The most descriptors of checks. A fifth is for name lookups, and the rest for connections.
@@ -85,7 +85,7 @@ impl Task {
 /// The schedule. It is empty while another member runs the checks.
 #[derive(Default)]
 pub struct Checks {
-    is_running: bool,
+    pub is_running: bool,
     /// The leader at the last review of `is_running`.
     leader: Option<NodeId>,
     review_at: Instant,
@@ -112,7 +112,7 @@ impl Checks {
             }
         }
         self.follow(host.node());
-        while is_readable(host.node())
+        while host.node().machine().is_readable()
             && let Some(finished) = self.prober.as_mut().and_then(Prober::take)
         {
             self.finish(host, &mut shared.queue, finished);
@@ -131,7 +131,10 @@ impl Checks {
 
     /// Updates the tasks after changes of the catalog.
     pub fn follow(&mut self, node: &Node) {
-        if !self.is_running || self.followed == Some(node.applied()) || !is_readable(node) {
+        if !self.is_running
+            || self.followed == Some(node.applied())
+            || !node.machine().is_readable()
+        {
             return;
         }
         let (registry, mut keys) = (&node.store().registry, Vec::new());

@@ -26,7 +26,7 @@ pub type Key = (String, String);
 
 pub type Finished = (Job, Outcome);
 
-/// The order for one attempt.
+/// The parameters of one attempt.
 #[derive(Clone)]
 pub struct Job {
     pub key: Key,
@@ -137,7 +137,12 @@ impl Worker {
                 self.attempts.insert(token, (job, deadline, attempt));
                 self.step(token, Attempt::start);
             }
-            None => drop(self.outbox.send((job, Err(io::Error::other("it is malformed"))))),
+            None => {
+                drop(self.outbox.send((
+                    job,
+                    Err(io::Error::other("its target or source address is malformed")),
+                )))
+            }
         }
     }
 

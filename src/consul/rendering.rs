@@ -1,0 +1,99 @@
+//! Renders the response of a read in slices, between which entries may be applied.
+//!
+//! A response shows one version of the state. A read of the catalog takes a snapshot first. Keys
+//! have no cheap snapshot, so a [`Listing`] follows their changes until it has all keys.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{self, Poll, Waker};
+
+use kvorum_state::store::tier::Waiter;
+
+use crate::action::{Context, Read};
+use crate::api::Listing;
+use crate::response::{Checked, Response};
+
+/// The work of one slice, in bytes of JSON. It takes less than a millisecond.
+pub(crate) const SLICE_BYTES: usize = 256 << 10;
+
+/// The work for an element beyond its bytes, even if the response omits it.
+pub(crate) const ELEMENT_BYTES: usize = 1 << 10;
+
+/// The result of a slice.
+pub enum Slice {
+    /// The response, without its index.
+    Last(Response),
+    /// Another slice can follow at once.
+    Partial,
+    /// The waiter is woken when the cold values of the slice have arrived.
+    Fetching,
+}
+
+#[derive(Default)]
+pub(crate) enum Stage {
+    #[default]
+    New,
+    Listing(Box<Listing>),
+    /// A coroutine that owns its data. It only awaits its [`Budget`], so it needs no runtime.
+    Encoding(Pin<Box<dyn Future<Output = Checked>>>),
+    Done(Response),
+}
+
+/// The progress of a read.
+#[derive(Default)]
+pub struct Rendering(Stage);
+
+impl Rendering {
+    /// Whether the version of the response is fixed. It is that of the slice that has fixed it.
+    #[must_use]
+    pub fn has_version(&self) -> bool {
+        matches!(self.0, Stage::Encoding(_))
+    }
+
+    /// Does one slice of the work.
+    pub fn advance(&mut self, read: &Read, context: &Context<'_>, waiter: Waiter) -> Slice {
+        loop {
+            let next = match &mut self.0 {
+                Stage::New if context.fetch(waiter, &|each| read.needed_items(context, each)) => {
+                    (read.begin)(context)
+                }
+                Stage::New => return Slice::Fetching,
+                Stage::Listing(listing) => match listing.advance(context, waiter) {
+                    Ok(Some(slice)) => return slice,
+                    result => result.map(|_| listing.encode()),
+                },
+                Stage::Encoding(encoding) => {
+                    match encoding.as_mut().poll(&mut task::Context::from_waker(Waker::noop())) {
+                        Poll::Ready(result) => result.map(Stage::Done),
+                        Poll::Pending => return Slice::Partial,
+                    }
+                }
+                Stage::Done(_) => unreachable!("the response is returned at once"),
+            };
+            match next {
+                Ok(Stage::Done(response)) | Err(response) => return Slice::Last(response),
+                Ok(stage) => self.0 = stage,
+            }
+        }
+    }
+}
+
+/// The work that a coroutine has done in this slice.
+#[derive(Default)]
+pub(crate) struct Budget(Cell<usize>);
+
+impl Budget {
+    /// Counts an element of this size, and ends the slice if it is full.
+    pub async fn spend(&self, bytes: usize) {
+        self.0.update(|spent| spent + ELEMENT_BYTES + bytes);
+        poll_fn(|_| {
+            if self.0.get() < SLICE_BYTES {
+                return Poll::Ready(());
+            }
+            self.0.set(0);
+            Poll::Pending
+        })
+        .await;
+    }
+}
