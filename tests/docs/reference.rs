@@ -144,7 +144,10 @@ fn remedy(code: ErrorCode) -> &'static str {
             "The leader changed before it could reply. Check the outcome before you retry."
         }
         ErrorCode::Busy => "Too many requests are in flight. Back off and retry.",
-        ErrorCode::MemoryLimit => "Delete keys, raise `--memory-max` or set `--evict`.",
+        ErrorCode::MemoryLimit => {
+            "Delete keys, raise `--memory-max` or set `--evict`. If the message names \
+             `--resident-max`, raise that."
+        }
         ErrorCode::DiskFull => "Free space on the disk of `--data`. Reads still work.",
         ErrorCode::SessionExpired => {
             "Open a new session. An earlier attempt of this write may have been applied."

@@ -91,8 +91,7 @@ impl Machine {
         self.state.store.tier.as_ref()?.pressure
     }
 
-    /// Like `has_memory`, for `--resident-max`. Scripts are refused too, because entries cannot
-    /// check this limit.
+    /// Like `has_memory`, for `--resident-max`.
     #[inline]
     pub(crate) fn has_resident_memory(
         &self,
@@ -103,13 +102,12 @@ impl Machine {
             None => Ok(true),
             Some(Pressure::Lag) => Ok(!may_wait),
             Some(Pressure::DiskFull) if self.needs_no_memory(command) => Ok(true),
-            Some(Pressure::MemoryFull)
-                if MemoryNeed::of(&command.op, NEWEST) == MemoryNeed::None =>
-            {
-                Ok(true)
-            }
             Some(Pressure::DiskFull) => Err(Refusal::DiskFull),
-            Some(Pressure::MemoryFull) => Err(Refusal::ResidentLimit),
+            Some(Pressure::MemoryFull) => match MemoryNeed::of(&command.op, NEWEST) {
+                MemoryNeed::None => Ok(true),
+                MemoryNeed::Script if self.records_memory_limit() => Ok(true),
+                MemoryNeed::Script | MemoryNeed::Always => Err(Refusal::ResidentLimit),
+            },
         }
     }
 
@@ -148,6 +146,9 @@ impl Machine {
     /// Returns the limit for the batch that is sealed next. It is in terms of the data size that
     /// all nodes agree on: the present size plus the leader's headroom.
     pub(crate) fn batch_memory_limit(&self) -> MemoryLimit {
+        if self.tier_pressure() == Some(Pressure::MemoryFull) && self.records_memory_limit() {
+            return MemoryLimit::new(0, WhenFull::Refuse);
+        }
         let Some(max) = self.config.memory_max.filter(|_| self.records_memory_limit()) else {
             return MemoryLimit::default();
         };

@@ -137,6 +137,16 @@ impl Shards {
                 ));
             }
         }
+        // An offer does not show how much of its data can be cold. The move fails before the
+        // group's own writes would.
+        let store = &machine.state.store;
+        if matches!(envelope.step, Some(Piece(_)))
+            && store.tier.as_ref().is_some_and(|tier| tier.is_nearly_full(store))
+        {
+            return Err(Refusal::Sharded(
+                "the slots do not fit into its --resident-max; raise it, or move fewer slots",
+            ));
+        }
         inject_bug!(machine, VersionsNotRaised, return Ok(true));
         if envelope.index >= VERSION_END.0 / 2 {
             return Err(Refusal::Sharded("the sender's log index is too high"));

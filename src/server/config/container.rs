@@ -125,6 +125,15 @@ impl Config {
                  the values on the disk; raise or remove --memory-max"
             );
         }
+        let system = rustix::system::sysinfo();
+        let host_bytes = u128::from(system.totalram) * u128::from(system.mem_unit);
+        if footprint.resident_max.is_some_and(|it| it as u128 > host_bytes) {
+            log::warn!(
+                "--resident-max exceeds this host's memory of {} MiB, so the kernel may kill the \
+                 node before any value is cold; lower it",
+                host_bytes >> 20
+            );
+        }
         self.plan_for(footprint).inspect(|(level, plan)| log::log!(*level, "{plan}"));
     }
 

@@ -197,8 +197,11 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        // A write waits here too, because its entry would delay all later ones.
-        if matches!(request, Request::Read(_) | Request::Write(_))
+        // A write waits here too, because its entry would delay all later ones. A blocking one does
+        // not, because it would lose its place in the queue of its key.
+        if turn.node.store().tier.is_some()
+            && (matches!(request, Request::Read(_))
+                || matches!(request, Request::Write(_)) && !options.command.blocks())
             && !turn.node.state().fetch(Waiter::Connection(self.id), request)
         {
             return Outcome::Later;

@@ -111,6 +111,19 @@ fn a_snapshot_detects_a_zeroed_file() {
     recovers(|bytes| bytes.fill(0), "wrong checksum", &["SAVE"]);
 }
 
+/// Short values are read through io_uring, where the kernel permits it.
+#[test]
+fn damage_of_a_short_value_is_detected() {
+    for damage in [Vec::clear, |bytes: &mut Vec<u8>| bytes[0] ^= 1] {
+        let mut server = Server::start(&[SPILL, "--listen", &free_address()]);
+        ask(&mut connect(&server), "SET short value");
+        store_cold(&server, KEYS);
+        read_damaged(&server, damage, &["GET", "short"]);
+        server.next_line().expect("the server restarts");
+        assert_eq!(ask(&mut connect(&server), "GET short"), "$5 value");
+    }
+}
+
 #[test]
 fn damage_at_the_leader_loses_no_write_and_repeats_none() {
     for (command, runs) in [(&["GET", "0"][..], "$-1"), (&SCRIPT, "$1 1")] {
@@ -243,7 +256,7 @@ fn a_kill_during_a_compaction_loses_nothing() {
     assert_eq!(ask(&mut connect(&server), "DBSIZE"), ":6");
 }
 
-/// Keeps the stall that `begin` returns for five election timeouts of a leader, and calls
+/// Keeps the stall that `begin` returns for ten election timeouts of a leader, and calls
 /// `meanwhile` before it ends. Returns the reply to the stalled command.
 fn stall_leader(begin: fn(&Server, &mut Resp) -> Strace, meanwhile: fn(&Server)) -> String {
     let flags = [SPILL, "--election-timeout-ms=1000", "--quorum-timeout-ms=60000"];
@@ -252,7 +265,7 @@ fn stall_leader(begin: fn(&Server, &mut Resp) -> Strace, meanwhile: fn(&Server))
     store_cold(leader, KEYS);
     let (term, mut client) = (leader.status("term"), connect(leader));
     let (stalled, start) = (begin(leader, &mut client), Instant::now());
-    until("the timeouts have passed", || (start.elapsed() > Duration::from_secs(5)).then_some(()));
+    until("the timeouts have passed", || (start.elapsed() > Duration::from_secs(10)).then_some(()));
     meanwhile(leader);
     stalled.detach();
     let reply = client.next();

@@ -5,7 +5,7 @@ use kvorum::client::{Client, Options, Value};
 
 use crate::support::client::Raw;
 use crate::support::ports::free_address;
-use crate::support::process::succeeds;
+use crate::support::process::{Run as _, succeeds};
 use crate::support::resp::{Resp, ask, numbered};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::Store;
@@ -186,6 +186,19 @@ fn blocked_commands_share_a_cold_list() {
 }
 
 #[test]
+fn a_command_blocks_without_waiting_for_its_cold_destination() {
+    let (server, mut client) = start(&[]);
+    ask(&mut client, "RPUSH done a");
+    let mut waiter = Resp::connect(server.address());
+    waiter.send(&["BRPOPLPUSH", "jobs", "done", "0"]);
+    until("the client blocks", || (info(&mut client, "blocked_clients") == 1).then_some(()));
+    assert_eq!(info(&mut client, "cold_reads"), 0);
+    ask(&mut client, "RPUSH jobs b");
+    assert_eq!(waiter.next(), "$1 b ");
+    assert_fetched(&mut client, 1);
+}
+
+#[test]
 fn memcached_reads_fetch_their_values() {
     let address = free_address();
     let (_server, mut client) = start(&["--memcached-database=0", "--memcached-listen", &address]);
@@ -210,6 +223,10 @@ fn consul_requests_fetch_their_values() {
     assert!(get("/v1/kv/k?keys").contains("k7"));
     assert_eq!(info(&mut client, "cold_reads"), 0);
     assert_eq!(get("/v1/kv/k1?raw"), value(1));
+    ask(&mut client, &format!("SET other {}", value(0)));
+    let head = format!("DELETE /v1/kv/other HTTP/1.1\r\nHost: {address}\r\n");
+    assert_eq!(http::try_send(&address, &head, "").unwrap().body, "true");
+    assert_eq!(info(&mut client, "cold_reads"), 1);
     let transact = |verb| {
         let operations = [(verb, "k1"), ("get-tree", "k")]
             .map(|(verb, key)| format!(r#"{{"KV":{{"Verb":"{verb}","Key":"{key}"}}}}"#));
@@ -259,6 +276,30 @@ fn a_slot_move_fetches_its_values() {
     for (key, value) in values.iter().enumerate() {
         assert!(ask(&mut target, &format!("GET {{k}}{key}")).ends_with(value), "{key}");
     }
+}
+
+#[test]
+fn a_move_fails_before_it_fills_the_floor_of_its_target() {
+    let store = Store::start_with(&[1, 1], &["--resident-max=16mb", "--fsync=never"]);
+    let fill = |tag: &str, group, count| {
+        let mut client = store.group(group).cluster_client();
+        (0..count).for_each(|key| {
+            assert_eq!(ask(&mut client, &format!("SET {{{tag}}}{key:_>60000} v")), "+OK")
+        });
+    };
+    for (tag, group) in [("a", 1), ("b", 2)] {
+        store.move_key(tag, group);
+        fill(tag, group, 160);
+    }
+    let (slot, mut command) = (kvorum_protocol::shards::hash_slot(b"a").to_string(), kvorum());
+    command.args(["--servers", store.root().address(1), "shard", "move", &slot]);
+    let output = command.args(["--to=2", "--yes", "--force"]).run();
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("do not fit into its --resident-max"),
+        "{output:?}"
+    );
+    fill("a", 1, 1);
+    fill("b", 2, 1);
 }
 
 #[test]

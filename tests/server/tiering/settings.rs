@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
 use crate::support::resp::{Resp, ask};
-use crate::support::server::Server;
+use crate::support::server::{Server, kvorum};
 use crate::support::until;
 
 const LIMIT: &str = "--resident-max=16mb";
@@ -43,10 +43,17 @@ fn a_refusal_names_the_resident_limit() {
     let http = free_address();
     let mut server = Server::start(&[LIMIT, "--memory-max=1gb", "--http-listen", &http]);
     let client = &mut Resp::connect(server.address());
+    ask(client, "SET lock me");
     assert!((0..400).any(|at| ask(client, &format!("SET {at}{} v", padding())).contains("OOM")));
     let refusal = server.text().ask("SET key value");
     assert!(refusal.contains("MEMORY_LIMIT") && refusal.contains("--resident-max"), "{refusal}");
     until("the page warns", || get(&http, "/status.json").body.find("--resident-max is nearly"));
+
+    let status = kvorum().args(["--servers", server.address(), "status"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&status.stderr).contains("--resident-max"), "{status:?}");
+    // As under --memory-max, a script can still release a lock.
+    assert!(ask(client, "EVAL return(redis.call('set',KEYS[1],1)) 1 key").starts_with("-OOM"));
+    assert_eq!(ask(client, "EVAL return(redis.call('del',KEYS[1])) 1 lock"), ":1");
 
     ask(client, "FLUSHALL");
     until("writes resume", || ask(client, "SET key value").find("OK"));
@@ -70,6 +77,8 @@ fn two_nodes_do_not_share_a_directory() {
 fn confused_limits_cause_a_warning() {
     let log = Server::start(&["--resident-max=32mb", "--memory-max=16mb"]).terminate().stderr;
     assert!(log.contains("--resident-max has no effect"), "{log}");
+    let log = Server::start(&["--resident-max=99999gb"]).terminate().stderr;
+    assert!(log.contains("exceeds this host's memory"), "{log}");
 }
 
 #[test]
@@ -88,11 +97,12 @@ fn an_unusable_directory_stops_only_a_node_that_needs_it() {
         assert!(exit.error_line().contains(path.to_str().unwrap()), "{exit:?}");
     };
     symlink(&target, &values).unwrap();
+    check(&target);
     check(&values);
     fs::write(&target, "").unwrap();
     check(&values);
     fs::remove_file(&values).unwrap();
     fs::create_dir_all(values.join("1.values")).unwrap();
     check(&values.join("1.values"));
-    Server::start_in(server.data(), &["--spill-everything=false"]);
+    Server::start_in(server.data(), &["--spill-everything=false", "--resident-max=none"]);
 }

@@ -34,6 +34,9 @@ const REFUSALS: [Refusal; 10] = [
     Refusal::ResidentLimit,
 ];
 
+/// The cluster version from which all members have the code of `ResidentLimit`.
+const RESIDENT_LIMIT_VERSION: u16 = 9;
+
 /// Returns the refusal that a report's code stands for.
 pub(super) fn refusal_of(code: u8) -> Refusal {
     REFUSALS.get(usize::from(code)).copied().unwrap_or(Refusal::Busy)
@@ -105,6 +108,14 @@ impl Origins {
                             // The member must have the new users when it answers its client.
                             origin.last_index = origin.last_index.max(machine.raft.log().applied());
                         }
+                        let refusal = match refusal {
+                            Refusal::ResidentLimit
+                                if machine.proposed_version() < RESIDENT_LIMIT_VERSION =>
+                            {
+                                Refusal::MemoryLimit
+                            }
+                            other => other,
+                        };
                         let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
                         let (code, is_first) =
                             (code.map_or(0, |it| it.0), refused.last() != Some(&id));

@@ -147,6 +147,16 @@ impl Tier {
             + self.heat.bytes()
     }
 
+    fn floor_limit(&self) -> usize {
+        self.floor_max.unwrap_or(self.settings.resident_max)
+    }
+
+    /// Whether the floor exceeds 90 % of its limit.
+    #[must_use]
+    pub fn is_nearly_full(&self, store: &Store) -> bool {
+        self.floor_bytes(store) > self.floor_limit() / 10 * 9
+    }
+
     /// Counts an item that enters the store (`sign` 1), or leaves it (-1).
     #[inline(never)]
     pub(super) fn count(&mut self, sign: isize, item: &Item) {
@@ -257,9 +267,7 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
     tier.former_bytes = tier.resident_bytes(store);
 
     tier.pressure = match tier.lags(store, 1) {
-        _ if tier.floor_bytes(store) > tier.floor_max.unwrap_or(tier.settings.resident_max) => {
-            Some(Pressure::MemoryFull)
-        }
+        _ if tier.floor_bytes(store) > tier.floor_limit() => Some(Pressure::MemoryFull),
         true if tier.settings.files.has_failed() => Some(Pressure::DiskFull),
         true => Some(Pressure::Lag),
         false => None,
