@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -116,6 +117,10 @@ impl SegmentFile for DirectFile {
         })
     }
 
+    fn descriptor(&self) -> Option<RawFd> {
+        self.file.get().map(File::as_raw_fd)
+    }
+
     fn map(&self, offset: usize, len: usize, prefaults: bool) -> Option<&[u8]> {
         let map = self
             .map
@@ -161,7 +166,12 @@ fn with_aligned<T>(len: usize, io: impl FnOnce(&mut [u8]) -> T) -> T {
     KEPT.with_borrow_mut(|kept| {
         let buffer = if len <= KEPT_BYTES_MAX { kept } else { &mut Vec::new() };
         buffer.resize(buffer.len().max(len + ALIGNMENT), 0);
-        let start = buffer.as_ptr().align_offset(ALIGNMENT);
-        io(&mut buffer[start..][..len])
+        io(&mut aligned(buffer)[..len])
     })
+}
+
+/// Returns a buffer from its first address that suits direct I/O.
+pub fn aligned(buffer: &mut [u8]) -> &mut [u8] {
+    let start = buffer.as_ptr().align_offset(ALIGNMENT);
+    &mut buffer[start..]
 }

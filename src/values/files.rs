@@ -1,6 +1,7 @@
 //! The set of segments: appends to the newest one, and runs the jobs that write, read and move
 //! values.
 
+use std::os::fd::RawFd;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
@@ -8,12 +9,13 @@ use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
 use crate::queue::{Queue, lock};
+use crate::ring::Ring;
 use crate::segment::{
     CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, Location, Record, Segment, Shared, read_all,
 };
 use crate::volume::{ALIGNMENT, Damage, Host, Volume};
 
-/// The number of reads that the disk gets at a time.
+/// The number of reader threads.
 const READERS: usize = 16;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -77,6 +79,14 @@ struct Files {
     writing: Mutex<()>,
     has_failed: AtomicBool,
     completed: Mutex<Vec<Completed>>,
+    ring: OnceLock<Mutex<Ring>>,
+}
+
+/// The request for a value.
+pub(crate) struct Fetch {
+    tag: u64,
+    pub extent: Extent,
+    since: Instant,
 }
 
 /// The position of the next record.
@@ -111,6 +121,7 @@ impl ValueFiles {
             writing,
             has_failed,
             completed,
+            ring: OnceLock::new(),
         }))
     }
 
@@ -134,6 +145,22 @@ impl ValueFiles {
             }
         };
         thread::Builder::new().name("kvorum-spill".into()).spawn(write).map(drop)
+    }
+
+    /// Lets this thread fetch through io_uring. It must then call [`flush`](Self::flush) before it
+    /// sleeps, and begin a turn when the returned descriptor becomes readable.
+    ///
+    /// # Errors
+    /// The kernel is older than 5.19, or denies io_uring.
+    pub fn open_ring(&self) -> io::Result<RawFd> {
+        let ring = Ring::new()?;
+        Ok(lock(self.0.ring.get_or_init(|| ring.into())).descriptor())
+    }
+
+    /// Starts the reads that the ring has collected. Returns false if the call must be repeated.
+    #[must_use]
+    pub fn flush(&self) -> bool {
+        self.0.ring.get().is_none_or(|ring| lock(ring).submit())
     }
 
     /// Runs one of the readers' jobs on this thread. Returns false if there is none.
@@ -193,7 +220,15 @@ impl ValueFiles {
 
     /// Starts to read a value.
     pub fn fetch(&self, tag: u64, extent: Extent) {
-        let since = Instant::now();
+        let fetch = Fetch { tag, extent, since: Instant::now() };
+        let declined = match self.0.ring.get() {
+            Some(ring) => lock(ring).push(fetch),
+            None => Some(fetch),
+        };
+        declined.into_iter().for_each(|fetch| self.fetch_on_thread(fetch));
+    }
+
+    fn fetch_on_thread(&self, Fetch { tag, extent, since }: Fetch) {
         self.submit(move |_| {
             Ok(Completed::Fetched(tag, extent.location(), extent.read(since, <[u8]>::to_vec)?))
         });
@@ -252,7 +287,19 @@ impl ValueFiles {
             let tail = lock(&self.0.tail);
             tail.segments.iter().filter_map(Weak::upgrade).for_each(|it| it.file().release());
         }
-        mem::take(&mut lock(&self.0.completed))
+        let mut completed = mem::take(&mut *lock(&self.0.completed));
+        if let Some(ring) = self.0.ring.get() {
+            lock(ring).complete(|fetch, value| {
+                let Some(value) = value else { return self.fetch_on_thread(fetch) };
+                self.0.shared.count_read(fetch.since);
+                completed.push(Completed::Fetched(
+                    fetch.tag,
+                    fetch.extent.location(),
+                    value.to_vec(),
+                ));
+            });
+        }
+        completed
     }
 
     /// Returns the interface to the process that uses the files.

@@ -9,12 +9,13 @@
 //! block is written. A failed write is repeated, so it loses nothing. A segment is deleted with the
 //! last [`Extent`] that refers to it. The store moves the values out of a *sparse* segment.
 //!
-//! All I/O goes through a [`Volume`]. The server has a [`Directory`] and threads; the simulator has
-//! its own volume, and runs the jobs when it chooses.
+//! All I/O goes through a [`Volume`]. The server has a [`Directory`], threads and a `ring`; the
+//! simulator has its own volume, and runs the jobs when it chooses.
 
 mod directory;
 mod files;
 mod queue;
+mod ring;
 mod segment;
 mod volume;
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -48,6 +49,12 @@ pub struct Counters {
 }
 
 impl Shared {
+    /// Counts a value that was read for a command.
+    pub fn count_read(&self, since: Instant) {
+        self.counters.reads.fetch_add(1, Relaxed);
+        self.host.on_read(since.elapsed());
+    }
+
     /// Runs I/O on the thread that owns the store.
     pub fn blocking<T>(&self, io: impl FnOnce() -> T) -> T {
         self.counters.is_blocked.store(true, Relaxed);
@@ -202,12 +209,16 @@ impl Extent {
     pub(crate) fn read<T>(&self, since: Instant, copy: impl Fn(&[u8]) -> T) -> Result<T, Damage> {
         let mut copied = None;
         read_all(&[self], |_, value| copied = Some(copy(value)))?;
-        self.segment.shared.counters.reads.fetch_add(1, Relaxed);
-        self.segment.shared.host.on_read(since.elapsed());
+        self.segment.shared.count_read(since);
         Ok(copied.expect("the read has succeeded"))
     }
 
-    fn start(&self) -> usize {
+    /// Returns the descriptor of its file, if the record is written.
+    pub(crate) fn descriptor(&self) -> Option<RawFd> {
+        self.segment.file().descriptor().filter(|_| self.is_written())
+    }
+
+    pub(crate) fn start(&self) -> usize {
         self.offset as usize
     }
 
@@ -215,7 +226,7 @@ impl Extent {
         self.value_len() + CHECKSUM_BYTES
     }
 
-    fn end(&self) -> usize {
+    pub(crate) fn end(&self) -> usize {
         self.start() + self.record_len()
     }
 
@@ -232,8 +243,8 @@ impl Extent {
     }
 
     /// Returns the value at the start of `bytes`, if it is intact.
-    fn check<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
-        let (value, rest) = bytes.split_at(self.value_len());
+    pub(crate) fn check<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
+        let (value, rest) = bytes.split_at_checked(self.value_len())?;
         rest.starts_with(&self.checksum(value)).then_some(value)
     }
 

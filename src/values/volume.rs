@@ -1,6 +1,7 @@
 //! The interfaces to the file system and to the process.
 
 use std::io;
+use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +30,12 @@ pub trait SegmentFile: Send + Sync {
     /// # Errors
     /// Any I/O error, or the end of the file.
     fn read(&self, offset: usize, len: usize, take: &mut dyn FnMut(&[u8])) -> io::Result<()>;
+
+    /// Returns a descriptor for reads of aligned ranges, if it has one. It stays open until the
+    /// drop.
+    fn descriptor(&self) -> Option<RawFd> {
+        None
+    }
 
     /// Returns written bytes in memory that the kernel can reclaim, if that is possible. The first
     /// call for a range `prefaults` it.

@@ -98,6 +98,13 @@ impl Reactor {
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         server.sync_times = group.log.times();
+        match group.replica.node.store().tier.as_ref().map(|it| it.settings.files.open_ring()) {
+            Some(Ok(ring)) => registry.register(&mut SourceFd(&ring), WAKER, Interest::READABLE)?,
+            Some(Err(error)) => {
+                log::info!("cannot use io_uring: {error}; threads read the cold values")
+            }
+            None => {}
+        }
         let clients = Clients::new(listeners, server, &poller)?;
         if let Some(responder) = &responder {
             responder.begin(Arc::clone(waker), group.log.times(), signals.activity());
@@ -190,11 +197,20 @@ impl Reactor {
     }
 
     fn damage(&self) -> Option<&kvorum_values::Damage> {
-        self.group.replica.node.store().tier.as_ref()?.settings.files.damage()
+        self.value_files()?.damage()
+    }
+
+    fn value_files(&self) -> Option<&kvorum_values::ValueFiles> {
+        Some(&self.group.replica.node.store().tier.as_ref()?.settings.files)
     }
 
     /// Waits for an event or a timer, and runs one turn.
     fn turn(&mut self) -> Result<(), Fatal> {
+        if let Some(files) = self.value_files()
+            && !files.flush()
+        {
+            files.host().wake();
+        }
         let has_writes = self.group.replica.has_writes_in_flight();
         let window = self.poller.busy_poll_window(has_writes, self.group.busy_poll_window);
         let awaits_log = self.group.replica.awaits_log() || self.clients.has_backlog();
