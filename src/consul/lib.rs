@@ -12,15 +12,13 @@ pub mod dns;
 mod fields;
 pub mod filter;
 pub mod probe;
-mod rendering;
 mod request;
 mod response;
 pub mod target;
 mod waits;
 
-pub use action::{Action, Context, Need, Read, Settings, Write};
+pub use action::{Action, Context, Need, Read, Rendering, Settings, Slice, Write};
 pub use api::Route;
-pub use rendering::{Rendering, Slice};
 pub use request::{Request, parse_duration};
 pub use response::Response;
 pub use waits::{Subject, Waits};

@@ -10,7 +10,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 
 use crate::harness::monitored;
-use crate::state::workload::{Workload, read, read_slice};
+use crate::state::workload::{Workload, install_snapshot, read, read_slice};
 use crate::support::replica::Replica;
 
 /// Adds keys for three slices, after those that the workload changes.
@@ -71,6 +71,16 @@ fn a_listing_omits_a_key_that_has_expired_but_is_not_removed() {
 }
 
 #[test]
+fn a_listing_ends_although_snapshots_keep_replacing_the_state() {
+    let mut replica = Replica::at_version(NEWEST);
+    fill(&mut replica);
+    interrupt(&mut replica, "kv/?recurse", |replica| {
+        replica.call("INCR a");
+        install_snapshot(&mut replica.state);
+    });
+}
+
+#[test]
 fn a_read_of_the_catalog_keeps_its_first_version() {
     let (mut replica, mut ids) = (Replica::at_version(NEWEST), 1000..);
     let mut register = |replica: &mut Replica| {
@@ -110,12 +120,15 @@ fn long_responses_arrive_while_other_clients_cancel_theirs() {
     let (_cluster, [member]) = monitored(&[]);
     let sets = (0..2000).map(|it| json!({ "KV": { "Verb": "set", "Key": format!("k{it}") } }));
     member.api.put("txn", sets.collect::<Value>());
-    // More variants than advance at a time, with three clients each.
+    // Each variant has three clients.
     let paths: [_; 21] = std::array::from_fn(|it| format!("kv/k?keys&variant={}", it % 7));
     let queries = member.block(paths.each_ref().map(String::as_str));
     member.api.put("kv/k-new", "");
-    for mut query in queries.into_iter().skip(3) {
-        assert_eq!(query.answer().unwrap().json().as_array().unwrap().len(), 2001);
+    let kept = Vec::from_iter(queries.into_iter().skip(3));
+    let index = member.api.get("kv/k-new").index;
+    for mut query in kept {
+        let answer = query.answer().unwrap();
+        assert_eq!((answer.json().as_array().unwrap().len(), answer.index), (2001, index));
     }
     member.await_metric("blocking_queries", 0);
 }

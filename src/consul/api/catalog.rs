@@ -10,9 +10,8 @@ use kvorum_state::consul::{
 use serde::Serialize;
 
 use super::views;
-use crate::action::{Action, Context, Need};
+use crate::action::{Action, Budget, Context, Need, Stage};
 use crate::filter::Filter;
-use crate::rendering::{Budget, Stage};
 use crate::response::{Checked, Response, Sequence, object, to_json};
 use crate::waits::Subject;
 

@@ -4,42 +4,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_protocol::limits::CONSUL_OPERATIONS_MAX;
-use kvorum_state::consul::{Facts, Outcome};
+use kvorum_state::consul::Outcome;
 use prost::Message;
-use serde::Serialize;
 
-use super::Listing;
-use crate::action::{Action, Context, Need};
+use crate::action::{Action, Context, Listing, Need, Stage, entry};
 use crate::fields::{self, Field};
-use crate::rendering::Stage;
 use crate::request::Request;
 use crate::response::{Checked, Response, object};
 use crate::waits::Subject;
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Entry<'a> {
-    lock_index: u64,
-    key: &'a str,
-    flags: u64,
-    value: Option<String>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    session: &'a str,
-    create_index: u64,
-    modify_index: u64,
-}
-
-pub fn entry<'a>(key: &'a str, value: &[u8], facts: &'a Facts) -> Entry<'a> {
-    Entry {
-        lock_index: facts.lock_count,
-        key,
-        flags: facts.flags,
-        value: (!value.is_empty()).then(|| BASE64_STANDARD.encode(value)),
-        session: &facts.session,
-        create_index: facts.created,
-        modify_index: facts.modified,
-    }
-}
 
 pub fn get(&Context { request, .. }: &Context<'_>) -> Checked<Action> {
     let key = || request.argument.clone();

@@ -1,9 +1,8 @@
 //! The routes. `keys`, `sessions`, `catalog` and `members` each serve one part of the API;
-//! `listing` reads many keys, `registration` has the writes of the catalog, and `views` its JSON.
+//! `registration` has the writes of the catalog, and `views` its JSON.
 
 mod catalog;
 mod keys;
-mod listing;
 mod members;
 mod registration;
 mod sessions;
@@ -13,7 +12,6 @@ use kvorum_protocol::limits::{CONSUL_BODY_BYTES_MAX, CONSUL_TRANSACTION_BYTES_MA
 use kvorum_state::consul::Action::{RemoveCheck, RemoveService};
 use kvorum_state::consul::Status::{Critical, Passing, Warning};
 use kvorum_state::consul::has_catalog;
-pub(crate) use listing::Listing;
 
 use crate::action::{Action, Context, Settings};
 use crate::request::Request;

@@ -11,7 +11,8 @@ const BYTES_SOFT: usize = 32 << 20;
 /// The last response for each [variant](kvorum_consul::Route::variant), with its applied index.
 #[derive(Default)]
 pub struct Cache {
-    responses: HashMap<String, (LogIndex, Response)>,
+    /// `None` while the response is being rendered.
+    responses: HashMap<String, Option<(LogIndex, Response)>>,
     bytes: usize,
 }
 
@@ -21,18 +22,24 @@ impl Cache {
     }
 
     pub fn get(&self, variant: &str) -> Option<&(LogIndex, Response)> {
-        self.responses.get(variant)
+        self.responses.get(variant)?.as_ref()
     }
 
-    pub fn insert(&mut self, variant: String, applied: LogIndex, response: &Response) {
+    /// Whether the variant has had a long response.
+    pub fn contains(&self, variant: &str) -> bool {
+        self.responses.contains_key(variant)
+    }
+
+    pub fn insert(&mut self, variant: String, response: Option<(LogIndex, Response)>) {
         if self.bytes >= BYTES_SOFT {
             self.clear();
         }
         let variant_bytes = variant.len();
-        self.bytes += variant_bytes + response.body.len();
-        if let Some((_, old)) = self.responses.insert(variant, (applied, response.clone())) {
-            self.bytes -= variant_bytes + old.body.len();
-        }
+        let bytes = |it: &Option<(_, Response)>| {
+            variant_bytes + it.as_ref().map_or(0, |it| it.1.body.len())
+        };
+        self.bytes += bytes(&response);
+        self.bytes -= self.responses.insert(variant, response).as_ref().map_or(0, bytes);
     }
 
     pub fn clear(&mut self) {

@@ -14,7 +14,8 @@ use kvorum_state::store::tier::Waiter;
 
 use super::cache::Cache;
 use super::queue::{Queue, Reply};
-use super::render::{Render, Schedule};
+use super::render::Render;
+use super::schedule::Schedule;
 use crate::service::{ACCEPTED, Access, Client, Host, Pause};
 
 /// The interval at which a request checks a condition that wakes no connection.
@@ -253,7 +254,7 @@ impl Exchange {
         if !self.is_submitted() && std::mem::replace(&mut self.generation, generation) != generation
         {
             scope.authorize(&self.action)?;
-            self.progress.end_render(scope.shared, scope.client.id());
+            self.progress.end_render(scope.shared);
         }
         let progress = &mut self.progress;
         match (&self.action, &progress.submission) {
@@ -273,7 +274,7 @@ impl Exchange {
 
     /// Releases the shared state of a request that is answered or canceled.
     pub fn end(mut self, shared: &mut Shared, connection: u64) {
-        self.progress.end_render(shared, connection);
+        self.progress.end_render(shared);
         if let (Action::Read(Read { subject: Some(subject), .. }), Some(_)) =
             (&self.action, self.progress.wait_end)
         {
@@ -343,7 +344,7 @@ impl Progress {
                 .must_wait(node.state(), subject, index, scope.client.id())
                 .then_some(index)
                 // An index from a member that was ahead does not apply to an older response.
-                .filter(|index| self.render.as_ref().is_none_or(|it| *index <= it.version.0));
+                .filter(|index| self.render.as_ref().is_none_or(|it| *index <= it.version_min.0));
             let is_ending =
                 self.render.is_some() || shared.is_draining || scope.client.endpoint.has_hung_up;
             if unchanged.is_some() && !is_ending {
@@ -360,10 +361,9 @@ impl Progress {
                 }
             }
         }
-        let render = self.render.get_or_insert_with(|| Render::new(node.applied()));
-        let mut response = match render.advance(scope, read) {
-            Ok(response) => response,
-            Err(timer) => return Step::Wait(Pause::Replies, timer),
+        let render = self.render.get_or_insert_with(|| Render::new(scope, read));
+        let Some(mut response) = render.advance(scope, read) else {
+            return Step::Wait(Pause::Replies, Instant::NEVER);
         };
         if let (Some(subject), Some(_)) = (&read.subject, unchanged) {
             response.index =
@@ -373,7 +373,7 @@ impl Progress {
         Step::Done(response)
     }
 
-    fn end_render(&mut self, shared: &mut Shared, connection: u64) {
-        self.render.take().into_iter().for_each(|it| it.end(&mut shared.schedule, connection));
+    fn end_render(&mut self, shared: &mut Shared) {
+        self.render.take().into_iter().for_each(|it| it.end(&mut shared.schedule));
     }
 }

@@ -1,119 +1,119 @@
-//! Schedules the slices of long responses, and shares those of blocking queries.
+//! Produces the response of a read: from the cache, at once, or in slices.
 
-use std::collections::{BTreeSet, VecDeque};
-
-use foldhash::HashMap;
 use kvorum_consul::{Read, Rendering, Response, Slice, Subject};
-use kvorum_core::Instant;
 use kvorum_protocol::LogIndex;
 use kvorum_state::store::tier::Waiter;
 
 use super::exchange::Scope;
-
-/// The responses in a queue that advance at a time. This bounds their memory, and the work of a
-/// turn.
-const ACTIVE_MAX: usize = 4;
+use super::schedule::Schedule;
 
 /// A shorter response that needs only one slice is not cached.
 const CACHED_BYTES_MIN: usize = 8 << 10;
 
-/// The responses that need more than one slice.
-#[derive(Default)]
-pub struct Schedule {
-    /// Their connections, oldest first. Listings have the second queue, because they may wait for
-    /// the disk.
-    queues: [VecDeque<u64>; 2],
-    /// The variants that are being rendered, with the connections that wait for a copy.
-    variants: HashMap<String, BTreeSet<u64>>,
-    /// The connections that can continue.
-    pub woken: Vec<u64>,
-}
+/// With more requests in the schedule, a client that has closed its side is taken to be gone.
+const CROWDED_MIN: usize = 8;
 
 /// The response of a read that no longer waits for a change.
+#[derive(Default)]
 pub struct Render {
     rendering: Rendering,
     /// The response must have this version, or a later one.
-    pub version: LogIndex,
-    /// The index for that version.
+    pub version_min: LogIndex,
+    /// The version and the index of `rendering`.
+    version: LogIndex,
     index: u64,
-    /// Its place in the [`Schedule`].
-    queue: Option<usize>,
+    /// The cache key of a blocking query.
     variant: Option<String>,
+    /// Its place in the schedule.
+    ticket: Option<u64>,
 }
 
 impl Render {
-    pub fn new(version: LogIndex) -> Render {
-        Render { rendering: Rendering::default(), version, index: 0, queue: None, variant: None }
-    }
-
-    /// Returns the response, or else the time at which to continue without being woken.
-    pub fn advance(
-        &mut self,
-        scope: &mut Scope<'_, '_, '_>,
-        read: &Read,
-    ) -> Result<Response, Instant> {
-        let (node, id) = (scope.host.node(), scope.client.id());
+    pub fn new(scope: &Scope<'_, '_, '_>, read: &Read) -> Render {
+        let node = scope.host.node();
         // An expired key is hidden before the history shows its removal.
         let is_followed =
             |it: &&Subject| matches!(it, Subject::Topic(_)) || node.machine().has_reported_expiry();
-        if let Some(queue) = self.queue {
-            if !scope.shared.schedule.queues[queue].iter().take(ACTIVE_MAX).any(|it| *it == id) {
-                return Err(Instant::NEVER);
-            }
-        } else if self.variant.is_none()
-            && let Some(subject) = read.blocking.and(read.subject.as_ref()).filter(is_followed)
-            && let Some(variant) = scope.route.variant(&scope.context())
-        {
-            let shared = &mut *scope.shared;
-            if let Some((version, response)) = shared.cache.get(&variant) {
-                if shared.waits.is_unchanged(node.state(), subject, *version) {
-                    let index = shared.waits.index(node.state(), subject, None);
-                    return Ok(response.clone().with_index(index));
-                }
-                if *version >= self.version {
-                    return Ok(response.clone());
-                }
-            }
-            if let Some(waiters) = shared.schedule.variants.get_mut(&variant) {
-                waiters.insert(id);
-                return Err(Instant::NEVER);
-            }
-            shared.schedule.variants.insert(variant.clone(), BTreeSet::new());
-            self.variant = Some(variant);
-        }
+        let subject = read.blocking.and(read.subject.as_ref()).filter(is_followed);
+        let variant = subject.and_then(|_| scope.route.variant(&scope.context()));
+        Render { version_min: node.applied(), variant, ..Render::default() }
+    }
 
-        if !self.rendering.has_version() {
-            let index =
-                read.subject.as_ref().map(|it| scope.shared.waits.index(node.state(), it, None));
-            (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
-        }
-        match self.rendering.advance(read, &scope.context(), Waiter::Connection(id)) {
-            Slice::Last(response) => {
-                let response = response.with_index(self.index);
-                if let Some(variant) = &self.variant
-                    && (self.queue.is_some() || response.body.len() >= CACHED_BYTES_MIN)
-                {
-                    scope.shared.cache.insert(variant.clone(), self.version, &response);
-                }
-                Ok(response)
+    /// Returns the response, or `None` until the connection is woken.
+    pub fn advance(&mut self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Option<Response> {
+        let shared = &*scope.shared;
+        match self.ticket {
+            Some(_) if scope.client.endpoint.has_hung_up && shared.schedule.len() > CROWDED_MIN => {
+                Some(Response::text(
+                    429,
+                    "too many long responses are pending; keep the connection open to wait",
+                ))
             }
-            Slice::Partial => {
-                let queue = usize::from(read.lists_keys());
-                if self.queue.replace(queue).is_none() {
-                    scope.shared.schedule.queues[queue].push_back(id);
-                }
-                Err(scope.host.now())
+            Some(ticket) if shared.schedule.is_waiting(ticket) => None,
+            None if self.variant.as_ref().is_some_and(|it| shared.cache.contains(it)) => {
+                self.await_turn(scope);
+                None
             }
-            Slice::Fetching => Err(Instant::NEVER),
+            _ => self.copy_cached(scope, read).or_else(|| self.render_slice(scope, read)),
         }
     }
 
-    /// Removes a complete or canceled response from the schedule.
-    pub fn end(self, Schedule { queues, variants, woken }: &mut Schedule, connection: u64) {
-        if let Some(queue) = self.queue {
-            queues[queue].retain(|it| *it != connection);
-            woken.extend(queues[queue].iter().take(ACTIVE_MAX));
+    fn copy_cached(&self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Option<Response> {
+        let (state, shared, subject) =
+            (scope.host.node().state(), &mut *scope.shared, read.subject.as_ref()?);
+        let (version, response) = shared.cache.get(self.variant.as_ref()?)?;
+        if shared.waits.is_unchanged(state, subject, *version) {
+            return Some(response.clone().with_index(shared.waits.index(state, subject, None)));
         }
-        woken.extend(self.variant.and_then(|it| variants.remove(&it)).into_iter().flatten());
+        (*version >= self.version_min).then(|| response.clone())
+    }
+
+    fn render_slice(&mut self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Option<Response> {
+        if !self.rendering.has_version() {
+            let (node, waits) = (scope.host.node(), &scope.shared.waits);
+            let index = read.subject.as_ref().map(|it| waits.index(node.state(), it, None));
+            (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
+        }
+        let (is_first, waiter) =
+            (self.rendering.bytes() == 0, Waiter::Connection(scope.client.id()));
+        match self.rendering.advance(read, &scope.context(), waiter) {
+            Slice::Last(response) => {
+                let response = response.with_index(self.index);
+                let is_long = self.ticket.is_some() || response.body.len() >= CACHED_BYTES_MIN;
+                if let Some(variant) = self.variant.take()
+                    && is_long
+                    && response.status < 500
+                {
+                    scope.shared.cache.insert(variant, Some((self.version, response.clone())));
+                }
+                return Some(response);
+            }
+            Slice::Partial => {
+                if let Some(variant) = &self.variant
+                    && is_first
+                {
+                    scope.shared.cache.insert(variant.clone(), None);
+                }
+                self.await_turn(scope);
+            }
+            Slice::Fetching => {}
+        }
+        None
+    }
+
+    fn await_turn(&mut self, scope: &mut Scope<'_, '_, '_>) {
+        let schedule = &mut scope.shared.schedule;
+        if self.ticket.is_none() && schedule.len() > 0 {
+            // It holds no memory until its first turn.
+            self.rendering = Rendering::default();
+        }
+        let add = || schedule.add(scope.client.id(), self.variant.clone());
+        let ticket = *self.ticket.get_or_insert_with(add);
+        schedule.wait(ticket, self.rendering.bytes());
+    }
+
+    /// Removes a complete or canceled response from the schedule.
+    pub fn end(self, schedule: &mut Schedule) {
+        self.ticket.into_iter().for_each(|ticket| schedule.remove(ticket));
     }
 }

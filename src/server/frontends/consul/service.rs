@@ -14,7 +14,7 @@ use super::checks::Checks;
 use super::connection::Connection;
 use super::exchange::Shared;
 use super::queue::Queue;
-use super::render::Schedule;
+use super::schedule::Schedule;
 use super::status_log::StatusLog;
 use crate::service::{Client, Host, Served, Service, ServiceReport};
 
@@ -149,7 +149,7 @@ impl Service for Consul {
         if host.node().machine().is_readable() {
             self.status_log.follow(host.node(), now, self.checks.is_running);
         }
-        self.woken.append(&mut self.shared.schedule.woken);
+        self.shared.schedule.advance(now, &self.shared.cache, &mut self.woken);
         self.shared.queue.submit_barrier(host);
         self.deliver();
         self.on_applied(host.node());
@@ -171,7 +171,7 @@ impl Service for Consul {
     }
 
     fn deadline(&self) -> Instant {
-        if self.is_searching || !self.woken.is_empty() || !self.shared.schedule.woken.is_empty() {
+        if self.is_searching || !self.woken.is_empty() || self.shared.schedule.has_work() {
             return Instant::default();
         }
         self.timers.first().map_or(Instant::NEVER, |(timer, _)| *timer).min(self.checks.deadline())

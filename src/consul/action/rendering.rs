@@ -10,8 +10,7 @@ use std::task::{self, Poll, Waker};
 
 use kvorum_state::store::tier::Waiter;
 
-use crate::action::{Context, Read};
-use crate::api::Listing;
+use super::{Context, Listing, Read};
 use crate::response::{Checked, Response};
 
 /// The work of one slice, in bytes of JSON. It takes less than a millisecond.
@@ -42,38 +41,54 @@ pub(crate) enum Stage {
 
 /// The progress of a read.
 #[derive(Default)]
-pub struct Rendering(Stage);
+pub struct Rendering {
+    stage: Stage,
+    bytes: usize,
+}
 
 impl Rendering {
-    /// Whether the version of the response is fixed. It is that of the slice that has fixed it.
+    /// Whether later entries no longer affect the response.
     #[must_use]
     pub fn has_version(&self) -> bool {
-        matches!(self.0, Stage::Encoding(_))
+        matches!(self.stage, Stage::Encoding(_))
+    }
+
+    /// Returns its approximate memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Does one slice of the work.
     pub fn advance(&mut self, read: &Read, context: &Context<'_>, waiter: Waiter) -> Slice {
         loop {
-            let next = match &mut self.0 {
+            let next = match &mut self.stage {
                 Stage::New if context.fetch(waiter, &|each| read.needed_items(context, each)) => {
                     (read.begin)(context)
                 }
                 Stage::New => return Slice::Fetching,
-                Stage::Listing(listing) => match listing.advance(context, waiter) {
-                    Ok(Some(slice)) => return slice,
-                    result => result.map(|_| listing.encode()),
-                },
+                Stage::Listing(listing) => {
+                    let result = listing.advance(context, waiter);
+                    self.bytes = listing.bytes;
+                    match result {
+                        Ok(Some(slice)) => return slice,
+                        result => result.map(|_| listing.encode()),
+                    }
+                }
                 Stage::Encoding(encoding) => {
                     match encoding.as_mut().poll(&mut task::Context::from_waker(Waker::noop())) {
                         Poll::Ready(result) => result.map(Stage::Done),
-                        Poll::Pending => return Slice::Partial,
+                        Poll::Pending => {
+                            self.bytes += SLICE_BYTES;
+                            return Slice::Partial;
+                        }
                     }
                 }
                 Stage::Done(_) => unreachable!("the response is returned at once"),
             };
             match next {
                 Ok(Stage::Done(response)) | Err(response) => return Slice::Last(response),
-                Ok(stage) => self.0 = stage,
+                Ok(stage) => self.stage = stage,
             }
         }
     }

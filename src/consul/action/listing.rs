@@ -7,18 +7,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::ControlFlow::{Break, Continue};
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 use kvorum_state::State;
-use kvorum_state::consul::Keys;
+use kvorum_state::consul::{Facts, Keys};
 use kvorum_state::history::Step;
 use kvorum_state::store::Item;
 use kvorum_state::store::tier::Waiter;
+use serde::Serialize;
 
-use super::keys::entry;
-use crate::action::{Context, listable_parts};
-use crate::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
+use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
+use super::{Context, listable_parts};
 use crate::response::{Checked, Response, Sequence, to_json};
 use crate::waits::key_change;
+
+/// The JSON of a key.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Entry<'a> {
+    lock_index: u64,
+    key: &'a str,
+    flags: u64,
+    value: Option<String>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    session: &'a str,
+    create_index: u64,
+    modify_index: u64,
+}
+
+pub fn entry<'a>(key: &'a str, value: &[u8], facts: &'a Facts) -> Entry<'a> {
+    Entry {
+        lock_index: facts.lock_count,
+        key,
+        flags: facts.flags,
+        value: (!value.is_empty()).then(|| BASE64_STANDARD.encode(value)),
+        session: &facts.session,
+        create_index: facts.created,
+        modify_index: facts.modified,
+    }
+}
 
 /// The part of a listing that has been read.
 pub struct Listing {
@@ -34,7 +62,9 @@ pub struct Listing {
     cursor: Option<Vec<u8>>,
     /// The JSON of each key or directory, and the total size.
     elements: BTreeMap<String, Vec<u8>>,
-    bytes: usize,
+    pub(super) bytes: usize,
+    /// The elements that the next slice reads again.
+    changed: BTreeSet<String>,
     /// The elements with a TTL. An expired key is hidden before the history shows its removal.
     deadlines: BTreeSet<(LogTimeMs, String)>,
 }
@@ -54,6 +84,7 @@ impl Listing {
             cursor: None,
             elements: BTreeMap::new(),
             bytes: 0,
+            changed: BTreeSet::new(),
             deadlines: BTreeSet::new(),
         }
     }
@@ -62,7 +93,7 @@ impl Listing {
     pub fn advance(&mut self, context: &Context<'_>, waiter: Waiter) -> Checked<Option<Slice>> {
         let keys = context.keys()?;
         match self.take_changes(context) {
-            Some(names) => names.iter().try_for_each(|name| self.update(keys, name))?,
+            Some(names) => self.changed.extend(names),
             // With longer slices, it ends even if the history is always too short.
             None => {
                 *self = Listing {
@@ -71,12 +102,15 @@ impl Listing {
                 }
             }
         }
-        let mut found = Vec::new();
+        let mut found = Vec::from_iter(self.changed.iter().filter_map(|it| self.find(keys, it)));
         let cursor = self.scan(keys, &mut found);
         if !self.only_names
             && !context.fetch(waiter, &|each| found.iter().for_each(|it| each(it.1)))
         {
             return Ok(Some(Slice::Fetching));
+        }
+        for name in mem::take(&mut self.changed) {
+            self.bytes -= self.elements.remove(&name).map_or(0, |json| json.len());
         }
         found.into_iter().try_for_each(|(name, item)| self.insert(keys, name, item))?;
         self.cursor = cursor;
@@ -168,17 +202,17 @@ impl Listing {
         }
     }
 
-    /// Reads an element again.
-    fn update(&mut self, keys: Keys<'_>, name: &str) -> Checked<()> {
-        self.bytes -= self.elements.remove(name).map_or(0, |json| json.len());
+    /// Looks up an element.
+    fn find<'s>(&self, keys: Keys<'s>, name: &str) -> Option<(&'s str, &'s Item)> {
         let (is_directory, mut found) = (self.directory(name).is_some(), None);
         for part in self.parts.iter().filter(|it| it.starts_with(name) || name.starts_with(*it)) {
             keys.range(name.max(part), None, |key, item| {
-                found = found.or(key.filter(|key| is_directory || *key == name).map(|_| item));
+                let key = key.filter(|key| is_directory || *key == name);
+                found = found.or(key.map(|key| (&key[..name.len()], item)));
                 if is_directory && found.is_none() { Continue(()) } else { Break(()) }
             });
         }
-        found.map_or(Ok(()), |item| self.insert(keys, name, item))
+        found
     }
 
     /// Adds a key, or a directory with one of its items.
@@ -188,7 +222,7 @@ impl Listing {
             false => to_json(entry(name, item.value(), &keys.facts(item))),
         };
         self.bytes += json.len();
-        self.bytes -= self.elements.insert(name.to_owned(), json).map_or(0, |old| old.len());
+        self.elements.insert(name.to_owned(), json);
         self.deadlines.extend(item.deadline().map(|deadline| (deadline, name.to_owned())));
         Sequence::check_size(self.bytes)
     }

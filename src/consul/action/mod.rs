@@ -1,5 +1,8 @@
 //! The interface between the routes and the server, which executes their reads and writes.
 
+mod listing;
+mod rendering;
+
 use core::net::IpAddr;
 use std::time::Duration;
 
@@ -11,8 +14,10 @@ use kvorum_state::State;
 use kvorum_state::consul::{Keys, Registry};
 use kvorum_state::store::tier::{Demand, Waiter};
 use kvorum_state::store::{Item, needed_items};
+pub(crate) use listing::{Listing, entry};
+pub(crate) use rendering::{Budget, Stage};
+pub use rendering::{Rendering, Slice};
 
-use crate::rendering::Stage;
 use crate::request::Request;
 use crate::response::{Checked, Response};
 use crate::target::Networks;
@@ -83,7 +88,7 @@ impl<'a> Context<'a> {
     }
 
     /// Whether values are in memory. If not, fetches them for the waiter.
-    pub(crate) fn fetch(&self, waiter: Waiter, demand: Demand<'_, 'a>) -> bool {
+    fn fetch(&self, waiter: Waiter, demand: Demand<'_, 'a>) -> bool {
         let store = &self.state.store;
         store.tier.as_ref().is_none_or(|tier| tier.fetch(store, waiter, demand))
     }
@@ -143,7 +148,7 @@ impl Need {
 }
 
 /// Returns the disjoint prefixes within `prefix` that a user may list, in order.
-pub(crate) fn listable_parts<'a>(prefix: &'a str, rules: Option<&'a User>) -> Vec<&'a str> {
+fn listable_parts<'a>(prefix: &'a str, rules: Option<&'a User>) -> Vec<&'a str> {
     let Some(user) = rules else { return vec![prefix] };
     let starts = user.read_patterns().filter_map(|it| str::from_utf8(it).ok()?.strip_suffix('*'));
     let mut parts: Vec<_> =
@@ -175,7 +180,7 @@ pub struct Read {
     pub subject: Option<Subject>,
     /// The index and the longest wait of a blocking query.
     pub blocking: Option<(u64, Duration)>,
-    pub(crate) begin: Box<Begin>,
+    begin: Box<Begin>,
 }
 
 impl Read {
@@ -186,7 +191,7 @@ impl Read {
     }
 
     /// Calls `each` for the items whose values it needs to begin.
-    pub(crate) fn needed_items<'a>(&self, context: &Context<'a>, each: &mut dyn FnMut(&'a Item)) {
+    fn needed_items<'a>(&self, context: &Context<'a>, each: &mut dyn FnMut(&'a Item)) {
         let Context { state, settings, .. } = *context;
         let db_index = state.metadata.db_index(settings.database);
         let mut visit = |needed| needed_items(&state.store, db_index, needed, each);
