@@ -88,8 +88,9 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 19] = [
+const UNSAFE: [&str; 20] = [
     "src/values/directory.rs",
+    "src/values/ring.rs",
     "src/commands/data/simd.rs",
     "src/server/allocator.rs",
     "src/state/store/item/mod.rs",

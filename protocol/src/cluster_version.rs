@@ -151,6 +151,8 @@ rules! {
         has_attributes,
         /// Consul's catalog, sessions and locks exist.
         has_consul,
+        /// A leader reports `--resident-max` as the reason for refusing a forwarded write.
+        reports_resident_limit,
         /// `BITOP`, `GEOSEARCH` and `HSETEX` accept the options of Redis 8 and Valkey 9.
         has_redis_8_options,
         /// Scripts can use `server` and Valkey's other names.

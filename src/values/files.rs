@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
 use crate::queue::{Queue, lock};
-use crate::ring::Ring;
+use crate::ring::{Fetch, Ring};
 use crate::segment::{
     CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, Location, Record, Segment, Shared, read_all,
 };
@@ -80,13 +80,6 @@ struct Files {
     has_failed: AtomicBool,
     completed: Mutex<Vec<Completed>>,
     ring: OnceLock<Mutex<Ring>>,
-}
-
-/// The request for a value.
-pub(crate) struct Fetch {
-    tag: u64,
-    pub extent: Extent,
-    since: Instant,
 }
 
 /// The position of the next record.

@@ -4,13 +4,14 @@
 //! report damage.
 
 use std::os::fd::{AsRawFd as _, RawFd};
+use std::time::Instant;
 use std::{io, mem};
 
 use io_uring::{IoUring, opcode, types};
 use slab::Slab;
 
 use crate::directory::aligned;
-use crate::files::Fetch;
+use crate::segment::Extent;
 use crate::volume::ALIGNMENT;
 
 /// The most reads at a time.
@@ -18,6 +19,13 @@ const READS_MAX: u16 = 128;
 
 /// A longer read goes to a thread, so that the reactor does not compute its checksum.
 const READ_BYTES_MAX: usize = 32 << 10;
+
+/// The request for a value.
+pub struct Fetch {
+    pub tag: u64,
+    pub extent: Extent,
+    pub since: Instant,
+}
 
 /// A read whose buffer belongs to the kernel. Its extent keeps the file open.
 struct Read {
@@ -35,6 +43,8 @@ pub struct Ring {
 impl Ring {
     pub fn new() -> io::Result<Ring> {
         let ring = IoUring::builder().setup_coop_taskrun().build(READS_MAX.into())?;
+        // A seccomp filter may deny only this call.
+        ring.submit()?;
         Ok(Ring { ring, reads: Slab::new(), spare_buffers: Vec::new() })
     }
 

@@ -132,7 +132,7 @@ impl Node {
         self.evictor.evict(&mut self.machine);
         self.compactor.compact_etcd(&mut self.machine);
         if self.store().tier.is_some() {
-            self.maintain_values();
+            self.maintain_values(now);
         }
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);

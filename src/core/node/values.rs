@@ -10,6 +10,7 @@ use kvorum_state::store::needed_items;
 use kvorum_state::store::tier::{self, Pressure, Waiter};
 
 use super::Node;
+use crate::time::Now;
 
 /// The values that are fetched ahead of the applied index. More could be spilled before their use.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
@@ -36,7 +37,12 @@ impl Node {
 
     /// Does the tiering work of a tick.
     #[inline(never)]
-    pub(super) fn maintain_values(&mut self) {
+    pub(super) fn maintain_values(&mut self, now: &Now) {
+        let is_full = self.store().tier.as_ref().is_some_and(|tier| tier.is_full(self.store()));
+        if self.leads() && is_full != (self.machine.tier_pressure() == Some(Pressure::MemoryFull)) {
+            // The batch must record the limit under which its writes were admitted.
+            self.machine.seal_open(now);
+        }
         let State { store, metadata, .. } = &mut self.machine.state;
         tier::maintain(store, |store| {
             let (mut keys, mut args) = (Vec::new(), Args::new());

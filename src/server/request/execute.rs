@@ -197,13 +197,7 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        // A write waits here too, because its entry would delay all later ones. A blocking one does
-        // not, because it would lose its place in the queue of its key.
-        if turn.node.store().tier.is_some()
-            && (matches!(request, Request::Read(_))
-                || matches!(request, Request::Write(_)) && !options.command.blocks())
-            && !turn.node.state().fetch(Waiter::Connection(self.id), request)
-        {
+        if turn.node.store().tier.is_some() && !self.has_values(turn, request, options.command) {
             return Outcome::Later;
         }
         let response = match request {
@@ -324,6 +318,25 @@ impl ClientState {
         emit(&response, None);
         turn.server.latencies.refuse(reason);
         Outcome::Answered
+    }
+
+    /// Whether a request can start. If not, fetches its cold values. A write waits too, because its
+    /// entry would delay all later ones.
+    #[inline(never)]
+    fn has_values(&self, turn: &Turn<'_>, request: &Request<'_>, command: CommandNumber) -> bool {
+        const MOVES: [CommandNumber; 2] =
+            [CommandNumber::of("blmove"), CommandNumber::of("brpoplpush")];
+        let state = turn.node.state();
+        // A command that is about to block would lose its place while it waits for its destination.
+        if let Request::Write(Command { op: Op::Call(call), .. }) = request
+            && MOVES.contains(&command)
+            && let Some(source) = call.iter().nth(1)
+            && state.store.item(state.metadata.db_index(call.database()), source).is_none()
+        {
+            return true;
+        }
+        !matches!(request, Request::Read(_) | Request::Write(_))
+            || state.fetch(Waiter::Connection(self.id), request)
     }
 
     /// Records an error code for the observers. Returns the refusal reason, if any.

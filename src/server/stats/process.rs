@@ -38,7 +38,7 @@ pub fn resident_bytes() -> Option<u64> {
     resident_and_shared_bytes().map(|(resident, _)| resident as u64)
 }
 
-/// Also returns the part that files back; see proc_pid_statm(5).
+/// Returns the resident and the file-backed bytes; see proc_pid_statm(5).
 pub fn resident_and_shared_bytes() -> Option<(usize, usize)> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let bytes =

@@ -111,7 +111,21 @@ fn a_snapshot_detects_a_zeroed_file() {
     recovers(|bytes| bytes.fill(0), "wrong checksum", &["SAVE"]);
 }
 
-/// Short values are read through io_uring, where the kernel permits it.
+#[test]
+fn a_short_value_needs_no_reader_thread() {
+    let mut server = Server::start(&[SPILL]);
+    ask(&mut connect(&server), "SET short value");
+    store_cold(&server, KEYS);
+    assert_eq!(ask(&mut connect(&server), "GET short"), "$5 value");
+    let mut threads = fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().flatten();
+    let has_read = threads.any(|thread| {
+        let read = |name| fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+        read("comm").contains("kvorum-fetch") && !read("io").contains("syscr: 0")
+    });
+    assert_eq!(has_read, server.terminate().stderr.contains("cannot use io_uring"));
+}
+
+/// A thread repeats the failed read of the ring.
 #[test]
 fn damage_of_a_short_value_is_detected() {
     for damage in [Vec::clear, |bytes: &mut Vec<u8>| bytes[0] ^= 1] {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
@@ -33,9 +34,6 @@ const REFUSALS: [Refusal; 10] = [
     Refusal::Sharded(LOST),
     Refusal::ResidentLimit,
 ];
-
-/// The cluster version from which all members have the code of `ResidentLimit`.
-const RESIDENT_LIMIT_VERSION: u16 = 9;
 
 /// Returns the refusal that a report's code stands for.
 pub(super) fn refusal_of(code: u8) -> Refusal {
@@ -108,10 +106,9 @@ impl Origins {
                             // The member must have the new users when it answers its client.
                             origin.last_index = origin.last_index.max(machine.raft.log().applied());
                         }
+                        let rules = Rules::of(machine.proposed_version());
                         let refusal = match refusal {
-                            Refusal::ResidentLimit
-                                if machine.proposed_version() < RESIDENT_LIMIT_VERSION =>
-                            {
+                            Refusal::ResidentLimit if !rules.reports_resident_limit => {
                                 Refusal::MemoryLimit
                             }
                             other => other,

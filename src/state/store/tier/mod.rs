@@ -151,6 +151,12 @@ impl Tier {
         self.floor_max.unwrap_or(self.settings.resident_max)
     }
 
+    /// Whether the floor exceeds its limit.
+    #[must_use]
+    pub fn is_full(&self, store: &Store) -> bool {
+        self.floor_bytes(store) > self.floor_limit()
+    }
+
     /// Whether the floor exceeds 90 % of its limit.
     #[must_use]
     pub fn is_nearly_full(&self, store: &Store) -> bool {
@@ -267,7 +273,7 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
     tier.former_bytes = tier.resident_bytes(store);
 
     tier.pressure = match tier.lags(store, 1) {
-        _ if tier.floor_bytes(store) > tier.floor_limit() => Some(Pressure::MemoryFull),
+        _ if tier.is_full(store) => Some(Pressure::MemoryFull),
         true if tier.settings.files.has_failed() => Some(Pressure::DiskFull),
         true => Some(Pressure::Lag),
         false => None,
