@@ -15,10 +15,11 @@ use crate::segment::Extent;
 use crate::volume::ALIGNMENT;
 
 /// The most reads at a time.
-const READS_MAX: u16 = 128;
+const READS_MAX: u16 = 1024;
 
-/// A longer read goes to a thread, so that the reactor does not compute its checksum.
-const READ_BYTES_MAX: usize = 32 << 10;
+/// A longer read goes to a thread, so that the reactor does not compute its checksum. This also
+/// bounds the buffers.
+const READ_BYTES_MAX: usize = 16 << 10;
 
 /// The request for a value.
 pub struct Fetch {
@@ -37,7 +38,6 @@ struct Read {
 pub struct Ring {
     ring: IoUring,
     reads: Slab<Read>,
-    spare_buffers: Vec<Vec<u8>>,
 }
 
 impl Ring {
@@ -45,7 +45,7 @@ impl Ring {
         let ring = IoUring::builder().setup_coop_taskrun().build(READS_MAX.into())?;
         // A seccomp filter may deny only this call.
         ring.submit()?;
-        Ok(Ring { ring, reads: Slab::new(), spare_buffers: Vec::new() })
+        Ok(Ring { ring, reads: Slab::new() })
     }
 
     pub fn descriptor(&self) -> RawFd {
@@ -59,8 +59,7 @@ impl Ring {
         let fits = len <= READ_BYTES_MAX && self.reads.len() < READS_MAX.into();
         let Some(file) = fetch.extent.descriptor().filter(|_| fits) else { return Some(fetch) };
 
-        let mut buffer = self.spare_buffers.pop().unwrap_or_default();
-        buffer.resize(buffer.len().max(len + ALIGNMENT), 0);
+        let mut buffer = vec![0; len + ALIGNMENT];
         let (target, len) = (aligned(&mut buffer).as_mut_ptr(), len.try_into().expect("it fits"));
         let entry = opcode::Read::new(types::Fd(file), target, len).offset(offset as u64).build();
         let entry = entry.user_data(self.reads.insert(Read { fetch, buffer }) as u64);
@@ -85,7 +84,6 @@ impl Ring {
             let record = aligned(&mut buffer).get(fetch.extent.start() % ALIGNMENT..len);
             let value = record.and_then(|record| fetch.extent.check(record));
             each(fetch, value);
-            self.spare_buffers.push(buffer);
         }
     }
 }

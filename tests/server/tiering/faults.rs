@@ -120,7 +120,9 @@ fn a_short_value_needs_no_reader_thread() {
     let mut threads = fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().flatten();
     let has_read = threads.any(|thread| {
         let read = |name| fs::read_to_string(thread.path().join(name)).unwrap_or_default();
-        read("comm").contains("kvorum-fetch") && !read("io").contains("syscr: 0")
+        // The C library reads a few bytes from /sys in some threads.
+        let bytes = read("io").split_whitespace().nth(1).and_then(|it| it.parse().ok());
+        read("comm").contains("kvorum-fetch") && bytes >= Some(4096_u64)
     });
     assert_eq!(has_read, server.terminate().stderr.contains("cannot use io_uring"));
 }

@@ -481,6 +481,14 @@ impl Item {
         prefetch(self.header.as_ptr().wrapping_add(128));
     }
 
+    /// Prefetches about `len` bytes of the item, up to 1 KiB, without accessing it.
+    #[inline]
+    pub(super) fn prefetch_bytes(&self, len: usize) {
+        for offset in (0..len.min(1024) + 64).step_by(64) {
+            prefetch(self.header.as_ptr().wrapping_add(offset));
+        }
+    }
+
     /// Prefetches the first KiB of the value. The hardware prefetcher handles the rest.
     #[inline]
     pub fn prefetch_value(&self) {

@@ -173,7 +173,11 @@ impl Tier {
     #[inline(never)]
     pub fn prefetch(&self, table: &Table, hash: KeyHash) {
         kvorum_collections::prefetch(self.heat.of(hash).as_ptr().cast_const());
-        table.items_with(hash).filter_map(Item::loaded).for_each(Item::prefetch);
+        if let Some(item) = table.buckets[bucket_of(hash)].find(hash, |_| true)
+            && let Some(loaded) = item.loaded()
+        {
+            loaded.prefetch_bytes(item.value_len());
+        }
     }
 
     /// Returns the resident bytes above the target. Some values may always stay, or each write
