@@ -27,7 +27,8 @@ fn tiering(row: &Row) -> Option<String> {
     let problem = match row.field("tiering")? {
         "disk_full" => "cannot write its value files; free disk space, or raise --resident-max",
         "memory_full" => {
-            "has more data that cannot be cold than --resident-max; delete keys, or raise it"
+            "exceeds --resident-max with its floor, the data that must stay in memory; see INFO \
+             tiering, and delete keys or raise the limit"
         }
         _ => return None,
     };

@@ -59,7 +59,12 @@ pub struct SettingFlags {
 
     /// Memory for keys and values on this node, at least 16mb; values that do not fit move to the
     /// disk, so that the data can grow up to --memory-max [default: none]
-    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    #[arg(
+        long,
+        value_name = "SIZE",
+        help_heading = "Memory and keys",
+        allow_negative_numbers = true
+    )]
     pub resident_max: Option<String>,
 
     /// Move every value to the disk as soon as possible, for tests

@@ -105,9 +105,9 @@ pub fn resident_max_of(raw: &RawConfig) -> Result<Option<usize>, ConfigError> {
 /// A description of the valid values.
 pub fn parse_resident_max(word: &str) -> Result<usize, String> {
     let bytes = value::size(word, u64::MAX).ok().and_then(|bytes| bytes.try_into().ok());
-    bytes
-        .filter(|bytes| *bytes >= RESIDENT_BYTES_MIN)
-        .ok_or("a size of at least 16mb, in whole units, such as 1536mb or 4GiB".into())
+    bytes.filter(|bytes| *bytes >= RESIDENT_BYTES_MIN).ok_or(
+        "a size of at least 16mb and below 16 EiB, in whole units, such as 1536mb or 4GiB".into(),
+    )
 }
 
 fn database(word: &str) -> Result<u8, String> {
