@@ -240,7 +240,7 @@ impl State {
     }
 
     /// Returns whether the values that a request declares are in memory; see
-    /// [`store::tier::Tier::fetch`].
+    /// [`Store::fetch`].
     #[inline]
     pub fn fetch(&self, waiter: Waiter, request: &Request<'_>) -> bool {
         self.store.tier.is_none() || self.fetch_cold(waiter, request)
@@ -248,9 +248,7 @@ impl State {
 
     #[inline(never)]
     fn fetch_cold(&self, waiter: Waiter, request: &Request<'_>) -> bool {
-        self.store.tier.as_ref().is_none_or(|tier| {
-            tier.fetch(&self.store, waiter, &|each| self.needed_items(request, each))
-        })
+        self.store.fetch(waiter, &|each| self.needed_items(request, each))
     }
 
     /// Calls `each` for the items whose values a request declares.

@@ -105,7 +105,7 @@ impl Listing {
         let mut found = Vec::from_iter(self.changed.iter().filter_map(|it| self.find(keys, it)));
         let cursor = self.scan(keys, &mut found);
         if !self.only_names
-            && !context.fetch(waiter, &|each| found.iter().for_each(|it| each(it.1)))
+            && !context.state.store.fetch(waiter, &|each| found.iter().for_each(|it| each(it.1)))
         {
             return Ok(Some(Slice::Fetching));
         }

@@ -12,7 +12,6 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{Limits, MemberList, NodeId, Watch};
 use kvorum_state::State;
 use kvorum_state::consul::{Keys, Registry};
-use kvorum_state::store::tier::{Demand, Waiter};
 use kvorum_state::store::{Item, needed_items};
 pub(crate) use listing::{Listing, entry};
 pub(crate) use rendering::{Budget, Stage};
@@ -85,12 +84,6 @@ impl<'a> Context<'a> {
     pub(crate) fn keys(&self) -> Checked<Keys<'a>> {
         let db_index = self.state.metadata.db_index(self.settings.database);
         Keys::new(&self.state.store, db_index).map_err(Response::of_error)
-    }
-
-    /// Whether values are in memory. If not, fetches them for the waiter.
-    fn fetch(&self, waiter: Waiter, demand: Demand<'_, 'a>) -> bool {
-        let store = &self.state.store;
-        store.tier.as_ref().is_none_or(|tier| tier.fetch(store, waiter, demand))
     }
 
     /// Returns the name of the client's node.

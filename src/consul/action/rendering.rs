@@ -63,7 +63,12 @@ impl Rendering {
     pub fn advance(&mut self, read: &Read, context: &Context<'_>, waiter: Waiter) -> Slice {
         loop {
             let next = match &mut self.stage {
-                Stage::New if context.fetch(waiter, &|each| read.needed_items(context, each)) => {
+                Stage::New
+                    if context
+                        .state
+                        .store
+                        .fetch(waiter, &|each| read.needed_items(context, each)) =>
+                {
                     (read.begin)(context)
                 }
                 Stage::New => return Slice::Fetching,

@@ -169,10 +169,9 @@ impl Copier {
 
     /// Returns whether the round's next value is in memory. If not, fetches about `bytes_soft`.
     fn fetch(&self, store: &Store, bytes_soft: usize) -> bool {
-        let Some(tier) = &store.tier else { return true };
         let find = |name: &Name| store.stored_item(name[0], &name[1..]);
         !self.round.first().and_then(find).is_some_and(Item::is_absent)
-            || tier.fetch(store, Waiter::Move, &|each| {
+            || store.fetch(Waiter::Move, &|each| {
                 let (mut items, mut bytes) =
                     (self.round.iter().take(VISITED_SOFT).filter_map(find), 0);
                 while bytes < bytes_soft

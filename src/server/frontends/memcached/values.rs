@@ -21,9 +21,8 @@ impl MemcachedFrontend {
         operation: &Operation<'_>,
     ) -> bool {
         let (state, waiter) = (exchange.turn.node.state(), Waiter::Connection(exchange.client.id));
-        state.store.tier.as_ref().filter(|_| is_read(operation)).is_none_or(|tier| {
-            tier.fetch(&state.store, waiter, &|each| self.items(state, operation).for_each(each))
-        })
+        !is_read(operation)
+            || state.store.fetch(waiter, &|each| self.items(state, operation).for_each(each))
     }
 
     /// Starts to fetch the values of the pipelined reads with which `input` begins.

@@ -94,15 +94,13 @@ impl RespFrontend {
                 .is_some_and(Item::is_absent)
         };
         let may_be_absent = !command.has_one_key() || hash.is_none_or(is_absent);
-        store.tier.as_ref().is_none_or(|tier| {
-            tier.fetch(store, waiter, &|each| {
-                if may_be_absent {
-                    command
-                        .needed_values(args)
-                        .filter_map(|key| store.item(db_index, key))
-                        .for_each(each);
-                }
-            })
+        store.fetch(waiter, &|each| {
+            if may_be_absent {
+                command
+                    .needed_values(args)
+                    .filter_map(|key| store.item(db_index, key))
+                    .for_each(each);
+            }
         })
     }
 

@@ -157,18 +157,19 @@ impl Fetches {
 /// Passes the items whose values are needed to its argument. It may be called twice.
 pub type Demand<'a, 's> = &'a dyn Fn(&mut dyn FnMut(&'s Item));
 
-impl Tier {
+impl Store {
     /// Returns whether the values are in memory. If not, fetches them, and then lists the waiter as
     /// [ready](Fetches::ready).
     #[inline]
-    pub fn fetch(&self, store: &Store, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
-        let (mut fetches, mut is_present) = (self.fetches.borrow_mut(), true);
+    pub fn fetch(&self, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
+        let Some(tier) = &self.tier else { return true };
+        let (mut fetches, mut is_present) = (tier.fetches.borrow_mut(), true);
         let reading = fetches.pins.get(&waiter).map(|pins| pins.reading);
         if reading.is_some_and(|count| count > 0) {
             return false;
         }
         demand(&mut |item| is_present &= !item.is_absent());
-        is_present = is_present || fetches.pin(store, &self.settings.files, waiter, demand);
+        is_present = is_present || fetches.pin(self, &tier.settings.files, waiter, demand);
         if is_present
             && reading.is_some()
             && let Some(pins) = fetches.pins.get_mut(&waiter)
@@ -177,7 +178,9 @@ impl Tier {
         }
         is_present
     }
+}
 
+impl Tier {
     /// Starts to load a value that will be needed soon. Returns false if too many reads are in
     /// progress.
     #[inline]
