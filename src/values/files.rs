@@ -1,7 +1,6 @@
 //! The set of segments: appends to the newest one, and runs the jobs that write, read and move
 //! values.
 
-use std::os::fd::RawFd;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
 use crate::queue::{Queue, lock};
-use crate::ring::{Fetch, Ring};
+use crate::ring::{Fetch, Results, Ring};
 use crate::segment::{
     CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, Location, Record, Segment, Shared, read_all,
 };
@@ -79,7 +78,7 @@ struct Files {
     writing: Mutex<()>,
     has_failed: AtomicBool,
     completed: Mutex<Vec<Completed>>,
-    ring: OnceLock<Mutex<Ring>>,
+    ring: OnceLock<Ring>,
 }
 
 /// The position of the next record.
@@ -140,20 +139,25 @@ impl ValueFiles {
         thread::Builder::new().name("kvorum-spill".into()).spawn(write).map(drop)
     }
 
-    /// Lets this thread fetch through io_uring. It must then call [`flush`](Self::flush) before it
-    /// sleeps, and begin a turn when the returned descriptor becomes readable.
+    /// Starts to fetch through io_uring. The caller must then [`flush`](Self::flush) before it
+    /// sleeps.
     ///
     /// # Errors
     /// The kernel is older than 5.19, or denies io_uring.
-    pub fn open_ring(&self) -> io::Result<RawFd> {
-        let ring = Ring::new()?;
-        Ok(lock(self.0.ring.get_or_init(|| ring.into())).descriptor())
+    pub fn open_ring(&self) -> io::Result<()> {
+        let files = Arc::downgrade(&self.0);
+        let ring = Ring::start(move |results| {
+            if let Some(files) = files.upgrade() {
+                files.on_ring_results(results);
+            }
+        })?;
+        self.0.ring.get_or_init(|| ring);
+        Ok(())
     }
 
-    /// Starts the reads that the ring has collected. Returns false if the call must be repeated.
-    #[must_use]
-    pub fn flush(&self) -> bool {
-        self.0.ring.get().is_none_or(|ring| lock(ring).submit())
+    /// Starts the reads that the ring has collected.
+    pub fn flush(&self) {
+        self.0.ring.get().into_iter().for_each(Ring::flush);
     }
 
     /// Runs one of the readers' jobs on this thread. Returns false if there is none.
@@ -215,16 +219,10 @@ impl ValueFiles {
     pub fn fetch(&self, tag: u64, extent: Extent) {
         let fetch = Fetch { tag, extent, since: Instant::now() };
         let declined = match self.0.ring.get() {
-            Some(ring) => lock(ring).push(fetch),
+            Some(ring) => ring.push(fetch),
             None => Some(fetch),
         };
-        declined.into_iter().for_each(|fetch| self.fetch_on_thread(fetch));
-    }
-
-    fn fetch_on_thread(&self, Fetch { tag, extent, since }: Fetch) {
-        self.submit(move |_| {
-            Ok(Completed::Fetched(tag, extent.location(), extent.read(since, <[u8]>::to_vec)?))
-        });
+        declined.into_iter().for_each(|fetch| self.0.fetch_on_thread(fetch));
     }
 
     /// Calls `each` with the position and the value of each extent that is intact.
@@ -247,7 +245,7 @@ impl ValueFiles {
 
     /// Starts to copy values to the newest segment, in their order.
     pub fn relocate(&self, tagged: Vec<(u64, Extent)>) {
-        self.submit(move |files| {
+        self.0.submit(move |files| {
             let mut values = vec![Vec::new(); tagged.len()];
             let extents: Vec<_> = tagged.iter().map(|(_, extent)| extent).collect();
             read_all(&extents, |position, value| values[position] = value.to_vec())?;
@@ -259,19 +257,6 @@ impl ValueFiles {
         });
     }
 
-    fn submit(&self, job: impl FnOnce(&Files) -> Result<Completed, Damage> + Send + 'static) {
-        let files = Arc::clone(&self.0);
-        self.0.shared.jobs.push(Box::new(move || {
-            let Ok(result) = job(&files) else { return };
-            let mut completed = lock(&files.completed);
-            completed.push(result);
-            if completed.len() == 1 {
-                drop(completed);
-                files.shared.host.wake();
-            }
-        }));
-    }
-
     /// Starts a turn of the store, and returns the results since the last one.
     #[must_use]
     pub fn begin_turn(&self) -> Vec<Completed> {
@@ -280,19 +265,7 @@ impl ValueFiles {
             let tail = lock(&self.0.tail);
             tail.segments.iter().filter_map(Weak::upgrade).for_each(|it| it.file().release());
         }
-        let mut completed = mem::take(&mut *lock(&self.0.completed));
-        if let Some(ring) = self.0.ring.get() {
-            lock(ring).complete(|fetch, value| {
-                let Some(value) = value else { return self.fetch_on_thread(fetch) };
-                self.0.shared.count_read(fetch.since);
-                completed.push(Completed::Fetched(
-                    fetch.tag,
-                    fetch.extent.location(),
-                    value.to_vec(),
-                ));
-            });
-        }
-        completed
+        mem::take(&mut *lock(&self.0.completed))
     }
 
     /// Returns the interface to the process that uses the files.
@@ -365,6 +338,44 @@ impl Drop for ValueFiles {
 }
 
 impl Files {
+    fn fetch_on_thread(self: &Arc<Self>, Fetch { tag, extent, since }: Fetch) {
+        self.submit(move |_| {
+            Ok(Completed::Fetched(tag, extent.location(), extent.read(since, <[u8]>::to_vec)?))
+        });
+    }
+
+    fn on_ring_results(self: &Arc<Self>, results: Results) {
+        let mut fetched = Vec::with_capacity(results.len());
+        for (fetch, value) in results {
+            if let Some(value) = value {
+                self.shared.count_read(fetch.since);
+                fetched.push(Completed::Fetched(fetch.tag, fetch.extent.location(), value));
+            } else {
+                self.fetch_on_thread(fetch);
+            }
+        }
+        self.complete(fetched);
+    }
+
+    fn submit(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Files) -> Result<Completed, Damage> + Send + 'static,
+    ) {
+        let files = Arc::clone(self);
+        self.shared.jobs.push(Box::new(move || files.complete(job(&files).ok())));
+    }
+
+    /// Adds results for the next turn. The first one wakes the host.
+    fn complete(&self, results: impl IntoIterator<Item = Completed>) {
+        let mut completed = lock(&self.completed);
+        let was_empty = completed.is_empty();
+        completed.extend(results);
+        if was_empty && !completed.is_empty() {
+            drop(completed);
+            self.shared.host.wake();
+        }
+    }
+
     fn append(&self, value: &[u8]) -> Record {
         let (tail, len) = (&mut *lock(&self.tail), value.len() + CHECKSUM_BYTES);
         let space = tail

@@ -1,10 +1,12 @@
-//! A file system of a few megabytes, for running out of space.
+//! A file system of a few megabytes, for running out of space and for stalls.
 
+use std::env::temp_dir;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-use super::process::Run as _;
-use super::{tool, try_tool};
+use super::process::{Process, Run as _};
+use super::{tool, try_tool, until};
 
 /// No journal and no reserved blocks: nearly all of it is for files.
 const EXT4: [&str; 6] = ["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"];
@@ -29,7 +31,8 @@ impl SmallDisk {
 
     /// Creates a btrfs file system.
     pub fn btrfs(mebibytes: u64) -> SmallDisk {
-        SmallDisk::try_make(&BTRFS, mebibytes).unwrap_or_else(|reason| panic!("{reason}"))
+        SmallDisk::try_make(&BTRFS, mebibytes, &temp_dir())
+            .unwrap_or_else(|reason| panic!("{reason}"))
     }
 
     /// Creates a file system, unless this machine forbids it.
@@ -37,11 +40,11 @@ impl SmallDisk {
     /// # Errors
     /// The error message of mount(8).
     pub fn try_new(mebibytes: u64) -> Result<SmallDisk, String> {
-        SmallDisk::try_make(&EXT4, mebibytes)
+        SmallDisk::try_make(&EXT4, mebibytes, &temp_dir())
     }
 
-    fn try_make(make: &[&str], mebibytes: u64) -> Result<SmallDisk, String> {
-        let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    fn try_make(make: &[&str], mebibytes: u64, parent: &Path) -> Result<SmallDisk, String> {
+        let directory = tempfile::tempdir_in(parent).expect("a temporary directory can be made");
         let disk = SmallDisk { directory };
         let image = disk.directory.path().join("image");
         let file = std::fs::File::create(&image).expect("an image can be made");
@@ -91,6 +94,41 @@ impl SmallDisk {
             }
         }
         Ballast { path }
+    }
+}
+
+/// A disk that can stall reads too, also those of io_uring, which strace cannot delay.
+pub struct StallingDisk {
+    pub disk: SmallDisk,
+    /// Holds the image of `disk`.
+    backing: SmallDisk,
+}
+
+impl StallingDisk {
+    pub fn new(mebibytes: u64) -> StallingDisk {
+        let backing = SmallDisk::new(2 * mebibytes);
+        let disk = SmallDisk::try_make(&EXT4, mebibytes, &backing.path()).unwrap();
+        StallingDisk { disk, backing }
+    }
+
+    /// Stalls all requests until the result is dropped. A loop device executes them in order, so
+    /// one blocked write suffices.
+    pub fn stall(&self) -> (Frozen, Process) {
+        let (frozen, mut write) = (self.backing.freeze(), Command::new("dd"));
+        write.args(["if=/dev/zero", "of=stall", "bs=4096", "count=1", "oflag=direct"]);
+        let stall = (frozen, Process::start(write.current_dir(self.disk.path())));
+        until("a write is blocked", || (self.in_flight().1 > 0).then_some(()));
+        stall
+    }
+
+    /// Returns the numbers of the reads and the writes that the device has not completed.
+    pub fn in_flight(&self) -> (usize, usize) {
+        let device = self.disk.path().metadata().unwrap().dev();
+        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let text =
+            std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/inflight")).unwrap();
+        let mut counts = text.split_whitespace().map(|it| it.parse().unwrap());
+        (counts.next().unwrap(), counts.next().unwrap())
     }
 }
 

@@ -98,12 +98,10 @@ impl Reactor {
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         server.sync_times = group.log.times();
-        match group.replica.node.store().tier.as_ref().map(|it| it.settings.files.open_ring()) {
-            Some(Ok(ring)) => registry.register(&mut SourceFd(&ring), WAKER, Interest::READABLE)?,
-            Some(Err(error)) => {
-                log::info!("cannot use io_uring: {error}; threads read the cold values")
-            }
-            None => {}
+        if let Some(tier) = &group.replica.node.store().tier
+            && let Err(error) = tier.settings.files.open_ring()
+        {
+            log::info!("cannot use io_uring: {error}; threads read the cold values");
         }
         let clients = Clients::new(listeners, server, &poller)?;
         if let Some(responder) = &responder {
@@ -206,10 +204,8 @@ impl Reactor {
 
     /// Waits for an event or a timer, and runs one turn.
     fn turn(&mut self) -> Result<(), Fatal> {
-        if let Some(files) = self.value_files()
-            && !files.flush()
-        {
-            files.host().wake();
+        if let Some(files) = self.value_files() {
+            files.flush();
         }
         let has_writes = self.group.replica.has_writes_in_flight();
         let window = self.poller.busy_poll_window(has_writes, self.group.busy_poll_window);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
 
 use crate::support::cluster::Cluster;
-use crate::support::disk::{self, SmallDisk};
+use crate::support::disk::{self, SmallDisk, StallingDisk};
 use crate::support::ports::free_address;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
@@ -125,6 +125,24 @@ fn a_short_value_needs_no_reader_thread() {
         read("comm").contains("kvorum-fetch") && bytes >= Some(4096_u64)
     });
     assert_eq!(has_read, server.terminate().stderr.contains("cannot use io_uring"));
+}
+
+#[test]
+fn threads_take_over_when_io_uring_fails() {
+    if !strace::is_allowed() {
+        return;
+    }
+    for fault in ["error=EAGAIN", "retval=0"] {
+        let mut server = Server::start(&[SPILL]);
+        ask(&mut connect(&server), "MSET a value b value");
+        store_cold(&server, KEYS);
+        let failing = Strace::inject(server.pid(), "io_uring_enter", fault);
+        for read in ["GET a", "GET b"] {
+            assert_eq!(ask(&mut connect(&server), read), "$5 value");
+        }
+        failing.detach();
+        assert_eq!(server.terminate().stderr.matches("cannot use io_uring").count(), 1);
+    }
 }
 
 /// A thread repeats the failed read of the ring.
@@ -274,16 +292,18 @@ fn a_kill_during_a_compaction_loses_nothing() {
 
 /// Keeps the stall that `begin` returns for ten election timeouts of a leader, and calls
 /// `meanwhile` before it ends. Returns the reply to the stalled command.
-fn stall_leader(begin: fn(&Server, &mut Resp) -> Strace, meanwhile: fn(&Server)) -> String {
+fn stall_leader<S>(
+    begin: impl FnOnce(&Server, &mut Resp) -> S,
+    meanwhile: impl FnOnce(&Server),
+) -> String {
     let flags = [SPILL, "--election-timeout-ms=1000", "--quorum-timeout-ms=60000"];
     let cluster = Cluster::start_with(3, 0, &flags);
     let leader = cluster.node(cluster.leader());
-    store_cold(leader, KEYS);
     let (term, mut client) = (leader.status("term"), connect(leader));
     let (stalled, start) = (begin(leader, &mut client), Instant::now());
     until("the timeouts have passed", || (start.elapsed() > Duration::from_secs(10)).then_some(()));
     meanwhile(leader);
-    stalled.detach();
+    drop(stalled);
     let reply = client.next();
     check(leader, 0..KEYS);
     cluster.running().for_each(|id| assert_eq!(cluster.node(id).status("term"), term));
@@ -296,6 +316,7 @@ fn a_stalled_disk_delays_only_the_clients_of_cold_values() {
         return;
     }
     let begin = |leader: &Server, client: &mut Resp| {
+        store_cold(leader, KEYS);
         stall(leader, 2, || {
             client.send(&["GETEX", "1", "EX", "1000"]);
             store(leader, KEYS..=KEYS);
@@ -311,8 +332,36 @@ fn a_stalled_disk_delays_only_the_clients_of_cold_values() {
 #[test]
 fn a_stalled_read_in_a_script_causes_no_election() {
     if strace::is_allowed() {
-        let reply =
-            stall_leader(|leader, client| stall(leader, 1, || client.send(&SCRIPT)), |_| {});
-        assert_eq!(reply, format!(":{VALUE_BYTES} "));
+        let begin = |leader: &Server, client: &mut Resp| {
+            store_cold(leader, KEYS);
+            stall(leader, 1, || client.send(&SCRIPT))
+        };
+        assert_eq!(stall_leader(begin, |_| {}), format!(":{VALUE_BYTES} "));
     }
+}
+
+/// The reads outnumber the queue of the device, for which the reactor must not wait.
+#[test]
+fn a_stalled_device_delays_only_the_readers_of_its_short_values() {
+    if !disk::is_allowed() {
+        return;
+    }
+    let (device, keys) = (StallingDisk::new(160), 0..300);
+    let begin = |leader: &Server, client: &mut Resp| {
+        symlink(device.disk.path(), leader.data().join("values")).unwrap();
+        let pairs = String::from_iter(keys.clone().map(|key| format!(" s{key} {key:0100}")));
+        assert_eq!(ask(client, &format!("MSET{pairs}")), "+OK");
+        store_cold(leader, KEYS);
+        let stalled = device.stall();
+        let mut readers = Vec::from_iter(keys.map(|key| (connect(leader), format!("s{key}"))));
+        readers.iter_mut().for_each(|(reader, key)| reader.send(&["GET", key]));
+        client.send(&["GET", "s7"]);
+        (stalled, readers)
+    };
+    let reply = stall_leader(begin, |leader| {
+        store(leader, KEYS..=KEYS);
+        check(leader, KEYS..=KEYS);
+        assert!(device.in_flight().0 > 0, "the reads are still stalled");
+    });
+    assert_eq!(reply, format!("$100 {:0100} ", 7));
 }
