@@ -17,7 +17,7 @@ mod response;
 pub mod target;
 mod waits;
 
-pub use action::{Action, Context, Need, Read, Rendering, Settings, Slice, Write};
+pub use action::{Action, Context, Need, Read, Rendering, SLICE_BYTES, Settings, Slice, Write};
 pub use api::Route;
 pub use request::{Request, parse_duration};
 pub use response::Response;

@@ -1,5 +1,6 @@
 //! Responses and their encoding.
 
+use bytes::Bytes;
 use http::StatusCode;
 use kvorum_state::consul::{INVALID, NOT_FOUND, TOO_LARGE};
 use serde::Serialize;
@@ -27,15 +28,23 @@ pub struct Response {
     pub index: Option<u64>,
     /// `X-Consul-KnownLeader`, which is sent with the index.
     pub has_leader: bool,
-    /// The body.
-    pub body: Vec<u8>,
+    /// A short body. A long one is in `pieces`, which the clones of a response share.
+    body: Vec<u8>,
+    pieces: Vec<Bytes>,
     is_json: bool,
 }
 
 impl Response {
     /// Creates a response in plain text.
     pub fn text(status: u16, body: impl Into<Vec<u8>>) -> Response {
-        Response { status, index: None, has_leader: false, body: body.into(), is_json: false }
+        Response {
+            status,
+            index: None,
+            has_leader: false,
+            body: body.into(),
+            pieces: Vec::new(),
+            is_json: false,
+        }
     }
 
     /// Creates the response to an unauthorized request.
@@ -69,18 +78,32 @@ impl Response {
         Response { index: Some(index), ..self }
     }
 
+    /// Returns the length of the body.
+    #[must_use]
+    pub fn body_len(&self) -> usize {
+        self.body.len() + self.pieces.iter().map(Bytes::len).sum::<usize>()
+    }
+
+    /// Returns a copy of the body.
+    #[must_use]
+    pub fn body(&self) -> Vec<u8> {
+        if self.pieces.is_empty() { self.body.clone() } else { self.pieces.concat() }
+    }
+
     /// Indents a JSON body of a size that a person could read.
     pub fn indent(&mut self) {
         if self.is_json
-            && self.body.len() <= 1 << 20
-            && let Ok(value) = serde_json::from_slice::<serde_json::Value>(&self.body)
+            && self.body_len() <= 1 << 20
+            && let Ok(value) = serde_json::from_slice::<serde_json::Value>(&self.body())
         {
             self.body = format!("{value:#}\n").into();
+            self.pieces.clear();
         }
     }
 
-    /// Appends the response. Without `keeps_alive`, it announces that the connection closes.
-    pub fn encode(&self, keeps_alive: bool, out: &mut Vec<u8>) {
+    /// Appends the response, except for the pieces of a long body, which it returns. Without
+    /// `keeps_alive`, it announces that the connection closes.
+    pub fn encode(self, keeps_alive: bool, out: &mut Vec<u8>) -> Vec<Bytes> {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut digits = itoa::Buffer::new();
         let mut put =
@@ -93,7 +116,7 @@ impl Response {
         // A browser must not run a raw value as a script.
         put(&[
             "\r\nX-Content-Type-Options: nosniff\r\nContent-Length: ",
-            digits.format(self.body.len()),
+            digits.format(self.body_len()),
         ]);
         if let Some(index) = self.index {
             put(&["\r\nX-Consul-Index: ", digits.format(index), "\r\nX-Consul-LastContact: 0"]);
@@ -101,6 +124,7 @@ impl Response {
         }
         put(&["\r\nConnection: ", if keeps_alive { "keep-alive" } else { "close" }, "\r\n\r\n"]);
         out.extend_from_slice(&self.body);
+        self.pieces
     }
 }
 
@@ -110,7 +134,9 @@ pub(crate) fn to_json(value: impl Serialize) -> Vec<u8> {
 
 /// Builds a JSON body of bounded size from the elements of an array or an object.
 pub(crate) struct Sequence {
-    body: Vec<u8>,
+    pieces: Vec<Bytes>,
+    /// The bytes after the full pieces.
+    rest: Vec<u8>,
     has_elements: bool,
 }
 
@@ -118,8 +144,11 @@ impl Sequence {
     /// Values grow by a third in base64.
     const BYTES_MAX: usize = 2 * kvorum_protocol::limits::REPLY_BYTES_MAX;
 
+    /// A body grows in pieces of this size, each of which is freed once it is sent.
+    const PIECE_BYTES: usize = 128 << 10;
+
     pub fn new(start: impl Into<Vec<u8>>) -> Sequence {
-        Sequence { body: start.into(), has_elements: false }
+        Sequence { pieces: Vec::new(), rest: start.into(), has_elements: false }
     }
 
     pub fn check_size(bytes: usize) -> Checked<()> {
@@ -133,18 +162,21 @@ impl Sequence {
         ))
     }
 
-    pub fn reserve(&mut self, bytes: usize) {
-        self.body.reserve(bytes);
-    }
-
     pub fn push(&mut self, json: &[u8]) -> Checked<()> {
-        self.body.extend(std::mem::replace(&mut self.has_elements, true).then_some(b','));
-        self.body.extend_from_slice(json);
-        Sequence::check_size(self.body.len())
+        self.rest.extend(std::mem::replace(&mut self.has_elements, true).then_some(b','));
+        self.rest.extend_from_slice(json);
+        let (full, _) = self.rest.as_chunks::<{ Sequence::PIECE_BYTES }>();
+        self.pieces.extend(full.iter().map(|piece| Bytes::copy_from_slice(piece)));
+        self.rest.drain(..full.len() * Sequence::PIECE_BYTES);
+        Sequence::check_size(self.pieces.len() * Sequence::PIECE_BYTES + self.rest.len())
     }
 
-    pub fn finish(mut self, end: &str) -> Response {
-        self.body.extend_from_slice(end.as_bytes());
-        Response { is_json: true, ..Response::text(200, self.body) }
+    pub fn finish(self, end: &str) -> Response {
+        let Sequence { mut pieces, mut rest, .. } = self;
+        rest.extend_from_slice(end.as_bytes());
+        if !pieces.is_empty() {
+            pieces.push(Bytes::copy_from_slice(&std::mem::take(&mut rest)));
+        }
+        Response { is_json: true, pieces, ..Response::text(200, rest) }
     }
 }

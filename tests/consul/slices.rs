@@ -9,13 +9,21 @@ use prost::Message;
 use rand::RngExt;
 use serde_json::{Value, json};
 
-use crate::harness::monitored;
+use crate::harness::{Api, monitored, node};
 use crate::state::workload::{Workload, install_snapshot, read, read_slice};
 use crate::support::replica::Replica;
+use crate::support::resp::{Resp, ask};
+use crate::support::server::Server;
+use crate::support::strace::{self, Strace};
+use crate::support::until;
 
 /// Adds keys for three slices, after those that the workload changes.
 fn fill(replica: &mut Replica) {
-    replica.call(&(0..600).fold("MSET".to_owned(), |call, number| call + &format!(" c{number} v")));
+    replica.call(&mset("c", "v"));
+}
+
+fn mset(prefix: &str, value: &str) -> String {
+    (0..600).fold("MSET".to_owned(), |call, number| call + &format!(" {prefix}{number} {value}"))
 }
 
 /// Calls `change` between the slices of a read, and compares it with one that is not interrupted.
@@ -81,6 +89,32 @@ fn a_listing_ends_although_snapshots_keep_replacing_the_state() {
 }
 
 #[test]
+fn a_listing_catches_up_in_several_slices() {
+    let nothing = |_: &mut Replica| {};
+    let other_entries = |it: &mut Replica| (0..10_000).for_each(|_| _ = it.call("SET z v"));
+    let listed_keys = |it: &mut Replica| _ = it.call(&mset("a", "v"));
+    let changes: [fn(&mut Replica); 3] = [nothing, other_entries, listed_keys];
+    let [least, slices @ ..] = changes.map(|change| {
+        let (mut replica, mut change) = (Replica::at_version(NEWEST), Some(change));
+        replica.state.history.set_bytes_max(64 << 20);
+        fill(&mut replica);
+        interrupt(&mut replica, "kv/?recurse", |it| change.take().unwrap_or(nothing)(it))
+    });
+    assert!(slices.iter().all(|count| *count >= least + 2), "{least}, {slices:?}");
+}
+
+#[test]
+fn a_listing_ends_although_each_turn_changes_more_than_a_slice() {
+    let (mut replica, mut rounds) = (Replica::at_version(NEWEST), 0..);
+    replica.state.history.set_bytes_max(64 << 20);
+    fill(&mut replica);
+    interrupt(&mut replica, "kv/?recurse", |replica| {
+        replica.call(&mset(&format!("a{}/", rounds.next().unwrap() % 3), "v"));
+        (0..10).for_each(|_| fill(replica));
+    });
+}
+
+#[test]
 fn a_read_of_the_catalog_keeps_its_first_version() {
     let (mut replica, mut ids) = (Replica::at_version(NEWEST), 1000..);
     let mut register = |replica: &mut Replica| {
@@ -131,4 +165,101 @@ fn long_responses_arrive_while_other_clients_cancel_theirs() {
         assert_eq!((answer.json().as_array().unwrap().len(), answer.index), (2001, index));
     }
     member.await_metric("blocking_queries", 0);
+}
+
+/// Starts a node whose listing has 12 MB, more than a socket holds.
+fn with_long_listing(output_max: &str) -> (Server, Api) {
+    let (server, api) = node(&["--client-output-max", output_max]);
+    let mut client = Resp::connect(server.address());
+    for key in 0..90 {
+        assert_eq!(ask(&mut client, &format!("SETRANGE k{key} 99999 v")), ":100000");
+    }
+    (server, api)
+}
+
+#[test]
+fn long_responses_wait_for_memory() {
+    let (server, api) = with_long_listing("16mb");
+    let expected = api.get("kv/?recurse").body;
+    let mut queries = [(); 4].map(|()| api.begin("GET", "kv/?recurse", "").unwrap());
+    let mut admin = Resp::connect(server.address());
+    let mut buffered_bytes = || {
+        let info = ask(&mut admin, "INFO memory");
+        let field = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
+        field.unwrap().parse::<usize>().unwrap()
+    };
+    until("the memory is nearly full", || (buffered_bytes() > 13 << 20).then_some(()));
+    std::thread::scope(|scope| {
+        let readers = queries.each_mut().map(|it| scope.spawn(|| it.answer().unwrap().body));
+        until("all responses have arrived", || {
+            assert!(buffered_bytes() <= 16 << 20);
+            readers.iter().all(|it| it.is_finished()).then_some(())
+        });
+        assert!(readers.into_iter().all(|it| it.join().unwrap() == expected));
+    });
+}
+
+#[test]
+fn a_client_that_does_not_read_loses_its_memory_to_one_that_waits() {
+    let (mut server, api) = with_long_listing("13mb");
+    let stalled = api.begin("GET", "kv/?recurse", "").unwrap();
+    stalled.0.get_ref().peek(&mut [0]).unwrap();
+    assert_eq!(api.get("kv/?recurse").json().as_array().unwrap().len(), 90);
+    let message = format!("{}: closed", stalled.0.get_ref().local_addr().unwrap());
+    assert!(server.terminate().stderr.contains(&message));
+}
+
+#[test]
+fn a_response_over_the_output_limit_is_refused() {
+    let (_server, api) = with_long_listing("4mb");
+    let requests =
+        ["?recurse", "k1?recurse", "k?keys"].map(|it| format!("GET /v1/kv/{it} HTTP/1.1\r\n\r\n"));
+    let mut client = api.open(&requests.concat()).unwrap();
+    client.assert_next(413, "--client-output-max");
+    client.assert_next(200, "k19");
+    client.assert_next(200, "k89");
+}
+
+#[test]
+fn a_listing_ends_although_other_users_keep_changing() {
+    let (server, api) = with_long_listing("1gb");
+    let (mut admin, mut names) = (Resp::connect(server.address()), 0..10_000);
+    let listing = std::thread::spawn(move || api.get("kv/?recurse").status);
+    while !listing.is_finished() {
+        let name = names.next().expect("the listing ends");
+        assert_eq!(ask(&mut admin, &format!("ACL SETUSER other reset ~{name}")), "+OK");
+    }
+    assert_eq!(listing.join().unwrap(), 200);
+}
+
+#[test]
+fn a_change_of_permissions_applies_to_the_keys_that_a_listing_has_read() {
+    if !strace::is_allowed() {
+        return;
+    }
+    for (rules, count) in [("resetkeys ~z*", Some(1)), ("~a*", Some(602)), ("resetkeys", None)] {
+        let (server, api) = node(&["--spill-everything=true"]);
+        let mut admin = Resp::connect(server.address());
+        assert_eq!(ask(&mut admin, "ACL SETUSER app on nopass +@all ~b* ~z*"), "+OK");
+        // Only the last key has a value, for which the third slice waits.
+        let sets = (0..600).map(|it| json!({ "KV": { "Verb": "set", "Key": format!("b{it}") } }));
+        api.put("txn", sets.collect::<Value>());
+        api.put("kv/a", "");
+        api.put("kv/z", "v".repeat(64_000));
+        until("the value is written", || {
+            (!ask(&mut admin, "INFO tiering").contains("value_file_written_bytes:0")).then_some(())
+        });
+        let record = tempfile::NamedTempFile::new().unwrap();
+        let stalled = Strace::stall_file(
+            server.pid(),
+            &server.data().join("values/00000001.values"),
+            record.path(),
+        );
+        let mut listing = api.begin("GET", "kv/?recurse&token=app:any", "").unwrap();
+        until("the read has begun", || (strace::count(record.path()) > 0).then_some(()));
+        assert_eq!(ask(&mut admin, &format!("ACL SETUSER app {rules}")), "+OK");
+        stalled.detach();
+        let answer = Some(listing.answer().unwrap()).filter(|it| it.status != 403);
+        assert_eq!(answer.map(|it| it.json().as_array().unwrap().len()), count, "{rules}");
+    }
 }

@@ -1,16 +1,16 @@
 //! `GET /v1/kv/PREFIX` with `recurse` or `keys`.
 //!
-//! Each slice first updates the elements that have changed since the last one, and then adds
-//! further keys. So after each slice, the elements match the current state up to the cursor.
+//! A slice first updates the elements that have changed. Only if it has updated all of them does it
+//! add further keys. The elements then match the current state up to the cursor.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::ops::ControlFlow::{Break, Continue};
+use std::rc::Rc;
+use std::{iter, mem};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_protocol::{LogIndex, LogTimeMs};
-use kvorum_state::State;
 use kvorum_state::consul::{Facts, Keys};
 use kvorum_state::history::Step;
 use kvorum_state::store::Item;
@@ -21,6 +21,12 @@ use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
 use super::{Context, listable_parts};
 use crate::response::{Checked, Response, Sequence, to_json};
 use crate::waits::key_change;
+
+/// The work for a change in the history, in the unit of [`SLICE_BYTES`].
+const CHANGE_BYTES: usize = 128;
+
+/// The memory of a name in a tree, beyond its bytes.
+const NAME_BYTES: usize = 96;
 
 /// The JSON of a key.
 #[derive(Serialize)]
@@ -55,18 +61,26 @@ pub struct Listing {
     parts: Vec<String>,
     only_names: bool,
     separator: Option<String>,
+    /// The work of a slice for further keys.
     slice_bytes: usize,
-    /// The version of the elements.
+    /// Its work for changes. It doubles when a slice does not reduce the backlog, so that the
+    /// listing ends under any load.
+    update_bytes: usize,
+    /// The unread entries and the changed elements that the last slice has left, if any.
+    backlog: Option<(u64, usize)>,
+    /// The history has been read up to this entry.
     version: LogIndex,
     /// The keys up to this one have been read.
     cursor: Option<Vec<u8>>,
     /// The JSON of each key or directory, and the total size.
-    elements: BTreeMap<String, Vec<u8>>,
-    pub(super) bytes: usize,
-    /// The elements that the next slice reads again.
+    elements: BTreeMap<String, Box<[u8]>>,
+    json_bytes: usize,
+    /// The elements that must be read again.
     changed: BTreeSet<String>,
     /// The elements with a TTL. An expired key is hidden before the history shows its removal.
     deadlines: BTreeSet<(LogTimeMs, String)>,
+    /// The size of the names in these three trees.
+    name_bytes: usize,
 }
 
 impl Listing {
@@ -80,40 +94,56 @@ impl Listing {
             only_names,
             separator: separator.filter(|_| only_names).map(String::from),
             slice_bytes: SLICE_BYTES,
+            update_bytes: SLICE_BYTES,
+            backlog: None,
             version: state.store.applied(),
             cursor: None,
             elements: BTreeMap::new(),
-            bytes: 0,
+            json_bytes: 0,
             changed: BTreeSet::new(),
             deadlines: BTreeSet::new(),
+            name_bytes: 0,
         }
+    }
+
+    /// Returns its approximate memory.
+    pub fn bytes(&self) -> usize {
+        let names = self.elements.len() + self.changed.len() + self.deadlines.len();
+        self.json_bytes + self.name_bytes + names * NAME_BYTES
     }
 
     /// Does one slice. Returns `None` if the elements are complete.
     pub fn advance(&mut self, context: &Context<'_>, waiter: Waiter) -> Checked<Option<Slice>> {
-        let keys = context.keys()?;
-        match self.take_changes(context) {
-            Some(names) => self.changed.extend(names),
+        let (keys, store) = (context.keys()?, &context.state.store);
+        if self.follow_history(context).is_none() {
             // With longer slices, it ends even if the history is always too short.
-            None => {
-                *self = Listing {
-                    slice_bytes: self.slice_bytes.saturating_mul(2),
-                    ..Listing::new(context)
-                }
-            }
+            *self = Listing {
+                slice_bytes: self.slice_bytes.saturating_mul(2),
+                ..Listing::new(context)
+            };
         }
-        let mut found = Vec::from_iter(self.changed.iter().filter_map(|it| self.find(keys, it)));
-        let cursor = self.scan(keys, &mut found);
-        if !self.only_names
-            && !context.state.store.fetch(waiter, &|each| found.iter().for_each(|it| each(it.1)))
+        if !self.follow_expiry(store.time()) {
+            return Ok(Some(Slice::Partial));
+        }
+        let (lag, mut found) = (store.applied().0 - self.version.0, Vec::new());
+        let updated = if lag == 0 { self.find_changed(keys, &mut found) } else { 0 };
+        let is_current = lag == 0 && updated == self.changed.len();
+        let cursor = if is_current { self.scan(keys, &mut found) } else { self.cursor.clone() };
+        if !self.only_names && !store.fetch(waiter, &|each| found.iter().for_each(|it| each(it.1)))
         {
             return Ok(Some(Slice::Fetching));
         }
-        for name in mem::take(&mut self.changed) {
-            self.bytes -= self.elements.remove(&name).map_or(0, |json| json.len());
+        for name in iter::from_fn(|| self.changed.pop_first()).take(updated) {
+            self.name_bytes -= name.len();
         }
         found.into_iter().try_for_each(|(name, item)| self.insert(keys, name, item))?;
         self.cursor = cursor;
+
+        let backlog = (!is_current).then_some((lag, self.changed.len()));
+        let former = mem::replace(&mut self.backlog, backlog);
+        if backlog.zip(former).is_some_and(|(backlog, former)| backlog >= former) {
+            self.update_bytes = self.update_bytes.saturating_mul(2);
+        }
         Ok(self.cursor.is_some().then_some(Slice::Partial))
     }
 
@@ -123,15 +153,17 @@ impl Listing {
             return Stage::Done(Response::text(404, ""));
         }
         let (elements, mut array) = (mem::take(&mut self.elements), Sequence::new("["));
-        array.reserve(self.bytes + elements.len());
-        Stage::Encoding(Box::pin(async move {
-            let budget = Budget::default();
-            for json in elements.into_values() {
-                array.push(&json)?;
-                budget.spend(json.len()).await;
-            }
-            Ok(array.finish("]"))
-        }))
+        let budget = Rc::<Budget>::default();
+        Stage::Encoding(
+            Rc::clone(&budget),
+            Box::pin(async move {
+                for json in elements.into_values() {
+                    array.push(&json)?;
+                    budget.spend(json.len()).await;
+                }
+                Ok(array.finish("]"))
+            }),
+        )
     }
 
     /// Returns the directory that stands for a key, if there is one.
@@ -149,8 +181,7 @@ impl Listing {
                 keys.range(part, cursor.as_deref(), |key, item| {
                     let directory = key.and_then(|key| self.directory(key));
                     found.extend(directory.or(key).map(|name| (name, item)));
-                    bytes += ELEMENT_BYTES + item.key().len();
-                    bytes += if key.is_some() && !self.only_names { item.value_len() } else { 0 };
+                    bytes += if key.is_some() { self.work(item) } else { ELEMENT_BYTES };
                     next = match directory {
                         // This skips its other keys, because UTF-8 has no byte 0xff.
                         Some(directory) => Some([directory.as_bytes(), &[0xff]].concat()),
@@ -168,38 +199,83 @@ impl Listing {
         None
     }
 
-    /// Returns the elements that may have changed since the last call, or `None` if any may have.
-    fn take_changes(&mut self, context: &Context<'_>) -> Option<BTreeSet<String>> {
-        let (State { store, history, .. }, mut names) = (context.state, BTreeSet::new());
-        while self.deadlines.first().is_some_and(|(deadline, _)| *deadline <= store.time()) {
-            names.extend(self.deadlines.pop_first().map(|(_, name)| name));
+    /// Returns the work for an element.
+    fn work(&self, item: &Item) -> usize {
+        ELEMENT_BYTES + item.key().len() + if self.only_names { 0 } else { item.value_len() }
+    }
+
+    /// Removes an element until a slice reads it again.
+    fn invalidate(&mut self, name: &str) {
+        if let Some(json) = self.elements.remove(name) {
+            self.json_bytes -= json.len();
+            self.name_bytes -= name.len();
         }
-        let version = mem::replace(&mut self.version, store.applied());
-        let Some(cursor) = self.cursor.as_deref().filter(|_| version != self.version) else {
-            return Some(names);
-        };
-        let (mut position, mut is_replaced) = (history.position(version, self.version)?, false);
-        let is_listed = |key: &&str| {
-            key.as_bytes() <= cursor && self.parts.iter().any(|it| key.starts_with(it))
-        };
-        loop {
-            let step =
-                context.state.read_history_keys(&mut position, self.version, |notification| {
-                    match key_change(notification, context.settings.database, self.version) {
-                        Some((_, Some(key))) => {
-                            let key = str::from_utf8(key).ok().filter(is_listed);
-                            names.extend(
-                                key.map(|key| self.directory(key).unwrap_or(key).to_owned()),
-                            );
-                        }
-                        Some((_, None)) => is_replaced = true,
-                        None => {}
+        if self.changed.insert(name.to_owned()) {
+            self.name_bytes += name.len();
+        }
+    }
+
+    /// Invalidates expired elements. Returns false if some remain.
+    fn follow_expiry(&mut self, now: LogTimeMs) -> bool {
+        for _ in 0..self.update_bytes / CHANGE_BYTES {
+            if self.deadlines.first().is_none_or(|(deadline, _)| *deadline > now) {
+                return true;
+            }
+            let (_, name) = self.deadlines.pop_first().expect("it has expired");
+            self.name_bytes -= name.len();
+            self.invalidate(&name);
+        }
+        false
+    }
+
+    /// Invalidates the elements that the next entries have changed. Returns `None` if any may have
+    /// changed.
+    fn follow_history(&mut self, &Context { state, settings, .. }: &Context<'_>) -> Option<()> {
+        let applied = state.store.applied();
+        let version = mem::replace(&mut self.version, applied);
+        if self.cursor.is_none() || version == applied {
+            return Some(());
+        }
+        let (mut position, mut spent) = (state.history.position(version, applied)?, 0);
+        while spent < self.update_bytes {
+            let (mut changes, mut is_replaced) = (0, false);
+            let step = state.read_history_keys(&mut position, applied, |notification| {
+                changes += 1;
+                match key_change(notification, settings.database, applied) {
+                    Some((_, Some(key))) => {
+                        self.name_of(key).into_iter().for_each(|it| self.invalidate(it))
                     }
-                });
-            if step != Step::Entry {
-                return (step == Step::End && !is_replaced).then_some(names);
+                    Some((_, None)) => is_replaced = true,
+                    None => {}
+                }
+            });
+            match step {
+                _ if is_replaced => return None,
+                Step::Entry => spent += CHANGE_BYTES * changes.max(1),
+                Step::End => return Some(()),
+                Step::Lost => return None,
             }
         }
+        self.version = position.delivered();
+        Some(())
+    }
+
+    /// Returns the name of a key's element, if the cursor has passed it.
+    fn name_of<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
+        let key = str::from_utf8(key).ok().filter(|_| Some(key) <= self.cursor.as_deref())?;
+        self.parts.iter().any(|it| key.starts_with(it)).then(|| self.directory(key).unwrap_or(key))
+    }
+
+    /// Looks up the first changed elements, and returns their number.
+    fn find_changed<'s>(&self, keys: Keys<'s>, found: &mut Vec<(&'s str, &'s Item)>) -> usize {
+        let mut spent = 0;
+        let last = self.changed.iter().position(|name| {
+            let element = self.find(keys, name);
+            found.extend(element);
+            spent += element.map_or(ELEMENT_BYTES, |(_, item)| self.work(item));
+            spent >= self.update_bytes
+        });
+        last.map_or(self.changed.len(), |last| last + 1)
     }
 
     /// Looks up an element.
@@ -221,9 +297,16 @@ impl Listing {
             true => to_json(name),
             false => to_json(entry(name, item.value(), &keys.facts(item))),
         };
-        self.bytes += json.len();
-        self.elements.insert(name.to_owned(), json);
-        self.deadlines.extend(item.deadline().map(|deadline| (deadline, name.to_owned())));
-        Sequence::check_size(self.bytes)
+        self.json_bytes += json.len();
+        self.name_bytes += name.len();
+        // The copy has no spare capacity.
+        self.elements.insert(name.to_owned(), json[..].into());
+        if item
+            .deadline()
+            .is_some_and(|deadline| self.deadlines.insert((deadline, name.to_owned())))
+        {
+            self.name_bytes += name.len();
+        }
+        Sequence::check_size(self.json_bytes)
     }
 }

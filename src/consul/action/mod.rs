@@ -15,7 +15,7 @@ use kvorum_state::consul::{Keys, Registry};
 use kvorum_state::store::{Item, needed_items};
 pub(crate) use listing::{Listing, entry};
 pub(crate) use rendering::{Budget, Stage};
-pub use rendering::{Rendering, Slice};
+pub use rendering::{Rendering, SLICE_BYTES, Slice};
 
 use crate::request::Request;
 use crate::response::{Checked, Response};
@@ -181,6 +181,16 @@ impl Read {
     #[must_use]
     pub fn lists_keys(&self) -> bool {
         self.needs.iter().any(|need| matches!(need, Need::Tree(_) | Need::Listing(_)))
+    }
+
+    /// Returns the prefixes that it lists for a user. Nothing else in a response depends on the
+    /// user.
+    #[must_use]
+    pub fn listed_parts<'a>(&'a self, rules: Option<&'a User>) -> Vec<&'a str> {
+        match &self.needs[..] {
+            [Need::Listing(prefix)] => listable_parts(prefix, rules),
+            _ => Vec::new(),
+        }
     }
 
     /// Calls `each` for the items whose values it needs to begin.

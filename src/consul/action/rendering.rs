@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{self, Poll, Waker};
 
 use kvorum_state::store::tier::Waiter;
@@ -14,7 +15,7 @@ use super::{Context, Listing, Read};
 use crate::response::{Checked, Response};
 
 /// The work of one slice, in bytes of JSON. It takes less than a millisecond.
-pub(crate) const SLICE_BYTES: usize = 256 << 10;
+pub const SLICE_BYTES: usize = 256 << 10;
 
 /// The work for an element beyond its bytes, even if the response omits it.
 pub(crate) const ELEMENT_BYTES: usize = 1 << 10;
@@ -35,7 +36,7 @@ pub(crate) enum Stage {
     New,
     Listing(Box<Listing>),
     /// A coroutine that owns its data. It only awaits its [`Budget`], so it needs no runtime.
-    Encoding(Pin<Box<dyn Future<Output = Checked>>>),
+    Encoding(Rc<Budget>, Pin<Box<dyn Future<Output = Checked>>>),
     Done(Response),
 }
 
@@ -50,7 +51,7 @@ impl Rendering {
     /// Whether later entries no longer affect the response.
     #[must_use]
     pub fn has_version(&self) -> bool {
-        matches!(self.stage, Stage::Encoding(_))
+        matches!(self.stage, Stage::Encoding(..))
     }
 
     /// Returns its approximate memory.
@@ -74,17 +75,18 @@ impl Rendering {
                 Stage::New => return Slice::Fetching,
                 Stage::Listing(listing) => {
                     let result = listing.advance(context, waiter);
-                    self.bytes = listing.bytes;
+                    self.bytes = listing.bytes();
                     match result {
                         Ok(Some(slice)) => return slice,
                         result => result.map(|_| listing.encode()),
                     }
                 }
-                Stage::Encoding(encoding) => {
+                Stage::Encoding(budget, encoding) => {
                     match encoding.as_mut().poll(&mut task::Context::from_waker(Waker::noop())) {
                         Poll::Ready(result) => result.map(Stage::Done),
                         Poll::Pending => {
-                            self.bytes += SLICE_BYTES;
+                            // A listing frees its elements while it encodes them.
+                            self.bytes = self.bytes.max(SLICE_BYTES + budget.total_bytes.get());
                             return Slice::Partial;
                         }
                     }
@@ -99,19 +101,25 @@ impl Rendering {
     }
 }
 
-/// The work that a coroutine has done in this slice.
+/// The work that a coroutine has done.
 #[derive(Default)]
-pub(crate) struct Budget(Cell<usize>);
+pub(crate) struct Budget {
+    /// The work of this slice.
+    spent: Cell<usize>,
+    /// The size of all elements.
+    total_bytes: Cell<usize>,
+}
 
 impl Budget {
     /// Counts an element of this size, and ends the slice if it is full.
     pub async fn spend(&self, bytes: usize) {
-        self.0.update(|spent| spent + ELEMENT_BYTES + bytes);
+        self.total_bytes.update(|total| total + bytes);
+        self.spent.update(|spent| spent + ELEMENT_BYTES + bytes);
         poll_fn(|_| {
-            if self.0.get() < SLICE_BYTES {
+            if self.spent.get() < SLICE_BYTES {
                 return Poll::Ready(());
             }
-            self.0.set(0);
+            self.spent.set(0);
             Poll::Pending
         })
         .await;

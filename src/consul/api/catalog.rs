@@ -24,7 +24,7 @@ pub struct Query {
     node_labels: Vec<String>,
     datacenter: String,
     caller: IpAddr,
-    budget: Budget,
+    budget: Rc<Budget>,
 }
 
 fn invalid_filter(cause: String) -> Response {
@@ -54,9 +54,9 @@ pub fn query(
             node_labels: context.request.all("node-meta").map(String::from).collect(),
             datacenter: context.settings.datacenter.clone(),
             caller: context.caller,
-            budget: Budget::default(),
+            budget: Rc::default(),
         };
-        Ok(Stage::Encoding(Box::pin(async move { run(&query).await })))
+        Ok(Stage::Encoding(Rc::clone(&query.budget), Box::pin(async move { run(&query).await })))
     })
 }
 

@@ -124,6 +124,11 @@ impl BufferTotals {
         self.sizes.bytes
     }
 
+    /// Returns the total unread output.
+    pub fn unread_bytes(&self) -> usize {
+        self.sizes.unread_bytes
+    }
+
     /// Whether total unread output exceeds its limit. All clients must then read before being
     /// served, and stalled ones are evicted.
     #[inline]

@@ -51,7 +51,8 @@ impl Connection {
 
     /// Whether it has output for which the client has not opened its HTTP/2 window.
     pub fn is_flow_controlled(&self) -> bool {
-        self.frontend.service().is_some_and(|it| it.borrow().held_bytes(self.id()).1 > 0)
+        let service = self.frontend.service().map(|it| it.borrow());
+        service.is_some_and(|it| it.offers_http_2() && it.held_bytes(self.id()).1 > 0)
     }
 
     /// Whether the connection is abandoned, and its unread replies are dropped.

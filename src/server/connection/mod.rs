@@ -331,6 +331,9 @@ impl Connection {
         let mut served = self.frontend.serve(&mut self.client, turn, input, out);
         served.consumed += skipped;
         self.usage.sent += out.sent_bytes();
+        if let Some(service) = self.frontend.service() {
+            self.outbox.push_pieces(service.borrow_mut().take_pieces());
+        }
         served
     }
 

@@ -7,6 +7,7 @@ use std::sync::mpsc::Sender;
 use std::sync::{LazyLock, mpsc};
 use std::thread;
 
+use bytes::Bytes;
 use kvorum_protocol::resp::{SharedLongReply, Version};
 use kvorum_state::zero_copy::Lent;
 use mio::net::TcpStream;
@@ -40,12 +41,15 @@ enum Part {
     Own(Vec<u8>),
     Shared(Frames),
     Long(UnsentReply),
+    /// A piece of a service's response, which other outboxes may share.
+    Piece(Bytes),
 }
 
 impl Part {
     fn with<R>(&self, read: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Part::Own(bytes) => read(bytes),
+            Part::Piece(bytes) => read(bytes),
             Part::Shared(frames) => read(&frames.bytes()),
             Part::Long(_) => unreachable!("a long reply is encoded before it is sent"),
         }
@@ -139,11 +143,20 @@ impl Outbox {
 
     /// Appends a reply that is encoded while it is sent.
     pub fn push_long(&mut self, reply: UnsentReply) {
+        self.push(Part::Long(reply));
+    }
+
+    /// Appends output without copying it. It counts for this outbox like a copy.
+    pub fn push_pieces(&mut self, pieces: Vec<Bytes>) {
+        pieces.into_iter().for_each(|piece| self.push(Part::Piece(piece)));
+    }
+
+    fn push(&mut self, part: Part) {
         if !self.bytes.is_empty() {
             self.seal_buffer();
         }
-        self.full_bytes += LONG_REPLY_BYTES;
-        self.full.push_back(Part::Long(reply));
+        self.full_bytes += part.len();
+        self.full.push_back(part);
     }
 
     /// Encodes the next part of a long reply at the front.
@@ -199,6 +212,7 @@ impl Outbox {
     pub fn abandon(&mut self) {
         match self.full.pop_front() {
             Some(Part::Own(first)) => self.bytes = first,
+            Some(Part::Piece(first)) => self.bytes = first.into(),
             Some(Part::Shared(first)) => self.bytes = first.bytes().to_vec(),
             Some(Part::Long(_)) => self.bytes.clear(),
             None => {}

@@ -49,6 +49,13 @@ impl<'a> Host<'a> {
         &self.turn.server.users
     }
 
+    /// Returns the unread and the [held](super::Service::held_bytes) output of all clients, and its
+    /// limit.
+    pub fn output_memory(&self) -> (usize, usize) {
+        let buffers = &self.turn.server.buffers;
+        (buffers.unread_bytes(), buffers.output_max)
+    }
+
     pub fn cluster_id(&self) -> ClusterId {
         self.turn.group.cluster_id
     }

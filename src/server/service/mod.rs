@@ -11,6 +11,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::{ErrorCode, Response};
 
@@ -45,6 +46,12 @@ pub trait Service {
         _out: &mut Vec<u8>,
     ) -> Served {
         Served { consumed: 0, pause: Pause::Abort }
+    }
+
+    /// Returns the output that follows `out` of the last [`serve`](Service::serve). It is sent
+    /// without a copy.
+    fn take_pieces(&mut self) -> Vec<Bytes> {
+        Vec::new()
     }
 
     /// Encodes the error for a connection that is rejected before its first request, whose `first`

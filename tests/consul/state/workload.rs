@@ -277,7 +277,7 @@ pub fn read_slice(
     let Slice::Last(response) = rendering.advance(&read, &context, Waiter::Connection(0)) else {
         return None;
     };
-    Some((read.subject.unwrap(), String::from_utf8(response.body).unwrap()))
+    Some((read.subject.unwrap(), String::from_utf8(response.body()).unwrap()))
 }
 
 /// Replaces a state with its own snapshot, under another hash secret.

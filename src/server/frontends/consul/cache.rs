@@ -5,7 +5,7 @@ use foldhash::HashMap;
 use kvorum_consul::Response;
 use kvorum_protocol::LogIndex;
 
-/// A cache of this size is emptied before it grows.
+/// A cache of this size is emptied before it grows, and when no request waits for it.
 const BYTES_SOFT: usize = 32 << 20;
 
 /// The last response for each [variant](kvorum_consul::Route::variant), with its applied index.
@@ -31,15 +31,20 @@ impl Cache {
     }
 
     pub fn insert(&mut self, variant: String, response: Option<(LogIndex, Response)>) {
-        if self.bytes >= BYTES_SOFT {
-            self.clear();
-        }
+        self.trim();
         let variant_bytes = variant.len();
         let bytes = |it: &Option<(_, Response)>| {
-            variant_bytes + it.as_ref().map_or(0, |it| it.1.body.len())
+            variant_bytes + it.as_ref().map_or(0, |it| it.1.body_len())
         };
         self.bytes += bytes(&response);
         self.bytes -= self.responses.insert(variant, response).as_ref().map_or(0, bytes);
+    }
+
+    /// Empties the cache if it is full.
+    pub fn trim(&mut self) {
+        if self.bytes >= BYTES_SOFT {
+            self.clear();
+        }
     }
 
     pub fn clear(&mut self) {

@@ -62,19 +62,23 @@ fn skip(mut body: Body, input: &mut &[u8]) -> bool {
     body.decode(input, |_| {}).is_ok() && body.is_complete()
 }
 
-/// Sends a response. Returns the pause if the connection closes after it.
+/// Sends a response. Returns the pause if no other response can follow at once.
 fn respond(
     shared: &mut Shared,
     route: Option<&Route>,
-    response: &Response,
+    response: Response,
     keeps_alive: bool,
     out: &mut Vec<u8>,
 ) -> Result<(), Pause> {
     let (method, path) = route.map_or(("", ""), |route| (route.method, route.path));
     *shared.responses.entry((method, path, response.status)).or_default() += 1;
     let keeps_alive = keeps_alive && !shared.is_draining;
-    response.encode(keeps_alive, out);
-    if keeps_alive { Ok(()) } else { Err(Pause::Close) }
+    shared.pieces = response.encode(keeps_alive, out);
+    match keeps_alive {
+        true if shared.pieces.is_empty() => Ok(()),
+        true => Err(Pause::Output),
+        false => Err(Pause::Close),
+    }
 }
 
 impl Connection {
@@ -90,9 +94,11 @@ impl Connection {
         }
     }
 
-    /// Returns the memory of the current request's body.
-    pub fn held_bytes(&self) -> usize {
-        self.current.as_ref().map_or(0, |it| it.request.body.capacity())
+    /// Returns the memory of the current request's body, and of its incomplete response.
+    pub fn held_bytes(&self) -> (usize, usize) {
+        self.current.as_ref().map_or((0, 0), |it| {
+            (it.request.body.capacity(), it.exchange.as_ref().map_or(0, Exchange::held_bytes))
+        })
     }
 
     pub fn on_reply(&mut self, reply: Reply) {
@@ -141,7 +147,7 @@ impl Connection {
         if request.has("pretty") {
             response.indent();
         }
-        respond(shared, Some(route), &response, keeps_alive && skip(body, input), out)
+        respond(shared, Some(route), response, keeps_alive && skip(body, input), out)
     }
 
     fn begin(
@@ -157,7 +163,7 @@ impl Connection {
             Ok(Some(parsed)) => parsed,
             Ok(None) if shared.is_draining && input.is_empty() => return Err(Pause::Close),
             Ok(None) => return Err(Pause::NeedMore { at_least: input.len() + 1 }),
-            Err(refused) => return respond(shared, None, &malformed(refused), false, out),
+            Err(refused) => return respond(shared, None, malformed(refused), false, out),
         };
         *input = &input[length..];
         host.count_request();
@@ -170,7 +176,7 @@ impl Connection {
             Err(response) => {
                 // The client of a HEAD would take the body for the next response.
                 let keeps_alive = head.keeps_alive && head.method != "HEAD" && skip(body, input);
-                return respond(shared, None, &response, keeps_alive, out);
+                return respond(shared, None, response, keeps_alive, out);
             }
         };
         let awaits_users =

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvorum_commands::AuditClass;
 use kvorum_commands::acl::{Denial, Reason};
 use kvorum_consul::{Action, Context, Read, Request, Response, Route, Settings, Waits, Write};
@@ -28,6 +29,8 @@ pub struct Shared {
     pub waits: Waits,
     pub cache: Cache,
     pub schedule: Schedule,
+    /// The long body for the connection that is being served.
+    pub pieces: Vec<Bytes>,
     /// The number of blocking queries that wait.
     pub blocked: usize,
     /// The number of responses, by method, route and status.
@@ -244,6 +247,11 @@ impl Exchange {
         )
     }
 
+    /// Returns the memory of its incomplete response.
+    pub fn held_bytes(&self) -> usize {
+        self.progress.render.as_ref().map_or(0, Render::bytes)
+    }
+
     pub fn on_reply(&mut self, reply: Reply) {
         self.progress.submission = Submission::Answered(reply);
     }
@@ -254,7 +262,11 @@ impl Exchange {
         if !self.is_submitted() && std::mem::replace(&mut self.generation, generation) != generation
         {
             scope.authorize(&self.action)?;
-            self.progress.end_render(scope.shared);
+            if let (Action::Read(read), Some(render)) = (&self.action, &self.progress.render)
+                && render.is_outdated(scope, read)
+            {
+                self.progress.end_render(scope.shared);
+            }
         }
         let progress = &mut self.progress;
         match (&self.action, &progress.submission) {

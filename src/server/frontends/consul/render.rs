@@ -24,6 +24,9 @@ pub struct Render {
     index: u64,
     /// The cache key of a blocking query.
     variant: Option<String>,
+    /// The prefixes that its user may list.
+    parts: Vec<String>,
+
     /// Its place in the schedule.
     ticket: Option<u64>,
 }
@@ -36,7 +39,21 @@ impl Render {
             |it: &&Subject| matches!(it, Subject::Topic(_)) || node.machine().has_reported_expiry();
         let subject = read.blocking.and(read.subject.as_ref()).filter(is_followed);
         let variant = subject.and_then(|_| scope.route.variant(&scope.context()));
-        Render { version_min: node.applied(), variant, ..Render::default() }
+        let parts =
+            read.listed_parts(scope.context().rules).into_iter().map(String::from).collect();
+        Render { version_min: node.applied(), variant, parts, ..Render::default() }
+    }
+
+    /// Whether it must start again after a change of the users.
+    pub fn is_outdated(&self, scope: &Scope<'_, '_, '_>, read: &Read) -> bool {
+        let context = scope.context();
+        self.parts != read.listed_parts(context.rules)
+            || self.variant.is_some() && self.variant != scope.route.variant(&context)
+    }
+
+    /// Returns its approximate memory.
+    pub fn bytes(&self) -> usize {
+        self.rendering.bytes()
     }
 
     /// Returns the response, or `None` until the connection is woken.
@@ -74,12 +91,12 @@ impl Render {
             let index = read.subject.as_ref().map(|it| waits.index(node.state(), it, None));
             (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
         }
-        let (is_first, waiter) =
-            (self.rendering.bytes() == 0, Waiter::Connection(scope.client.id()));
+        let (is_first, waiter) = (self.bytes() == 0, Waiter::Connection(scope.client.id()));
+        let (_, limit) = scope.host.output_memory();
         match self.rendering.advance(read, &scope.context(), waiter) {
             Slice::Last(response) => {
                 let response = response.with_index(self.index);
-                let is_long = self.ticket.is_some() || response.body.len() >= CACHED_BYTES_MIN;
+                let is_long = self.ticket.is_some() || response.body_len() >= CACHED_BYTES_MIN;
                 if let Some(variant) = self.variant.take()
                     && is_long
                     && response.status < 500
@@ -87,6 +104,13 @@ impl Render {
                     scope.shared.cache.insert(variant, Some((self.version, response.clone())));
                 }
                 return Some(response);
+            }
+            Slice::Partial if self.bytes() > limit => {
+                let cause = format!(
+                    "the response needs more than {limit} bytes of memory; use a longer prefix or \
+                     a filter, or raise --client-output-max"
+                );
+                return Some(Response::text(413, cause));
             }
             Slice::Partial => {
                 if let Some(variant) = &self.variant
@@ -109,7 +133,7 @@ impl Render {
         }
         let add = || schedule.add(scope.client.id(), self.variant.clone());
         let ticket = *self.ticket.get_or_insert_with(add);
-        schedule.wait(ticket, self.rendering.bytes());
+        schedule.wait(ticket, self.bytes());
     }
 
     /// Removes a complete or canceled response from the schedule.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use foldhash::HashMap;
 use kvorum_consul::{Response, Settings, Waits};
 use kvorum_core::{Instant, Node, Refusal};
@@ -48,6 +49,7 @@ impl Consul {
                 waits,
                 cache: Cache::default(),
                 schedule: Schedule::default(),
+                pieces: Vec::new(),
                 blocked: 0,
                 responses: BTreeMap::new(),
                 agreed_records: None,
@@ -103,6 +105,10 @@ impl Service for Consul {
         Served { consumed: input.len() - rest.len(), pause }
     }
 
+    fn take_pieces(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.shared.pieces)
+    }
+
     fn rejection(&self, _first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
         let mut out = Vec::new();
         Response::text(if code == ErrorCode::Busy { 429 } else { 400 }, reason)
@@ -111,7 +117,7 @@ impl Service for Consul {
     }
 
     fn held_bytes(&self, connection: u64) -> (usize, usize) {
-        (self.connections.get(&connection).map_or(0, Connection::held_bytes), 0)
+        self.connections.get(&connection).map_or((0, 0), Connection::held_bytes)
     }
 
     fn close(&mut self, id: u64) {
@@ -149,7 +155,11 @@ impl Service for Consul {
         if host.node().machine().is_readable() {
             self.status_log.follow(host.node(), now, self.checks.is_running);
         }
-        self.shared.schedule.advance(now, &self.shared.cache, &mut self.woken);
+        let Shared { schedule, cache, .. } = &mut self.shared;
+        schedule.advance(now, host.output_memory(), cache, &mut self.woken);
+        if schedule.len() == 0 {
+            cache.trim();
+        }
         self.shared.queue.submit_barrier(host);
         self.deliver();
         self.on_applied(host.node());
@@ -171,10 +181,11 @@ impl Service for Consul {
     }
 
     fn deadline(&self) -> Instant {
-        if self.is_searching || !self.woken.is_empty() || self.shared.schedule.has_work() {
+        if self.is_searching || !self.woken.is_empty() {
             return Instant::default();
         }
-        self.timers.first().map_or(Instant::NEVER, |(timer, _)| *timer).min(self.checks.deadline())
+        let timer = self.timers.first().map_or(Instant::NEVER, |(timer, _)| *timer);
+        timer.min(self.checks.deadline()).min(self.shared.schedule.deadline())
     }
 
     fn drain(&mut self) {
