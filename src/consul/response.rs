@@ -81,7 +81,10 @@ impl Response {
     /// Returns the length of the body.
     #[must_use]
     pub fn body_len(&self) -> usize {
-        self.body.len() + self.pieces.iter().map(Bytes::len).sum::<usize>()
+        match &self.pieces[..] {
+            [] => self.body.len(),
+            [full @ .., last] => full.len() * Sequence::PIECE_BYTES + last.len(),
+        }
     }
 
     /// Returns a copy of the body.

@@ -59,12 +59,16 @@ impl Ring {
     /// Starts the thread, which passes its results to `deliver`.
     pub fn start(deliver: impl Fn(Results) + Send + 'static) -> io::Result<Ring> {
         let ring = IoUring::builder().setup_coop_taskrun().build(ENTRIES.into())?;
+        // A seccomp filter may deny only this call.
+        ring.submit()?;
         let ((fetches, queued), (woken, wake)) = (mpsc::channel(), io::pipe()?);
         fcntl_setfl(&wake, OFlags::NONBLOCK)?;
         thread::Builder::new().name("kvorum-ring".into()).spawn(move || {
             let mut reads = Reads { ring, pending: Slab::new() };
             if let Err(error) = reads.run(&queued, &woken, &deliver) {
-                log::warn!("cannot use io_uring: {error}; threads read the cold values");
+                log::warn!(
+                    "io_uring has failed: {error}; threads read the cold values from now on"
+                );
                 let rest = reads.abandon().into_iter().chain(queued);
                 rest.for_each(|fetch| deliver(vec![(fetch, None)]));
             }

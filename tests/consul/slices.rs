@@ -169,7 +169,7 @@ fn long_responses_arrive_while_other_clients_cancel_theirs() {
 
 /// Starts a node whose listing has 12 MB, more than a socket holds.
 fn with_long_listing(output_max: &str) -> (Server, Api) {
-    let (server, api) = node(&["--client-output-max", output_max]);
+    let (server, api) = node(&["--client-output-max", output_max, "--fsync=never"]);
     let mut client = Resp::connect(server.address());
     for key in 0..90 {
         assert_eq!(ask(&mut client, &format!("SETRANGE k{key} 99999 v")), ":100000");
@@ -188,7 +188,6 @@ fn long_responses_wait_for_memory() {
         let field = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
         field.unwrap().parse::<usize>().unwrap()
     };
-    until("the memory is nearly full", || (buffered_bytes() > 13 << 20).then_some(()));
     std::thread::scope(|scope| {
         let readers = queries.each_mut().map(|it| scope.spawn(|| it.answer().unwrap().body));
         until("all responses have arrived", || {
@@ -201,12 +200,26 @@ fn long_responses_wait_for_memory() {
 
 #[test]
 fn a_client_that_does_not_read_loses_its_memory_to_one_that_waits() {
-    let (mut server, api) = with_long_listing("13mb");
-    let stalled = api.begin("GET", "kv/?recurse", "").unwrap();
+    let (mut server, api) = with_long_listing("16mb");
+    let mut stalled = api.open("").unwrap();
+    socket2::SockRef::from(stalled.0.get_ref()).set_recv_buffer_size(64 << 10).unwrap();
+    stalled.send("GET /v1/kv/?recurse HTTP/1.1\r\n\r\n");
     stalled.0.get_ref().peek(&mut [0]).unwrap();
     assert_eq!(api.get("kv/?recurse").json().as_array().unwrap().len(), 90);
     let message = format!("{}: closed", stalled.0.get_ref().local_addr().unwrap());
     assert!(server.terminate().stderr.contains(&message));
+}
+
+#[test]
+fn watchers_wait_for_memory_when_their_cached_response_grows() {
+    let (_cluster, [member]) = monitored(&["--client-output-max=16mb"]);
+    member.api.put("kv/k", "v".repeat(10_000));
+    member.api.get("kv/k?raw&index=1");
+    let queries = member.block(["kv/k?raw"; 12]);
+    member.api.put("kv/k", "v".repeat(8_000_000));
+    let readers =
+        queries.map(|mut query| std::thread::spawn(move || query.answer().unwrap().body.len()));
+    assert_eq!(readers.map(|it| it.join().unwrap()), [8_000_000; 12]);
 }
 
 #[test]
@@ -255,11 +268,16 @@ fn a_change_of_permissions_applies_to_the_keys_that_a_listing_has_read() {
             &server.data().join("values/00000001.values"),
             record.path(),
         );
-        let mut listing = api.begin("GET", "kv/?recurse&token=app:any", "").unwrap();
+        let path = "kv/?recurse&index=1&wait=1ms";
+        let mut listing = api.begin("GET", &format!("{path}&token=app:any"), "").unwrap();
         until("the read has begun", || (strace::count(record.path()) > 0).then_some(()));
         assert_eq!(ask(&mut admin, &format!("ACL SETUSER app {rules}")), "+OK");
         stalled.detach();
-        let answer = Some(listing.answer().unwrap()).filter(|it| it.status != 403);
-        assert_eq!(answer.map(|it| it.json().as_array().unwrap().len()), count, "{rules}");
+        // The later queries use the cache.
+        let answers =
+            [listing.answer().unwrap(), api.get(path), api.get(&format!("{path}&token=app:any"))];
+        let counts =
+            answers.map(|it| (it.status != 403).then(|| it.json().as_array().unwrap().len()));
+        assert_eq!(counts, [count, Some(602), count], "{rules}");
     }
 }

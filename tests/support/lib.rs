@@ -94,7 +94,7 @@ pub fn skipped(what: &str, reason: &str) {
 
 /// Returns whether a probe for a required feature has succeeded. If not, reports the calling test
 /// as skipped.
-fn is_allowed(attempt: Result<(), String>) -> bool {
+pub fn is_allowed(attempt: Result<(), String>) -> bool {
     let Err(reason) = attempt else { return true };
     skipped(std::thread::current().name().unwrap_or("a test"), &reason);
     false

@@ -3,20 +3,20 @@
 //! A slice first updates the elements that have changed. Only if it has updated all of them does it
 //! add further keys. The elements then match the current state up to the cursor.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::ops::ControlFlow::{Break, Continue};
 use std::rc::Rc;
-use std::{iter, mem};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_protocol::LogIndex;
 use kvorum_state::consul::{Facts, Keys};
 use kvorum_state::history::Step;
 use kvorum_state::store::Item;
 use kvorum_state::store::tier::Waiter;
 use serde::Serialize;
 
+use super::elements::Elements;
 use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
 use super::{Context, listable_parts};
 use crate::response::{Checked, Response, Sequence, to_json};
@@ -24,9 +24,6 @@ use crate::waits::key_change;
 
 /// The work for a change in the history, in the unit of [`SLICE_BYTES`].
 const CHANGE_BYTES: usize = 128;
-
-/// The memory of a name in a tree, beyond its bytes.
-const NAME_BYTES: usize = 96;
 
 /// The JSON of a key.
 #[derive(Serialize)]
@@ -72,15 +69,7 @@ pub struct Listing {
     version: LogIndex,
     /// The keys up to this one have been read.
     cursor: Option<Vec<u8>>,
-    /// The JSON of each key or directory, and the total size.
-    elements: BTreeMap<String, Box<[u8]>>,
-    json_bytes: usize,
-    /// The elements that must be read again.
-    changed: BTreeSet<String>,
-    /// The elements with a TTL. An expired key is hidden before the history shows its removal.
-    deadlines: BTreeSet<(LogTimeMs, String)>,
-    /// The size of the names in these three trees.
-    name_bytes: usize,
+    pub(super) elements: Elements,
 }
 
 impl Listing {
@@ -98,18 +87,12 @@ impl Listing {
             backlog: None,
             version: state.store.applied(),
             cursor: None,
-            elements: BTreeMap::new(),
-            json_bytes: 0,
-            changed: BTreeSet::new(),
-            deadlines: BTreeSet::new(),
-            name_bytes: 0,
+            elements: Elements::default(),
         }
     }
 
-    /// Returns its approximate memory.
-    pub fn bytes(&self) -> usize {
-        let names = self.elements.len() + self.changed.len() + self.deadlines.len();
-        self.json_bytes + self.name_bytes + names * NAME_BYTES
+    pub fn reset_slices(&mut self) {
+        (self.slice_bytes, self.update_bytes, self.backlog) = (SLICE_BYTES, SLICE_BYTES, None);
     }
 
     /// Does one slice. Returns `None` if the elements are complete.
@@ -122,24 +105,22 @@ impl Listing {
                 ..Listing::new(context)
             };
         }
-        if !self.follow_expiry(store.time()) {
+        if (0..self.update_bytes / CHANGE_BYTES).all(|_| self.elements.expire_one(store.time())) {
             return Ok(Some(Slice::Partial));
         }
         let (lag, mut found) = (store.applied().0 - self.version.0, Vec::new());
         let updated = if lag == 0 { self.find_changed(keys, &mut found) } else { 0 };
-        let is_current = lag == 0 && updated == self.changed.len();
+        let is_current = lag == 0 && updated == self.elements.changed().len();
         let cursor = if is_current { self.scan(keys, &mut found) } else { self.cursor.clone() };
         if !self.only_names && !store.fetch(waiter, &|each| found.iter().for_each(|it| each(it.1)))
         {
             return Ok(Some(Slice::Fetching));
         }
-        for name in iter::from_fn(|| self.changed.pop_first()).take(updated) {
-            self.name_bytes -= name.len();
-        }
+        self.elements.remove_changed(updated);
         found.into_iter().try_for_each(|(name, item)| self.insert(keys, name, item))?;
         self.cursor = cursor;
 
-        let backlog = (!is_current).then_some((lag, self.changed.len()));
+        let backlog = (!is_current).then_some((lag, self.elements.changed().len()));
         let former = mem::replace(&mut self.backlog, backlog);
         if backlog.zip(former).is_some_and(|(backlog, former)| backlog >= former) {
             self.update_bytes = self.update_bytes.saturating_mul(2);
@@ -149,15 +130,15 @@ impl Listing {
 
     /// Moves the complete elements to the next stage.
     pub fn encode(&mut self) -> Stage {
-        if self.elements.is_empty() && !(self.only_names && self.prefix_len == 0) {
+        if self.elements.json_bytes() == 0 && !(self.only_names && self.prefix_len == 0) {
             return Stage::Done(Response::text(404, ""));
         }
-        let (elements, mut array) = (mem::take(&mut self.elements), Sequence::new("["));
+        let (mut elements, mut array) = (mem::take(&mut self.elements), Sequence::new("["));
         let budget = Rc::<Budget>::default();
         Stage::Encoding(
             Rc::clone(&budget),
             Box::pin(async move {
-                for json in elements.into_values() {
+                while let Some(json) = elements.pop() {
                     array.push(&json)?;
                     budget.spend(json.len()).await;
                 }
@@ -204,30 +185,6 @@ impl Listing {
         ELEMENT_BYTES + item.key().len() + if self.only_names { 0 } else { item.value_len() }
     }
 
-    /// Removes an element until a slice reads it again.
-    fn invalidate(&mut self, name: &str) {
-        if let Some(json) = self.elements.remove(name) {
-            self.json_bytes -= json.len();
-            self.name_bytes -= name.len();
-        }
-        if self.changed.insert(name.to_owned()) {
-            self.name_bytes += name.len();
-        }
-    }
-
-    /// Invalidates expired elements. Returns false if some remain.
-    fn follow_expiry(&mut self, now: LogTimeMs) -> bool {
-        for _ in 0..self.update_bytes / CHANGE_BYTES {
-            if self.deadlines.first().is_none_or(|(deadline, _)| *deadline > now) {
-                return true;
-            }
-            let (_, name) = self.deadlines.pop_first().expect("it has expired");
-            self.name_bytes -= name.len();
-            self.invalidate(&name);
-        }
-        false
-    }
-
     /// Invalidates the elements that the next entries have changed. Returns `None` if any may have
     /// changed.
     fn follow_history(&mut self, &Context { state, settings, .. }: &Context<'_>) -> Option<()> {
@@ -243,7 +200,7 @@ impl Listing {
                 changes += 1;
                 match key_change(notification, settings.database, applied) {
                     Some((_, Some(key))) => {
-                        self.name_of(key).into_iter().for_each(|it| self.invalidate(it))
+                        self.name_of(key).into_iter().for_each(|it| self.elements.invalidate(it))
                     }
                     Some((_, None)) => is_replaced = true,
                     None => {}
@@ -269,13 +226,13 @@ impl Listing {
     /// Looks up the first changed elements, and returns their number.
     fn find_changed<'s>(&self, keys: Keys<'s>, found: &mut Vec<(&'s str, &'s Item)>) -> usize {
         let mut spent = 0;
-        let last = self.changed.iter().position(|name| {
+        let last = self.elements.changed().iter().position(|name| {
             let element = self.find(keys, name);
             found.extend(element);
             spent += element.map_or(ELEMENT_BYTES, |(_, item)| self.work(item));
             spent >= self.update_bytes
         });
-        last.map_or(self.changed.len(), |last| last + 1)
+        last.map_or(self.elements.changed().len(), |last| last + 1)
     }
 
     /// Looks up an element.
@@ -297,16 +254,7 @@ impl Listing {
             true => to_json(name),
             false => to_json(entry(name, item.value(), &keys.facts(item))),
         };
-        self.json_bytes += json.len();
-        self.name_bytes += name.len();
-        // The copy has no spare capacity.
-        self.elements.insert(name.to_owned(), json[..].into());
-        if item
-            .deadline()
-            .is_some_and(|deadline| self.deadlines.insert((deadline, name.to_owned())))
-        {
-            self.name_bytes += name.len();
-        }
-        Sequence::check_size(self.json_bytes)
+        self.elements.insert(name, &json, item.deadline());
+        Sequence::check_size(self.elements.json_bytes())
     }
 }

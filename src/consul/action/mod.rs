@@ -1,5 +1,6 @@
 //! The interface between the routes and the server, which executes their reads and writes.
 
+mod elements;
 mod listing;
 mod rendering;
 

@@ -60,6 +60,14 @@ impl Rendering {
         self.bytes
     }
 
+    /// Restores the size of its slices. They grow when changes outrun them, for which a wait for
+    /// memory is no evidence.
+    pub fn reset_slices(&mut self) {
+        if let Stage::Listing(listing) = &mut self.stage {
+            listing.reset_slices();
+        }
+    }
+
     /// Does one slice of the work.
     pub fn advance(&mut self, read: &Read, context: &Context<'_>, waiter: Waiter) -> Slice {
         loop {
@@ -75,7 +83,7 @@ impl Rendering {
                 Stage::New => return Slice::Fetching,
                 Stage::Listing(listing) => {
                     let result = listing.advance(context, waiter);
-                    self.bytes = listing.bytes();
+                    self.bytes = listing.elements.bytes();
                     match result {
                         Ok(Some(slice)) => return slice,
                         result => result.map(|_| listing.encode()),

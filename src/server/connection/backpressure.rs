@@ -28,7 +28,7 @@ impl Connection {
 
     /// Runs a periodic stall check. Returns `None` if none is needed. Returns true if the
     /// connection must be served again: it has just stalled, or buffer space may be available.
-    pub fn check_stall(&mut self) -> Option<bool> {
+    pub fn check_stall(&mut self, now: Instant) -> Option<bool> {
         if std::mem::take(&mut self.awaits_capacity) {
             return Some(true);
         }
@@ -36,6 +36,7 @@ impl Connection {
             return None;
         }
         self.stall_checks += 1;
+        self.stall_checked_at = now;
         Some(self.stall_checks == STALL_CHECKS_MAX)
     }
 
@@ -47,6 +48,11 @@ impl Connection {
     /// Whether the client has stalled with unread replies.
     pub fn is_stalled(&self) -> bool {
         self.stall_checks == STALL_CHECKS_MAX && self.unsent_bytes() > 0
+    }
+
+    /// Returns when the client has stalled, if it is stalled now.
+    pub fn stalled_since(&self) -> Option<Instant> {
+        self.is_stalled().then_some(self.stall_checked_at)
     }
 
     /// Whether it has output for which the client has not opened its HTTP/2 window.

@@ -113,6 +113,8 @@ pub struct Connection {
     unfinished_since: Option<Instant>,
     /// The number of stall checks since the client last made progress.
     stall_checks: u8,
+    /// The time of the last of these checks.
+    stall_checked_at: Instant,
     /// It is paused because a total output limit or a memory quota is exceeded.
     awaits_capacity: bool,
     /// Whether it is in the ready queue of [`Connections`].
@@ -157,6 +159,7 @@ impl Connection {
             close_state: CloseState::Open,
             unfinished_since: None,
             stall_checks: 0,
+            stall_checked_at: Instant::default(),
             awaits_capacity: false,
             is_ready: false,
             is_dirty: false,

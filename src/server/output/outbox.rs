@@ -35,7 +35,8 @@ const GATHERED_BYTES: usize = 16 << 10;
 /// The size that the rest of a long reply counts as. It pauses the connection's requests.
 const LONG_REPLY_BYTES: usize = 2 * OUTBOX_BYTES_SOFT;
 
-/// Whole replies or messages that wait in an outbox; never empty.
+/// Output that waits in an outbox; never empty. Except in a `Piece`, replies and messages are
+/// whole.
 #[derive(Debug)]
 enum Part {
     Own(Vec<u8>),

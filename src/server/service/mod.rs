@@ -65,6 +65,12 @@ pub trait Service {
         (0, 0)
     }
 
+    /// Whether a response waits for memory. The server then evicts clients that have long been
+    /// stalled, until they hold at most an eighth of the limit.
+    fn awaits_output_memory(&self) -> bool {
+        false
+    }
+
     /// Cancels the requests of a connection that is closing. It may be unknown, or closed already.
     fn close(&mut self, _connection: u64) {}
 

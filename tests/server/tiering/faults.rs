@@ -141,7 +141,11 @@ fn threads_take_over_when_io_uring_fails() {
             assert_eq!(ask(&mut connect(&server), read), "$5 value");
         }
         failing.detach();
-        assert_eq!(server.terminate().stderr.matches("cannot use io_uring").count(), 1);
+        let log = server.terminate().stderr;
+        let denial = log.lines().find(|line| line.contains("cannot use io_uring"));
+        if crate::support::is_allowed(denial.map_or(Ok(()), |line| Err(line.to_owned()))) {
+            assert_eq!(log.matches("io_uring has failed").count(), 1, "{log}");
+        }
     }
 }
 

@@ -25,6 +25,10 @@ impl Cache {
         self.responses.get(variant)?.as_ref()
     }
 
+    pub fn body_len(&self, variant: Option<&str>) -> Option<usize> {
+        self.get(variant?).map(|(_, response)| response.body_len())
+    }
+
     /// Whether the variant has had a long response.
     pub fn contains(&self, variant: &str) -> bool {
         self.responses.contains_key(variant)

@@ -4,14 +4,18 @@ use kvorum_consul::{Read, Rendering, Response, Slice, Subject};
 use kvorum_protocol::LogIndex;
 use kvorum_state::store::tier::Waiter;
 
-use super::exchange::Scope;
-use super::schedule::Schedule;
+use super::exchange::{Scope, Shared};
+use super::schedule::{Schedule, Turn, response_bytes_max};
 
 /// A shorter response that needs only one slice is not cached.
 const CACHED_BYTES_MIN: usize = 8 << 10;
 
 /// With more requests in the schedule, a client that has closed its side is taken to be gone.
 const CROWDED_MIN: usize = 8;
+
+const CROWDED: &str = "too many long responses are pending; keep the connection open to wait";
+const TIMED_OUT: &str =
+    "other responses use the memory for this one; try again later, or raise --client-output-max";
 
 /// The response of a read that no longer waits for a change.
 #[derive(Default)]
@@ -26,7 +30,6 @@ pub struct Render {
     variant: Option<String>,
     /// The prefixes that its user may list.
     parts: Vec<String>,
-
     /// Its place in the schedule.
     ticket: Option<u64>,
 }
@@ -58,21 +61,27 @@ impl Render {
 
     /// Returns the response, or `None` until the connection is woken.
     pub fn advance(&mut self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Option<Response> {
-        let shared = &*scope.shared;
-        match self.ticket {
-            Some(_) if scope.client.endpoint.has_hung_up && shared.schedule.len() > CROWDED_MIN => {
-                Some(Response::text(
-                    429,
-                    "too many long responses are pending; keep the connection open to wait",
-                ))
-            }
-            Some(ticket) if shared.schedule.is_waiting(ticket) => None,
-            None if self.variant.as_ref().is_some_and(|it| shared.cache.contains(it)) => {
-                self.await_turn(scope);
-                None
-            }
-            _ => self.copy_cached(scope, read).or_else(|| self.render_slice(scope, read)),
+        let Shared { schedule, cache, .. } = &*scope.shared;
+        let (entry, variant) =
+            (self.ticket.map(|ticket| schedule.get(ticket)), self.variant.as_deref());
+        if entry.is_some_and(|it| it.was_delayed) {
+            self.rendering.reset_slices();
         }
+        let must_wait = match entry.map(|it| it.turn) {
+            Some(_) if scope.client.endpoint.has_hung_up && schedule.len() > CROWDED_MIN => {
+                return Some(Response::text(429, CROWDED));
+            }
+            Some(Turn::TimedOut) => return Some(Response::text(500, TIMED_OUT)),
+            Some(Turn::Waiting) => return None,
+            // Another request may have replaced the cached response since.
+            Some(Turn::Granted { cached, .. }) => cached != cache.body_len(variant),
+            None => variant.is_some_and(|it| cache.contains(it)),
+        };
+        if must_wait {
+            self.await_turn(scope);
+            return None;
+        }
+        self.copy_cached(scope, read).or_else(|| self.render_slice(scope, read))
     }
 
     fn copy_cached(&self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Option<Response> {
@@ -91,38 +100,37 @@ impl Render {
             let index = read.subject.as_ref().map(|it| waits.index(node.state(), it, None));
             (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
         }
-        let (is_first, waiter) = (self.bytes() == 0, Waiter::Connection(scope.client.id()));
-        let (_, limit) = scope.host.output_memory();
-        match self.rendering.advance(read, &scope.context(), waiter) {
-            Slice::Last(response) => {
-                let response = response.with_index(self.index);
-                let is_long = self.ticket.is_some() || response.body_len() >= CACHED_BYTES_MIN;
-                if let Some(variant) = self.variant.take()
-                    && is_long
-                    && response.status < 500
-                {
-                    scope.shared.cache.insert(variant, Some((self.version, response.clone())));
-                }
-                return Some(response);
-            }
-            Slice::Partial if self.bytes() > limit => {
+        let (is_new, waiter) = (self.bytes() == 0, Waiter::Connection(scope.client.id()));
+        let bytes_max = response_bytes_max(scope.host.output_memory().1);
+        let response = match self.rendering.advance(read, &scope.context(), waiter) {
+            Slice::Last(response) => response,
+            Slice::Partial if self.bytes() > bytes_max => {
                 let cause = format!(
-                    "the response needs more than {limit} bytes of memory; use a longer prefix or \
-                     a filter, or raise --client-output-max"
+                    "the response needs more than {bytes_max} bytes of memory; use a longer prefix \
+                     or a filter, or raise --client-output-max"
                 );
-                return Some(Response::text(413, cause));
+                Response::text(413, cause)
             }
             Slice::Partial => {
                 if let Some(variant) = &self.variant
-                    && is_first
+                    && is_new
                 {
                     scope.shared.cache.insert(variant.clone(), None);
                 }
                 self.await_turn(scope);
+                return None;
             }
-            Slice::Fetching => {}
+            Slice::Fetching => return None,
+        };
+        let response = response.with_index(self.index);
+        let is_long = self.ticket.is_some() || response.body_len() >= CACHED_BYTES_MIN;
+        if let Some(variant) = self.variant.take()
+            && is_long
+            && response.status < 500
+        {
+            scope.shared.cache.insert(variant, Some((self.version, response.clone())));
         }
-        None
+        Some(response)
     }
 
     fn await_turn(&mut self, scope: &mut Scope<'_, '_, '_>) {
@@ -131,7 +139,7 @@ impl Render {
             // It holds no memory until its first turn.
             self.rendering = Rendering::default();
         }
-        let add = || schedule.add(scope.client.id(), self.variant.clone());
+        let add = || schedule.add(scope.host.now(), scope.client.id(), self.variant.clone());
         let ticket = *self.ticket.get_or_insert_with(add);
         schedule.wait(ticket, self.bytes());
     }

@@ -1,16 +1,12 @@
 //! Limits the work for long responses in each turn, and their memory.
 //!
 //! The oldest request goes first. So few responses are in memory at a time, and the later clients
-//! of a blocking query find its response in the cache. While it waits, the next one continues.
+//! of a blocking query find its response in the cache. The later requests run only while the first
+//! one waits for the disk or for memory.
 //!
 //! Incomplete responses count toward `--client-output-max`, above which the server disconnects slow
-//! clients. So they wait for memory:
-//! - The *first* response may use all memory but a reserve.
-//! - The others together may use a quarter of the limit, if it is free. Each gets only a share of
-//!   the rest, so a shorter one passes the longer ones.
-//! - If no memory is freed for [`PATIENCE`], the first response exceeds the limit. The server then
-//!   disconnects the clients that do not read.
-//! - A response that takes longer than that for a slice, as on a stalled disk, is not the first.
+//! clients. To stay below it, the first response gets at most six eighths, and the later ones share
+//! one eighth. So the first can always grow once the unread output fits in the last eighth.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,33 +19,44 @@ use super::cache::Cache;
 /// A turn renders one slice, or sends cached responses up to this size.
 const TURN_BYTES: usize = 1 << 20;
 
-/// The reserve is this fraction of the limit, and a share is this fraction of the rest.
-const FRACTION: usize = 8;
+/// A later response may use this fraction of the shared memory that is left, or `TURN_BYTES`. So a
+/// short response passes the long ones.
+const SHARE_DIVISOR: usize = 4;
 
-/// The longest wait for a client or a disk that makes no progress.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// When a slice takes longer, as on a stalled disk, the next request counts as the first.
+const SLICE_MAX: Duration = Duration::from_secs(1);
+
+/// A request of this age no longer waits for memory.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The interval at which the requests that wait for memory are examined.
-const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-struct Entry {
-    connection: u64,
-    variant: Option<String>,
-    bytes: usize,
-    /// The start of its slice; `None` while it waits for its turn.
-    woken_at: Option<Instant>,
+/// Returns the most memory for one response.
+pub fn response_bytes_max(limit: usize) -> usize {
+    limit / 8 * 6
 }
 
-/// The first response's wait for memory: the most that has been free, and the timeout.
-#[derive(Default)]
-struct Shortage(Option<(usize, Instant)>);
+/// The state of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Turn {
+    Waiting,
+    /// It may render a slice, or send a cached response of this length.
+    Granted {
+        at: Instant,
+        cached: Option<usize>,
+    },
+    TimedOut,
+}
 
-impl Shortage {
-    /// Whether enough memory is free, or the wait has timed out.
-    fn ends(&mut self, now: Instant, free: usize, needed: usize) -> bool {
-        self.0.take_if(|(former, _)| free >= needed.min(*former + SLICE_BYTES));
-        free >= needed || now >= self.0.get_or_insert((free, now.after(PATIENCE))).1
-    }
+pub struct Entry {
+    connection: u64,
+    variant: Option<String>,
+    deadline: Instant,
+    bytes: usize,
+    pub turn: Turn,
+    /// Whether it has waited for memory since its last slice.
+    pub was_delayed: bool,
 }
 
 /// The requests with long responses, by their tickets.
@@ -57,42 +64,56 @@ impl Shortage {
 pub struct Schedule {
     entries: BTreeMap<u64, Entry>,
     bytes: usize,
-    shortage: Shortage,
+    /// The JSON of the largest value, by which a slice can exceed its size.
+    element_bytes_max: usize,
+    awaits_memory: bool,
     last_turn: Instant,
     next_turn: Instant,
 }
 
 impl Schedule {
+    pub fn new(value_bytes_max: usize) -> Schedule {
+        Schedule { element_bytes_max: value_bytes_max / 3 * 4, ..Schedule::default() }
+    }
+
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
+    /// Whether the first request waits for memory.
+    pub fn awaits_memory(&self) -> bool {
+        self.awaits_memory && !self.entries.is_empty()
+    }
+
     /// Adds a request, and returns its ticket.
-    pub fn add(&mut self, connection: u64, variant: Option<String>) -> u64 {
+    pub fn add(&mut self, now: Instant, connection: u64, variant: Option<String>) -> u64 {
         let ticket = self.entries.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.entries.insert(ticket, Entry { connection, variant, bytes: 0, woken_at: None });
+        let (deadline, turn) = (now.after(MEMORY_TIMEOUT), Turn::Waiting);
+        self.entries.insert(
+            ticket,
+            Entry { connection, variant, deadline, bytes: 0, turn, was_delayed: false },
+        );
         ticket
+    }
+
+    pub fn get(&self, ticket: u64) -> &Entry {
+        &self.entries[&ticket]
     }
 
     pub fn remove(&mut self, ticket: u64) {
         self.bytes -= self.entries.remove(&ticket).expect("the ticket is in use").bytes;
-        if self.entries.is_empty() {
-            self.shortage = Shortage::default();
-        }
+        self.next_turn = Instant::default();
     }
 
     /// Lets a request that holds this much memory wait for its turn.
     pub fn wait(&mut self, ticket: u64, bytes: usize) {
         let entry = self.entries.get_mut(&ticket).expect("the ticket is in use");
         self.bytes = self.bytes - entry.bytes + bytes;
-        (entry.bytes, entry.woken_at, self.next_turn) = (bytes, None, Instant::default());
+        (entry.bytes, entry.turn, entry.was_delayed) = (bytes, Turn::Waiting, false);
+        self.next_turn = Instant::default();
     }
 
-    pub fn is_waiting(&self, ticket: u64) -> bool {
-        self.entries[&ticket].woken_at.is_none()
-    }
-
-    /// Returns when it may next wake a connection.
+    /// Returns the earliest time at which a connection may be woken.
     pub fn deadline(&self) -> Instant {
         if self.entries.is_empty() { Instant::NEVER } else { self.next_turn }
     }
@@ -109,32 +130,33 @@ impl Schedule {
         if now < self.deadline() || std::mem::replace(&mut self.last_turn, now) == now {
             return;
         }
-        // Otherwise the server has already disconnected the clients that do not read.
-        let may_exceed = used.saturating_sub(self.bytes) <= limit;
-        let (mut free, mut spent, mut is_first) = (limit.saturating_sub(used), 0, true);
-        let mut others_bytes = self.bytes;
-        self.next_turn = now.after(RETRY_INTERVAL);
-        for entry in self.entries.values_mut() {
-            if is_first {
-                others_bytes -= entry.bytes;
-            }
-            if let Some(start) = entry.woken_at {
-                is_first &= now.since(start) > PATIENCE;
+        (self.next_turn, self.awaits_memory) = (now.after(RETRY_INTERVAL), false);
+        let (free, eighth) = (limit.saturating_sub(used), limit / 8);
+        let has_little_unread = used.saturating_sub(self.bytes) <= eighth;
+        let reserve = self.element_bytes_max.clamp(eighth, limit / 2);
+        let (mut later_bytes, mut spent, mut is_first) = (self.bytes, 0, true);
+        for (position, entry) in self.entries.values_mut().enumerate() {
+            later_bytes -= if is_first { entry.bytes } else { 0 };
+            if entry.turn != Turn::Waiting {
+                is_first &=
+                    !matches!(entry.turn, Turn::Granted { at, .. } if now.since(at) <= SLICE_MAX);
                 continue;
             }
-            let cached =
-                entry.variant.as_ref().and_then(|it| cache.get(it)).map(|it| it.1.body_len());
-            let growth = cached.unwrap_or(SLICE_BYTES);
-            let grows_as_first = std::mem::take(&mut is_first)
-                && self.shortage.ends(now, free, growth + limit / FRACTION)
-                && may_exceed;
-            let share = free.min((limit / 4).saturating_sub(others_bytes)) / FRACTION;
-            if grows_as_first || entry.bytes + growth <= share {
-                (entry.woken_at, self.next_turn) = (Some(now), now);
-                woken.push(entry.connection);
-                free = free.saturating_sub(growth);
-                spent += cached.unwrap_or(TURN_BYTES);
+            let cached = cache.body_len(entry.variant.as_deref());
+            let growth = spent + cached.unwrap_or(SLICE_BYTES);
+            let left = free.min(eighth.saturating_sub(later_bytes));
+            let fits = entry.bytes + growth <= (left / SHARE_DIVISOR).max(left.min(TURN_BYTES))
+                || is_first && growth + reserve <= free
+                || position == 0 && has_little_unread;
+            self.awaits_memory |= std::mem::take(&mut is_first) && !fits;
+            if !fits && now < entry.deadline {
+                entry.was_delayed = true;
+                continue;
             }
+            entry.turn = if fits { Turn::Granted { at: now, cached } } else { Turn::TimedOut };
+            woken.push(entry.connection);
+            self.next_turn = now;
+            spent += cached.unwrap_or(TURN_BYTES);
             if spent >= TURN_BYTES {
                 return;
             }
@@ -146,47 +168,87 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    /// Runs a turn at each second, with a limit of 80 MiB, and so many MiB of unread output.
-    /// Returns the connections that are woken, and which never return.
-    fn run(responses: &[usize], unread: &[usize]) -> Vec<Option<u64>> {
-        let mut schedule = Schedule::default();
-        for (connection, mebibytes) in (0..).zip(responses) {
-            let ticket = schedule.add(connection, None);
-            schedule.wait(ticket, mebibytes << 20);
+    const MIB: usize = 1 << 20;
+    const LIMIT: usize = 80 * MIB;
+
+    /// Requests whose tickets equal their connections. A turn takes a millisecond.
+    #[derive(Default)]
+    struct Model {
+        schedule: Schedule,
+        now: Instant,
+        /// The sizes of the responses.
+        sizes: Vec<usize>,
+        unread: usize,
+        /// The clients read so many bytes in each turn.
+        rate: usize,
+        /// The last slices of so many responses wait for the disk.
+        stalled: u64,
+    }
+
+    impl Model {
+        fn new(mebibytes: &[usize], rate: usize) -> Model {
+            let mut model = Model {
+                sizes: mebibytes.iter().map(|it| it * MIB).collect(),
+                rate,
+                ..Model::default()
+            };
+            (0..mebibytes.len() as u64).for_each(|id| _ = model.schedule.add(model.now, id, None));
+            model
         }
-        let turn = |(second, unread): (u64, &usize)| {
-            let (now, mut woken) =
-                (Instant::default().after(Duration::from_secs(second)), Vec::new());
-            schedule.advance(
-                now,
-                (schedule.bytes + (unread << 20), 80 << 20),
-                &Cache::default(),
-                &mut woken,
-            );
-            assert!(woken.len() <= 1);
-            woken.pop()
-        };
-        (1..).zip(unread).map(turn).collect()
+
+        /// Returns the requests that have completed, and those that have timed out.
+        fn run(&mut self, turns: usize) -> (Vec<u64>, Vec<u64>) {
+            let (mut completed, mut failed, schedule) =
+                (Vec::new(), Vec::new(), &mut self.schedule);
+            for _ in 0..turns {
+                let (used, mut woken) = (schedule.bytes + self.unread, Vec::new());
+                assert!(used <= LIMIT);
+                self.now = self.now.after(Duration::from_millis(1));
+                schedule.advance(self.now, (used, LIMIT), &Cache::default(), &mut woken);
+                self.unread = self.unread.saturating_sub(self.rate);
+                for id in woken {
+                    let bytes = schedule.get(id).bytes + SLICE_BYTES;
+                    if schedule.get(id).turn == Turn::TimedOut {
+                        schedule.remove(id);
+                        failed.push(id);
+                    } else if bytes < self.sizes[usize::try_from(id).unwrap()] {
+                        schedule.wait(id, bytes);
+                    } else if id >= self.stalled {
+                        schedule.remove(id);
+                        completed.push(id);
+                        self.unread += bytes;
+                    }
+                }
+            }
+            (completed, failed)
+        }
     }
 
     #[test]
-    fn a_stalled_response_delays_no_short_one_and_a_long_one_only_for_a_while() {
-        assert_eq!(run(&[30, 5, 1], &[0; 5]), [Some(0), Some(2), None, None, Some(1)]);
+    fn the_largest_responses_do_not_wait_for_fast_clients() {
+        assert_eq!(Model::new(&[60; 3], MIB).run(3 * 60 * MIB / SLICE_BYTES).0, [0, 1, 2]);
     }
 
     #[test]
-    fn later_responses_leave_most_of_the_memory_to_the_first() {
-        assert_eq!(run(&[1; 21], &[0; 2]), [Some(0), None]);
+    fn a_short_response_passes_those_that_wait_for_slow_clients() {
+        assert_eq!(Model::new(&[60, 60, 60, 1], 10 << 10).run(20_000).0, [0, 3, 1, 2]);
     }
 
     #[test]
-    fn a_response_waits_while_clients_read() {
-        assert_eq!(run(&[30], &[45, 44, 43, 42, 41, 39]), [None, None, None, None, None, Some(0)]);
+    fn responses_that_fit_pass_a_stalled_one() {
+        let mut model = Model { stalled: 1, ..Model::new(&[30, 30, 1], MIB) };
+        assert_eq!(model.run(500).0, [2]);
+        assert_eq!(model.run(1000).0, [1]);
     }
 
     #[test]
-    fn only_the_first_response_exceeds_the_limit_if_no_client_reads() {
-        assert_eq!(run(&[20, 10, 0], &[45; 5]), [Some(2), None, None, Some(0), None]);
-        assert_eq!(run(&[20], &[81; 5]), [None; 5]);
+    fn a_wait_for_memory_times_out() {
+        for mut model in
+            [Model::new(&[50; 3], 0), Model { stalled: 3, ..Model::new(&[50; 3], MIB) }]
+        {
+            assert!(model.run(29_000).1.is_empty() && model.schedule.awaits_memory());
+            assert_eq!(model.run(2000).1, [1, 2]);
+            assert!(!model.schedule.awaits_memory());
+        }
     }
 }

@@ -41,6 +41,7 @@ impl Consul {
     /// Creates the service without connections.
     pub fn new(settings: Settings) -> Consul {
         let (queue, waits) = (Queue::default(), Waits::new(settings.database));
+        let schedule = Schedule::new(settings.limits.value_bytes_max);
         Consul {
             connections: HashMap::default(),
             shared: Shared {
@@ -48,7 +49,7 @@ impl Consul {
                 queue,
                 waits,
                 cache: Cache::default(),
-                schedule: Schedule::default(),
+                schedule,
                 pieces: Vec::new(),
                 blocked: 0,
                 responses: BTreeMap::new(),
@@ -118,6 +119,10 @@ impl Service for Consul {
 
     fn held_bytes(&self, connection: u64) -> (usize, usize) {
         self.connections.get(&connection).map_or((0, 0), Connection::held_bytes)
+    }
+
+    fn awaits_output_memory(&self) -> bool {
+        self.shared.schedule.awaits_memory()
     }
 
     fn close(&mut self, id: u64) {

@@ -2,6 +2,7 @@
 
 mod acceptor;
 mod blocked;
+mod eviction;
 mod presence;
 mod read_ahead;
 mod sentinel;
@@ -65,9 +66,6 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval of the check for stalled clients, while the server waits for one to read or send.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// An evicted client with more unread output than this is dropped without its final error reply.
-const EVICTED_BYTES_MAX: usize = 4 << 20;
 
 /// All client connections, and the state that they share.
 pub struct Clients {
@@ -571,51 +569,17 @@ impl Clients {
                 timed_out.push(connection.id());
             }
             can_time_out |= connection.can_time_out();
-            let must_serve = connection.check_stall();
+            let must_serve = connection.check_stall(now.monotonic);
             let is_detecting = connection.frontend().is_collecting();
             can_stall |= must_serve == Some(false) || is_detecting;
             must_serve == Some(true) || is_detecting
         });
         timed_out.into_iter().for_each(|id| self.remove(id, replica));
+        self.evict_for_services(now.monotonic, replica);
         if can_stall {
             self.sweep_within(now.monotonic, STALL_CHECK_INTERVAL);
         } else if can_time_out {
             self.sweep_within(now.monotonic, TIMEOUT_CHECK_INTERVAL);
-        }
-    }
-
-    /// Evicts stalled clients, largest output first, while the total exceeds `--client-output-max`.
-    fn evict_stalled(&mut self, now: Instant, replica: &mut Replica) {
-        if !self.server.buffers.is_over_output_max() {
-            return;
-        }
-        let (limit, is_urgent) = (self.server.buffers.output_max, self.server.buffers.are_full());
-        let mut candidates: Vec<(usize, u64)> = (self.connections.iter())
-            .filter(|it| {
-                !it.is_abandoned() && (is_urgent || it.is_stalled() || it.is_flow_controlled())
-            })
-            .map(|it| (it.unread_bytes().max(it.counted_unread_bytes()), it.id()))
-            .collect();
-        candidates.sort_unstable();
-        while self.server.buffers.is_over_output_max()
-            && let Some((unread_bytes, id)) = candidates.pop()
-        {
-            let Some(connection) = self.connections.enqueue(id) else { continue };
-            let message = format!(
-                "closed: the client is not reading its replies: {unread_bytes} bytes are buffered \
-                 for it, and the total for all clients exceeds {limit} (--client-output-max)"
-            );
-            log::warn!("{}: {message}", connection.client().peer);
-            connection.abandon(now, &message, &mut self.pool);
-            connection.update_totals(&mut self.server);
-            if connection.unread_bytes() > EVICTED_BYTES_MAX {
-                self.remove(id, replica);
-            }
-            self.close_in_services(id);
-        }
-        // Buffer space is available again for the remaining clients.
-        for (_, id) in candidates {
-            self.connections.enqueue(id);
         }
     }
 }

@@ -6,7 +6,7 @@ use kvorum_core::{Node, Now, Refusal, ReplyTo};
 use kvorum_protocol::Response;
 use kvorum_replica::Origin;
 
-use super::Clients;
+use super::{Clients, STALL_CHECK_INTERVAL};
 use crate::reactor::group::RaftGroup;
 use crate::service::{Host, Service, ServiceHandle, ServiceReport};
 
@@ -23,6 +23,9 @@ impl Clients {
             let ServiceHandle { number, service } = self.services[at].clone();
             let mut service = service.borrow_mut();
             service.advance(&mut Host::new(self.turn(now, group), number));
+            if service.awaits_output_memory() {
+                self.sweep_within(now.monotonic, STALL_CHECK_INTERVAL);
+            }
             for id in service.take_woken() {
                 if let Some(connection) = self.connections.enqueue(id) {
                     // One request that waits for capacity must not delay the replies to the others.
