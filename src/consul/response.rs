@@ -159,10 +159,7 @@ impl Sequence {
             return Ok(());
         }
         let limit = Sequence::BYTES_MAX >> 20;
-        Err(Response::text(
-            413,
-            format!("the response exceeds {limit} MiB; use a longer prefix or a filter"),
-        ))
+        Err(Response::text(413, format!("the response exceeds {limit} MiB; narrow the query")))
     }
 
     pub fn push(&mut self, json: &[u8]) -> Checked<()> {

@@ -1,5 +1,8 @@
 //! A long response is rendered in slices, and shows one version of the state.
 
+use std::io::Read;
+use std::time::Instant;
+
 use kvorum::core::state::consul::{Check, Registration, Service};
 use kvorum_consul::Rendering;
 use kvorum_protocol::Op;
@@ -9,7 +12,7 @@ use prost::Message;
 use rand::RngExt;
 use serde_json::{Value, json};
 
-use crate::harness::{Api, monitored, node};
+use crate::harness::{Api, Pending, monitored, node};
 use crate::state::workload::{Workload, install_snapshot, read, read_slice};
 use crate::support::replica::Replica;
 use crate::support::resp::{Resp, ask};
@@ -177,34 +180,41 @@ fn with_long_listing(output_max: &str) -> (Server, Api) {
     (server, api)
 }
 
+/// Requests that listing with a small socket buffer, and waits for the first byte.
+fn begin_listing(api: &Api) -> Pending {
+    let mut client = api.open("").unwrap();
+    socket2::SockRef::from(client.0.get_ref()).set_recv_buffer_size(64 << 10).unwrap();
+    client.send("GET /v1/kv/?recurse HTTP/1.0\r\n\r\n");
+    client.0.get_ref().peek(&mut [0]).unwrap();
+    client
+}
+
+/// The first client reads too slowly for the kernel to report its socket as writable.
 #[test]
-fn long_responses_wait_for_memory() {
+fn long_responses_wait_for_a_slow_client() {
     let (server, api) = with_long_listing("16mb");
-    let expected = api.get("kv/?recurse").body;
-    let mut queries = [(); 4].map(|()| api.begin("GET", "kv/?recurse", "").unwrap());
-    let mut admin = Resp::connect(server.address());
-    let mut buffered_bytes = || {
+    let (expected, mut admin) = (api.get("kv/?recurse").body, Resp::connect(server.address()));
+    let (mut slow, mut received) = (begin_listing(&api).0, Vec::new());
+    let readers =
+        [api.clone(), api].map(|api| std::thread::spawn(move || api.get("kv/?recurse").body));
+    let start = Instant::now();
+    until("a stalled client would have been evicted", || {
         let info = ask(&mut admin, "INFO memory");
-        let field = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
-        field.unwrap().parse::<usize>().unwrap()
-    };
-    std::thread::scope(|scope| {
-        let readers = queries.each_mut().map(|it| scope.spawn(|| it.answer().unwrap().body));
-        until("all responses have arrived", || {
-            assert!(buffered_bytes() <= 16 << 20);
-            readers.iter().all(|it| it.is_finished()).then_some(())
-        });
-        assert!(readers.into_iter().all(|it| it.join().unwrap() == expected));
+        let buffered = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
+        assert!(buffered.unwrap().parse::<usize>().unwrap() <= 16 << 20);
+        let millis = u64::try_from(start.elapsed().as_millis()).unwrap();
+        (&mut slow).take(100 * millis - received.len() as u64).read_to_end(&mut received).unwrap();
+        (millis > 6000).then_some(())
     });
+    slow.read_to_end(&mut received).unwrap();
+    assert!(received.ends_with(expected.as_bytes()));
+    assert!(readers.into_iter().all(|it| it.join().unwrap() == expected));
 }
 
 #[test]
 fn a_client_that_does_not_read_loses_its_memory_to_one_that_waits() {
     let (mut server, api) = with_long_listing("16mb");
-    let mut stalled = api.open("").unwrap();
-    socket2::SockRef::from(stalled.0.get_ref()).set_recv_buffer_size(64 << 10).unwrap();
-    stalled.send("GET /v1/kv/?recurse HTTP/1.1\r\n\r\n");
-    stalled.0.get_ref().peek(&mut [0]).unwrap();
+    let stalled = begin_listing(&api);
     assert_eq!(api.get("kv/?recurse").json().as_array().unwrap().len(), 90);
     let message = format!("{}: closed", stalled.0.get_ref().local_addr().unwrap());
     assert!(server.terminate().stderr.contains(&message));
@@ -224,13 +234,19 @@ fn watchers_wait_for_memory_when_their_cached_response_grows() {
 
 #[test]
 fn a_response_over_the_output_limit_is_refused() {
-    let (_server, api) = with_long_listing("4mb");
+    let (mut server, api) = with_long_listing("4mb");
     let requests =
         ["?recurse", "k1?recurse", "k?keys"].map(|it| format!("GET /v1/kv/{it} HTTP/1.1\r\n\r\n"));
     let mut client = api.open(&requests.concat()).unwrap();
     client.assert_next(413, "--client-output-max");
     client.assert_next(200, "k19");
     client.assert_next(200, "k89");
+
+    assert_eq!(api.get("kv/?recurse&index=1").status, 413);
+    let mut admin = Resp::connect(server.address());
+    assert_eq!(ask(&mut admin, "CONFIG SET client-output-max 64mb"), "+OK");
+    assert_eq!(api.get("kv/?recurse&index=1").status, 200);
+    assert_eq!(server.terminate().stderr.matches("cannot serve /v1/kv/: the response").count(), 1);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use kvorum_state::store::tier::Waiter;
 use serde::Serialize;
 
 use super::elements::Elements;
-use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
+use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage, check_memory};
 use super::{Context, listable_parts};
 use crate::response::{Checked, Response, Sequence, to_json};
 use crate::waits::key_change;
@@ -91,12 +91,23 @@ impl Listing {
         }
     }
 
+    /// Returns the approximate memory that the next slice may add. Values grow by a third in
+    /// base64.
+    pub fn growth_max(&self) -> usize {
+        (self.slice_bytes.max(self.update_bytes) / 3).saturating_mul(4)
+    }
+
     pub fn reset_slices(&mut self) {
         (self.slice_bytes, self.update_bytes, self.backlog) = (SLICE_BYTES, SLICE_BYTES, None);
     }
 
     /// Does one slice. Returns `None` if the elements are complete.
-    pub fn advance(&mut self, context: &Context<'_>, waiter: Waiter) -> Checked<Option<Slice>> {
+    pub fn advance(
+        &mut self,
+        context: &Context<'_>,
+        waiter: Waiter,
+        bytes_max: Option<usize>,
+    ) -> Checked<Option<Slice>> {
         let (keys, store) = (context.keys()?, &context.state.store);
         if self.follow_history(context).is_none() {
             // With longer slices, it ends even if the history is always too short.
@@ -117,7 +128,10 @@ impl Listing {
             return Ok(Some(Slice::Fetching));
         }
         self.elements.remove_changed(updated);
-        found.into_iter().try_for_each(|(name, item)| self.insert(keys, name, item))?;
+        for (name, item) in found {
+            self.insert(keys, name, item)?;
+            check_memory(self.elements.bytes(), bytes_max)?;
+        }
         self.cursor = cursor;
 
         let backlog = (!is_current).then_some((lag, self.elements.changed().len()));

@@ -45,6 +45,8 @@ pub(crate) enum Stage {
 pub struct Rendering {
     stage: Stage,
     bytes: usize,
+    /// The limit of its memory.
+    pub bytes_max: Option<usize>,
 }
 
 impl Rendering {
@@ -60,8 +62,14 @@ impl Rendering {
         self.bytes
     }
 
-    /// Restores the size of its slices. They grow when changes outrun them, for which a wait for
-    /// memory is no evidence.
+    /// Returns the memory that its next slice may add, apart from one large element.
+    #[must_use]
+    pub fn slice_bytes(&self) -> usize {
+        if let Stage::Listing(listing) = &self.stage { listing.growth_max() } else { SLICE_BYTES }
+    }
+
+    /// Restores the size of its slices. A backlog that grew during a wait for memory must not
+    /// enlarge them.
     pub fn reset_slices(&mut self) {
         if let Stage::Listing(listing) = &mut self.stage {
             listing.reset_slices();
@@ -82,7 +90,7 @@ impl Rendering {
                 }
                 Stage::New => return Slice::Fetching,
                 Stage::Listing(listing) => {
-                    let result = listing.advance(context, waiter);
+                    let result = listing.advance(context, waiter, self.bytes_max);
                     self.bytes = listing.elements.bytes();
                     match result {
                         Ok(Some(slice)) => return slice,
@@ -95,7 +103,8 @@ impl Rendering {
                         Poll::Pending => {
                             // A listing frees its elements while it encodes them.
                             self.bytes = self.bytes.max(SLICE_BYTES + budget.total_bytes.get());
-                            return Slice::Partial;
+                            let checked = check_memory(self.bytes, self.bytes_max);
+                            return checked.map_or_else(Slice::Last, |()| Slice::Partial);
                         }
                     }
                 }
@@ -109,19 +118,33 @@ impl Rendering {
     }
 }
 
+pub(super) fn check_memory(bytes: usize, limit: Option<usize>) -> Checked<()> {
+    let Some(limit) = limit.filter(|limit| bytes > *limit) else { return Ok(()) };
+    let cause = format!(
+        "the response needs more than {limit} bytes of memory (three quarters of \
+         --client-output-max); narrow the query, or raise that limit"
+    );
+    Err(Response::text(413, cause))
+}
+
 /// The work that a coroutine has done.
 #[derive(Default)]
 pub(crate) struct Budget {
     /// The work of this slice.
     spent: Cell<usize>,
-    /// The size of all elements.
+    /// The size of the added elements.
     total_bytes: Cell<usize>,
 }
 
 impl Budget {
-    /// Counts an element of this size, and ends the slice if it is full.
-    pub async fn spend(&self, bytes: usize) {
+    /// Like [`spend`](Budget::spend), for an element that is added to the response.
+    pub async fn add(&self, bytes: usize) {
         self.total_bytes.update(|total| total + bytes);
+        self.spend(bytes).await;
+    }
+
+    /// Counts the work for an element of this size, and ends the slice if it is full.
+    pub async fn spend(&self, bytes: usize) {
         self.spent.update(|spent| spent + ELEMENT_BYTES + bytes);
         poll_fn(|_| {
             if self.spent.get() < SLICE_BYTES {

@@ -83,7 +83,7 @@ impl Query {
             }
             sequence.push(&json)?;
         }
-        self.budget.spend(json.len()).await;
+        self.budget.add(json.len()).await;
         Ok(())
     }
 

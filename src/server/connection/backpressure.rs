@@ -36,7 +36,7 @@ impl Connection {
             return None;
         }
         self.stall_checks += 1;
-        self.stall_checked_at = now;
+        self.progress_at = now;
         Some(self.stall_checks == STALL_CHECKS_MAX)
     }
 
@@ -50,9 +50,20 @@ impl Connection {
         self.stall_checks == STALL_CHECKS_MAX && self.unsent_bytes() > 0
     }
 
-    /// Returns when the client has stalled, if it is stalled now.
+    /// Returns since when the client has accepted none of its output.
     pub fn stalled_since(&self) -> Option<Instant> {
-        self.is_stalled().then_some(self.stall_checked_at)
+        (self.is_stalled() || self.is_flow_controlled()).then_some(self.progress_at)
+    }
+
+    /// Tries to send to a stalled client, and returns whether it must be served. The kernel reports
+    /// a socket as writable only when a third of its buffer is free, which takes a slow client
+    /// long.
+    pub fn probe_stall(&mut self, pool: &mut OutboxPool) -> bool {
+        if !self.is_stalled() {
+            return false;
+        }
+        self.writable = true;
+        self.send(pool).is_some() || !self.is_stalled()
     }
 
     /// Whether it has output for which the client has not opened its HTTP/2 window.

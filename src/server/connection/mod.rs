@@ -113,8 +113,8 @@ pub struct Connection {
     unfinished_since: Option<Instant>,
     /// The number of stall checks since the client last made progress.
     stall_checks: u8,
-    /// The time of the last of these checks.
-    stall_checked_at: Instant,
+    /// The approximate time of that progress, while the client is stalled or flow-controlled.
+    progress_at: Instant,
     /// It is paused because a total output limit or a memory quota is exceeded.
     awaits_capacity: bool,
     /// Whether it is in the ready queue of [`Connections`].
@@ -159,7 +159,7 @@ impl Connection {
             close_state: CloseState::Open,
             unfinished_since: None,
             stall_checks: 0,
-            stall_checked_at: Instant::default(),
+            progress_at: Instant::default(),
             awaits_capacity: false,
             is_ready: false,
             is_dirty: false,
@@ -539,6 +539,9 @@ impl Connection {
                 let (input, output) = it.handle.service.borrow().held_bytes(self.client.id);
                 sizes.bytes += input + output;
                 sizes.unread_bytes += output;
+                if self.usage.sent > 0 || self.usage.sizes.unread_bytes == 0 {
+                    self.progress_at = self.client.served_at;
+                }
             }
             _ => {}
         }

@@ -1,6 +1,6 @@
 //! Executes one complete request: submits its write, or confirms its read and lets it block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ pub struct Shared {
     pub blocked: usize,
     /// The number of responses, by method, route and status.
     pub responses: BTreeMap<(&'static str, &'static str, u16), u64>,
+    /// The statuses of the failures that were logged since the last sweep.
+    pub logged_statuses: BTreeSet<u16>,
     /// The fingerprint of the members' records when they last confirmed this node's database.
     pub agreed_records: Option<u64>,
     /// Whether the node is shutting down.

@@ -11,11 +11,11 @@ use super::schedule::{Schedule, Turn, response_bytes_max};
 const CACHED_BYTES_MIN: usize = 8 << 10;
 
 /// With more requests in the schedule, a client that has closed its side is taken to be gone.
-const CROWDED_MIN: usize = 8;
+const CROWDED_MIN: usize = 2;
 
 const CROWDED: &str = "too many long responses are pending; keep the connection open to wait";
-const TIMED_OUT: &str =
-    "other responses use the memory for this one; try again later, or raise --client-output-max";
+const TIMED_OUT: &str = "timed out waiting for memory: responses to other clients fill \
+                         --client-output-max; try again later, or raise it";
 
 /// The response of a read that no longer waits for a change.
 #[derive(Default)]
@@ -30,6 +30,7 @@ pub struct Render {
     variant: Option<String>,
     /// The prefixes that its user may list.
     parts: Vec<String>,
+    is_fetching: bool,
     /// Its place in the schedule.
     ticket: Option<u64>,
 }
@@ -67,14 +68,27 @@ impl Render {
         if entry.is_some_and(|it| it.was_delayed) {
             self.rendering.reset_slices();
         }
+        let (used, limit) = scope.host.output_memory();
+        let may_lack_memory = std::mem::take(&mut self.is_fetching) && used > limit / 2;
         let must_wait = match entry.map(|it| it.turn) {
             Some(_) if scope.client.endpoint.has_hung_up && schedule.len() > CROWDED_MIN => {
                 return Some(Response::text(429, CROWDED));
             }
-            Some(Turn::TimedOut) => return Some(Response::text(500, TIMED_OUT)),
+            Some(Turn::TimedOut) if scope.shared.is_draining => {
+                return Some(Response::text(500, "the node is shutting down; use another one"));
+            }
+            Some(Turn::TimedOut) => {
+                return Some(log_failure(scope, Response::text(500, TIMED_OUT)));
+            }
             Some(Turn::Waiting) => return None,
-            // Another request may have replaced the cached response since.
-            Some(Turn::Granted { cached, .. }) => cached != cache.body_len(variant),
+            Some(Turn::Preempted) => {
+                self.rendering = Rendering::default();
+                true
+            }
+            // Other requests may have taken the memory or replaced the cached response since.
+            Some(Turn::Granted { cached, .. }) => {
+                may_lack_memory || cached != cache.body_len(variant)
+            }
             None => variant.is_some_and(|it| cache.contains(it)),
         };
         if must_wait {
@@ -101,16 +115,10 @@ impl Render {
             (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
         }
         let (is_new, waiter) = (self.bytes() == 0, Waiter::Connection(scope.client.id()));
-        let bytes_max = response_bytes_max(scope.host.output_memory().1);
+        self.rendering.bytes_max = Some(response_bytes_max(scope.host.output_memory().1));
         let response = match self.rendering.advance(read, &scope.context(), waiter) {
+            Slice::Last(response) if response.status == 413 => log_failure(scope, response),
             Slice::Last(response) => response,
-            Slice::Partial if self.bytes() > bytes_max => {
-                let cause = format!(
-                    "the response needs more than {bytes_max} bytes of memory; use a longer prefix \
-                     or a filter, or raise --client-output-max"
-                );
-                Response::text(413, cause)
-            }
             Slice::Partial => {
                 if let Some(variant) = &self.variant
                     && is_new
@@ -120,7 +128,10 @@ impl Render {
                 self.await_turn(scope);
                 return None;
             }
-            Slice::Fetching => return None,
+            Slice::Fetching => {
+                self.is_fetching = true;
+                return None;
+            }
         };
         let response = response.with_index(self.index);
         let is_long = self.ticket.is_some() || response.body_len() >= CACHED_BYTES_MIN;
@@ -139,13 +150,26 @@ impl Render {
             // It holds no memory until its first turn.
             self.rendering = Rendering::default();
         }
-        let add = || schedule.add(scope.host.now(), scope.client.id(), self.variant.clone());
+        let add = || schedule.add(scope.client.id(), self.variant.clone());
         let ticket = *self.ticket.get_or_insert_with(add);
-        schedule.wait(ticket, self.bytes());
+        schedule.wait(ticket, self.bytes(), self.rendering.slice_bytes());
     }
 
     /// Removes a complete or canceled response from the schedule.
     pub fn end(self, schedule: &mut Schedule) {
         self.ticket.into_iter().for_each(|ticket| schedule.remove(ticket));
     }
+}
+
+/// Logs the cause, because Go's client shows only the status of a listing.
+fn log_failure(scope: &mut Scope<'_, '_, '_>, response: Response) -> Response {
+    if scope.shared.logged_statuses.insert(response.status) {
+        let ([peer, _], cause) = (&scope.client.endpoint.addresses, response.body());
+        log::warn!(
+            "{peer}: cannot serve /v1/{}: {}",
+            scope.route.path,
+            String::from_utf8_lossy(&cause)
+        );
+    }
+    response
 }

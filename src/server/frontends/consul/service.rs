@@ -33,6 +33,8 @@ pub struct Consul {
     /// The timer of each connection that has one.
     timers: BTreeSet<(Instant, u64)>,
     sweep_at: Instant,
+    /// The limit for which the cache may hold refusals.
+    output_max: usize,
     had_leader: bool,
     is_searching: bool,
 }
@@ -53,6 +55,7 @@ impl Consul {
                 pieces: Vec::new(),
                 blocked: 0,
                 responses: BTreeMap::new(),
+                logged_statuses: BTreeSet::new(),
                 agreed_records: None,
                 is_draining: false,
             },
@@ -61,6 +64,7 @@ impl Consul {
             woken: Vec::new(),
             timers: BTreeSet::new(),
             sweep_at: Instant::default(),
+            output_max: 0,
             had_leader: false,
             is_searching: false,
         }
@@ -161,7 +165,11 @@ impl Service for Consul {
             self.status_log.follow(host.node(), now, self.checks.is_running);
         }
         let Shared { schedule, cache, .. } = &mut self.shared;
-        schedule.advance(now, host.output_memory(), cache, &mut self.woken);
+        let (used, limit) = host.output_memory();
+        if std::mem::replace(&mut self.output_max, limit) != limit {
+            cache.clear();
+        }
+        schedule.advance(now, (used, limit), cache, &mut self.woken);
         if schedule.len() == 0 {
             cache.trim();
         }
@@ -177,6 +185,7 @@ impl Service for Consul {
         if now >= self.sweep_at {
             self.sweep_at = now.after(SWEEP_INTERVAL);
             self.shared.waits.sweep();
+            self.shared.logged_statuses.clear();
             self.shared.cache.clear();
         }
     }
@@ -195,6 +204,7 @@ impl Service for Consul {
 
     fn drain(&mut self) {
         if !std::mem::replace(&mut self.shared.is_draining, true) {
+            self.shared.schedule.drain();
             self.wake_all();
         }
     }

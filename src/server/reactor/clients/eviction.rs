@@ -33,12 +33,13 @@ impl Clients {
         }
     }
 
-    /// Evicts the largest of the clients that have long been stalled, if a service needs their
-    /// memory.
+    /// Evicts clients that have long been stalled, if a service needs their memory. The smallest
+    /// stay.
     pub(super) fn evict_for_services(&mut self, now: Instant, replica: &mut Replica) {
         if !self.services().any(|service| service.awaits_output_memory()) {
             return;
         }
+        self.connections.enqueue_if(|connection| connection.probe_stall(&mut self.pool));
         let mut total = 0;
         for (bytes, id) in
             self.candidates(|it| it.stalled_since().is_some_and(|at| now.since(at) > STALL_MAX))

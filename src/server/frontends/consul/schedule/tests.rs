@@ -1,0 +1,138 @@
+//! Runs the schedule with modeled responses, clients and disk stalls.
+
+use std::ops::Range;
+
+use kvorum_consul::Response;
+use kvorum_protocol::LogIndex;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+const LIMIT: usize = 80 * MIB;
+
+/// Requests whose tickets equal their connections. A turn takes a millisecond.
+#[derive(Default)]
+struct Model {
+    schedule: Schedule,
+    cache: Cache,
+    turn: u64,
+    /// The sizes of the responses.
+    sizes: Vec<usize>,
+    unread: usize,
+    /// The clients read so many bytes in each turn.
+    rate: usize,
+    /// In these turns, the slices of request 0 wait for the disk.
+    stall: Range<u64>,
+}
+
+impl Model {
+    fn new(mebibytes: &[usize], rate: usize) -> Model {
+        let mut model = Model {
+            sizes: mebibytes.iter().map(|it| it * MIB).collect(),
+            rate,
+            ..Model::default()
+        };
+        (0..mebibytes.len() as u64).for_each(|id| _ = model.schedule.add(id, Some(String::new())));
+        model
+    }
+
+    /// Returns the requests that have completed, and those that have timed out.
+    fn run(&mut self, turns: usize) -> (Vec<u64>, Vec<u64>) {
+        let (mut completed, mut failed, schedule) = (Vec::new(), Vec::new(), &mut self.schedule);
+        let step = schedule.element_bytes_max.max(SLICE_BYTES);
+        for _ in 0..turns {
+            let (used, mut woken) = (schedule.bytes + self.unread, Vec::new());
+            assert!(used <= LIMIT + schedule.element_bytes_max, "{used} for {:?}", self.sizes);
+            self.turn += 1;
+            let now = Instant::default().after(Duration::from_millis(self.turn));
+            schedule.advance(now, (used, LIMIT), &self.cache, &mut woken);
+            self.unread = self.unread.saturating_sub(self.rate);
+            woken.extend((self.turn == self.stall.end).then_some(0));
+            for id in woken {
+                let Some(&Entry { turn, bytes, .. }) = schedule.entries.get(&id) else { continue };
+                let size = self.sizes[usize::try_from(id).unwrap()];
+                match turn {
+                    Turn::Waiting => {}
+                    Turn::Preempted => schedule.wait(id, 0, SLICE_BYTES),
+                    Turn::Granted { .. } if id == 0 && self.stall.contains(&self.turn) => {}
+                    Turn::Granted { cached: None, .. } if bytes + step < size => {
+                        schedule.wait(id, bytes + step, SLICE_BYTES)
+                    }
+                    Turn::Granted { .. } => {
+                        schedule.remove(id);
+                        completed.push(id);
+                        self.unread += size;
+                    }
+                    Turn::TimedOut => {
+                        schedule.remove(id);
+                        failed.push(id);
+                    }
+                }
+            }
+        }
+        (completed, failed)
+    }
+}
+
+#[test]
+fn the_largest_responses_do_not_wait_for_fast_clients() {
+    assert_eq!(Model::new(&[60; 3], MIB).run(3 * 60 * MIB / SLICE_BYTES).0, [0, 1, 2]);
+}
+
+#[test]
+fn a_short_response_passes_those_that_wait_for_slow_clients() {
+    let sizes = [&[60; 50][..], &[1]].concat();
+    assert_eq!(Model::new(&sizes, 10 << 10).run(8000).0, [0, 50, 1]);
+}
+
+#[test]
+fn all_responses_pass_a_stalled_one() {
+    let mut model = Model { stall: 200..60_000, ..Model::new(&[60, 60, 1], MIB) };
+    assert_eq!(model.run(1000).0, [2]);
+    assert_eq!(model.run(9000).0, [1]);
+    assert_eq!(model.run(51_000).0, [0]);
+}
+
+#[test]
+fn a_response_gets_its_memory_back_after_a_stall() {
+    let mut model = Model { stall: 5..3220, ..Model::new(&[60, 60], MIB) };
+    assert_eq!(model.run(4000).0, [0, 1]);
+}
+
+#[test]
+fn cached_responses_wait_too() {
+    let mut model = Model::new(&[8; 20], 100 << 10);
+    model.cache.insert(String::new(), Some((LogIndex(1), Response::text(200, vec![0; 8 * MIB]))));
+    assert_eq!(model.run(2000).0, Vec::from_iter(0..20));
+}
+
+#[test]
+fn only_a_wait_for_memory_times_out() {
+    let mut model = Model::new(&[50; 3], 0);
+    // Time without a shortage does not count.
+    model.turn = 100_000;
+    assert!(model.run(29_000).1.is_empty() && model.schedule.awaits_memory());
+    assert_eq!(model.run(2000).1, [1, 2]);
+    assert!(!model.schedule.awaits_memory());
+}
+
+#[test]
+fn a_shutdown_ends_the_wait() {
+    let mut model = Model::new(&[50; 2], 0);
+    assert_eq!(model.run(1000), (vec![0], vec![]));
+    model.schedule.drain();
+    assert_eq!(model.run(20).1, [1]);
+}
+
+#[test]
+fn random_responses_complete_within_the_limit() {
+    for mut rng in (0..200).map(StdRng::seed_from_u64) {
+        let sizes = Vec::from_iter((0..8).map(|_| rng.random_range(1..=60)));
+        let stall = rng.random_range(0..240)..rng.random_range(2900..4000);
+        let mut model = Model { stall, ..Model::new(&sizes, rng.random_range(50 << 10..MIB)) };
+        model.schedule.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
+        assert_eq!(model.run(20_000).0.len(), sizes.len(), "{sizes:?}");
+    }
+}
