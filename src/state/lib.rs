@@ -240,7 +240,7 @@ impl State {
     }
 
     /// Returns whether the values that a request declares are in memory; see
-    /// [`Store::fetch`].
+    /// [`store::tier::fetch`].
     #[inline]
     pub fn fetch(&self, waiter: Waiter, request: &Request<'_>) -> bool {
         self.store.tier.is_none() || self.fetch_cold(waiter, request)
@@ -248,7 +248,7 @@ impl State {
 
     #[inline(never)]
     fn fetch_cold(&self, waiter: Waiter, request: &Request<'_>) -> bool {
-        self.store.fetch(waiter, &|each| self.needed_items(request, each))
+        store::tier::fetch(&self.store, waiter, &|each| self.needed_items(request, each))
     }
 
     /// Calls `each` for the items whose values a request declares.

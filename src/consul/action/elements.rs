@@ -1,7 +1,7 @@
 //! The keys and directories that a listing has read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::{mem, thread};
+use std::mem;
 
 use kvorum_protocol::LogTimeMs;
 
@@ -17,7 +17,6 @@ struct Element {
 }
 
 /// The elements, by their names.
-#[derive(Default)]
 pub struct Elements {
     current: BTreeMap<String, Element>,
     /// Those with a TTL. An expired key is hidden before the history shows its removal.
@@ -25,9 +24,20 @@ pub struct Elements {
     changed: BTreeSet<String>,
     json_bytes: usize,
     name_bytes: usize,
+    free: fn(Box<dyn Send>),
 }
 
 impl Elements {
+    pub fn new(free: fn(Box<dyn Send>)) -> Elements {
+        let (current, deadlines, changed) = Default::default();
+        Elements { current, deadlines, changed, json_bytes: 0, name_bytes: 0, free }
+    }
+
+    /// Moves all elements out.
+    pub fn take(&mut self) -> Elements {
+        mem::replace(self, Elements::new(self.free))
+    }
+
     pub fn json_bytes(&self) -> usize {
         self.json_bytes
     }
@@ -101,8 +111,7 @@ impl Drop for Elements {
         if self.names() > FREED_NAMES_MAX {
             let Elements { current, deadlines, changed, .. } = self;
             let trees = (mem::take(current), mem::take(deadlines), mem::take(changed));
-            // If the thread cannot start, this call frees them.
-            _ = thread::Builder::new().name("kvorum-free".into()).spawn(|| drop(trees));
+            (self.free)(Box::new(trees));
         }
     }
 }

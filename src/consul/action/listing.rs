@@ -13,11 +13,11 @@ use kvorum_protocol::LogIndex;
 use kvorum_state::consul::{Facts, Keys};
 use kvorum_state::history::Step;
 use kvorum_state::store::Item;
-use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::tier::{Waiter, fetch};
 use serde::Serialize;
 
 use super::elements::Elements;
-use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage, check_memory};
+use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
 use super::{Context, listable_parts};
 use crate::response::{Checked, Response, Sequence, to_json};
 use crate::waits::key_change;
@@ -73,7 +73,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    pub fn new(&Context { request, rules, state, .. }: &Context<'_>) -> Listing {
+    pub fn new(&Context { request, rules, state, free, .. }: &Context<'_>) -> Listing {
         let only_names = request.has("keys");
         // Consul accepts both spellings.
         let separator = request.given("separator").or(request.given("seperator"));
@@ -87,7 +87,7 @@ impl Listing {
             backlog: None,
             version: state.store.applied(),
             cursor: None,
-            elements: Elements::default(),
+            elements: Elements::new(free),
         }
     }
 
@@ -102,12 +102,7 @@ impl Listing {
     }
 
     /// Does one slice. Returns `None` if the elements are complete.
-    pub fn advance(
-        &mut self,
-        context: &Context<'_>,
-        waiter: Waiter,
-        bytes_max: Option<usize>,
-    ) -> Checked<Option<Slice>> {
+    pub fn advance(&mut self, context: &Context<'_>, waiter: Waiter) -> Checked<Option<Slice>> {
         let (keys, store) = (context.keys()?, &context.state.store);
         if self.follow_history(context).is_none() {
             // With longer slices, it ends even if the history is always too short.
@@ -123,14 +118,14 @@ impl Listing {
         let updated = if lag == 0 { self.find_changed(keys, &mut found) } else { 0 };
         let is_current = lag == 0 && updated == self.elements.changed().len();
         let cursor = if is_current { self.scan(keys, &mut found) } else { self.cursor.clone() };
-        if !self.only_names && !store.fetch(waiter, &|each| found.iter().for_each(|it| each(it.1)))
+        if !self.only_names && !fetch(store, waiter, &|each| found.iter().for_each(|it| each(it.1)))
         {
             return Ok(Some(Slice::Fetching));
         }
         self.elements.remove_changed(updated);
         for (name, item) in found {
             self.insert(keys, name, item)?;
-            check_memory(self.elements.bytes(), bytes_max)?;
+            context.check_memory(self.elements.bytes())?;
         }
         self.cursor = cursor;
 
@@ -147,7 +142,7 @@ impl Listing {
         if self.elements.json_bytes() == 0 && !(self.only_names && self.prefix_len == 0) {
             return Stage::Done(Response::text(404, ""));
         }
-        let (mut elements, mut array) = (mem::take(&mut self.elements), Sequence::new("["));
+        let (mut elements, mut array) = (self.elements.take(), Sequence::new("["));
         let budget = Rc::<Budget>::default();
         Stage::Encoding(
             Rc::clone(&budget),

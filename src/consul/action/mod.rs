@@ -75,6 +75,10 @@ pub struct Context<'a> {
     pub leader: Option<NodeId>,
     /// Returns an unpredictable number.
     pub random: fn() -> u128,
+    /// The most memory for a long response.
+    pub response_bytes_max: usize,
+    /// Drops data without delaying the caller.
+    pub free: fn(Box<dyn Send>),
 }
 
 impl<'a> Context<'a> {
@@ -85,6 +89,19 @@ impl<'a> Context<'a> {
     pub(crate) fn keys(&self) -> Checked<Keys<'a>> {
         let db_index = self.state.metadata.db_index(self.settings.database);
         Keys::new(&self.state.store, db_index).map_err(Response::of_error)
+    }
+
+    /// Checks the memory of an incomplete response.
+    fn check_memory(&self, bytes: usize) -> Checked<()> {
+        let limit = self.response_bytes_max;
+        if bytes <= limit {
+            return Ok(());
+        }
+        let cause = format!(
+            "the response needs more than {limit} bytes of memory (three quarters of \
+             --client-output-max); narrow the query, or raise that limit"
+        );
+        Err(Response::text(413, cause))
     }
 
     /// Returns the name of the client's node.

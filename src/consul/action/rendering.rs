@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{self, Poll, Waker};
 
-use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::tier::{Waiter, fetch};
 
 use super::{Context, Listing, Read};
 use crate::response::{Checked, Response};
@@ -45,8 +45,6 @@ pub(crate) enum Stage {
 pub struct Rendering {
     stage: Stage,
     bytes: usize,
-    /// The limit of its memory.
-    pub bytes_max: Option<usize>,
 }
 
 impl Rendering {
@@ -78,19 +76,15 @@ impl Rendering {
 
     /// Does one slice of the work.
     pub fn advance(&mut self, read: &Read, context: &Context<'_>, waiter: Waiter) -> Slice {
+        let store = &context.state.store;
         loop {
             let next = match &mut self.stage {
-                Stage::New
-                    if context
-                        .state
-                        .store
-                        .fetch(waiter, &|each| read.needed_items(context, each)) =>
-                {
+                Stage::New if fetch(store, waiter, &|each| read.needed_items(context, each)) => {
                     (read.begin)(context)
                 }
                 Stage::New => return Slice::Fetching,
                 Stage::Listing(listing) => {
-                    let result = listing.advance(context, waiter, self.bytes_max);
+                    let result = listing.advance(context, waiter);
                     self.bytes = listing.elements.bytes();
                     match result {
                         Ok(Some(slice)) => return slice,
@@ -103,7 +97,7 @@ impl Rendering {
                         Poll::Pending => {
                             // A listing frees its elements while it encodes them.
                             self.bytes = self.bytes.max(SLICE_BYTES + budget.total_bytes.get());
-                            let checked = check_memory(self.bytes, self.bytes_max);
+                            let checked = context.check_memory(self.bytes);
                             return checked.map_or_else(Slice::Last, |()| Slice::Partial);
                         }
                     }
@@ -116,15 +110,6 @@ impl Rendering {
             }
         }
     }
-}
-
-pub(super) fn check_memory(bytes: usize, limit: Option<usize>) -> Checked<()> {
-    let Some(limit) = limit.filter(|limit| bytes > *limit) else { return Ok(()) };
-    let cause = format!(
-        "the response needs more than {limit} bytes of memory (three quarters of \
-         --client-output-max); narrow the query, or raise that limit"
-    );
-    Err(Response::text(413, cause))
 }
 
 /// The work that a coroutine has done.

@@ -13,7 +13,7 @@ use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 use kvorum_state::shards::items::MovedItem;
 use kvorum_state::store::leases::{Lock, Terms};
-use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::tier::{self, Waiter};
 use kvorum_state::store::{EncodedItem, Fields, Form, Item, Name, Store, name_of, slot_of};
 use kvorum_state::{State, leases};
 
@@ -171,7 +171,7 @@ impl Copier {
     fn fetch(&self, store: &Store, bytes_soft: usize) -> bool {
         let find = |name: &Name| store.stored_item(name[0], &name[1..]);
         !self.round.first().and_then(find).is_some_and(Item::is_absent)
-            || store.fetch(Waiter::Move, &|each| {
+            || tier::fetch(store, Waiter::Move, &|each| {
                 let (mut items, mut bytes) =
                     (self.round.iter().take(VISITED_SOFT).filter_map(find), 0);
                 while bytes < bytes_soft

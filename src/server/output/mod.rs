@@ -6,7 +6,7 @@ mod outbox;
 mod replies;
 
 pub use frames::{Fanout, Frames, OpenBuffers};
-pub use outbox::{Outbox, OutboxPool, Sent, UnsentReply};
+pub use outbox::{Outbox, OutboxPool, Sent, UnsentReply, free_later};
 pub use replies::Replies;
 
 /// A connection whose unsent replies hold more than this is not served until it reads.

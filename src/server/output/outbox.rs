@@ -293,14 +293,16 @@ impl Outbox {
 /// The size of a part, which stays in the CPU cache until it is sent.
 const LONG_REPLY_PART_BYTES: usize = 128 << 10;
 
-/// The queue of the thread that drops finished replies. A reply may hold the last reference to a
-/// collection that was deleted or rewritten meanwhile, and freeing that takes long.
-static FINISHED_LONG_REPLIES: LazyLock<Sender<SharedLongReply>> = LazyLock::new(|| {
-    let (sender, replies) = mpsc::channel();
-    // Without the thread, sending fails, and the reactor drops the reply itself.
-    let _ = thread::Builder::new().name("kvorum-free".into()).spawn(|| replies.into_iter().count());
-    sender
-});
+/// Drops the data of a long reply on another thread.
+pub fn free_later(data: Box<dyn Send>) {
+    static QUEUE: LazyLock<Sender<Box<dyn Send>>> = LazyLock::new(|| {
+        let (sender, queued) = mpsc::channel();
+        // Without the thread, sending fails, and the reactor drops the data itself.
+        _ = thread::Builder::new().name("kvorum-free".into()).spawn(|| queued.into_iter().count());
+        sender
+    });
+    _ = QUEUE.send(data);
+}
 
 /// The unsent rest of a long reply.
 #[derive(Debug)]
@@ -329,7 +331,8 @@ impl UnsentReply {
 
 impl Drop for UnsentReply {
     fn drop(&mut self) {
-        self.reply.take().into_iter().for_each(|reply| _ = FINISHED_LONG_REPLIES.send(reply));
+        // It may hold the last reference to a collection that was deleted or rewritten meanwhile.
+        free_later(Box::new(self.reply.take()));
     }
 }
 

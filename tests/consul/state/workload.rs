@@ -272,6 +272,8 @@ pub fn read_slice(
         members: &members(),
         leader: None,
         random: || 0,
+        response_bytes_max: usize::MAX,
+        free: drop,
     };
     let Ok(Action::Read(read)) = route.plan(&context) else { panic!("{path} is not a read") };
     let Slice::Last(response) = rendering.advance(&read, &context, Waiter::Connection(0)) else {

@@ -101,6 +101,8 @@ fn serve(cluster: &mut Cluster, line: &[u8]) -> Option<Response> {
                 members: &members,
                 leader: None,
                 random: || 0,
+                response_bytes_max: usize::MAX,
+                free: drop,
             }
         };
     }

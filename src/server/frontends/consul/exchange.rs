@@ -16,8 +16,8 @@ use kvorum_state::store::tier::Waiter;
 use super::cache::Cache;
 use super::queue::{Queue, Reply};
 use super::render::Render;
-use super::schedule::Schedule;
-use crate::service::{ACCEPTED, Access, Client, Host, Pause};
+use super::schedule::{Schedule, response_bytes_max};
+use crate::service::{ACCEPTED, Access, Client, Host, Pause, free_later};
 
 /// The interval at which a request checks a condition that wakes no connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -74,6 +74,8 @@ impl Scope<'_, '_, '_> {
             members: node.members(),
             leader: node.leader(),
             random: rand::random,
+            response_bytes_max: response_bytes_max(self.host.output_memory().1),
+            free: free_later,
         }
     }
 

@@ -5,7 +5,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_state::store::tier::Waiter;
 
 use super::exchange::{Scope, Shared};
-use super::schedule::{Schedule, Turn, response_bytes_max};
+use super::schedule::{Schedule, Turn};
 
 /// A shorter response that needs only one slice is not cached.
 const CACHED_BYTES_MIN: usize = 8 << 10;
@@ -115,7 +115,7 @@ impl Render {
             (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
         }
         let (is_new, waiter) = (self.bytes() == 0, Waiter::Connection(scope.client.id()));
-        self.rendering.bytes_max = Some(response_bytes_max(scope.host.output_memory().1));
+
         let response = match self.rendering.advance(read, &scope.context(), waiter) {
             Slice::Last(response) if response.status == 413 => log_failure(scope, response),
             Slice::Last(response) => response,

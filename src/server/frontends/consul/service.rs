@@ -79,6 +79,21 @@ impl Consul {
         }
     }
 
+    fn advance_schedule(&mut self, host: &Host<'_>) {
+        let Shared { schedule, cache, is_draining, .. } = &mut self.shared;
+        let (used, limit) = host.output_memory();
+        if std::mem::replace(&mut self.output_max, limit) != limit {
+            cache.clear();
+        }
+        if *is_draining {
+            schedule.drain(host.now(), &mut self.woken);
+        }
+        schedule.advance(host.now(), (used, limit), cache, &mut self.woken);
+        if schedule.len() == 0 {
+            cache.trim();
+        }
+    }
+
     /// Makes each request check its permissions and the state of the node.
     fn wake_all(&mut self) {
         self.woken.extend(self.connections.keys());
@@ -164,15 +179,7 @@ impl Service for Consul {
         if host.node().machine().is_readable() {
             self.status_log.follow(host.node(), now, self.checks.is_running);
         }
-        let Shared { schedule, cache, .. } = &mut self.shared;
-        let (used, limit) = host.output_memory();
-        if std::mem::replace(&mut self.output_max, limit) != limit {
-            cache.clear();
-        }
-        schedule.advance(now, (used, limit), cache, &mut self.woken);
-        if schedule.len() == 0 {
-            cache.trim();
-        }
+        self.advance_schedule(host);
         self.shared.queue.submit_barrier(host);
         self.deliver();
         self.on_applied(host.node());
@@ -204,7 +211,6 @@ impl Service for Consul {
 
     fn drain(&mut self) {
         if !std::mem::replace(&mut self.shared.is_draining, true) {
-            self.shared.schedule.drain();
             self.wake_all();
         }
     }

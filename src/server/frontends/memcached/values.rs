@@ -4,7 +4,7 @@ use kvorum_memcached::{Action, Context, Decoded, Decoder, Operation, Verb};
 use kvorum_protocol::resp::Args;
 use kvorum_state::State;
 use kvorum_state::store::Item;
-use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::tier::{self, Waiter};
 
 use super::{Exchange, MemcachedFrontend};
 
@@ -22,7 +22,9 @@ impl MemcachedFrontend {
     ) -> bool {
         let (state, waiter) = (exchange.turn.node.state(), Waiter::Connection(exchange.client.id));
         !is_read(operation)
-            || state.store.fetch(waiter, &|each| self.items(state, operation).for_each(each))
+            || tier::fetch(&state.store, waiter, &|each| {
+                self.items(state, operation).for_each(each)
+            })
     }
 
     /// Starts to fetch the values of the pipelined reads with which `input` begins.

@@ -8,7 +8,7 @@ use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::{LogIndex, Quorum, Response};
 use kvorum_state::store::Item;
 use kvorum_state::store::KeyHash;
-use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::tier::{self, Waiter};
 
 use super::{RespFrontend, send_bulk};
 use crate::clock;
@@ -94,7 +94,7 @@ impl RespFrontend {
                 .is_some_and(Item::is_absent)
         };
         let may_be_absent = !command.has_one_key() || hash.is_none_or(is_absent);
-        store.fetch(waiter, &|each| {
+        tier::fetch(store, waiter, &|each| {
             if may_be_absent {
                 command
                     .needed_values(args)

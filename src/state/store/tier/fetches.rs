@@ -157,27 +157,25 @@ impl Fetches {
 /// Passes the items whose values are needed to its argument. It may be called twice.
 pub type Demand<'a, 's> = &'a dyn Fn(&mut dyn FnMut(&'s Item));
 
-impl Store {
-    /// Returns whether the values are in memory. If not, fetches them, and then lists the waiter as
-    /// [ready](Fetches::ready).
-    #[inline]
-    pub fn fetch(&self, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
-        let Some(tier) = &self.tier else { return true };
-        let (mut fetches, mut is_present) = (tier.fetches.borrow_mut(), true);
-        let reading = fetches.pins.get(&waiter).map(|pins| pins.reading);
-        if reading.is_some_and(|count| count > 0) {
-            return false;
-        }
-        demand(&mut |item| is_present &= !item.is_absent());
-        is_present = is_present || fetches.pin(self, &tier.settings.files, waiter, demand);
-        if is_present
-            && reading.is_some()
-            && let Some(pins) = fetches.pins.get_mut(&waiter)
-        {
-            pins.unclaimed_turns = UNCLAIMED_TURNS_MAX;
-        }
-        is_present
+/// Returns whether the values are in memory. If not, fetches them, and then lists the waiter as
+/// [ready](Fetches::ready).
+#[inline]
+pub fn fetch(store: &Store, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
+    let Some(tier) = &store.tier else { return true };
+    let (mut fetches, mut is_present) = (tier.fetches.borrow_mut(), true);
+    let reading = fetches.pins.get(&waiter).map(|pins| pins.reading);
+    if reading.is_some_and(|count| count > 0) {
+        return false;
     }
+    demand(&mut |item| is_present &= !item.is_absent());
+    is_present = is_present || fetches.pin(store, &tier.settings.files, waiter, demand);
+    if is_present
+        && reading.is_some()
+        && let Some(pins) = fetches.pins.get_mut(&waiter)
+    {
+        pins.unclaimed_turns = UNCLAIMED_TURNS_MAX;
+    }
+    is_present
 }
 
 impl Tier {

@@ -30,7 +30,7 @@ use super::field_expiry::first_deadline;
 use super::{Item, KeyHash, Store, Table, bucket_of};
 use compaction::Compaction;
 use evacuation::Evacuation;
-pub use fetches::{Demand, Fetches, Waiter};
+pub use fetches::{Demand, Fetches, Waiter, fetch};
 use sweep::{Heat, Sweep};
 
 /// The unit in which the resident memory may exceed its target.

@@ -31,6 +31,9 @@ const SLICE_MAX: Duration = Duration::from_secs(3);
 /// A request fails once the schedule has waited for memory this long since its arrival.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// In a shutdown, requests fail after this time, while their clients can still get a response.
+const DRAIN_MAX: Duration = Duration::from_millis(200);
+
 /// The interval at which the requests that wait for memory are examined.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -92,7 +95,7 @@ pub struct Schedule {
     awaits_memory: bool,
     /// The total time for which that was true.
     shortage: Duration,
-    is_draining: bool,
+    drain_end: Option<Instant>,
     last_turn: Instant,
     next_turn: Instant,
 }
@@ -111,9 +114,11 @@ impl Schedule {
         self.awaits_memory
     }
 
-    /// Ends all waits for memory, for the shutdown.
-    pub fn drain(&mut self) {
-        self.is_draining = true;
+    /// Ends the requests that delay the shutdown.
+    pub fn drain(&mut self, now: Instant, woken: &mut Vec<u64>) {
+        if now >= *self.drain_end.get_or_insert(now.after(DRAIN_MAX)) {
+            self.entries.values_mut().for_each(|entry| entry.wake(Turn::TimedOut, woken));
+        }
     }
 
     /// Adds a request, and returns its ticket.
@@ -198,7 +203,7 @@ impl Schedule {
             if is_short || is_first && (is_alone || growth + reserve <= free) {
                 entry.wake(Turn::Granted { at: now, cached }, woken);
                 spent += cached.unwrap_or(TURN_BYTES);
-            } else if self.is_draining || self.shortage >= entry.deadline {
+            } else if self.shortage >= entry.deadline {
                 entry.wake(Turn::TimedOut, woken);
             } else if !is_first && entry.bytes > 0 && later_bytes > eighth / 2 {
                 entry.wake(Turn::Preempted, woken);

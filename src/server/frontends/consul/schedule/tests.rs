@@ -122,8 +122,11 @@ fn only_a_wait_for_memory_times_out() {
 fn a_shutdown_ends_the_wait() {
     let mut model = Model::new(&[50; 2], 0);
     assert_eq!(model.run(1000), (vec![0], vec![]));
-    model.schedule.drain();
-    assert_eq!(model.run(20).1, [1]);
+    let (start, mut woken) = (Instant::default(), Vec::new());
+    model.schedule.drain(start, &mut woken);
+    assert!(woken.is_empty());
+    model.schedule.drain(start.after(DRAIN_MAX), &mut woken);
+    assert_eq!((woken, model.schedule.get(1).turn), (vec![1], Turn::TimedOut));
 }
 
 #[test]
