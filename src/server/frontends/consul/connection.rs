@@ -8,8 +8,9 @@ use kvorum_core::Instant;
 use kvorum_http::{Body, Refused};
 
 use super::credentials::Credentials;
-use super::exchange::{Exchange, Scope, Shared, Step};
+use super::exchange::Exchange;
 use super::queue::Reply;
+use super::scope::{Scope, Shared, Step};
 use crate::service::{Access, Client, Host, Pause};
 
 /// A body must arrive in this time, plus one second for each of this many bytes.

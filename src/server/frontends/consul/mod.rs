@@ -14,6 +14,7 @@ mod exchange;
 mod queue;
 mod render;
 mod schedule;
+mod scope;
 mod service;
 mod status_log;
 

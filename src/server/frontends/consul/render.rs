@@ -4,8 +4,8 @@ use kvorum_consul::{Read, Rendering, Response, Slice, Subject};
 use kvorum_protocol::LogIndex;
 use kvorum_state::store::tier::Waiter;
 
-use super::exchange::{Scope, Shared};
 use super::schedule::{Schedule, Turn};
+use super::scope::{Scope, Shared};
 
 /// A shorter response that needs only one slice is not cached.
 const CACHED_BYTES_MIN: usize = 8 << 10;

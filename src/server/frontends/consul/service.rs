@@ -13,9 +13,9 @@ use kvorum_state::consul::{self, Check, Session, Status};
 use super::cache::Cache;
 use super::checks::Checks;
 use super::connection::Connection;
-use super::exchange::Shared;
 use super::queue::Queue;
 use super::schedule::Schedule;
+use super::scope::Shared;
 use super::status_log::StatusLog;
 use crate::service::{Client, Host, Served, Service, ServiceReport};
 

@@ -24,8 +24,8 @@ use kvorum_state::consul::{Action, Change, Check, Probe, Status, Update, Version
 use prost::Message as _;
 use rustix::process::{Resource, getrlimit};
 
-use super::exchange::Shared;
 use super::queue::Queue;
+use super::scope::Shared;
 use crate::service::{Host, ServiceReport, monotonic};
 use prober::{Finished, Job, Key, Prober};
 
