@@ -16,6 +16,7 @@ use crate::harness::{
 };
 use crate::support::http::{self, metric};
 use crate::support::ports::free_address;
+use crate::support::resp::{Resp, ask};
 use crate::support::until;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -150,6 +151,24 @@ fn floods_of_frames_are_refused() {
     (0..40).for_each(|_| frames.send(CONTINUATION, 0, 1, &block));
     frames.next(GOAWAY);
     assert_eq!(node.redis("PING"), "+PONG");
+}
+
+#[test]
+fn a_client_that_opens_no_window_loses_its_memory_to_a_consul_listing() {
+    let consul = free_address();
+    let mut node = Node::start(&["--consul-listen", &consul, "--client-output-max=4mb"]);
+    fill(&node, 2);
+    let mut frames = Frames::connect(&node.endpoint);
+    frames.open(1, WATCH);
+    frames
+        .send_message(1, &WatchRequest { request: Some(WatchAction::Create(watch_from("k", 1))) });
+    frames.ping();
+    let mut client = Resp::connect(node.server.address());
+    for key in 0..20 {
+        assert_eq!(ask(&mut client, &format!("SETRANGE {key} 99999 v")), ":100000");
+    }
+    assert_eq!(crate::support::http::get(&consul, "/v1/kv/?recurse").status, 200);
+    assert!(node.server.terminate().stderr.contains("would exceed"));
 }
 
 #[test]

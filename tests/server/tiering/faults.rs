@@ -344,6 +344,21 @@ fn a_stalled_read_in_a_script_causes_no_election() {
     }
 }
 
+#[test]
+fn a_stalled_write_in_a_script_causes_no_election() {
+    if !strace::is_allowed() {
+        return;
+    }
+    let script = "for key = 1, 50 do redis.call('setrange', 'big' .. key, 1e6, 'v') end return 1";
+    let begin = |leader: &Server, client: &mut Resp| {
+        store_cold(leader, KEYS);
+        let stalled = stall(leader, 1, || store(leader, KEYS..=KEYS));
+        client.send(&["EVAL", script, "0"]);
+        stalled
+    };
+    assert_eq!(stall_leader(begin, |_| {}), ":1 ");
+}
+
 /// The reads outnumber the queue of the device, for which the reactor must not wait.
 #[test]
 fn a_stalled_device_delays_only_the_readers_of_its_short_values() {
