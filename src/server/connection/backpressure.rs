@@ -58,12 +58,16 @@ impl Connection {
     /// Tries to send to a stalled client, and returns whether it must be served. The kernel reports
     /// a socket as writable only when a third of its buffer is free, which takes a slow client
     /// long.
-    pub fn probe_stall(&mut self, pool: &mut OutboxPool) -> bool {
+    pub fn probe_stall(&mut self, now: Instant, pool: &mut OutboxPool) -> bool {
         if !self.is_stalled() {
             return false;
         }
         self.writable = true;
-        self.send(pool).is_some() || !self.is_stalled()
+        let must_serve = self.send(pool).is_some() || !self.is_stalled();
+        if must_serve {
+            self.progress_at = now;
+        }
+        must_serve
     }
 
     /// Whether it has output for which the client has not opened its HTTP/2 window.

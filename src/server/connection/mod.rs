@@ -540,7 +540,7 @@ impl Connection {
                 sizes.bytes += input + output;
                 sizes.unread_bytes += output;
                 if self.usage.sent > 0 || self.usage.sizes.unread_bytes == 0 {
-                    self.progress_at = self.client.served_at;
+                    self.progress_at = self.progress_at.max(self.client.served_at);
                 }
             }
             _ => {}

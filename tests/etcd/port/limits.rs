@@ -153,22 +153,57 @@ fn floods_of_frames_are_refused() {
     assert_eq!(node.redis("PING"), "+PONG");
 }
 
-#[test]
-fn a_client_that_opens_no_window_loses_its_memory_to_a_consul_listing() {
+/// Begins two watches of 12 MB, and returns the Consul port, whose listing needs their memory.
+fn watch_beside_listing() -> (Node, Frames, String) {
     let consul = free_address();
-    let mut node = Node::start(&["--consul-listen", &consul, "--client-output-max=4mb"]);
-    fill(&node, 2);
-    let mut frames = Frames::connect(&node.endpoint);
-    frames.open(1, WATCH);
-    frames
-        .send_message(1, &WatchRequest { request: Some(WatchAction::Create(watch_from("k", 1))) });
-    frames.ping();
+    let node = Node::start(&["--consul-listen", &consul, "--client-output-max=7mb"]);
+    fill(&node, 12);
     let mut client = Resp::connect(node.server.address());
-    for key in 0..20 {
+    for key in 0..35 {
         assert_eq!(ask(&mut client, &format!("SETRANGE {key} 99999 v")), ":100000");
     }
+    let mut frames = Frames::connect(&node.endpoint);
+    let create = WatchRequest { request: Some(WatchAction::Create(watch_from("k", 1))) };
+    for stream in [1, 3] {
+        frames.open(stream, WATCH);
+        frames.send_message(stream, &create);
+    }
+    frames.ping();
+    (node, frames, consul)
+}
+
+#[test]
+fn a_client_that_opens_no_window_loses_its_memory_to_a_consul_listing() {
+    let (mut node, _frames, consul) = watch_beside_listing();
     assert_eq!(crate::support::http::get(&consul, "/v1/kv/?recurse").status, 200);
     assert!(node.server.terminate().stderr.contains("would exceed"));
+}
+
+#[test]
+fn a_consul_listing_waits_for_a_slow_client() {
+    const WINDOW_UPDATE: u8 = 8;
+    let (mut node, mut frames, consul) = watch_beside_listing();
+    // The window of the second watch stays closed.
+    (0..2).for_each(|stream| frames.send(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes()));
+    let (start, mut received) = (std::time::Instant::now(), 0);
+    let mut read_until = |millis, bytes_per_milli: u128| {
+        until("the client has read", || {
+            let now = start.elapsed().as_millis();
+            while received < (now * bytes_per_milli).min(11_500_000) {
+                received += frames.next(DATA).1.len() as u128;
+            }
+            (now > millis).then_some(())
+        })
+    };
+    read_until(5500, 100);
+    let listing =
+        std::thread::spawn(move || crate::support::http::get(&consul, "/v1/kv/?recurse").status);
+    read_until(7000, 100);
+    assert!(!listing.is_finished());
+    read_until(0, 10_000);
+    drop(frames);
+    assert_eq!(listing.join().unwrap(), 200);
+    assert!(!node.server.terminate().stderr.contains("not reading"));
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Clients {
         if !self.services().any(|service| service.awaits_output_memory()) {
             return;
         }
-        self.connections.enqueue_if(|connection| connection.probe_stall(&mut self.pool));
+        self.connections.enqueue_if(|connection| connection.probe_stall(now, &mut self.pool));
         let mut total = 0;
         for (bytes, id) in
             self.candidates(|it| it.stalled_since().is_some_and(|at| now.since(at) > STALL_MAX))

@@ -65,7 +65,8 @@ pub struct Entry {
     slice_bytes: usize,
     was_preempted: bool,
     pub turn: Turn,
-    /// Whether it has waited for memory since its last slice.
+    /// Whether it has waited for memory since its last slice. The next one must then have the
+    /// normal size.
     pub was_delayed: bool,
 }
 
@@ -117,7 +118,8 @@ impl Schedule {
     /// Ends the requests that delay the shutdown.
     pub fn drain(&mut self, now: Instant, woken: &mut Vec<u64>) {
         if now >= *self.drain_end.get_or_insert(now.after(DRAIN_MAX)) {
-            self.entries.values_mut().for_each(|entry| entry.wake(Turn::TimedOut, woken));
+            let open = self.entries.values_mut().filter(|it| it.turn != Turn::TimedOut);
+            open.for_each(|entry| entry.wake(Turn::TimedOut, woken));
         }
     }
 
@@ -209,7 +211,7 @@ impl Schedule {
                 entry.wake(Turn::Preempted, woken);
                 later_bytes -= entry.bytes;
             } else {
-                entry.was_delayed = true;
+                (entry.was_delayed, entry.slice_bytes) = (true, SLICE_BYTES);
                 self.awaits_memory |= is_first;
             }
             if spent >= TURN_BYTES {

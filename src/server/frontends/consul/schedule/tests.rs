@@ -119,6 +119,14 @@ fn only_a_wait_for_memory_times_out() {
 }
 
 #[test]
+fn an_enlarged_slice_that_does_not_fit_returns_to_its_normal_size() {
+    let mut model = Model { unread: 50 * MIB, ..Model::new(&[1], 0) };
+    model.schedule.wait(0, MIB, 32 * MIB);
+    assert!(model.run(1).0.is_empty());
+    assert_eq!(model.run(20).0, [0]);
+}
+
+#[test]
 fn a_shutdown_ends_the_wait() {
     let mut model = Model::new(&[50; 2], 0);
     assert_eq!(model.run(1000), (vec![0], vec![]));
