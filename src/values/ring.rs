@@ -1,4 +1,4 @@
-//! Reads short values through io_uring, which needs less CPU time than the reader threads.
+//! Reads short values through io_uring, where many reads share a system call and a thread.
 //!
 //! The ring has a thread of its own, because a submission blocks while the queue of the device is
 //! full. The reader threads take the reads that the ring declines, and repeat those that fail. So
