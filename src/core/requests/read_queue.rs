@@ -217,7 +217,7 @@ impl PendingReads {
         self.retain(|&PendingRead { to, ref read, condition, deadline, arrival }| {
             if to.forwards {
                 let read = OwnedRead::new(&read.borrow());
-                unanswered.push(UnansweredRead { to, read, deadline, arrival });
+                unanswered.push(UnansweredRead { to, read, deadline, arrival, condition });
             } else if condition.is_some() {
                 replies.refuse(to, Refusal::NoLeader);
             }

@@ -212,7 +212,8 @@ impl Rounds {
                     replies.reply(to, moved(reply.answer));
                 } else {
                     let read = OwnedRead::from_parts(kind, &held.keys[keys]);
-                    unanswered.push(UnansweredRead { to, read, deadline, arrival });
+                    let condition = Some(held.condition);
+                    unanswered.push(UnansweredRead { to, read, deadline, arrival, condition });
                 }
             }
         }

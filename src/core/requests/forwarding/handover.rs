@@ -4,11 +4,12 @@
 //! nothing but its log for this.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::{Batch, LogIndex, Term};
+use kvorum_protocol::{Batch, LogIndex, Quorum, Term};
 
 use super::reads::HeldRead;
 use crate::machine::Machine;
 use crate::output::ReplyTo;
+use crate::raft::{Condition, Needed};
 use crate::refusal::Refusal;
 use crate::requests::Requests;
 use crate::requests::authorization::Principal;
@@ -16,6 +17,17 @@ use crate::requests::forwarding::leader::Origins;
 use crate::requests::read_queue::OwnedRead;
 use crate::requests::write_queue::PendingWrite;
 use crate::time::Instant;
+
+/// Returns the quorum of a barrier that replaces a leader's confirmation. It is never local.
+fn quorum_of(needed: Needed, voters: usize) -> Quorum {
+    match needed {
+        Needed::Majority => Quorum::Majority,
+        Needed::Count(count) if (2..voters).contains(&count) => {
+            count.try_into().map_or(Quorum::All, Quorum::Count)
+        }
+        Needed::Count(_) => Quorum::All,
+    }
+}
 
 /// A read that a leader has not confirmed.
 #[derive(Debug)]
@@ -25,6 +37,8 @@ pub(crate) struct UnansweredRead {
     pub(crate) deadline: Instant,
     /// The index of the first entry that was appended after it arrived.
     pub(crate) arrival: LogIndex,
+    /// The confirmation that it lacks, if any.
+    pub(crate) condition: Option<Condition>,
 }
 
 impl Requests {
@@ -49,10 +63,13 @@ impl Requests {
         let mut reads = rounds.end(machine.raft.log().applied(), &mut self.replies);
         self.reads.end_leadership(&mut reads, &mut self.replies);
         reads.sort_by_key(|read| read.arrival);
-        for UnansweredRead { to, read, deadline, arrival } in reads {
+        for UnansweredRead { to, read, deadline, arrival, condition } in reads {
             let before = number_from(arrival);
             let held = HeldRead { to, read, deadline, after: before - 1, before };
-            self.forwarding.reads.push(held, false);
+            let quorum = condition.map_or(machine.config.barrier_quorum(), |it| {
+                quorum_of(it.voters, machine.raft.voters().len())
+            });
+            self.forwarding.reads.push(held, Some(quorum));
             self.forwarding.timeouts.note(deadline);
         }
         let (committed, replies) = (machine.raft.log().committed(), &mut self.replies);

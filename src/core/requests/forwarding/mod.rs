@@ -200,6 +200,6 @@ impl Requests {
             self.forwarding.send_writes(machine, &mut self.replies);
             self.forwarding.send_probe(machine, &self.waits);
         }
-        self.start_barrier(machine);
+        self.start_barriers(machine);
     }
 }

@@ -3,7 +3,7 @@
 //! A read is linearizable at either of two points in the log:
 //!
 //! - Anywhere after a *barrier*: an ordinary linearizable read that started after the read arrived.
-//!   All reads of a turn share one, which is repeated until it succeeds.
+//!   All reads of a turn with the same quorum share one, which is repeated until it succeeds.
 //! - Right before a write that arrived later. That entry was appended after the read began, so it
 //!   follows every write that was acknowledged by then.
 //!
@@ -41,20 +41,29 @@ pub(super) struct HeldRead {
     pub(super) before: u64,
 }
 
-/// The reads, and the state of their barriers.
+/// The unconfirmed reads of one quorum, and the state of their barriers.
+#[derive(Debug)]
+struct Lane {
+    quorum: Quorum,
+    /// In order of arrival, each with the first barrier that starts after it.
+    reads: VecDeque<(u64, HeldRead)>,
+    /// The number of barriers that have started.
+    barriers: u64,
+    /// Whether a read has arrived, or a barrier has failed, since the last one started.
+    needs_barrier: bool,
+}
+
+/// The reads that are not executed yet.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// In order of arrival, each with the first barrier that starts after it.
-    unconfirmed: VecDeque<(u64, HeldRead)>,
+    /// No lane is ever removed, because the tags of barriers refer to their positions.
+    lanes: Vec<Lane>,
     /// The reads that only wait for a write, by its number. No queue is empty.
     confirmed: BTreeMap<u64, VecDeque<HeldRead>>,
     len: usize,
     bytes: usize,
-    /// The number of barriers that have started, and of those that are unanswered.
-    barriers: u64,
+    /// The number of unanswered barriers.
     in_flight: usize,
-    /// Whether a read has arrived, or a barrier has failed, since the last one started.
-    needs_barrier: bool,
 }
 
 impl Reads {
@@ -67,21 +76,31 @@ impl Reads {
         self.len >= WAITING_READS_MAX || self.bytes >= WAITING_READS_BYTES_SOFT
     }
 
-    /// Queues a read. A local one needs no barrier.
-    pub(super) fn push(&mut self, read: HeldRead, is_local: bool) {
+    /// Queues a read, with the quorum of its barrier if it needs one.
+    pub(super) fn push(&mut self, read: HeldRead, barrier: Option<Quorum>) {
         (self.len, self.bytes) = (self.len + 1, self.bytes + read.read.key_bytes());
-        if is_local {
-            self.confirmed.entry(read.after).or_default().push_back(read);
-        } else {
-            self.unconfirmed.push_back((self.barriers + 1, read));
-            self.needs_barrier = true;
-        }
+        let Some(quorum) = barrier else {
+            return self.confirmed.entry(read.after).or_default().push_back(read);
+        };
+        let at = self.lanes.iter().position(|lane| lane.quorum == quorum).unwrap_or_else(|| {
+            self.lanes.push(Lane {
+                quorum,
+                reads: VecDeque::new(),
+                barriers: 0,
+                needs_barrier: false,
+            });
+            self.lanes.len() - 1
+        });
+        let lane = &mut self.lanes[at];
+        lane.reads.push_back((lane.barriers + 1, read));
+        lane.needs_barrier = true;
     }
 
-    /// Confirms the oldest reads while `is_confirmed` accepts them and their barrier.
+    /// Confirms the oldest reads of a lane while `is_confirmed` accepts them and their barrier.
     #[inline]
-    fn confirm(&mut self, is_confirmed: impl Fn(u64, &HeldRead) -> bool) {
-        while let Some((_, read)) = self.unconfirmed.pop_front_if(|it| is_confirmed(it.0, &it.1)) {
+    fn confirm(&mut self, lane: usize, is_confirmed: impl Fn(u64, &HeldRead) -> bool) {
+        let reads = &mut self.lanes[lane].reads;
+        while let Some((_, read)) = reads.pop_front_if(|it| is_confirmed(it.0, &it.1)) {
             self.confirmed.entry(read.after).or_default().push_back(read);
         }
     }
@@ -125,7 +144,7 @@ impl Reads {
             (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
             false
         };
-        self.unconfirmed.retain(|(_, read)| is_kept(read));
+        self.lanes.iter_mut().for_each(|lane| lane.reads.retain(|(_, read)| is_kept(read)));
         self.confirmed.retain(|_, queue| {
             queue.retain(&mut is_kept);
             !queue.is_empty()
@@ -138,9 +157,10 @@ pub(crate) fn empty_read() -> Read<'static> {
     Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"))
 }
 
+/// Combines the position of a lane with the low bits of a barrier's number.
 #[expect(clippy::cast_possible_truncation, reason = "far fewer barriers are in flight")]
-fn low_bits(number: u64) -> u32 {
-    number as u32
+fn barrier_tag(lane: usize, number: u64) -> u32 {
+    (number as u32) << u8::BITS | u32::from(u8::try_from(lane).expect("there are few voters"))
 }
 
 impl Forwarding {
@@ -164,7 +184,7 @@ impl Forwarding {
                 last_entry_up_to(machine, context.after) <= machine.applied()
                     && !machine.is_midway()
             }
-            false => quorum != machine.config.barrier_quorum() || !machine.may_hold_requests(),
+            false => !machine.may_hold_requests(),
         };
         if is_ordinary && after.is_none() {
             return None;
@@ -179,7 +199,11 @@ impl Forwarding {
         let held = HeldRead { to, read: OwnedRead::new(read), deadline, after, before };
         // A local read gets here without a queued write if its node was the leader, and has
         // answered a write with W below a majority. A barrier follows that write, if it survives.
-        forwarding.reads.push(held, is_local && after > 0);
+        let barrier = match is_local {
+            true => (after == 0).then(|| machine.config.barrier_quorum()),
+            false => Some(quorum),
+        };
+        forwarding.reads.push(held, barrier);
         forwarding.timeouts.note(deadline);
         Some(ReadOutcome::Waiting { value_bytes: value_bytes(&machine.state, read) })
     }
@@ -191,12 +215,14 @@ impl Forwarding {
             return;
         }
         for reply in out.replies.extract_if(.., |reply| reply.to.connection == BARRIERS) {
-            let age = low_bits(reads.barriers).wrapping_sub(reply.to.tag);
-            let number = reads.barriers - u64::from(age);
+            let lane = usize::from(reply.to.tag.to_le_bytes()[0]);
+            let last = reads.lanes[lane].barriers;
+            let number =
+                last - u64::from(barrier_tag(lane, last).wrapping_sub(reply.to.tag) >> u8::BITS);
             reads.in_flight -= 1;
             match reply.answer {
-                Answer::Refused(_) => reads.needs_barrier = true,
-                _ => reads.confirm(|barrier, _| barrier <= number),
+                Answer::Refused(_) => reads.lanes[lane].needs_barrier = true,
+                _ => reads.confirm(lane, |barrier, _| barrier <= number),
             }
         }
     }
@@ -214,7 +240,9 @@ impl Forwarding {
         if self.reads.is_empty() {
             return false;
         }
-        self.reads.confirm(|_, read| read.before <= number);
+        for lane in 0..self.reads.lanes.len() {
+            self.reads.confirm(lane, |_, read| read.before <= number);
+        }
         self.answer_confirmed_reads(machine, out)
     }
 
@@ -257,25 +285,29 @@ impl Forwarding {
 }
 
 impl Requests {
-    /// Starts a barrier if a read needs one. Without a leader, a later poll tries again.
-    pub(super) fn start_barrier(&mut self, machine: &mut Machine) {
-        let reads = &self.forwarding.reads;
-        if !reads.needs_barrier || reads.unconfirmed.is_empty() {
+    /// Starts the barriers that reads need. Without a leader, a later poll tries again.
+    pub(super) fn start_barriers(&mut self, machine: &mut Machine) {
+        (0..self.forwarding.reads.lanes.len()).for_each(|lane| self.start_barrier(machine, lane));
+    }
+
+    fn start_barrier(&mut self, machine: &mut Machine, at: usize) {
+        let lane = &self.forwarding.reads.lanes[at];
+        if !lane.needs_barrier || lane.reads.is_empty() {
             return;
         }
-        let number = reads.barriers + 1;
-        let options = Options { quorum: Some(machine.config.barrier_quorum()), timeout: None };
-        let to = ReplyTo::new(BARRIERS, low_bits(number));
+        let number = lane.barriers + 1;
+        let options = Options { quorum: Some(lane.quorum), timeout: None };
+        let to = ReplyTo::new(BARRIERS, barrier_tag(at, number));
         let context = ReadContext { to, after: LogIndex(0), hash: None, options };
         let now = Now { monotonic: machine.raft.now(), ..Now::default() };
         let outcome = self.defer(machine, &now, &context, &empty_read());
         let reads = &mut self.forwarding.reads;
         match outcome {
-            None => reads.confirm(|_, _| true),
+            None => reads.confirm(at, |_, _| true),
             Some(Ok(ReadOutcome::Waiting { .. })) => reads.in_flight += 1,
             Some(_) => return,
         }
-        (reads.barriers, reads.needs_barrier) = (number, false);
+        (reads.lanes[at].barriers, reads.lanes[at].needs_barrier) = (number, false);
     }
 }
 
