@@ -121,6 +121,8 @@ impl Requests {
         // A read still waiting for the previous leader's read index could observe this leader's
         // writes.
         self.queries.fail_all(|to| self.replies.refuse(to, Refusal::NoLeader));
+        self.forwarding
+            .fail_reads_with_own_quorum(machine.config.barrier_quorum(), &mut self.replies);
         inject_bug!(
             machine,
             ReadsSurviveLeadership,

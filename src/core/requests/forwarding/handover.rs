@@ -18,14 +18,16 @@ use crate::requests::read_queue::OwnedRead;
 use crate::requests::write_queue::PendingWrite;
 use crate::time::Instant;
 
-/// Returns the quorum of a barrier that replaces a leader's confirmation. It is never local.
-fn quorum_of(needed: Needed, voters: usize) -> Quorum {
-    match needed {
-        Needed::Majority => Quorum::Majority,
-        Needed::Count(count) if (2..voters).contains(&count) => {
-            count.try_into().map_or(Quorum::All, Quorum::Count)
+/// Returns the quorum of a barrier that replaces a leader's confirmation. It is never local. A read
+/// with the default quorum gets it again, so that later reads of its connection cannot pass it.
+fn quorum_of(condition: Option<Condition>, default: Quorum) -> Quorum {
+    match condition.map(|it| it.voters) {
+        None => default,
+        Some(Needed::Majority) => Quorum::Majority,
+        Some(Needed::Count(count @ 2..)) if default != Quorum::All => {
+            Quorum::Count(count.try_into().expect("bounded by VOTERS_MAX"))
         }
-        Needed::Count(_) => Quorum::All,
+        Some(Needed::Count(_)) => Quorum::All,
     }
 }
 
@@ -66,9 +68,7 @@ impl Requests {
         for UnansweredRead { to, read, deadline, arrival, condition } in reads {
             let before = number_from(arrival);
             let held = HeldRead { to, read, deadline, after: before - 1, before };
-            let quorum = condition.map_or(machine.config.barrier_quorum(), |it| {
-                quorum_of(it.voters, machine.raft.voters().len())
-            });
+            let quorum = quorum_of(condition, machine.config.barrier_quorum());
             self.forwarding.reads.push(held, Some(quorum));
             self.forwarding.timeouts.note(deadline);
         }

@@ -27,7 +27,7 @@
 //! # Order
 //!
 //! Writes are applied in order of arrival. A read sees its connection's earlier writes and none of
-//! its later ones (`reads`).
+//! its later ones (`reads`). Reads with different quorums may execute in either order.
 
 mod handover;
 mod leader;

@@ -1,9 +1,10 @@
 //! The reads of forwarding connections, on a node that is not the leader.
 //!
-//! A read is linearizable at either of two points in the log:
+//! A read has the guarantee of its quorum at either of two points in the log:
 //!
-//! - Anywhere after a *barrier*: an ordinary linearizable read that started after the read arrived.
-//!   All reads of a turn with the same quorum share one, which is repeated until it succeeds.
+//! - Anywhere after a *barrier*: an ordinary read with that quorum, which started after the read
+//!   arrived. All reads of a turn with the same quorum share one, which is repeated until it
+//!   succeeds.
 //! - Right before a write that arrived later. That entry was appended after the read began, so it
 //!   follows every write that was acknowledged by then.
 //!
@@ -206,6 +207,17 @@ impl Forwarding {
         forwarding.reads.push(held, barrier);
         forwarding.timeouts.note(deadline);
         Some(ReadOutcome::Waiting { value_bytes: value_bytes(&machine.state, read) })
+    }
+
+    /// Fails the reads with an R of their own, which may be out of reach. A new leader serves no
+    /// forwarding connection until all held reads have ended.
+    pub(crate) fn fail_reads_with_own_quorum(&mut self, default: Quorum, replies: &mut Replies) {
+        let Reads { lanes, len, bytes, .. } = &mut self.reads;
+        let lanes = lanes.iter_mut().filter(|it| ![default, Quorum::Majority].contains(&it.quorum));
+        for (_, read) in lanes.flat_map(|lane| lane.reads.drain(..)) {
+            (*len, *bytes) = (*len - 1, *bytes - read.read.key_bytes());
+            replies.refuse(read.to, Refusal::NoLeader);
+        }
     }
 
     /// Removes the replies to barriers from the output, and confirms their reads.
