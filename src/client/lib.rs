@@ -49,7 +49,9 @@
 //! # Guarantees
 //!
 //! - **Calls are bounded.** [`Options::timeout`] covers the whole call, including retries. Only
-//!   name resolution, which uses the system resolver, ignores it.
+//!   name resolution, which uses the system resolver, ignores it. A call that was not applied is
+//!   not retried in the last quarter of its timeout (at most 250 ms), so that its error stays
+//!   clear.
 //! - **A server failure adds latency, not errors**, if the cluster recovers before the call's
 //!   timeout. Reads fail over to another server, and writes go to the new leader.
 //! - **A write is applied once.** Writes carry sequence numbers in a client session

@@ -12,7 +12,7 @@ use super::{Calls, Reach, Scope, wrong_answer};
 use crate::cluster::{Cluster, Store, View};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::options::CallOptions;
-use crate::route::{ReadFrom, Tried};
+use crate::route::{ReadFrom, Tried, is_too_late};
 use crate::value::Value;
 
 /// The delay before a call is repeated with an unchanged map, as during a handover.
@@ -27,6 +27,7 @@ pub(crate) struct Routed<'a> {
     seed: &'a Cluster,
     pub(crate) store: &'a Store,
     pub(crate) options: CallOptions,
+    start: Instant,
     deadline: Instant,
 }
 
@@ -71,7 +72,7 @@ impl<'a> Calls<'a> {
             }
         }
         let store = seed.store.get().ok_or_else(|| wrong_answer(ErrorKind::NotApplied))?;
-        Ok(Routed { seed, store, options: self.options, deadline })
+        Ok(Routed { seed, store, options: self.options, start, deadline })
     }
 
     /// Routes all later calls by a map of the seed.
@@ -279,6 +280,9 @@ impl<'a> Routed<'a> {
 
     fn pause(&self) {
         thread::sleep(RETRY_DELAY.min(self.left()));
+        if is_too_late(self.left(), self.deadline - self.start) {
+            thread::sleep(self.left());
+        }
     }
 
     /// Waits before a call that a move has disturbed is repeated, or fails at the deadline.

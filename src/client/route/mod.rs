@@ -15,6 +15,7 @@ mod router;
 mod sequences;
 mod tried;
 
+pub(crate) use retry::is_too_late;
 pub use retry::{
     Advice, End, EndReason, Found, Heard, Kind, RetryState, Search, Step, Target, Verdict,
 };

@@ -86,6 +86,8 @@ pub enum EndReason {
 #[derive(Debug)]
 pub struct RetryState {
     kind: Kind,
+    /// The time of the first step.
+    start: Option<Instant>,
     deadline: Instant,
     /// From this time on, the call fails instead of waiting for a leader, if it can still be sent
     /// to another group.
@@ -105,6 +107,7 @@ impl RetryState {
     pub fn new(kind: Kind, deadline: Instant) -> RetryState {
         RetryState {
             kind,
+            start: None,
             deadline,
             gives_up_at: None,
             search: Search::default(),
@@ -147,6 +150,13 @@ impl RetryState {
         if now >= self.deadline {
             // The cause of an unknown outcome is more informative than later rejections.
             return Step::Fail(self.end(self.open.unwrap_or(self.reason)));
+        }
+        let start = *self.start.get_or_insert(now);
+        if self.search.has_backed_off()
+            && self.open.is_none()
+            && is_too_late(self.deadline - now, self.deadline - start)
+        {
+            return Step::Wait(self.deadline);
         }
         let target = match self.kind {
             Kind::Write { .. } => Target::Leader,
@@ -328,6 +338,15 @@ impl From<ErrorCode> for Advice {
 const ROUND_WAIT: Duration = Duration::from_millis(2);
 const ROUND_WAIT_MAX: Duration = Duration::from_millis(50);
 
+/// The most time that a call reserves for the reply to its last retry.
+const REPLY_RESERVE_MAX: Duration = Duration::from_millis(250);
+
+/// Whether too little of a timeout is left for a retry. A late reply would replace a clear
+/// rejection with an unknown outcome.
+pub(crate) fn is_too_late(left: Duration, timeout: Duration) -> bool {
+    left < (timeout / 4).min(REPLY_RESERVE_MAX)
+}
+
 /// The server that a search looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -387,6 +406,11 @@ impl Search {
         self.tried.clear();
         self.waits_until = Some(until);
         until
+    }
+
+    #[inline]
+    pub(crate) fn has_backed_off(&self) -> bool {
+        self.rounds > 0
     }
 
     /// Resets the search after a server accepted the request.
@@ -614,6 +638,25 @@ mod tests {
                 false => call.retry.met_stranger(&mut call.router, node, call.now),
             };
             assert_eq!(verdict, Verdict::Again);
+        }
+    }
+
+    #[test]
+    fn only_an_unknown_outcome_is_retried_just_before_the_deadline() {
+        for code in [ErrorCode::Busy, ErrorCode::NoLeader, ErrorCode::LeaderChanged] {
+            let (mut call, mut left) = (Call::new(WRITE), LATER);
+            let end = loop {
+                match call.next() {
+                    Step::Send(node) => {
+                        left = call.retry.deadline() - call.now;
+                        assert_eq!(call.receive(node, Heard::Refused(code)), Verdict::Again);
+                    }
+                    Step::Wait(until) => call.now = until,
+                    Step::Fail(end) => break end,
+                }
+            };
+            assert_eq!((end.reason, call.now), (EndReason::Refused(code), call.retry.deadline()));
+            assert_eq!(left < Duration::from_millis(200), end.is_open, "{code:?}: {left:?}");
         }
     }
 

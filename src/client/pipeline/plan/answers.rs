@@ -10,7 +10,7 @@ use super::slots::{Answer, Asked, SlotIndex, State};
 use super::{Confused, Plan, Taken, Trust};
 use crate::error::is_read_only;
 use crate::failure::REQUEST_BYTES_SURE;
-use crate::route::{Advice, End, EndReason, NodeIndex};
+use crate::route::{Advice, End, EndReason, NodeIndex, is_too_late};
 
 impl Plan {
     /// Records that a server is alive.
@@ -144,6 +144,19 @@ impl Plan {
         }
     }
 
+    /// Removes the first requests of the stream while it is too late to retry them.
+    #[cold]
+    pub(super) fn skip_expiring(&mut self, now: Instant) {
+        while let Some(slot) = self.group.stream.waiting.first()
+            && let it = self.slots.get_mut(slot)
+            && it.open.is_none()
+            && it.deadline.is_some_and(|at| is_too_late(at - now, self.terms.timeout))
+        {
+            it.state = State::Expiring;
+            self.group.stream.waiting.remove_first();
+        }
+    }
+
     /// Fails the requests that have timed out. Call this after passing all received replies to
     /// [`heard`](Plan::heard).
     pub fn expire(&mut self, now: Instant) {
@@ -180,6 +193,7 @@ impl Plan {
                     waiting.remove(slot, |slot| self.slots.get(slot).serial);
                     end
                 }
+                State::Expiring => it.end(it.reason),
                 State::Unrouted => it.end(EndReason::Late),
                 state => unreachable!("a request in flight is {state:?}"),
             };

@@ -262,6 +262,9 @@ impl Plan {
     /// Returns the next request and its destination; `None` if nothing more can be sent now.
     #[inline]
     pub fn next_sending(&mut self, now: Instant) -> Option<Sending<'_>> {
+        if self.group.stream.search.has_backed_off() {
+            self.skip_expiring(now);
+        }
         if let Some(slot) = self.group.stream.waiting.first()
             && let Some(node) = self.stream_node(now)
         {

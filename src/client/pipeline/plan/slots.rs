@@ -46,6 +46,8 @@ pub(super) enum State {
     Unrouted,
     /// Waits for a server to send it to.
     Waiting,
+    /// Waits for its deadline, which is too near for a retry.
+    Expiring,
     /// Sent to this server with this id.
     Sent(NodeIndex, u32),
     /// Finished, and not taken yet.

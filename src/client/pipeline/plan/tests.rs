@@ -184,6 +184,20 @@ fn circular_redirects_cause_a_backoff() {
 }
 
 #[test]
+fn a_rejected_write_is_not_retried_just_before_its_deadline() {
+    let mut driver = Driver::new(None, ReadFrom::Leader);
+    let (rejected, deadline) = (driver.set(1), driver.now + TIMEOUT);
+    let sent = driver.sendings();
+    driver.refuse(&sent[0], ErrorCode::Busy);
+    driver.now += TIMEOUT / 100 * 99;
+    driver.set(2);
+    assert_eq!(keys(&driver.sendings()), [2]);
+    driver.plan.expire(deadline);
+    let end = End { reason: EndReason::Refused(ErrorCode::Busy), is_open: false };
+    assert_eq!(driver.outcome(rejected), Some(Err(end)));
+}
+
+#[test]
 fn a_write_without_a_session_is_repeated_only_when_it_was_certainly_not_applied() {
     let mut driver = Driver::new(None, ReadFrom::Leader);
     let tickets = [1, 2, 3].map(|key| driver.set(key));
