@@ -157,7 +157,7 @@ fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
             Ok(()) => return Ok(()),
             Err(error) => {
                 let is_over = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-                let may_change = error.kind() == ErrorKind::NotApplied;
+                let may_change = error.kind() != ErrorKind::WrongUsage;
                 if is_over || !may_change {
                     return Err(ClientError::Call(error).into());
                 }
@@ -178,7 +178,7 @@ fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
 /// repeated change only on the basis of a committed member list.
 fn execute(flags: &ClientFlags, client: &Client, change: &Change) -> Result<(), client::Error> {
     let deadline = flags.deadline();
-    let mut was_lost = false;
+    let mut lost = None;
     loop {
         match client.change_members(change, None) {
             Ok(_) => return Ok(()),
@@ -186,12 +186,13 @@ fn execute(flags: &ClientFlags, client: &Client, change: &Change) -> Result<(), 
                 if Instant::now() >= deadline {
                     return Err(error);
                 }
-                was_lost = true;
+                lost = Some(error);
             }
-            Err(error) if was_lost && error.kind() == ErrorKind::WrongUsage => {
+            Err(error) if lost.is_some() && error.kind() == ErrorKind::WrongUsage => {
                 return wait_until_done(client, change, deadline, error);
             }
-            Err(error) => return Err(error),
+            // A rejected retry does not undo an earlier attempt.
+            Err(error) => return Err(lost.unwrap_or(error)),
         }
         pause();
     }

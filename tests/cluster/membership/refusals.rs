@@ -85,6 +85,19 @@ fn a_change_waits_until_the_new_voters_have_a_quorum() {
     });
 }
 
+/// The command retries the change, and the leader rejects that because it is in flight.
+#[test]
+fn an_uncommitted_change_has_an_unknown_outcome() {
+    let cluster = Cluster::start_with(3, 0, &CALM);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    change(&cluster, &["add", "--learner", "8=127.0.0.1:1/127.0.0.1:2"]);
+    followers.iter().for_each(|id| cluster.pause(*id));
+    let words = ["member", "remove", "8", "--timeout-ms=500", "--servers", cluster.address(leader)];
+    let line = failure(&kvorum().args(words).run(), 1);
+    let is_appended = cluster.node(leader).status("learners") != "8";
+    assert_eq!(line.contains("may or may not"), is_appended, "{line}");
+}
+
 /// The node is added once.
 #[test]
 fn concurrent_additions_of_one_node_both_succeed() {
