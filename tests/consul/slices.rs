@@ -13,12 +13,15 @@ use rand::RngExt;
 use serde_json::{Value, json};
 
 use crate::harness::{Api, Pending, monitored, node};
-use crate::state::workload::{Workload, install_snapshot, read, read_slice};
+use crate::state::workload::{RESPONSE_BYTES_MAX, Workload, install_snapshot, read, read_slice};
 use crate::support::replica::Replica;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
 use crate::support::strace::{self, Strace};
 use crate::support::until;
+
+/// The slices that estimate the size of the keys of [`fill`], and read none.
+const ESTIMATE_SLICES: usize = 2;
 
 /// Adds keys for three slices, after those that the workload changes.
 fn fill(replica: &mut Replica) {
@@ -71,7 +74,8 @@ fn a_listing_omits_a_key_that_has_expired_but_is_not_removed() {
         let mut replica = Replica::at_version(NEWEST);
         replica.state.history.set_bytes_max(1 << 20);
         fill(&mut replica);
-        for call in ["SET a/1 v PX 500", "SET a/2 v", "SET b/1 v PX 500"] {
+        let ttl = 1000 * ESTIMATE_SLICES + 500;
+        for call in [&format!("SET a/1 v PX {ttl}"), "SET a/2 v", &format!("SET b/1 v PX {ttl}")] {
             replica.call(call);
         }
         interrupt(&mut replica, path, |replica| {
@@ -98,10 +102,14 @@ fn a_listing_catches_up_in_several_slices() {
     let listed_keys = |it: &mut Replica| _ = it.call(&mset("a", "v"));
     let changes: [fn(&mut Replica); 3] = [nothing, other_entries, listed_keys];
     let [least, slices @ ..] = changes.map(|change| {
-        let (mut replica, mut change) = (Replica::at_version(NEWEST), Some(change));
+        let (mut replica, mut slices) = (Replica::at_version(NEWEST), 0..);
         replica.state.history.set_bytes_max(64 << 20);
         fill(&mut replica);
-        interrupt(&mut replica, "kv/?recurse", |it| change.take().unwrap_or(nothing)(it))
+        interrupt(&mut replica, "kv/?recurse", |it| {
+            if slices.next() == Some(ESTIMATE_SLICES) {
+                change(it);
+            }
+        })
     });
     assert!(slices.iter().all(|count| *count >= least + 2), "{least}, {slices:?}");
 }
@@ -115,6 +123,17 @@ fn a_listing_ends_although_each_turn_changes_more_than_a_slice() {
         replica.call(&mset(&format!("a{}/", rounds.next().unwrap() % 3), "v"));
         (0..10).for_each(|_| fill(replica));
     });
+}
+
+#[test]
+fn a_moved_key_counts_once_toward_the_limit() {
+    let mut replica = Replica::at_version(NEWEST);
+    replica.state.history.set_bytes_max(64 << 20);
+    replica.call(&format!("SETRANGE a {} v", RESPONSE_BYTES_MAX / 2));
+    fill(&mut replica);
+    assert!(
+        interrupt(&mut replica, "kv/?recurse", |it| _ = it.call("RENAME a z")) > ESTIMATE_SLICES
+    );
 }
 
 #[test]
@@ -218,6 +237,32 @@ fn a_client_that_does_not_read_loses_its_memory_to_one_that_waits() {
     assert_eq!(api.get("kv/?recurse").json().as_array().unwrap().len(), 90);
     let message = format!("{}: closed", stalled.0.get_ref().local_addr().unwrap());
     assert!(server.terminate().stderr.contains(&message));
+}
+
+#[test]
+fn a_smaller_listing_passes_those_of_clients_that_do_not_read() {
+    let (_server, api) = with_long_listing("16mb");
+    let _stalled = begin_listing(&api);
+    let _waiting = [(); 20].map(|()| api.begin("GET", "kv/?recurse", "").unwrap());
+    assert_eq!(api.get("kv/k1?recurse").json().as_array().unwrap().len(), 11);
+}
+
+#[test]
+fn an_oversized_listing_is_refused_without_reading_its_values() {
+    let (server, api) = node(&["--client-output-max=4mb", "--spill-everything=true"]);
+    let mut admin = Resp::connect(server.address());
+    (0..30).for_each(|key| _ = api.put(&format!("kv/k{key}"), "v".repeat(100_000)));
+    let mut reads = || {
+        let info = ask(&mut admin, "INFO tiering");
+        info.lines().find(|line| line.starts_with("cold_reads:")).unwrap().to_owned()
+    };
+    until("the first values are on disk", || {
+        let before = reads();
+        assert_eq!(api.get("kv/k0").status, 200);
+        (reads() != before).then_some(())
+    });
+    let before = reads();
+    assert_eq!((api.get("kv/?recurse").status, reads()), (413, before));
 }
 
 #[test]

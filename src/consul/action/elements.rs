@@ -6,7 +6,7 @@ use std::mem;
 use kvorum_protocol::LogTimeMs;
 
 /// The memory of a name in a tree, beyond its bytes.
-const NAME_BYTES: usize = 112;
+pub const NAME_BYTES: usize = 112;
 
 /// More names than this are freed by another thread, because that takes over a millisecond.
 const FREED_NAMES_MAX: usize = 20_000;

@@ -1,7 +1,9 @@
 //! `GET /v1/kv/PREFIX` with `recurse` or `keys`.
 //!
-//! A slice first updates the elements that have changed. Only if it has updated all of them does it
-//! add further keys. The elements then match the current state up to the cursor.
+//! A listing of several slices begins with a scan for its [`Estimate`].
+//!
+//! Each later slice first updates the elements that have changed. Only if it has updated all of
+//! them does it add further keys. The elements then match the current state up to the cursor.
 
 use std::mem;
 use std::ops::ControlFlow::{Break, Continue};
@@ -17,6 +19,7 @@ use kvorum_state::store::tier::{Waiter, fetch};
 use serde::Serialize;
 
 use super::elements::Elements;
+use super::estimate::Estimate;
 use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
 use super::{Context, listable_parts};
 use crate::response::{Checked, Response, Sequence, to_json};
@@ -24,6 +27,9 @@ use crate::waits::key_change;
 
 /// The work for a change in the history, in the unit of [`SLICE_BYTES`].
 const CHANGE_BYTES: usize = 128;
+
+/// The work for an element of the estimate.
+const ESTIMATED_BYTES: usize = 256;
 
 /// The JSON of a key.
 #[derive(Serialize)]
@@ -51,11 +57,18 @@ pub fn entry<'a>(key: &'a str, value: &[u8], facts: &'a Facts) -> Entry<'a> {
     }
 }
 
+enum Size {
+    Unknown,
+    /// The estimate includes the keys up to the cursor.
+    Estimating(Estimate),
+    Expected(usize),
+}
+
 /// The part of a listing that has been read.
 pub struct Listing {
     prefix_len: usize,
     /// The prefixes that the user may list.
-    parts: Vec<String>,
+    pub(super) parts: Rc<[String]>,
     only_names: bool,
     separator: Option<String>,
     /// The work of a slice for further keys.
@@ -69,6 +82,7 @@ pub struct Listing {
     version: LogIndex,
     /// The keys up to this one have been read.
     cursor: Option<Vec<u8>>,
+    size: Size,
     pub(super) elements: Elements,
 }
 
@@ -87,6 +101,7 @@ impl Listing {
             backlog: None,
             version: state.store.applied(),
             cursor: None,
+            size: Size::Unknown,
             elements: Elements::new(free),
         }
     }
@@ -97,6 +112,10 @@ impl Listing {
         (self.slice_bytes.max(self.update_bytes) / 3).saturating_mul(4)
     }
 
+    pub fn expected_bytes(&self) -> Option<usize> {
+        if let Size::Expected(bytes) = self.size { Some(bytes) } else { None }
+    }
+
     pub fn reset_slices(&mut self) {
         (self.slice_bytes, self.update_bytes, self.backlog) = (SLICE_BYTES, SLICE_BYTES, None);
     }
@@ -104,12 +123,16 @@ impl Listing {
     /// Does one slice. Returns `None` if the elements are complete.
     pub fn advance(&mut self, context: &Context<'_>, waiter: Waiter) -> Checked<Option<Slice>> {
         let (keys, store) = (context.keys()?, &context.state.store);
+        if let Size::Estimating(_) = self.size {
+            let mut found = Vec::new();
+            self.cursor = self.scan(keys, &mut found);
+            return self.estimate(context, &found);
+        }
         if self.follow_history(context).is_none() {
             // With longer slices, it ends even if the history is always too short.
-            *self = Listing {
-                slice_bytes: self.slice_bytes.saturating_mul(2),
-                ..Listing::new(context)
-            };
+            self.slice_bytes = self.slice_bytes.saturating_mul(2);
+            (self.update_bytes, self.backlog) = (SLICE_BYTES, None);
+            (self.cursor, self.elements) = (None, Elements::new(context.free));
         }
         if (0..self.update_bytes / CHANGE_BYTES).all(|_| self.elements.expire_one(store.time())) {
             return Ok(Some(Slice::Partial));
@@ -118,6 +141,10 @@ impl Listing {
         let updated = if lag == 0 { self.find_changed(keys, &mut found) } else { 0 };
         let is_current = lag == 0 && updated == self.elements.changed().len();
         let cursor = if is_current { self.scan(keys, &mut found) } else { self.cursor.clone() };
+        if let (Size::Unknown, Some(_)) = (&self.size, &cursor) {
+            (self.size, self.cursor) = (Size::Estimating(Estimate::new(self.version)), cursor);
+            return self.estimate(context, &found);
+        }
         if !self.only_names && !fetch(store, waiter, &|each| found.iter().for_each(|it| each(it.1)))
         {
             return Ok(Some(Slice::Fetching));
@@ -135,6 +162,25 @@ impl Listing {
             self.update_bytes = self.update_bytes.saturating_mul(2);
         }
         Ok(self.cursor.is_some().then_some(Slice::Partial))
+    }
+
+    /// Adds the elements of a slice to the estimate.
+    fn estimate(
+        &mut self,
+        context: &Context<'_>,
+        found: &[(&str, &Item)],
+    ) -> Checked<Option<Slice>> {
+        let Size::Estimating(estimate) = &mut self.size else { unreachable!("the scan has begun") };
+        let keys = context.keys()?;
+        for (name, item) in found {
+            let value_len = (!self.only_names).then(|| item.value_len());
+            estimate.add(name, value_len, LogIndex(keys.modify_index(item)));
+        }
+        estimate.check(context)?;
+        if self.cursor.is_none() || estimate.is_outrun(context) {
+            (self.size, self.cursor) = (Size::Expected(estimate.expected_bytes()), None);
+        }
+        Ok(Some(Slice::Partial))
     }
 
     /// Moves the complete elements to the next stage.
@@ -165,7 +211,7 @@ impl Listing {
     /// Finds the elements of the next slice. Returns the new cursor, or `None` at the end.
     fn scan<'s>(&self, keys: Keys<'s>, found: &mut Vec<(&'s str, &'s Item)>) -> Option<Vec<u8>> {
         let (mut cursor, mut bytes) = (self.cursor.clone(), 0);
-        for part in &self.parts {
+        for part in &*self.parts {
             loop {
                 let mut next = None;
                 keys.range(part, cursor.as_deref(), |key, item| {
@@ -191,7 +237,12 @@ impl Listing {
 
     /// Returns the work for an element.
     fn work(&self, item: &Item) -> usize {
-        ELEMENT_BYTES + item.key().len() + if self.only_names { 0 } else { item.value_len() }
+        let bytes = match self.size {
+            Size::Estimating(_) => ESTIMATED_BYTES,
+            _ if self.only_names => ELEMENT_BYTES,
+            _ => ELEMENT_BYTES + item.value_len(),
+        };
+        bytes + item.key().len()
     }
 
     /// Invalidates the elements that the next entries have changed. Returns `None` if any may have

@@ -1,6 +1,7 @@
 //! The interface between the routes and the server, which executes their reads and writes.
 
 mod elements;
+mod estimate;
 mod listing;
 mod rendering;
 
@@ -199,16 +200,6 @@ impl Read {
     #[must_use]
     pub fn lists_keys(&self) -> bool {
         self.needs.iter().any(|need| matches!(need, Need::Tree(_) | Need::Listing(_)))
-    }
-
-    /// Returns the prefixes that it lists for a user. Nothing else in a response depends on the
-    /// user.
-    #[must_use]
-    pub fn listed_parts<'a>(&'a self, rules: Option<&'a User>) -> Vec<&'a str> {
-        match &self.needs[..] {
-            [Need::Listing(prefix)] => listable_parts(prefix, rules),
-            _ => Vec::new(),
-        }
     }
 
     /// Calls `each` for the items whose values it needs to begin.

@@ -11,7 +11,7 @@ use std::task::{self, Poll, Waker};
 
 use kvorum_state::store::tier::{Waiter, fetch};
 
-use super::{Context, Listing, Read};
+use super::{Context, Listing, Read, listable_parts};
 use crate::response::{Checked, Response};
 
 /// The work of one slice, in bytes of JSON. It takes less than a millisecond.
@@ -45,6 +45,8 @@ pub(crate) enum Stage {
 pub struct Rendering {
     stage: Stage,
     bytes: usize,
+    /// The prefixes of a listing. Nothing else in a response depends on the user.
+    parts: Option<Rc<[String]>>,
 }
 
 impl Rendering {
@@ -52,6 +54,18 @@ impl Rendering {
     #[must_use]
     pub fn has_version(&self) -> bool {
         matches!(self.stage, Stage::Encoding(..))
+    }
+
+    /// Whether it must start again, because the user's permissions have changed.
+    #[must_use]
+    pub fn is_outdated(&self, Context { request, rules, .. }: &Context<'_>) -> bool {
+        self.parts.as_deref().is_some_and(|it| it != listable_parts(&request.argument, *rules))
+    }
+
+    /// Returns the memory that it will probably need.
+    #[must_use]
+    pub fn expected_bytes(&self) -> Option<usize> {
+        if let Stage::Listing(listing) = &self.stage { listing.expected_bytes() } else { None }
     }
 
     /// Returns its approximate memory.
@@ -86,6 +100,7 @@ impl Rendering {
                 Stage::Listing(listing) => {
                     let result = listing.advance(context, waiter);
                     self.bytes = listing.elements.bytes();
+                    self.parts = Some(Rc::clone(&listing.parts));
                     match result {
                         Ok(Some(slice)) => return slice,
                         result => result.map(|_| listing.encode()),

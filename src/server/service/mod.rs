@@ -28,6 +28,11 @@ pub use crate::stats::process::ProcessUse;
 pub use crate::stats::prometheus::{Kind, Samples};
 pub use host::{Client, Endpoint, Host};
 
+/// Returns the output that stalled clients may keep while a response waits for memory.
+pub fn stalled_bytes_max(output_max: usize) -> usize {
+    output_max / 8
+}
+
 /// The state of all connections of one port. Its methods run in the reactor, and must not block.
 ///
 /// The defaults suit a service that gets no connections from the reactor.
@@ -67,7 +72,7 @@ pub trait Service {
     }
 
     /// Whether a response waits for memory. The server then evicts clients that have long been
-    /// stalled, until they hold at most an eighth of the limit.
+    /// stalled, until they hold at most [`stalled_bytes_max`].
     fn awaits_output_memory(&self) -> bool {
         false
     }

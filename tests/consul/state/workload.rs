@@ -24,6 +24,8 @@ use crate::support::is_exhaustive;
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::replica::Replica;
 
+pub const RESPONSE_BYTES_MAX: usize = 2 << 20;
+
 const KEYS: &[&str] = &["a", "a/1", "a/2", "b"];
 const NODES: &[&str] = &["host", "ip-127-0-0-1"];
 const CALLERS: &[&str] = &["", "", "127.0.0.1", "127.0.0.2"];
@@ -272,7 +274,7 @@ pub fn read_slice(
         members: &members(),
         leader: None,
         random: || 0,
-        response_bytes_max: usize::MAX,
+        response_bytes_max: RESPONSE_BYTES_MAX,
         free: drop,
     };
     let Ok(Action::Read(read)) = route.plan(&context) else { panic!("{path} is not a read") };

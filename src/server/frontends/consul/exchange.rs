@@ -115,8 +115,8 @@ impl Exchange {
         if !self.is_submitted() && std::mem::replace(&mut self.generation, generation) != generation
         {
             scope.authorize(&self.action)?;
-            if let (Action::Read(read), Some(render)) = (&self.action, &self.progress.render)
-                && render.is_outdated(scope, read)
+            if let Some(render) = &self.progress.render
+                && render.is_outdated(scope)
             {
                 self.progress.end_render(scope.shared);
             }

@@ -28,8 +28,6 @@ pub struct Render {
     index: u64,
     /// The cache key of a blocking query.
     variant: Option<String>,
-    /// The prefixes that its user may list.
-    parts: Vec<String>,
     is_fetching: bool,
     /// Its place in the schedule.
     ticket: Option<u64>,
@@ -43,15 +41,13 @@ impl Render {
             |it: &&Subject| matches!(it, Subject::Topic(_)) || node.machine().has_reported_expiry();
         let subject = read.blocking.and(read.subject.as_ref()).filter(is_followed);
         let variant = subject.and_then(|_| scope.route.variant(&scope.context()));
-        let parts =
-            read.listed_parts(scope.context().rules).into_iter().map(String::from).collect();
-        Render { version_min: node.applied(), variant, parts, ..Render::default() }
+        Render { version_min: node.applied(), variant, ..Render::default() }
     }
 
     /// Whether it must start again after a change of the users.
-    pub fn is_outdated(&self, scope: &Scope<'_, '_, '_>, read: &Read) -> bool {
+    pub fn is_outdated(&self, scope: &Scope<'_, '_, '_>) -> bool {
         let context = scope.context();
-        self.parts != read.listed_parts(context.rules)
+        self.rendering.is_outdated(&context)
             || self.variant.is_some() && self.variant != scope.route.variant(&context)
     }
 
@@ -117,7 +113,11 @@ impl Render {
         let (is_new, waiter) = (self.bytes() == 0, Waiter::Connection(scope.client.id()));
 
         let response = match self.rendering.advance(read, &scope.context(), waiter) {
-            Slice::Last(response) if response.status == 413 => log_failure(scope, response),
+            Slice::Last(response) if response.status == 413 => {
+                // An estimate applies to the version at which it began.
+                self.version = self.version_min;
+                log_failure(scope, response)
+            }
             Slice::Last(response) => response,
             Slice::Partial => {
                 if let Some(variant) = &self.variant
@@ -146,13 +146,16 @@ impl Render {
 
     fn await_turn(&mut self, scope: &mut Scope<'_, '_, '_>) {
         let schedule = &mut scope.shared.schedule;
-        if self.ticket.is_none() && schedule.len() > 0 {
+        if self.ticket.is_none() && schedule.len() > 0 && self.rendering.bytes() > 0 {
             // It holds no memory until its first turn.
             self.rendering = Rendering::default();
         }
         let add = || schedule.add(scope.client.id(), self.variant.clone());
         let ticket = *self.ticket.get_or_insert_with(add);
         schedule.wait(ticket, self.bytes(), self.rendering.slice_bytes());
+        if let Some(bytes) = self.rendering.expected_bytes() {
+            schedule.estimate(ticket, bytes);
+        }
     }
 
     /// Removes a complete or canceled response from the schedule.

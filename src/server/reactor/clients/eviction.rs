@@ -6,6 +6,7 @@ use kvorum_core::Instant;
 
 use super::{Clients, Replica};
 use crate::connection::Connection;
+use crate::service::stalled_bytes_max;
 
 /// An evicted client with more unread output than this is dropped without its final error reply.
 const EVICTED_BYTES_MAX: usize = 4 << 20;
@@ -45,7 +46,7 @@ impl Clients {
             self.candidates(|it| it.stalled_since().is_some_and(|at| now.since(at) > STALL_MAX))
         {
             total += bytes;
-            if total > self.server.buffers.output_max / 8 {
+            if total > stalled_bytes_max(self.server.buffers.output_max) {
                 self.evict(now, (bytes, id), "would exceed", replica);
             }
         }

@@ -2,7 +2,8 @@
 //!
 //! The oldest request goes first. So few responses are in memory at a time, and the later clients
 //! of a blocking query find its response in the cache. The later requests run only while the first
-//! one waits for the disk or for memory.
+//! one waits for the disk or for memory. Among the requests that have waited for memory, the
+//! smallest goes first, because each large response may take long to be read.
 //!
 //! Incomplete responses count toward `--client-output-max`, above which the server disconnects slow
 //! clients. To stay below it, the first response gets at most six eighths, and the later ones share
@@ -10,13 +11,14 @@
 //! response that holds memory which another one needs, and is not the first, is *preempted*.
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::time::Duration;
+use std::{iter, mem};
 
 use kvorum_consul::SLICE_BYTES;
 use kvorum_core::Instant;
 
 use super::cache::Cache;
+use crate::service::stalled_bytes_max;
 
 /// A turn renders one slice, or sends cached responses up to this size.
 const TURN_BYTES: usize = 1 << 20;
@@ -31,6 +33,9 @@ const SLICE_MAX: Duration = Duration::from_secs(3);
 /// A request fails once the schedule has waited for memory this long since its arrival.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Smaller requests go before the oldest one until it has waited this long for memory.
+const PASSING_MAX: Duration = Duration::from_secs(15);
+
 /// In a shutdown, requests fail after this time, while their clients can still get a response.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
 
@@ -39,7 +44,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the most memory for one response.
 pub fn response_bytes_max(limit: usize) -> usize {
-    limit / 8 * 6
+    limit - stalled_bytes_max(limit) - shared_bytes_max(limit)
+}
+
+/// Returns the memory for all responses but the first.
+fn shared_bytes_max(limit: usize) -> usize {
+    limit / 8
 }
 
 /// The state of a request.
@@ -56,13 +66,24 @@ pub enum Turn {
     TimedOut,
 }
 
+/// The memory that a complete response needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Size {
+    Unknown,
+    Estimated(usize),
+    /// It has no estimate, and has outgrown the shared memory. After a preemption it waits for this
+    /// much, twice its loss, so that its work is not lost again and again.
+    Large(usize),
+}
+
 pub struct Entry {
     connection: u64,
     variant: Option<String>,
-    /// Its timeout, as a value of `Schedule::shortage`.
-    deadline: Duration,
+    /// The value of `Schedule::shortage` at its arrival.
+    arrival: Duration,
     bytes: usize,
     slice_bytes: usize,
+    size: Size,
     was_preempted: bool,
     pub turn: Turn,
     /// Whether it has waited for memory since its last slice. The next one must then have the
@@ -79,9 +100,32 @@ impl Entry {
         }
     }
 
+    /// Returns its rank in a shortage. Requests of a similar size keep their order.
+    fn size_class(&self, limit: usize) -> Option<u32> {
+        // Once such a request has begun, each brief shortage would otherwise discard its work.
+        let keeps_place = self.was_preempted || matches!(self.size, Size::Estimated(_));
+        match self.size {
+            _ if keeps_place && self.bytes > 0 => None,
+            Size::Unknown => shared_bytes_max(limit).checked_ilog2(),
+            Size::Estimated(bytes) => bytes.checked_ilog2(),
+            Size::Large(_) => Some(u32::MAX),
+        }
+    }
+
+    /// Returns the memory that must be free for it to continue.
+    fn missing_bytes(&self) -> usize {
+        let (Size::Estimated(bytes) | Size::Large(bytes)) = self.size else {
+            return self.slice_bytes;
+        };
+        bytes.saturating_sub(self.bytes).max(self.slice_bytes)
+    }
+
     fn wake(&mut self, turn: Turn, woken: &mut Vec<u64>) {
         self.turn = turn;
         self.was_preempted |= turn == Turn::Preempted;
+        if let (Turn::Preempted, Size::Large(bytes)) = (turn, &mut self.size) {
+            *bytes = (2 * self.bytes).max(*bytes);
+        }
         woken.push(self.connection);
     }
 }
@@ -96,6 +140,8 @@ pub struct Schedule {
     awaits_memory: bool,
     /// The total time for which that was true.
     shortage: Duration,
+    /// The value of `shortage` when the oldest request became the oldest.
+    oldest_since: Duration,
     drain_end: Option<Instant>,
     last_turn: Instant,
     next_turn: Instant,
@@ -110,7 +156,7 @@ impl Schedule {
         self.entries.len()
     }
 
-    /// Whether the first request waits for memory.
+    /// Whether the first or the oldest request waits for memory.
     pub fn awaits_memory(&self) -> bool {
         self.awaits_memory
     }
@@ -126,17 +172,17 @@ impl Schedule {
     /// Adds a request, and returns its ticket.
     pub fn add(&mut self, connection: u64, variant: Option<String>) -> u64 {
         let ticket = self.entries.last_key_value().map_or(0, |(last, _)| last + 1);
-        let (deadline, turn) = (self.shortage + MEMORY_TIMEOUT, Turn::Waiting);
         self.entries.insert(
             ticket,
             Entry {
                 connection,
                 variant,
-                deadline,
+                arrival: self.shortage,
                 bytes: 0,
                 slice_bytes: SLICE_BYTES,
+                size: Size::Unknown,
                 was_preempted: false,
-                turn,
+                turn: Turn::Waiting,
                 was_delayed: false,
             },
         );
@@ -150,6 +196,9 @@ impl Schedule {
     pub fn remove(&mut self, ticket: u64) {
         self.bytes -= self.entries.remove(&ticket).expect("the ticket is in use").bytes;
         self.awaits_memory &= !self.entries.is_empty();
+        if self.entries.range(..ticket).next().is_none() {
+            self.oldest_since = self.shortage;
+        }
         self.next_turn = Instant::default();
     }
 
@@ -160,6 +209,11 @@ impl Schedule {
         (entry.bytes, entry.slice_bytes) = (bytes, slice_bytes);
         (entry.turn, entry.was_delayed) = (Turn::Waiting, false);
         self.next_turn = Instant::default();
+    }
+
+    /// Records an estimate of the memory for a request.
+    pub fn estimate(&mut self, ticket: u64, bytes: usize) {
+        self.entries.get_mut(&ticket).expect("the ticket is in use").size = Size::Estimated(bytes);
     }
 
     /// Returns the earliest time at which a connection may be woken.
@@ -183,31 +237,73 @@ impl Schedule {
         if mem::take(&mut self.awaits_memory) {
             self.shortage += elapsed;
         }
-        let (free, eighth, woken_before) = (limit.saturating_sub(used), limit / 8, woken.len());
-        let has_little_unread = used.saturating_sub(self.bytes) <= eighth;
-        let reserve = self.element_bytes_max.clamp(eighth, limit / 2);
-        let (mut first, mut later_bytes, mut spent) = (None, self.bytes, 0);
-        for (ticket, entry) in &mut self.entries {
-            let is_first = first.is_none();
-            if is_first {
-                later_bytes -= entry.bytes;
-                first = (!entry.is_stalled(now)).then_some(*ticket);
+        let woken_before = woken.len();
+        if let Some((ticket, mut first)) = self.take_first(now, limit) {
+            self.update_sizes(&mut first, limit);
+            self.grant((ticket, &mut first), now, (used, limit), cache, woken);
+            self.entries.insert(ticket, first);
+        }
+        self.next_turn = if woken.len() > woken_before { now } else { now.after(RETRY_INTERVAL) };
+    }
+
+    fn take_first(&mut self, now: Instant, limit: usize) -> Option<(u64, Entry)> {
+        let mut ready = self.entries.iter().filter(|(_, it)| !it.is_stalled(now));
+        let may_pass = self.shortage < self.oldest_since + PASSING_MAX;
+        let (&ticket, _) = iter::once(ready.next()?)
+            .chain(ready.take_while(|(_, it)| may_pass && it.arrival < self.shortage))
+            .min_by_key(|(_, it)| it.size_class(limit))?;
+        self.entries.remove_entry(&ticket)
+    }
+
+    /// Updates the size of `first`, which the other clients of its query then need not find again.
+    fn update_sizes(&mut self, first: &mut Entry, limit: usize) {
+        if first.size == Size::Unknown && first.bytes >= shared_bytes_max(limit) {
+            first.size = Size::Large(0);
+        }
+        for entry in self.entries.values_mut().take_while(|it| it.arrival < self.shortage) {
+            if entry.size == Size::Unknown
+                && entry.variant.is_some()
+                && entry.variant == first.variant
+            {
+                entry.size = first.size;
             }
-            if entry.turn != Turn::Waiting {
-                continue;
-            }
+        }
+    }
+
+    /// Divides the turn and the memory between `first` and the requests in `entries`.
+    fn grant(
+        &mut self,
+        (ticket, first): (u64, &mut Entry),
+        now: Instant,
+        (used, limit): (usize, usize),
+        cache: &Cache,
+        woken: &mut Vec<u64>,
+    ) {
+        let (free, shared) = (limit.saturating_sub(used), shared_bytes_max(limit));
+        let has_little_unread = used.saturating_sub(self.bytes) <= stalled_bytes_max(limit);
+        let is_alone = has_little_unread && self.bytes - first.bytes <= shared;
+        let reserve = self.element_bytes_max.clamp(shared, limit / 2);
+        // The shortage lasts while smaller requests pass one that would not fit without them
+        // either.
+        let passed = self.entries.range(..ticket).find(|(_, it)| it.turn == Turn::Waiting);
+        self.awaits_memory = !has_little_unread
+            && passed.is_some_and(|(_, it)| it.missing_bytes() + reserve > free + first.bytes);
+        let later = self.entries.values().filter(|it| !it.is_stalled(now));
+        let (mut later_bytes, mut spent) = (later.map(|it| it.bytes).sum(), 0);
+        let all = iter::once((true, first)).chain(self.entries.values_mut().map(|it| (false, it)));
+        for (is_first, entry) in all.filter(|(_, it)| it.turn == Turn::Waiting) {
             let cached = cache.body_len(entry.variant.as_deref());
-            let growth = spent + cached.unwrap_or(entry.slice_bytes);
-            let left = free.min(eighth.saturating_sub(later_bytes));
+            entry.size = cached.map_or(entry.size, Size::Estimated);
+            let growth = spent + cached.unwrap_or(entry.missing_bytes());
+            let left = free.min(shared.saturating_sub(later_bytes));
             let is_short = entry.bytes + growth <= (left / SHARE_DIVISOR).max(left.min(TURN_BYTES))
                 && (cached.is_some() || !entry.was_preempted);
-            let is_alone = has_little_unread && self.bytes - entry.bytes <= eighth;
             if is_short || is_first && (is_alone || growth + reserve <= free) {
                 entry.wake(Turn::Granted { at: now, cached }, woken);
                 spent += cached.unwrap_or(TURN_BYTES);
-            } else if self.shortage >= entry.deadline {
+            } else if self.shortage >= entry.arrival + MEMORY_TIMEOUT {
                 entry.wake(Turn::TimedOut, woken);
-            } else if !is_first && entry.bytes > 0 && later_bytes > eighth / 2 {
+            } else if !is_first && entry.bytes > 0 && later_bytes > shared / 2 {
                 entry.wake(Turn::Preempted, woken);
                 later_bytes -= entry.bytes;
             } else {
@@ -218,15 +314,13 @@ impl Schedule {
                 break;
             }
         }
-        if self.awaits_memory && has_little_unread {
-            let others = self.entries.iter_mut().filter(|(ticket, _)| Some(**ticket) != first);
-            if let Some((_, largest)) = others.max_by_key(|(_, it)| it.bytes)
-                && matches!(largest.turn, Turn::Waiting | Turn::Granted { .. })
-            {
-                largest.wake(Turn::Preempted, woken);
-            }
+        if self.awaits_memory
+            && has_little_unread
+            && let Some(largest) = self.entries.values_mut().max_by_key(|it| it.bytes)
+            && matches!(largest.turn, Turn::Waiting | Turn::Granted { .. })
+        {
+            largest.wake(Turn::Preempted, woken);
         }
-        self.next_turn = if woken.len() > woken_before { now } else { now.after(RETRY_INTERVAL) };
     }
 }
 

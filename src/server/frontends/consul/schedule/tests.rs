@@ -12,7 +12,7 @@ use super::*;
 const MIB: usize = 1 << 20;
 const LIMIT: usize = 80 * MIB;
 
-/// Requests whose tickets equal their connections. A turn takes a millisecond.
+/// Requests whose connections are indexes of `sizes`. A turn takes a millisecond.
 #[derive(Default)]
 struct Model {
     schedule: Schedule,
@@ -34,8 +34,21 @@ impl Model {
             rate,
             ..Model::default()
         };
-        (0..mebibytes.len() as u64).for_each(|id| _ = model.schedule.add(id, Some(String::new())));
+        (0..mebibytes.len() as u64).for_each(|id| _ = model.schedule.add(id, None));
         model
+    }
+
+    /// Makes all requests clients of one blocking query.
+    fn share_query(&mut self) {
+        self.schedule.entries.values_mut().for_each(|it| it.variant = Some(String::new()));
+    }
+
+    /// Adds a request with an exact estimate.
+    fn add_estimated(&mut self, mebibytes: usize) {
+        let id = self.sizes.len() as u64;
+        self.sizes.push(mebibytes * MIB);
+        let ticket = self.schedule.add(id, None);
+        self.schedule.estimate(ticket, mebibytes * MIB);
     }
 
     /// Returns the requests that have completed, and those that have timed out.
@@ -51,22 +64,23 @@ impl Model {
             self.unread = self.unread.saturating_sub(self.rate);
             woken.extend((self.turn == self.stall.end).then_some(0));
             for id in woken {
-                let Some(&Entry { turn, bytes, .. }) = schedule.entries.get(&id) else { continue };
+                let entry = schedule.entries.iter().find(|(_, it)| it.connection == id);
+                let Some((&ticket, &Entry { turn, bytes, .. })) = entry else { continue };
                 let size = self.sizes[usize::try_from(id).unwrap()];
                 match turn {
                     Turn::Waiting => {}
-                    Turn::Preempted => schedule.wait(id, 0, SLICE_BYTES),
+                    Turn::Preempted => schedule.wait(ticket, 0, SLICE_BYTES),
                     Turn::Granted { .. } if id == 0 && self.stall.contains(&self.turn) => {}
                     Turn::Granted { cached: None, .. } if bytes + step < size => {
-                        schedule.wait(id, bytes + step, SLICE_BYTES)
+                        schedule.wait(ticket, bytes + step, SLICE_BYTES)
                     }
                     Turn::Granted { .. } => {
-                        schedule.remove(id);
+                        schedule.remove(ticket);
                         completed.push(id);
                         self.unread += size;
                     }
                     Turn::TimedOut => {
-                        schedule.remove(id);
+                        schedule.remove(ticket);
                         failed.push(id);
                     }
                 }
@@ -88,6 +102,53 @@ fn a_short_response_passes_those_that_wait_for_slow_clients() {
 }
 
 #[test]
+fn medium_responses_pass_large_ones_that_wait_for_memory() {
+    let sizes = [&[40; 20][..], &[9, 5]].concat();
+    assert_eq!(Model::new(&sizes, 0).run(4000).0, [0, 20, 21]);
+    let mut model = Model::default();
+    sizes.into_iter().for_each(|size| model.add_estimated(size));
+    assert_eq!(model.run(300).0, [0, 21, 20]);
+}
+
+#[test]
+fn a_shortage_lasts_while_smaller_responses_pass() {
+    let mut model = Model { unread: 30 * MIB, ..Model::default() };
+    [60, 20].into_iter().for_each(|size| model.add_estimated(size));
+    model.run(50);
+    assert!(model.schedule.get(1).bytes > 0 && model.schedule.awaits_memory());
+}
+
+#[test]
+fn a_brief_shortage_does_not_preempt_a_response_that_has_begun() {
+    let mut model = Model::default();
+    [40, 5].into_iter().for_each(|size| model.add_estimated(size));
+    model.run(100);
+    model.unread = 45 * MIB;
+    model.run(50);
+    model.unread = 0;
+    assert_eq!(model.run(100).0, [0, 1]);
+}
+
+#[test]
+fn the_clients_of_one_query_share_its_size() {
+    let mut model = Model::new(&[40; 100], 0);
+    model.share_query();
+    model.run(1000);
+    assert!(model.schedule.entries.values().all(|it| matches!(it.size, Size::Large(_))));
+}
+
+#[test]
+fn medium_responses_do_not_starve_a_large_one() {
+    let mut model = Model { unread: 30 * MIB, rate: 8 << 10, ..Model::default() };
+    model.add_estimated(60);
+    let rounds = (0..30).position(|_| {
+        model.add_estimated(8);
+        model.run(1024).0.contains(&0)
+    });
+    assert!(rounds.is_some_and(|it| it > 10), "{rounds:?}");
+}
+
+#[test]
 fn all_responses_pass_a_stalled_one() {
     let mut model = Model { stall: 200..60_000, ..Model::new(&[60, 60, 1], MIB) };
     assert_eq!(model.run(1000).0, [2]);
@@ -104,6 +165,7 @@ fn a_response_gets_its_memory_back_after_a_stall() {
 #[test]
 fn cached_responses_wait_too() {
     let mut model = Model::new(&[8; 20], 100 << 10);
+    model.share_query();
     model.cache.insert(String::new(), Some((LogIndex(1), Response::text(200, vec![0; 8 * MIB]))));
     assert_eq!(model.run(2000).0, Vec::from_iter(0..20));
 }
@@ -143,6 +205,12 @@ fn random_responses_complete_within_the_limit() {
         let sizes = Vec::from_iter((0..8).map(|_| rng.random_range(1..=60)));
         let stall = rng.random_range(0..240)..rng.random_range(2900..4000);
         let mut model = Model { stall, ..Model::new(&sizes, rng.random_range(50 << 10..MIB)) };
+        for (ticket, size) in (0..).zip(&sizes) {
+            // An estimate may be missing, too low or too high.
+            if let halves @ 1.. = rng.random_range(0..4) {
+                model.schedule.estimate(ticket, size * MIB / 2 * halves);
+            }
+        }
         model.schedule.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
         assert_eq!(model.run(20_000).0.len(), sizes.len(), "{sizes:?}");
     }
