@@ -1,12 +1,13 @@
 //! Errors that a program can act on.
 
 use std::fmt;
+use std::time::Duration;
 
 use kvorum_protocol::shards::parse_moved;
 use kvorum_protocol::{DecodeError, ErrorCode};
 
 use super::failure::{Failure, is_of_login};
-use super::route::{End, EndReason};
+use super::route::{End, EndReason, is_too_late};
 
 /// The error of a failed call. Branch on [`kind`](Error::kind), which states whether the call took
 /// effect; [`cause`](Error::cause) gives the reason. There is no need to parse the message.
@@ -17,6 +18,8 @@ pub struct Error(Box<Parts>);
 
 #[derive(Clone, PartialEq, Eq)]
 struct Parts {
+    /// Set only for an attempt at a group of a sharded store.
+    is_of_write: bool,
     kind: ErrorKind,
     cause: Cause,
     /// The group of a store that was unavailable.
@@ -83,13 +86,31 @@ pub enum Cause {
 
 impl Error {
     pub(super) fn new(kind: ErrorKind, cause: Cause) -> Error {
-        Error(Box::new(Parts { kind, cause, group: None, server: None, message: None }))
+        Error(Box::new(Parts {
+            is_of_write: false,
+            kind,
+            cause,
+            group: None,
+            server: None,
+            message: None,
+        }))
     }
 
     /// Attaches the server's address.
     pub(super) fn at(mut self, server: &str) -> Error {
         self.0.server = Some(server.to_owned());
         self
+    }
+
+    /// Records whether the failed request was a write.
+    pub(super) fn of_write(mut self, is_write: bool) -> Error {
+        self.0.is_of_write = is_write;
+        self
+    }
+
+    /// Whether too little of the call's timeout is left to repeat the request.
+    pub(super) fn is_too_late(&self, left: Duration, timeout: Duration) -> bool {
+        left.is_zero() || self.0.is_of_write && is_too_late(left, timeout)
     }
 
     /// Attaches the number of the group, if the error is about its availability.
@@ -128,6 +149,10 @@ impl Error {
     pub(super) fn before_sending(mut self) -> Error {
         if self.0.kind == ErrorKind::OutcomeUnknown {
             self.0.kind = ErrorKind::NotApplied;
+            // The server's message states that the preparing request may still be applied.
+            self.0.message = self.0.message.map(|_| {
+                "the cluster did not confirm a session or a lease for the call".to_owned()
+            });
         }
         self
     }
@@ -309,6 +334,10 @@ impl fmt::Display for Cause {
             {
                 return failure.fmt(f);
             }
+            // One silent server can use up the timeout before the others are tried.
+            Cause::NoServer(failure @ Failure::Silent) => {
+                return write!(f, "cannot connect in time: {failure}");
+            }
             Cause::NoServer(failure) => return write!(f, "no server is reachable: {failure}"),
             Cause::Lost(failure) => return write!(f, "the connection was lost: {failure}"),
             Cause::NoLeader => "NO_LEADER the servers do not agree on a leader",
@@ -336,7 +365,7 @@ impl fmt::Display for Cause {
 /// whether the call took effect.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Parts { kind, cause, group, server, message } = &*self.0;
+        let Parts { kind, cause, group, server, message, .. } = &*self.0;
         if let Some(group) = group {
             write!(f, "group {group}: ")?;
         }
@@ -378,6 +407,25 @@ mod tests {
             assert_eq!(Error::of(open, None).kind(), ErrorKind::OutcomeUnknown, "{code:?}");
             let closed = End { is_open: false, ..open };
             assert_ne!(Error::of(closed, None).kind(), ErrorKind::OutcomeUnknown, "{code:?}");
+        }
+    }
+
+    #[test]
+    fn an_unsent_write_has_one_outcome_in_its_message() {
+        let error = Error::new(ErrorKind::OutcomeUnknown, Cause::Quorum);
+        let line =
+            error.with_message("it may still be applied".into()).before_sending().to_string();
+        assert!(line.ends_with("nothing was applied") && !line.contains("may"), "{line}");
+    }
+
+    #[test]
+    fn only_a_read_follows_a_move_just_before_the_deadline() {
+        for (is_write, expected) in [(true, [false, true, true]), (false, [false, false, true])] {
+            let (error, timeout) = (Error::moved(1).of_write(is_write), Duration::from_secs(5));
+            assert_eq!(
+                [300, 1, 0].map(|ms| error.is_too_late(Duration::from_millis(ms), timeout)),
+                expected
+            );
         }
     }
 

@@ -49,11 +49,11 @@
 //! # Guarantees
 //!
 //! - **Calls are bounded.** [`Options::timeout`] covers the whole call, including retries. Only
-//!   name resolution, which uses the system resolver, ignores it. A call that was not applied is
-//!   not retried in the last quarter of its timeout (at most 250 ms), so that its error stays
-//!   clear.
+//!   name resolution, which uses the system resolver, ignores it.
 //! - **A server failure adds latency, not errors**, if the cluster recovers before the call's
-//!   timeout. Reads fail over to another server, and writes go to the new leader.
+//!   timeout. Reads fail over to another server, and writes go to the new leader. A rejected write
+//!   is not retried in the last quarter of its timeout (at most 250 ms), because a late reply would
+//!   make its outcome unknown.
 //! - **A write is applied once.** Writes carry sequence numbers in a client session
 //!   ([`Options::exactly_once`]). After a lost reply, the write is retried with the same number and
 //!   the cluster returns the original result, even after a leader change or a restart. A session

@@ -243,7 +243,10 @@ impl<'a> Calls<'a> {
             return self.cluster.run(retry, head, request, now);
         }
         retry.give_up_at(now + GROUP_TIMEOUT);
-        let outcome = self.cluster.run(retry, head, request, now)?;
+        let outcome = self
+            .cluster
+            .run(retry, head, request, now)
+            .map_err(|error| error.of_write(retry.is_write()))?;
         if let Outcome::Reply(reply) = &outcome {
             self.cluster.observe(reply);
         }

@@ -12,7 +12,7 @@ use super::{Calls, Reach, Scope, wrong_answer};
 use crate::cluster::{Cluster, Store, View};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::options::CallOptions;
-use crate::route::{ReadFrom, Tried, is_too_late};
+use crate::route::{ReadFrom, Tried};
 use crate::value::Value;
 
 /// The delay before a call is repeated with an unchanged map, as during a handover.
@@ -125,6 +125,11 @@ impl<'a> Routed<'a> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
+    /// Whether no time is left to repeat a failed attempt.
+    fn is_over(&self, error: &Error) -> bool {
+        error.is_too_late(self.left(), self.deadline - self.start)
+    }
+
     /// Runs `act` at the group that `reach` names, and follows redirects.
     pub(crate) fn send<T>(
         &self,
@@ -146,7 +151,7 @@ impl<'a> Routed<'a> {
             };
             if let Some(slot) = error.moved_slot() {
                 reach = reach.and(Reach::Slot(slot));
-                if view.map.owner(slot) != number && !self.left().is_zero() {
+                if view.map.owner(slot) != number && !self.is_over(&error) {
                     continue;
                 }
             }
@@ -234,7 +239,7 @@ impl<'a> Routed<'a> {
             }
             self.pause();
         }
-        match self.left().is_zero() {
+        match self.is_over(&error) {
             true if is_moved => Err(still_moving()),
             true => Err(error),
             false => Ok(()),
@@ -280,9 +285,6 @@ impl<'a> Routed<'a> {
 
     fn pause(&self) {
         thread::sleep(RETRY_DELAY.min(self.left()));
-        if is_too_late(self.left(), self.deadline - self.start) {
-            thread::sleep(self.left());
-        }
     }
 
     /// Waits before a call that a move has disturbed is repeated, or fails at the deadline.

@@ -15,10 +15,10 @@ mod router;
 mod sequences;
 mod tried;
 
-pub(crate) use retry::is_too_late;
 pub use retry::{
     Advice, End, EndReason, Found, Heard, Kind, RetryState, Search, Step, Target, Verdict,
 };
+pub(crate) use retry::{is_too_late, timeout_reason};
 pub use router::{NODES_MAX, NodeIndex, ReadFrom, Router};
 pub use sequences::{Numbered, Sequences};
 pub use tried::Tried;

@@ -153,10 +153,11 @@ impl RetryState {
         }
         let start = *self.start.get_or_insert(now);
         if self.search.has_backed_off()
+            && self.is_write()
             && self.open.is_none()
             && is_too_late(self.deadline - now, self.deadline - start)
         {
-            return Step::Wait(self.deadline);
+            return Step::Fail(self.end(self.reason));
         }
         let target = match self.kind {
             Kind::Write { .. } => Target::Leader,
@@ -261,10 +262,7 @@ impl RetryState {
     /// Handles a deadline that passed before the reply.
     pub fn late(&mut self, router: &mut Router, node: NodeIndex) -> End {
         router.abandoned(node);
-        // An earlier quorum timeout is more informative than this timeout.
-        let no_quorum = EndReason::Refused(ErrorCode::QuorumTimeout);
-        let has_waited = self.reason == no_quorum || self.open == Some(no_quorum);
-        let reason = if has_waited { no_quorum } else { EndReason::Late };
+        let reason = timeout_reason(self.reason, self.open, self.is_write());
         if self.is_write() {
             self.open = Some(reason);
         }
@@ -282,7 +280,7 @@ impl RetryState {
         }
     }
 
-    fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         matches!(self.kind, Kind::Write { .. })
     }
 
@@ -341,10 +339,25 @@ const ROUND_WAIT_MAX: Duration = Duration::from_millis(50);
 /// The most time that a call reserves for the reply to its last retry.
 const REPLY_RESERVE_MAX: Duration = Duration::from_millis(250);
 
-/// Whether too little of a timeout is left for a retry. A late reply would replace a clear
+/// Whether too little of a timeout is left to retry a write. A late reply would replace a clear
 /// rejection with an unknown outcome.
 pub(crate) fn is_too_late(left: Duration, timeout: Duration) -> bool {
     left < (timeout / 4).min(REPLY_RESERVE_MAX)
+}
+
+/// Returns the reason for an attempt that has timed out, given those of the earlier attempts. A
+/// quorum timeout is more informative, and so is any rejection of a read.
+pub(crate) fn timeout_reason(
+    last: EndReason,
+    open: Option<EndReason>,
+    is_write: bool,
+) -> EndReason {
+    let no_quorum = EndReason::Refused(ErrorCode::QuorumTimeout);
+    match last {
+        _ if last == no_quorum || open == Some(no_quorum) => no_quorum,
+        EndReason::Refused(_) if !is_write => last,
+        _ => EndReason::Late,
+    }
 }
 
 /// The server that a search looks for.
@@ -499,7 +512,7 @@ mod tests {
             }
         };
         assert_eq!(end, End { reason: EndReason::NoLeaderFound, is_open: false });
-        assert_eq!(call.now, began + LATER);
+        assert!(((LATER - REPLY_RESERVE_MAX)..LATER).contains(&(call.now - began)));
         assert!((60..600).contains(&sendings), "{sendings} in {LATER:?}");
     }
 
@@ -585,6 +598,7 @@ mod tests {
             }
         };
         assert_eq!(end, End { reason: EndReason::Lost, is_open: false });
+        assert_eq!(call.now, call.retry.deadline());
     }
 
     #[test]
@@ -655,9 +669,19 @@ mod tests {
                     Step::Fail(end) => break end,
                 }
             };
-            assert_eq!((end.reason, call.now), (EndReason::Refused(code), call.retry.deadline()));
+            assert_eq!(end.reason, EndReason::Refused(code));
             assert_eq!(left < Duration::from_millis(200), end.is_open, "{code:?}: {left:?}");
         }
+    }
+
+    #[test]
+    fn a_read_that_times_out_reports_its_last_rejection() {
+        let mut call = Call::new(Kind::Read(ReadFrom::Leader));
+        let first = call.send();
+        call.receive(first, Heard::Refused(ErrorCode::NoLeader));
+        let second = call.send();
+        let reason = EndReason::Refused(ErrorCode::NoLeader);
+        assert_eq!(call.retry.late(&mut call.router, second), End { reason, is_open: false });
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::slots::{Answer, Asked, SlotIndex, State};
 use super::{Confused, Plan, Taken, Trust};
 use crate::error::is_read_only;
 use crate::failure::REQUEST_BYTES_SURE;
-use crate::route::{Advice, End, EndReason, NodeIndex, is_too_late};
+use crate::route::{Advice, End, EndReason, NodeIndex, is_too_late, timeout_reason};
 
 impl Plan {
     /// Records that a server is alive.
@@ -144,11 +144,12 @@ impl Plan {
         }
     }
 
-    /// Removes the first requests of the stream while it is too late to retry them.
+    /// Removes the first writes of the stream while it is too late to retry them.
     #[cold]
     pub(super) fn skip_expiring(&mut self, now: Instant) {
         while let Some(slot) = self.group.stream.waiting.first()
             && let it = self.slots.get_mut(slot)
+            && it.is_write()
             && it.open.is_none()
             && it.deadline.is_some_and(|at| is_too_late(at - now, self.terms.timeout))
         {
@@ -168,10 +169,7 @@ impl Plan {
             let it = self.slots.get_mut(slot);
             let end = match it.state {
                 State::Sent(node, id) => {
-                    // An earlier quorum timeout is more informative than this timeout.
-                    let no_quorum = EndReason::Refused(ErrorCode::QuorumTimeout);
-                    let has_waited = it.reason == no_quorum || it.open == Some(no_quorum);
-                    let reason = if has_waited { no_quorum } else { EndReason::Late };
+                    let reason = timeout_reason(it.reason, it.open, it.is_write());
                     if it.is_write() {
                         it.open = Some(reason);
                     }
