@@ -95,7 +95,7 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
 }
 
 fn change(flags: &IdFlags, change: &Change, done: &str) -> Result<(), Error> {
-    execute(&flags.client, &flags.client.client_of_group()?, change).map_err(ClientError::Call)?;
+    execute(&flags.client, &flags.client.client_of_group()?, change).map_err(failure)?;
     Ok(writeln!(io::stdout(), "node {} {done}", flags.id)?)
 }
 
@@ -105,14 +105,7 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     let id = flags.member.id;
     let before = client.members().map_err(ClientError::Call)?;
     // Rerunning an interrupted command resumes it.
-    let is_added = is_done(&add, &before);
-    if is_added && is_done(&Change::Promote(id), &before) {
-        if flags.learner {
-            execute(&flags.client, &client, &add).map_err(ClientError::Call)?;
-        }
-        return Ok(writeln!(io::stdout(), "node {id} is a voter already")?);
-    }
-    if !is_added {
+    if !is_done(&add, &before) {
         // The machines no longer change a group that has a voter which none of them runs.
         let leader = before.leader.and_then(|id| before.members.get(id));
         if !flags.learner && leader.is_some_and(|it| is_run_by_machines(&client, &it.client)) {
@@ -121,8 +114,15 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
                 flags.member
             )));
         }
-        let made = execute(&flags.client, &client, &add);
-        made.or_else(|error| unless_done(&client, &add, error)).map_err(ClientError::Call)?;
+    }
+    // The list may be uncommitted. The leader's rejection of the change proves that it is not.
+    if let Err(error) = execute(&flags.client, &client, &add) {
+        let after = confirm(&client, &add, &error).ok_or_else(|| failure(error.clone()))?;
+        match is_done(&Change::Promote(id), &after) {
+            true if flags.learner => return Err(failure(error)),
+            true => return Ok(writeln!(io::stdout(), "node {id} is a voter already")?),
+            false => {}
+        }
     }
     let servers: Vec<&str> = before.members.voters().map(|member| member.client.as_str()).collect();
     let mut out = io::stdout();
@@ -149,29 +149,45 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
 fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
     let timeout = flags.wait_ms.map(Duration::from_millis);
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
-    let mut printed = String::new();
-    loop {
-        let promote = Change::Promote(id);
-        let made = execute(&flags.client, client, &promote);
-        match made.or_else(|error| unless_done(client, &promote, error)) {
-            Ok(()) => return Ok(()),
-            Err(error) => {
-                let is_over = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-                let may_change = error.kind() != ErrorKind::WrongUsage;
-                if is_over || !may_change {
-                    return Err(ClientError::Call(error).into());
-                }
-                let words = error.message().unwrap_or_default();
-                if *error.cause() == Cause::Busy && printed != words {
-                    words.clone_into(&mut printed);
-                    // Print only the start of the message, which states the lag.
-                    let missing = printed.split(", nothing").next().unwrap_or_default();
-                    writeln!(io::stdout(), "  {missing}")?;
-                }
+    let (promote, mut printed, mut lost) = (Change::Promote(id), String::new(), None);
+    while let Err(error) = execute(&flags.client, client, &promote) {
+        match error.kind() {
+            ErrorKind::WrongUsage => {
+                return confirm(client, &promote, &error)
+                    .map(drop)
+                    .ok_or_else(|| failure(lost.unwrap_or(error)));
             }
+            ErrorKind::OutcomeUnknown => lost = Some(error.clone()),
+            ErrorKind::NotApplied => {}
+        }
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            let message = format!(
+                "{}; node {id} remains a learner until `kvorum member promote {id}` succeeds",
+                ClientError::Call(error)
+            );
+            return Err(lost.map_or_else(|| Error::Command(message.into()), failure));
+        }
+        let words = error.message().unwrap_or_default();
+        if *error.cause() == Cause::Busy && printed != words {
+            words.clone_into(&mut printed);
+            // Print only the start of the message, which states the lag.
+            let missing = printed.split(", nothing").next().unwrap_or_default();
+            writeln!(io::stdout(), "  {missing}")?;
         }
         pause();
     }
+    Ok(())
+}
+
+/// Converts the error of a change.
+fn failure(error: client::Error) -> Error {
+    if error.kind() != ErrorKind::OutcomeUnknown {
+        return ClientError::Call(error).into();
+    }
+    let remedy = "check `kvorum member list` once a majority is reachable";
+    Error::Command(
+        format!("{} (the change may or may not be applied); {remedy}", error.cause()).into(),
+    )
 }
 
 /// Executes a membership change, retrying after a lost reply. That is safe: a leader rejects a
@@ -188,8 +204,13 @@ fn execute(flags: &ClientFlags, client: &Client, change: &Change) -> Result<(), 
                 }
                 lost = Some(error);
             }
-            Err(error) if lost.is_some() && error.kind() == ErrorKind::WrongUsage => {
-                return wait_until_done(client, change, deadline, error);
+            Err(error) if error.kind() == ErrorKind::WrongUsage => {
+                let Some(lost) = lost else { return Err(error) };
+                return if wait_until_done(client, change, deadline).ok_or(lost)? {
+                    Ok(())
+                } else {
+                    Err(error)
+                };
             }
             // A rejected retry does not undo an earlier attempt.
             Err(error) => return Err(lost.unwrap_or(error)),
@@ -198,34 +219,22 @@ fn execute(flags: &ClientFlags, client: &Client, change: &Change) -> Result<(), 
     }
 }
 
-/// Handles a rejected retry. If the first attempt succeeded, the member list will show it soon,
-/// though a node that has just started may lag.
-fn wait_until_done(
-    client: &Client,
-    change: &Change,
-    deadline: Instant,
-    refusal: client::Error,
-) -> Result<(), client::Error> {
-    while !client.members().is_ok_and(|line| is_done(change, &line)) {
-        if Instant::now() >= deadline {
-            return Err(refusal);
+/// Returns whether the member list shows a change by the deadline, or `None` without a list. A node
+/// that has just started may lag.
+fn wait_until_done(client: &Client, change: &Change, deadline: Instant) -> Option<bool> {
+    loop {
+        let result = client.members().ok().map(|line| is_done(change, &line));
+        if result == Some(true) || Instant::now() >= deadline {
+            return result;
         }
         pause();
     }
-    Ok(())
 }
 
-/// Treats a rejection as success if another client has already made the change.
-fn unless_done(
-    client: &Client,
-    change: &Change,
-    error: client::Error,
-) -> Result<(), client::Error> {
-    let is_refused = error.kind() == ErrorKind::WrongUsage;
-    match is_refused && client.members().is_ok_and(|line| is_done(change, &line)) {
-        true => Ok(()),
-        false => Err(error),
-    }
+/// Returns the member list if the leader has rejected a change because it is already made.
+fn confirm(client: &Client, change: &Change, error: &client::Error) -> Option<MembersLine> {
+    let list = (*error.cause() == Cause::BadRequest).then(|| client.members())?;
+    list.ok().filter(|line| is_done(change, line))
 }
 
 /// Whether the member list reflects the change.

@@ -53,13 +53,13 @@ fn an_unreachable_learner_is_not_promoted() {
     let mut cluster = Cluster::start_with(1, 0, &CALM);
     let id = cluster.add_node();
     change(&cluster, &["add", "--learner", &place(&cluster, id)]);
-    let output = super::member(&cluster, &["promote", "2", "--timeout-ms", "300"]);
+    let output = super::member(&cluster, &["promote", "2", "--timeout-ms", "1000"]);
     assert_eq!(output.status.code(), Some(1));
     let line = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(line.contains("member 2 is not responding"), "{line}");
-    let words = ["add", &place(&cluster, id), "--wait-ms", "200", "--timeout-ms", "300"];
+    let words = ["add", &place(&cluster, id), "--wait-ms", "200", "--timeout-ms", "1000"];
     let output = super::member(&cluster, &words);
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(failure(&output, 1).contains("node 2 remains a learner"), "{output:?}");
     // It was added, and the cluster works without it.
     assert_works(&cluster);
     cluster.start_node(id);
@@ -88,14 +88,19 @@ fn a_change_waits_until_the_new_voters_have_a_quorum() {
 /// The command retries the change, and the leader rejects that because it is in flight.
 #[test]
 fn an_uncommitted_change_has_an_unknown_outcome() {
-    let cluster = Cluster::start_with(3, 0, &CALM);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    change(&cluster, &["add", "--learner", "8=127.0.0.1:1/127.0.0.1:2"]);
-    followers.iter().for_each(|id| cluster.pause(*id));
-    let words = ["member", "remove", "8", "--timeout-ms=500", "--servers", cluster.address(leader)];
-    let line = failure(&kvorum().args(words).run(), 1);
-    let is_appended = cluster.node(leader).status("learners") != "8";
-    assert_eq!(line.contains("may or may not"), is_appended, "{line}");
+    let mut cluster = Cluster::start_with(1, 0, &["--election-timeout-ms", "60000"]);
+    let (followers, learner) = ([(); 2].map(|()| grow(&mut cluster)), cluster.add_node());
+    let place = place(&cluster, learner);
+    change(&cluster, &["add", "--learner", &place]);
+    cluster.start_node(learner);
+    cluster.wait_until_applied(&[1, learner]);
+    followers.into_iter().for_each(|id| cluster.pause(id));
+    let words = ["member", "add", &place, "--timeout-ms=1000", "--wait-ms=2500"];
+    // The second command finds the node in the uncommitted list of voters.
+    for expected in ["may or may not be applied", "is in flight"] {
+        let line = failure(&kvorum().args(words).args(["--servers", cluster.address(1)]).run(), 1);
+        assert!(line.contains(expected), "{line}");
+    }
 }
 
 /// The node is added once.
