@@ -223,9 +223,11 @@ fn replicated(name: &[u8], value: &[u8]) -> Result<Option<Setting>, &'static str
 /// Parses a new value. Returns `None` for a setting that requires a restart.
 fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>, &'static str> {
     Ok(Some(match name {
-        "client-output-max" => Setting::ClientOutputMax(
-            usize::try_from(memory(value)?).map_err(|_| "argument must be a memory value")?,
-        ),
+        "client-output-max" => match usize::try_from(memory(value)?) {
+            Ok(0) => return Err("argument must be at least 1"),
+            Ok(bytes) => Setting::ClientOutputMax(bytes),
+            Err(_) => return Err("argument must be a memory value"),
+        },
         "latency-monitor-threshold" => Setting::LatencyThreshold(count(value)?),
         "loglevel" => {
             Setting::LogLevel(LogLevel::read(value).ok_or(
