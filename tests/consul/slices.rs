@@ -61,9 +61,13 @@ fn a_listing_follows_random_entries() {
                 0
             });
             fill(&mut replica);
-            let change =
-                |it: &mut _| (0..10).for_each(|_| _ = workload.step(std::slice::from_mut(it)));
-            assert!(interrupt(&mut replica, path, change) > 0);
+            let (quiet, mut slices) = (workload.rng.random_range(0..=ESTIMATE_SLICES), 0..);
+            let change = |it: &mut _| {
+                if slices.next() >= Some(quiet) {
+                    (0..10).for_each(|_| _ = workload.step(std::slice::from_mut(it)));
+                }
+            };
+            assert!(interrupt(&mut replica, path, change) > quiet);
         }
     }
 }
@@ -289,6 +293,7 @@ fn a_response_over_the_output_limit_is_refused() {
 
     assert_eq!(api.get("kv/?recurse&index=1").status, 413);
     let mut admin = Resp::connect(server.address());
+    assert!(ask(&mut admin, "CONFIG SET client-output-max 0").contains("at least 1"));
     assert_eq!(ask(&mut admin, "CONFIG SET client-output-max 64mb"), "+OK");
     assert_eq!(api.get("kv/?recurse&index=1").status, 200);
     assert_eq!(server.terminate().stderr.matches("cannot serve /v1/kv/: the response").count(), 1);
@@ -315,7 +320,7 @@ fn a_change_of_permissions_applies_to_the_keys_that_a_listing_has_read() {
         let (server, api) = node(&["--spill-everything=true"]);
         let mut admin = Resp::connect(server.address());
         assert_eq!(ask(&mut admin, "ACL SETUSER app on nopass +@all ~b* ~z*"), "+OK");
-        // Only the last key has a value, for which the third slice waits.
+        // Only the last key has a value, for which the last slice waits.
         let sets = (0..600).map(|it| json!({ "KV": { "Verb": "set", "Key": format!("b{it}") } }));
         api.put("txn", sets.collect::<Value>());
         api.put("kv/a", "");

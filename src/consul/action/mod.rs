@@ -99,8 +99,8 @@ impl<'a> Context<'a> {
             return Ok(());
         }
         let cause = format!(
-            "the response needs more than {limit} bytes of memory (three quarters of \
-             --client-output-max); narrow the query, or raise that limit"
+            "the response needs more memory than three quarters of --client-output-max \
+             ({limit} bytes); narrow the query, or raise that limit"
         );
         Err(Response::text(413, cause))
     }

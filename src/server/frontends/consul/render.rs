@@ -28,6 +28,8 @@ pub struct Render {
     index: u64,
     /// The cache key of a blocking query.
     variant: Option<String>,
+    /// Whether it has marked its variant in the cache as being rendered.
+    is_announced: bool,
     is_fetching: bool,
     /// Its place in the schedule.
     ticket: Option<u64>,
@@ -110,7 +112,7 @@ impl Render {
             let index = read.subject.as_ref().map(|it| waits.index(node.state(), it, None));
             (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
         }
-        let (is_new, waiter) = (self.bytes() == 0, Waiter::Connection(scope.client.id()));
+        let waiter = Waiter::Connection(scope.client.id());
 
         let response = match self.rendering.advance(read, &scope.context(), waiter) {
             Slice::Last(response) if response.status == 413 => {
@@ -121,7 +123,7 @@ impl Render {
             Slice::Last(response) => response,
             Slice::Partial => {
                 if let Some(variant) = &self.variant
-                    && is_new
+                    && !std::mem::replace(&mut self.is_announced, true)
                 {
                     scope.shared.cache.insert(variant.clone(), None);
                 }

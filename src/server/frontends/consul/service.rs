@@ -144,6 +144,10 @@ impl Service for Consul {
         self.shared.schedule.awaits_memory()
     }
 
+    fn on_eviction(&mut self, now: Instant, bytes: usize) {
+        self.shared.schedule.on_eviction(now, bytes);
+    }
+
     fn close(&mut self, id: u64) {
         if let Some(connection) = self.connections.remove(&id) {
             self.timers.remove(&(connection.timer, id));

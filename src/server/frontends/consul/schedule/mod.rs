@@ -2,8 +2,11 @@
 //!
 //! The oldest request goes first. So few responses are in memory at a time, and the later clients
 //! of a blocking query find its response in the cache. The later requests run only while the first
-//! one waits for the disk or for memory. Among the requests that have waited for memory, the
-//! smallest goes first, because each large response may take long to be read.
+//! one waits for the disk or for memory.
+//!
+//! Each client that does not read blocks the queue until it is evicted, and more of them may
+//! follow. So for a while after an eviction, responses that are smaller than the evicted one go
+//! first.
 //!
 //! Incomplete responses count toward `--client-output-max`, above which the server disconnects slow
 //! clients. To stay below it, the first response gets at most six eighths, and the later ones share
@@ -18,7 +21,7 @@ use kvorum_consul::SLICE_BYTES;
 use kvorum_core::Instant;
 
 use super::cache::Cache;
-use crate::service::stalled_bytes_max;
+use crate::service::{STALL_MAX, stalled_bytes_max};
 
 /// A turn renders one slice, or sends cached responses up to this size.
 const TURN_BYTES: usize = 1 << 20;
@@ -33,8 +36,8 @@ const SLICE_MAX: Duration = Duration::from_secs(3);
 /// A request fails once the schedule has waited for memory this long since its arrival.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Smaller requests go before the oldest one until it has waited this long for memory.
-const PASSING_MAX: Duration = Duration::from_secs(15);
+/// Smaller responses go first for this long after an eviction, which is beyond the next one.
+const PASSING_TIME: Duration = STALL_MAX.saturating_add(Duration::from_secs(2));
 
 /// In a shutdown, requests fail after this time, while their clients can still get a response.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
@@ -50,6 +53,11 @@ pub fn response_bytes_max(limit: usize) -> usize {
 /// Returns the memory for all responses but the first.
 fn shared_bytes_max(limit: usize) -> usize {
     limit / 8
+}
+
+/// Groups responses of a similar size, which keep their order.
+fn size_class(bytes: usize) -> u32 {
+    bytes.max(1).ilog2()
 }
 
 /// The state of a request.
@@ -71,8 +79,8 @@ pub enum Turn {
 enum Size {
     Unknown,
     Estimated(usize),
-    /// It has no estimate, and has outgrown the shared memory. After a preemption it waits for this
-    /// much, twice its loss, so that its work is not lost again and again.
+    /// It has no estimate, and has outgrown the shared memory. After a preemption, it waits for
+    /// twice the memory that it has freed.
     Large(usize),
 }
 
@@ -100,15 +108,16 @@ impl Entry {
         }
     }
 
-    /// Returns its rank in a shortage. Requests of a similar size keep their order.
-    fn size_class(&self, limit: usize) -> Option<u32> {
-        // Once such a request has begun, each brief shortage would otherwise discard its work.
-        let keeps_place = self.was_preempted || matches!(self.size, Size::Estimated(_));
+    /// Returns the size by which it may pass older requests.
+    fn passing_bytes(&self, limit: usize) -> usize {
         match self.size {
-            _ if keeps_place && self.bytes > 0 => None,
-            Size::Unknown => shared_bytes_max(limit).checked_ilog2(),
-            Size::Estimated(bytes) => bytes.checked_ilog2(),
-            Size::Large(_) => Some(u32::MAX),
+            // It has waited for this memory. If it were passed now, each brief shortage would
+            // discard its work.
+            Size::Estimated(_) if self.bytes > 0 => 0,
+            Size::Large(awaited) if (1..awaited).contains(&self.bytes) => 0,
+            Size::Unknown => shared_bytes_max(limit),
+            Size::Estimated(bytes) => bytes,
+            Size::Large(_) => usize::MAX,
         }
     }
 
@@ -140,8 +149,8 @@ pub struct Schedule {
     awaits_memory: bool,
     /// The total time for which that was true.
     shortage: Duration,
-    /// The value of `shortage` when the oldest request became the oldest.
-    oldest_since: Duration,
+    /// Until this time, responses with a lower size class than this one go first.
+    passing: (Instant, u32),
     drain_end: Option<Instant>,
     last_turn: Instant,
     next_turn: Instant,
@@ -159,6 +168,11 @@ impl Schedule {
     /// Whether the first or the oldest request waits for memory.
     pub fn awaits_memory(&self) -> bool {
         self.awaits_memory
+    }
+
+    /// Handles the eviction of a stalled client with so much unread output.
+    pub fn on_eviction(&mut self, now: Instant, bytes: usize) {
+        self.passing = (now.after(PASSING_TIME), size_class(bytes));
     }
 
     /// Ends the requests that delay the shutdown.
@@ -196,9 +210,6 @@ impl Schedule {
     pub fn remove(&mut self, ticket: u64) {
         self.bytes -= self.entries.remove(&ticket).expect("the ticket is in use").bytes;
         self.awaits_memory &= !self.entries.is_empty();
-        if self.entries.range(..ticket).next().is_none() {
-            self.oldest_since = self.shortage;
-        }
         self.next_turn = Instant::default();
     }
 
@@ -248,10 +259,10 @@ impl Schedule {
 
     fn take_first(&mut self, now: Instant, limit: usize) -> Option<(u64, Entry)> {
         let mut ready = self.entries.iter().filter(|(_, it)| !it.is_stalled(now));
-        let may_pass = self.shortage < self.oldest_since + PASSING_MAX;
+        let (passing_end, evicted_class) = self.passing;
         let (&ticket, _) = iter::once(ready.next()?)
-            .chain(ready.take_while(|(_, it)| may_pass && it.arrival < self.shortage))
-            .min_by_key(|(_, it)| it.size_class(limit))?;
+            .chain(ready.take_while(|(_, it)| now < passing_end && it.arrival < self.shortage))
+            .min_by_key(|(_, it)| size_class(it.passing_bytes(limit)).min(evicted_class))?;
         self.entries.remove_entry(&ticket)
     }
 

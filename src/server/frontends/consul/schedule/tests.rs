@@ -43,6 +43,10 @@ impl Model {
         self.schedule.entries.values_mut().for_each(|it| it.variant = Some(String::new()));
     }
 
+    fn evict(&mut self, mebibytes: usize) {
+        self.schedule.on_eviction(self.schedule.last_turn, mebibytes * MIB);
+    }
+
     /// Adds a request with an exact estimate.
     fn add_estimated(&mut self, mebibytes: usize) {
         let id = self.sizes.len() as u64;
@@ -102,17 +106,23 @@ fn a_short_response_passes_those_that_wait_for_slow_clients() {
 }
 
 #[test]
-fn medium_responses_pass_large_ones_that_wait_for_memory() {
+fn after_an_eviction_smaller_responses_go_first() {
     let sizes = [&[40; 20][..], &[9, 5]].concat();
-    assert_eq!(Model::new(&sizes, 0).run(4000).0, [0, 20, 21]);
-    let mut model = Model::default();
-    sizes.into_iter().for_each(|size| model.add_estimated(size));
-    assert_eq!(model.run(300).0, [0, 21, 20]);
+    let mut estimated = Model::default();
+    sizes.iter().for_each(|size| estimated.add_estimated(*size));
+    for (mut model, order) in [(Model::new(&sizes, 0), [20, 21]), (estimated, [21, 20])] {
+        assert_eq!(model.run(1000).0, [0]);
+        model.evict(4);
+        assert!(model.run(1000).0.is_empty());
+        model.evict(40);
+        assert_eq!(model.run(4000).0, order);
+    }
 }
 
 #[test]
 fn a_shortage_lasts_while_smaller_responses_pass() {
     let mut model = Model { unread: 30 * MIB, ..Model::default() };
+    model.evict(60);
     [60, 20].into_iter().for_each(|size| model.add_estimated(size));
     model.run(50);
     assert!(model.schedule.get(1).bytes > 0 && model.schedule.awaits_memory());
@@ -121,6 +131,7 @@ fn a_shortage_lasts_while_smaller_responses_pass() {
 #[test]
 fn a_brief_shortage_does_not_preempt_a_response_that_has_begun() {
     let mut model = Model::default();
+    model.evict(60);
     [40, 5].into_iter().for_each(|size| model.add_estimated(size));
     model.run(100);
     model.unread = 45 * MIB;
@@ -138,14 +149,19 @@ fn the_clients_of_one_query_share_its_size() {
 }
 
 #[test]
-fn medium_responses_do_not_starve_a_large_one() {
-    let mut model = Model { unread: 30 * MIB, rate: 8 << 10, ..Model::default() };
-    model.add_estimated(60);
-    let rounds = (0..30).position(|_| {
-        model.add_estimated(8);
-        model.run(1024).0.contains(&0)
-    });
-    assert!(rounds.is_some_and(|it| it > 10), "{rounds:?}");
+fn clients_that_repeat_medium_requests_do_not_starve_large_ones() {
+    for rate in [20 << 10, MIB] {
+        let (mut model, mut large) =
+            (Model { unread: 30 * MIB, rate, ..Model::default() }, Vec::new());
+        [60, 60, 60, 60, 20, 20, 20, 20].into_iter().for_each(|size| model.add_estimated(size));
+        model.evict(60);
+        for _ in 0..25_000 {
+            for id in model.run(1).0 {
+                if id < 4 { large.push(id) } else { model.add_estimated(20) }
+            }
+        }
+        assert_eq!(large, [0, 1, 2, 3], "{rate}");
+    }
 }
 
 #[test]
@@ -211,6 +227,7 @@ fn random_responses_complete_within_the_limit() {
                 model.schedule.estimate(ticket, size * MIB / 2 * halves);
             }
         }
+        model.evict(rng.random_range(0..60));
         model.schedule.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
         assert_eq!(model.run(20_000).0.len(), sizes.len(), "{sizes:?}");
     }
