@@ -19,7 +19,7 @@ pub struct Error(Box<Parts>);
 #[derive(Clone, PartialEq, Eq)]
 struct Parts {
     /// Set only for an attempt at a group of a sharded store.
-    is_of_write: bool,
+    reserves_time: bool,
     kind: ErrorKind,
     cause: Cause,
     /// The group of a store that was unavailable.
@@ -87,7 +87,7 @@ pub enum Cause {
 impl Error {
     pub(super) fn new(kind: ErrorKind, cause: Cause) -> Error {
         Error(Box::new(Parts {
-            is_of_write: false,
+            reserves_time: false,
             kind,
             cause,
             group: None,
@@ -102,15 +102,15 @@ impl Error {
         self
     }
 
-    /// Records whether the failed request was a write.
-    pub(super) fn of_write(mut self, is_write: bool) -> Error {
-        self.0.is_of_write = is_write;
+    /// Records whether the request reserves time for its last reply, as a write does.
+    pub(super) fn reserving_time(mut self, reserves_time: bool) -> Error {
+        self.0.reserves_time = reserves_time;
         self
     }
 
     /// Whether too little of the call's timeout is left to repeat the request.
     pub(super) fn is_too_late(&self, left: Duration, timeout: Duration) -> bool {
-        left.is_zero() || self.0.is_of_write && is_too_late(left, timeout)
+        left.is_zero() || self.0.reserves_time && is_too_late(left, timeout)
     }
 
     /// Attaches the number of the group, if the error is about its availability.
@@ -420,8 +420,11 @@ mod tests {
 
     #[test]
     fn only_a_read_follows_a_move_just_before_the_deadline() {
-        for (is_write, expected) in [(true, [false, true, true]), (false, [false, false, true])] {
-            let (error, timeout) = (Error::moved(1).of_write(is_write), Duration::from_secs(5));
+        for (reserves_time, expected) in
+            [(true, [false, true, true]), (false, [false, false, true])]
+        {
+            let (error, timeout) =
+                (Error::moved(1).reserving_time(reserves_time), Duration::from_secs(5));
             assert_eq!(
                 [300, 1, 0].map(|ms| error.is_too_late(Duration::from_millis(ms), timeout)),
                 expected

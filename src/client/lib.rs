@@ -50,10 +50,10 @@
 //!
 //! - **Calls are bounded.** [`Options::timeout`] covers the whole call, including retries. Only
 //!   name resolution, which uses the system resolver, ignores it.
-//! - **A server failure adds latency, not errors**, if the cluster recovers before the call's
-//!   timeout. Reads fail over to another server, and writes go to the new leader. A rejected write
-//!   is not retried in the last quarter of its timeout (at most 250 ms), because a late reply would
-//!   make its outcome unknown.
+//! - **A server failure adds latency, not errors**, if the cluster recovers in time. Reads fail
+//!   over to another server, and writes go to the new leader. A write that was certainly not
+//!   applied is not retried in the last quarter of its timeout (at most 250 ms), because a late
+//!   reply would make its outcome unknown.
 //! - **A write is applied once.** Writes carry sequence numbers in a client session
 //!   ([`Options::exactly_once`]). After a lost reply, the write is retried with the same number and
 //!   the cluster returns the original result, even after a leader change or a restart. A session

@@ -239,6 +239,8 @@ impl<'a> Calls<'a> {
         request: &Request<'_>,
         now: Instant,
     ) -> Result<Outcome, Error> {
+        // A late renewal may still save a lease, and its unknown outcome does no harm.
+        retry.reserves_time &= !is_renewal(request);
         if self.scope != Scope::Attempt {
             return self.cluster.run(retry, head, request, now);
         }
@@ -246,7 +248,7 @@ impl<'a> Calls<'a> {
         let outcome = self
             .cluster
             .run(retry, head, request, now)
-            .map_err(|error| error.of_write(retry.is_write()))?;
+            .map_err(|error| error.reserving_time(retry.reserves_time))?;
         if let Outcome::Reply(reply) = &outcome {
             self.cluster.observe(reply);
         }
@@ -285,6 +287,11 @@ impl<'a> Calls<'a> {
     pub(super) fn timeout(&self) -> Duration {
         self.options.timeout_with(&self.cluster.options)
     }
+}
+
+fn is_renewal(request: &Request<'_>) -> bool {
+    let Request::Write(Command { op: Op::Call(call), .. }) = request else { return false };
+    call.iter().take(2).eq([&b"LEASE"[..], b"KEEPALIVE"])
 }
 
 fn written(reply: Reply) -> Result<LogIndex, Error> {

@@ -239,11 +239,11 @@ impl<'a> Routed<'a> {
             }
             self.pause();
         }
-        match self.is_over(&error) {
-            true if is_moved => Err(still_moving()),
-            true => Err(error),
-            false => Ok(()),
+        if !self.is_over(&error) {
+            return Ok(());
         }
+        thread::sleep(self.left());
+        Err(if is_moved { still_moving() } else { error })
     }
 
     /// Fetches the map from a group if it is reachable, and otherwise from another one. A failure

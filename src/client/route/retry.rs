@@ -88,6 +88,8 @@ pub struct RetryState {
     kind: Kind,
     /// The time of the first step.
     start: Option<Instant>,
+    /// Whether it skips a retry for which it [is too late](is_too_late).
+    pub(crate) reserves_time: bool,
     deadline: Instant,
     /// From this time on, the call fails instead of waiting for a leader, if it can still be sent
     /// to another group.
@@ -108,6 +110,7 @@ impl RetryState {
         RetryState {
             kind,
             start: None,
+            reserves_time: matches!(kind, Kind::Write { .. }),
             deadline,
             gives_up_at: None,
             search: Search::default(),
@@ -153,11 +156,11 @@ impl RetryState {
         }
         let start = *self.start.get_or_insert(now);
         if self.search.has_backed_off()
-            && self.is_write()
+            && self.reserves_time
             && self.open.is_none()
             && is_too_late(self.deadline - now, self.deadline - start)
         {
-            return Step::Fail(self.end(self.reason));
+            return Step::Wait(self.deadline);
         }
         let target = match self.kind {
             Kind::Write { .. } => Target::Leader,
@@ -280,7 +283,7 @@ impl RetryState {
         }
     }
 
-    pub(crate) fn is_write(&self) -> bool {
+    fn is_write(&self) -> bool {
         matches!(self.kind, Kind::Write { .. })
     }
 
@@ -512,7 +515,7 @@ mod tests {
             }
         };
         assert_eq!(end, End { reason: EndReason::NoLeaderFound, is_open: false });
-        assert!(((LATER - REPLY_RESERVE_MAX)..LATER).contains(&(call.now - began)));
+        assert_eq!(call.now, began + LATER);
         assert!((60..600).contains(&sendings), "{sendings} in {LATER:?}");
     }
 
@@ -598,7 +601,6 @@ mod tests {
             }
         };
         assert_eq!(end, End { reason: EndReason::Lost, is_open: false });
-        assert_eq!(call.now, call.retry.deadline());
     }
 
     #[test]
@@ -656,9 +658,14 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unknown_outcome_is_retried_just_before_the_deadline() {
-        for code in [ErrorCode::Busy, ErrorCode::NoLeader, ErrorCode::LeaderChanged] {
-            let (mut call, mut left) = (Call::new(WRITE), LATER);
+    fn a_rejected_write_is_not_retried_just_before_the_deadline() {
+        for (kind, code, is_retried) in [
+            (WRITE, ErrorCode::Busy, false),
+            (WRITE, ErrorCode::NoLeader, false),
+            (WRITE, ErrorCode::LeaderChanged, true),
+            (Kind::Read(ReadFrom::Leader), ErrorCode::NoLeader, true),
+        ] {
+            let (mut call, mut left) = (Call::new(kind), LATER);
             let end = loop {
                 match call.next() {
                     Step::Send(node) => {
@@ -669,8 +676,8 @@ mod tests {
                     Step::Fail(end) => break end,
                 }
             };
-            assert_eq!(end.reason, EndReason::Refused(code));
-            assert_eq!(left < Duration::from_millis(200), end.is_open, "{code:?}: {left:?}");
+            assert_eq!((end.reason, call.now), (EndReason::Refused(code), call.retry.deadline()));
+            assert_eq!(left < Duration::from_millis(200), is_retried, "{code:?}: {left:?}");
         }
     }
 
