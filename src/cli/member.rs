@@ -103,9 +103,12 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     let client = flags.client.client_of_group()?;
     let add = Change::Add(flags.member.clone());
     let id = flags.member.id;
+    let promote = Change::Promote(id);
+    let deadline = flags.wait_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
     let before = client.members().map_err(ClientError::Call)?;
     // Rerunning an interrupted command resumes it.
-    if !is_done(&add, &before) {
+    let is_added = is_done(&add, &before);
+    if !is_added {
         // The machines no longer change a group that has a voter which none of them runs.
         let leader = before.leader.and_then(|id| before.members.get(id));
         if !flags.learner && leader.is_some_and(|it| is_run_by_machines(&client, &it.client)) {
@@ -115,14 +118,21 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
             )));
         }
     }
-    // The list may be uncommitted. The leader's rejection of the change proves that it is not.
-    if let Err(error) = execute(&flags.client, &client, &add) {
-        let after = confirm(&client, &add, &error).ok_or_else(|| failure(error.clone()))?;
-        match is_done(&Change::Promote(id), &after) {
-            true if flags.learner => return Err(failure(error)),
-            true => return Ok(writeln!(io::stdout(), "node {id} is a voter already")?),
-            false => {}
+    // The list may be uncommitted, but the leader returns BAD_REQUEST only for a committed one.
+    let after = if is_added && !flags.learner {
+        persist(flags, &client, &add, deadline)?
+    } else {
+        match execute(&flags.client, &client, &add) {
+            Ok(()) => None,
+            Err(error) => {
+                let list = confirm(&client, &add, &error)
+                    .filter(|it| !(flags.learner && is_done(&promote, it)));
+                Some(list.ok_or_else(|| failure(error))?)
+            }
         }
+    };
+    if after.is_some_and(|it| is_done(&promote, &it)) {
+        return Ok(writeln!(io::stdout(), "node {id} is a voter already")?);
     }
     let servers: Vec<&str> = before.members.voters().map(|member| member.client.as_str()).collect();
     let mut out = io::stdout();
@@ -141,42 +151,41 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
         out,
         "waiting for it to catch up; if interrupted, run `kvorum member promote {id}` later"
     )?;
-    promote(flags, &client, id)?;
+    persist(flags, &client, &promote, deadline)?;
     Ok(writeln!(out, "node {id} is a voter now")?)
 }
 
-/// Retries the promotion until the leader accepts that the new node has caught up.
-fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
-    let timeout = flags.wait_ms.map(Duration::from_millis);
-    let deadline = timeout.map(|timeout| Instant::now() + timeout);
-    let (promote, mut printed, mut lost) = (Change::Promote(id), String::new(), None);
-    while let Err(error) = execute(&flags.client, client, &promote) {
-        match error.kind() {
-            ErrorKind::WrongUsage => {
-                return confirm(client, &promote, &error)
-                    .map(drop)
-                    .ok_or_else(|| failure(lost.unwrap_or(error)));
-            }
-            ErrorKind::OutcomeUnknown => lost = Some(error.clone()),
-            ErrorKind::NotApplied => {}
+/// Retries a step toward a new voter until the deadline. Returns the member list if the change was
+/// already made.
+fn persist(
+    flags: &AddFlags,
+    client: &Client,
+    change: &Change,
+    deadline: Option<Instant>,
+) -> Result<Option<MembersLine>, Error> {
+    let (id, mut printed) = (flags.member.id, String::new());
+    while let Err(error) = execute(&flags.client, client, change) {
+        if error.kind() == ErrorKind::WrongUsage {
+            return confirm(client, change, &error).map(Some).ok_or_else(|| failure(error));
         }
+        // The start of the message states the cause. Its rest applies only to the last attempt.
+        let cause = error.message().and_then(|it| it.split(", nothing").next()).unwrap_or_default();
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            let cause = format!("{} {cause}", error.cause());
             let message = format!(
-                "{}; node {id} remains a learner until `kvorum member promote {id}` succeeds",
-                ClientError::Call(error)
+                "{}; the promotion is not confirmed: if `kvorum member list` shows node {id} as a \
+                 learner, run `kvorum member promote {id}`",
+                cause.trim_end()
             );
-            return Err(lost.map_or_else(|| Error::Command(message.into()), failure));
+            return Err(Error::Command(message.into()));
         }
-        let words = error.message().unwrap_or_default();
-        if *error.cause() == Cause::Busy && printed != words {
-            words.clone_into(&mut printed);
-            // Print only the start of the message, which states the lag.
-            let missing = printed.split(", nothing").next().unwrap_or_default();
-            writeln!(io::stdout(), "  {missing}")?;
+        if *error.cause() == Cause::Busy && printed != cause {
+            cause.clone_into(&mut printed);
+            writeln!(io::stdout(), "  {cause}")?;
         }
         pause();
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Converts the error of a change.

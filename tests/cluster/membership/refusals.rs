@@ -59,7 +59,7 @@ fn an_unreachable_learner_is_not_promoted() {
     assert!(line.contains("member 2 is not responding"), "{line}");
     let words = ["add", &place(&cluster, id), "--wait-ms", "200", "--timeout-ms", "1000"];
     let output = super::member(&cluster, &words);
-    assert!(failure(&output, 1).contains("node 2 remains a learner"), "{output:?}");
+    assert!(failure(&output, 1).contains("run `kvorum member promote 2`"), "{output:?}");
     // It was added, and the cluster works without it.
     assert_works(&cluster);
     cluster.start_node(id);
@@ -95,11 +95,14 @@ fn an_uncommitted_change_has_an_unknown_outcome() {
     cluster.start_node(learner);
     cluster.wait_until_applied(&[1, learner]);
     followers.into_iter().for_each(|id| cluster.pause(id));
-    let words = ["member", "add", &place, "--timeout-ms=1000", "--wait-ms=2500"];
     // The second command finds the node in the uncommitted list of voters.
-    for expected in ["may or may not be applied", "is in flight"] {
-        let line = failure(&kvorum().args(words).args(["--servers", cluster.address(1)]).run(), 1);
-        assert!(line.contains(expected), "{line}");
+    for (words, expected) in [
+        (&["promote", &learner.to_string()][..], "may or may not be applied"),
+        (&["add", &place, "--wait-ms=1500"], "the promotion is not confirmed"),
+    ] {
+        let flags = ["--timeout-ms=1000", "--servers", cluster.address(1)];
+        let line = failure(&kvorum().arg("member").args(words).args(flags).run(), 1);
+        assert!(line.contains(expected) && !line.contains("nothing"), "{line}");
     }
 }
 
