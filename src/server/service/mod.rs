@@ -10,7 +10,6 @@ mod host;
 use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_core::{Instant, Node, Refusal};
@@ -28,9 +27,6 @@ pub use crate::stats::observers::{ACCEPTED, DONE};
 pub use crate::stats::process::ProcessUse;
 pub use crate::stats::prometheus::{Kind, Samples};
 pub use host::{Client, Endpoint, Host};
-
-/// A client that is stalled for this long loses its memory to a response that waits for it.
-pub const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the output that stalled clients may keep while a response waits for memory.
 pub fn stalled_bytes_max(output_max: usize) -> usize {
@@ -82,7 +78,7 @@ pub trait Service {
     }
 
     /// Handles such an eviction, of a client with so much unread output.
-    fn on_eviction(&mut self, _now: Instant, _bytes: usize) {}
+    fn on_eviction(&mut self, _bytes: usize) {}
 
     /// Cancels the requests of a connection that is closing. It may be unknown, or closed already.
     fn close(&mut self, _connection: u64) {}

@@ -144,8 +144,8 @@ impl Service for Consul {
         self.shared.schedule.awaits_memory()
     }
 
-    fn on_eviction(&mut self, now: Instant, bytes: usize) {
-        self.shared.schedule.on_eviction(now, bytes);
+    fn on_eviction(&mut self, bytes: usize) {
+        self.shared.schedule.on_eviction(bytes);
     }
 
     fn close(&mut self, id: u64) {

@@ -1,13 +1,18 @@
 //! Closes the connections of clients that do not read, to enforce `--client-output-max`.
 
+use std::time::Duration;
+
 use kvorum_core::Instant;
 
 use super::{Clients, Replica};
 use crate::connection::Connection;
-use crate::service::{STALL_MAX, stalled_bytes_max};
+use crate::service::stalled_bytes_max;
 
 /// An evicted client with more unread output than this is dropped without its final error reply.
 const EVICTED_BYTES_MAX: usize = 4 << 20;
+
+/// A client that is stalled for this long loses its memory to a response that waits for it.
+const STALL_MAX: Duration = Duration::from_secs(5);
 
 impl Clients {
     /// Evicts stalled clients, largest output first, while the total exceeds the limit.
@@ -43,7 +48,7 @@ impl Clients {
             total += bytes;
             if total > stalled_bytes_max(self.server.buffers.output_max) {
                 self.evict(now, (bytes, id), "would exceed", replica);
-                self.services().for_each(|mut service| service.on_eviction(now, bytes));
+                self.services().for_each(|mut service| service.on_eviction(bytes));
             }
         }
     }

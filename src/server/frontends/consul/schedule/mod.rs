@@ -5,8 +5,8 @@
 //! one waits for the disk or for memory.
 //!
 //! Each client that does not read blocks the queue until it is evicted, and more of them may
-//! follow. So for a while after an eviction, responses that are smaller than the evicted one go
-//! first.
+//! follow. So an eviction lets the queued requests with smaller responses go first. Later requests
+//! keep their order, or they could starve the large ones.
 //!
 //! Incomplete responses count toward `--client-output-max`, above which the server disconnects slow
 //! clients. To stay below it, the first response gets at most six eighths, and the later ones share
@@ -21,7 +21,7 @@ use kvorum_consul::SLICE_BYTES;
 use kvorum_core::Instant;
 
 use super::cache::Cache;
-use crate::service::{STALL_MAX, stalled_bytes_max};
+use crate::service::stalled_bytes_max;
 
 /// A turn renders one slice, or sends cached responses up to this size.
 const TURN_BYTES: usize = 1 << 20;
@@ -35,9 +35,6 @@ const SLICE_MAX: Duration = Duration::from_secs(3);
 
 /// A request fails once the schedule has waited for memory this long since its arrival.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Smaller responses go first for this long after an eviction, which is beyond the next one.
-const PASSING_TIME: Duration = STALL_MAX.saturating_add(Duration::from_secs(2));
 
 /// In a shutdown, requests fail after this time, while their clients can still get a response.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
@@ -79,9 +76,8 @@ pub enum Turn {
 enum Size {
     Unknown,
     Estimated(usize),
-    /// It has no estimate, and has outgrown the shared memory. After a preemption, it waits for
-    /// twice the memory that it has freed.
-    Large(usize),
+    /// It has no estimate, and has outgrown the shared memory.
+    Large,
 }
 
 pub struct Entry {
@@ -111,19 +107,15 @@ impl Entry {
     /// Returns the size by which it may pass older requests.
     fn passing_bytes(&self, limit: usize) -> usize {
         match self.size {
-            // It has waited for this memory. If it were passed now, each brief shortage would
-            // discard its work.
-            Size::Estimated(_) if self.bytes > 0 => 0,
-            Size::Large(awaited) if (1..awaited).contains(&self.bytes) => 0,
             Size::Unknown => shared_bytes_max(limit),
             Size::Estimated(bytes) => bytes,
-            Size::Large(_) => usize::MAX,
+            Size::Large => usize::MAX,
         }
     }
 
     /// Returns the memory that must be free for it to continue.
     fn missing_bytes(&self) -> usize {
-        let (Size::Estimated(bytes) | Size::Large(bytes)) = self.size else {
+        let Size::Estimated(bytes) = self.size else {
             return self.slice_bytes;
         };
         bytes.saturating_sub(self.bytes).max(self.slice_bytes)
@@ -132,9 +124,6 @@ impl Entry {
     fn wake(&mut self, turn: Turn, woken: &mut Vec<u64>) {
         self.turn = turn;
         self.was_preempted |= turn == Turn::Preempted;
-        if let (Turn::Preempted, Size::Large(bytes)) = (turn, &mut self.size) {
-            *bytes = (2 * self.bytes).max(*bytes);
-        }
         woken.push(self.connection);
     }
 }
@@ -149,8 +138,8 @@ pub struct Schedule {
     awaits_memory: bool,
     /// The total time for which that was true.
     shortage: Duration,
-    /// Until this time, responses with a lower size class than this one go first.
-    passing: (Instant, u32),
+    /// The value of `shortage` at the last eviction, and the size class of the unread output.
+    eviction: (Duration, u32),
     drain_end: Option<Instant>,
     last_turn: Instant,
     next_turn: Instant,
@@ -165,14 +154,14 @@ impl Schedule {
         self.entries.len()
     }
 
-    /// Whether the first or the oldest request waits for memory.
+    /// Whether the first request waits for memory.
     pub fn awaits_memory(&self) -> bool {
         self.awaits_memory
     }
 
     /// Handles the eviction of a stalled client with so much unread output.
-    pub fn on_eviction(&mut self, now: Instant, bytes: usize) {
-        self.passing = (now.after(PASSING_TIME), size_class(bytes));
+    pub fn on_eviction(&mut self, bytes: usize) {
+        self.eviction = (self.shortage, size_class(bytes));
     }
 
     /// Ends the requests that delay the shutdown.
@@ -251,7 +240,7 @@ impl Schedule {
         let woken_before = woken.len();
         if let Some((ticket, mut first)) = self.take_first(now, limit) {
             self.update_sizes(&mut first, limit);
-            self.grant((ticket, &mut first), now, (used, limit), cache, woken);
+            self.grant(&mut first, now, (used, limit), cache, woken);
             self.entries.insert(ticket, first);
         }
         self.next_turn = if woken.len() > woken_before { now } else { now.after(RETRY_INTERVAL) };
@@ -259,9 +248,9 @@ impl Schedule {
 
     fn take_first(&mut self, now: Instant, limit: usize) -> Option<(u64, Entry)> {
         let mut ready = self.entries.iter().filter(|(_, it)| !it.is_stalled(now));
-        let (passing_end, evicted_class) = self.passing;
+        let (evicted_at, evicted_class) = self.eviction;
         let (&ticket, _) = iter::once(ready.next()?)
-            .chain(ready.take_while(|(_, it)| now < passing_end && it.arrival < self.shortage))
+            .chain(ready.take_while(|(_, it)| it.arrival < evicted_at))
             .min_by_key(|(_, it)| size_class(it.passing_bytes(limit)).min(evicted_class))?;
         self.entries.remove_entry(&ticket)
     }
@@ -269,7 +258,7 @@ impl Schedule {
     /// Updates the size of `first`, which the other clients of its query then need not find again.
     fn update_sizes(&mut self, first: &mut Entry, limit: usize) {
         if first.size == Size::Unknown && first.bytes >= shared_bytes_max(limit) {
-            first.size = Size::Large(0);
+            first.size = Size::Large;
         }
         for entry in self.entries.values_mut().take_while(|it| it.arrival < self.shortage) {
             if entry.size == Size::Unknown
@@ -284,7 +273,7 @@ impl Schedule {
     /// Divides the turn and the memory between `first` and the requests in `entries`.
     fn grant(
         &mut self,
-        (ticket, first): (u64, &mut Entry),
+        first: &mut Entry,
         now: Instant,
         (used, limit): (usize, usize),
         cache: &Cache,
@@ -294,11 +283,6 @@ impl Schedule {
         let has_little_unread = used.saturating_sub(self.bytes) <= stalled_bytes_max(limit);
         let is_alone = has_little_unread && self.bytes - first.bytes <= shared;
         let reserve = self.element_bytes_max.clamp(shared, limit / 2);
-        // The shortage lasts while smaller requests pass one that would not fit without them
-        // either.
-        let passed = self.entries.range(..ticket).find(|(_, it)| it.turn == Turn::Waiting);
-        self.awaits_memory = !has_little_unread
-            && passed.is_some_and(|(_, it)| it.missing_bytes() + reserve > free + first.bytes);
         let later = self.entries.values().filter(|it| !it.is_stalled(now));
         let (mut later_bytes, mut spent) = (later.map(|it| it.bytes).sum(), 0);
         let all = iter::once((true, first)).chain(self.entries.values_mut().map(|it| (false, it)));

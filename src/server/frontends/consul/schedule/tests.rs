@@ -44,7 +44,7 @@ impl Model {
     }
 
     fn evict(&mut self, mebibytes: usize) {
-        self.schedule.on_eviction(self.schedule.last_turn, mebibytes * MIB);
+        self.schedule.on_eviction(mebibytes * MIB);
     }
 
     /// Adds a request with an exact estimate.
@@ -120,32 +120,11 @@ fn after_an_eviction_smaller_responses_go_first() {
 }
 
 #[test]
-fn a_shortage_lasts_while_smaller_responses_pass() {
-    let mut model = Model { unread: 30 * MIB, ..Model::default() };
-    model.evict(60);
-    [60, 20].into_iter().for_each(|size| model.add_estimated(size));
-    model.run(50);
-    assert!(model.schedule.get(1).bytes > 0 && model.schedule.awaits_memory());
-}
-
-#[test]
-fn a_brief_shortage_does_not_preempt_a_response_that_has_begun() {
-    let mut model = Model::default();
-    model.evict(60);
-    [40, 5].into_iter().for_each(|size| model.add_estimated(size));
-    model.run(100);
-    model.unread = 45 * MIB;
-    model.run(50);
-    model.unread = 0;
-    assert_eq!(model.run(100).0, [0, 1]);
-}
-
-#[test]
 fn the_clients_of_one_query_share_its_size() {
     let mut model = Model::new(&[40; 100], 0);
     model.share_query();
     model.run(1000);
-    assert!(model.schedule.entries.values().all(|it| matches!(it.size, Size::Large(_))));
+    assert!(model.schedule.entries.values().all(|it| matches!(it.size, Size::Large)));
 }
 
 #[test]
@@ -154,13 +133,20 @@ fn clients_that_repeat_medium_requests_do_not_starve_large_ones() {
         let (mut model, mut large) =
             (Model { unread: 30 * MIB, rate, ..Model::default() }, Vec::new());
         [60, 60, 60, 60, 20, 20, 20, 20].into_iter().for_each(|size| model.add_estimated(size));
+        model.run(20);
         model.evict(60);
+        let mut passed = 0;
         for _ in 0..25_000 {
             for id in model.run(1).0 {
-                if id < 4 { large.push(id) } else { model.add_estimated(20) }
+                if id < 4 {
+                    large.push(id);
+                } else {
+                    passed += usize::from(large.len() < 4);
+                    model.add_estimated(20);
+                }
             }
         }
-        assert_eq!(large, [0, 1, 2, 3], "{rate}");
+        assert_eq!((large, passed), (vec![0, 1, 2, 3], 4), "{rate}");
     }
 }
 
@@ -227,8 +213,12 @@ fn random_responses_complete_within_the_limit() {
                 model.schedule.estimate(ticket, size * MIB / 2 * halves);
             }
         }
-        model.evict(rng.random_range(0..60));
+
         model.schedule.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
-        assert_eq!(model.run(20_000).0.len(), sizes.len(), "{sizes:?}");
+        let completed = (0..20).flat_map(|_| {
+            model.evict(rng.random_range(0..60));
+            model.run(1000).0
+        });
+        assert_eq!(completed.count(), sizes.len(), "{sizes:?}");
     }
 }
