@@ -21,7 +21,7 @@ pub mod cli {
 
 /// The settings of a node.
 pub mod config {
-    pub use kvorum_server::config::{
+    pub use kvorum_config::{
         CgroupLimits, Config, ConfigError, ConsulSettings, EtcdSettings, Evict, FollowerWrites,
         Fsync, LISTEN_DEFAULT, LogFormat, MemcachedSettings, Origin, PortAddresses, RawConfig,
         RedisSettings, Relaxed, ServeFlags, SettingFlags, Settings, ShareLimits, TlsMode,

@@ -457,6 +457,28 @@ fn only_the_listed_files_have_unsafe_code() {
     report("only the listed files have unsafe code", &breaches);
 }
 
+#[test]
+fn the_production_profile_optimizes_every_crate() {
+    let manifest = include_str!("../Cargo.toml");
+    let table = |name| manifest.split(name).nth(1).unwrap().split("\n[").next().unwrap();
+    let production = table("[profile.production.package]");
+    let cold = table("[profile.release.package]").lines();
+    let breaches: Vec<String> = cold
+        .filter_map(|line| Some(format!("{}.opt-level = 3", line.split_once(".opt-level")?.0)))
+        .filter(|line| !production.lines().any(|it| it == line))
+        .collect();
+    report("add these to [profile.production.package]", &breaches);
+}
+
+/// Indexes show only the first paragraph of a crate's documentation.
+#[test]
+fn a_crate_begins_with_what_it_does() {
+    let roots = sources().into_iter().filter(|source| source.path.ends_with("/lib.rs"));
+    let is_notice = |source: &Source| source.text.split("//!\n").next().unwrap().contains("stable API");
+    let breaches: Vec<String> = roots.filter(is_notice).map(|source| source.path).collect();
+    report("the notice about the API follows the summary", &breaches);
+}
+
 /// The README documents the test command; `.ci/run` must run the same one.
 #[test]
 fn the_readme_and_ci_run_the_same_tests() {

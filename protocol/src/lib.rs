@@ -12,6 +12,7 @@ pub mod catalog;
 pub mod cluster_mark;
 pub mod cluster_version;
 pub mod command;
+pub mod duration;
 pub mod error;
 pub mod event;
 pub mod facts;

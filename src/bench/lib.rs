@@ -1,4 +1,6 @@
-//! Internal crate, no stable API. The load generator, `kvorum bench`.
+//! The load generator, `kvorum bench`.
+//!
+//! Internal crate, no stable API.
 //!
 //! One thread drives any number of connections with one `mio` poll. It supports the binary, text
 //! and RESP protocols. RESP also works with Redis and compatible servers, so one tool can compare

@@ -10,8 +10,8 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use kvorum_client::{Identity, Login, Options, Tls};
+use kvorum_config::Config;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
-use kvorum_server::config::Config;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::address::UrlSettings;

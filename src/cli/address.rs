@@ -2,7 +2,7 @@
 //!
 //! An error never quotes the input, which may contain a password.
 
-use kvorum_server::config::LISTEN_DEFAULT;
+use kvorum_config::LISTEN_DEFAULT;
 
 const SCHEMES: [(&str, bool); 2] = [("redis://", false), ("rediss://", true)];
 

@@ -125,18 +125,7 @@ pub(super) struct TtlFlags {
 
 /// Parses a duration with a unit, such as `500ms`.
 pub(super) fn time(word: &str) -> Result<Duration, String> {
-    let digits = word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len());
-    let (count, unit) = word.split_at(digits);
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => 0,
-    };
-    let ms = count.parse::<u64>().ok().and_then(|count| count.checked_mul(unit_ms));
-    match ms {
+    match kvorum_protocol::duration::parse_ms(word) {
         Some(ms @ 1..) => Ok(Duration::from_millis(ms)),
         _ => {
             Err("expected a positive duration with a unit, such as 500ms, 10s, 5m, 2h or 7d".into())

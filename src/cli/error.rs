@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use kvorum_bench::BenchError;
+use kvorum_config::ConfigError;
 use kvorum_protocol::LogIndex;
 use kvorum_server::ServeError;
-use kvorum_server::config::ConfigError;
 use kvorum_storage::archive::ArchiveError;
 use kvorum_storage::snapshot::SnapshotError;
 use kvorum_storage::wal::WalError;

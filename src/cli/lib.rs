@@ -48,7 +48,7 @@ use kvorum_protocol::cluster_version;
 use access::AccessFlags;
 use error::Error;
 use kvorum_bench as bench;
-use kvorum_server::config::{SettingFlags, redacted};
+use kvorum_config::{SettingFlags, redacted};
 use kvorum_server::{self as server, Tone};
 use servers::ClientError;
 use usage::examples;

@@ -79,12 +79,14 @@ fn print_values(
     let mut keys = calls.list_keys(prefix).take(CHECKED_KEYS_MAX).map_while(Result::ok).peekable();
     // A key that is only in that listing may also have been written or deleted in between.
     let is_collection = |key: &[u8]| calls.get(key).is_err_and(|error| error.is_wrong_type());
-    let (mut printed, mut omitted) = (0, None);
+    let (mut printed, mut omitted, mut line) = (0, None, Vec::new());
     for found in calls.list(prefix).take(limit) {
         let (key, found) = found.map_err(ClientError::Call)?;
         let mut passed = iter::from_fn(|| keys.next_if(|other| *other <= key));
         omitted = omitted.or_else(|| passed.find(|other| *other != key && is_collection(other)));
-        Line { key: &key, value: &found.value, ..Line::default() }.write(out)?;
+        line.clear();
+        Line { key: &key, value: &found.value, ..Line::default() }.append_to(&mut line);
+        out.write_all(&line)?;
         printed += 1;
     }
     if printed < limit {

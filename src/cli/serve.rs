@@ -4,10 +4,10 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use kvorum_client::{Cause, Client, Options};
-use kvorum_protocol::MembersLine;
-use kvorum_server::config::{
+use kvorum_config::{
     CgroupLimits, Config, LogFormat, MachineSettings, RawConfig, SettingFlags, Settings,
 };
+use kvorum_protocol::MembersLine;
 use kvorum_server::{LogStyle, ServeError, serve_with, start_log};
 
 use crate::access::{PASSWORD_FILE, access_of_node};

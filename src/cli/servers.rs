@@ -12,7 +12,7 @@ use kvorum_client::{
     CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Failure,
     Options, Quorum,
 };
-use kvorum_server::config::LISTEN_DEFAULT;
+use kvorum_config::LISTEN_DEFAULT;
 
 use crate::access::{AccessFlags, PasswordError};
 use crate::address::{UrlSettings, parse_servers};

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Args as _, Command, CommandFactory as _, FromArgMatches as _};
-use kvorum_server::config::{closest_name, setting_of_redis};
+use kvorum_config::{closest_name, setting_of_redis};
 
 use crate::Cli;
 use crate::output::JsonFlag;

@@ -1,5 +1,6 @@
-//! Internal crate, no stable API. Hashes, sets, sorted sets, lists, arrays and [streams](stream),
-//! as pure data structures.
+//! Hashes, sets, sorted sets, lists, arrays and [streams](stream), as pure data structures.
+//!
+//! Internal crate, no stable API.
 //!
 //! A collection starts *packed*: one byte string that the store keeps inside the key's item. When
 //! it outgrows that format it becomes [`Large`], and stays so. A large collection is made of

@@ -1,5 +1,7 @@
-//! Internal crate, no stable API. The Redis commands: their table, their implementation,
-//! permissions and the state of a RESP connection. This crate uses no sockets, files or clock.
+//! The Redis commands: their table, their implementation, permissions and the state of a RESP
+//! connection.
+//!
+//! Internal crate, no stable API. This crate uses no sockets, files or clock.
 //!
 //! A RESP connection processes its input in a loop:
 //!
@@ -71,7 +73,7 @@ pub use connection::push::{NEW_REPLICA, Push, REPLICA_DOWN, REPLICA_UP, SWITCH_M
 pub use connection::queue::{LocalCommand, TransactionLimits};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode};
-pub use connection::{CommandNumber, ConnectionState, Mode};
+pub use connection::{CLIENT_ID_BITS, CommandNumber, ConnectionState, Mode};
 pub use data::changes;
 pub use data::export::{ExportCommand, ExportOptions};
 pub use data::functions::moves::{

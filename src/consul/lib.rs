@@ -1,4 +1,6 @@
-//! Internal crate, no stable API. Consul's HTTP API and [DNS](dns), without I/O.
+//! Consul's HTTP API and [DNS](dns), without I/O.
+//!
+//! Internal crate, no stable API.
 //!
 //! A [`Route`] turns a [`Request`] into an [`Action`]: a read of the state, or a call of `CONSUL`
 //! or `CATALOG`, which [`kvorum_state::consul`] applies. `api` has the routes, `fields` reads their

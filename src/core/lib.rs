@@ -1,5 +1,6 @@
-//! Internal crate, no stable API. The deterministic core of a node, without sockets, files, clocks,
-//! threads or global randomness. The server and the simulator drive the same [`Node`]. The code
+//! The deterministic core of a node, without sockets, files, clocks, threads or global randomness.
+//!
+//! Internal crate, no stable API. The server and the simulator drive the same [`Node`]. The code
 //! that drives it and performs its I/O is called the shell.
 //!
 //! # Modules

@@ -1,5 +1,6 @@
-//! Internal crate, no stable API. Names the log entry that a thread was applying when the process
-//! crashed.
+//! Names the log entry that a thread was applying when the process crashed.
+//!
+//! Internal crate, no stable API.
 //!
 //! An entry that crashes one node crashes every node, and again at each restart. The operator needs
 //! its index to leave it out with `kvorum restore --skip-entry`.

@@ -1,5 +1,6 @@
-//! Internal crate, no stable API. The messages and the multi-version keyspace of etcd's v3 API,
-//! without I/O.
+//! The messages and the multi-version keyspace of etcd's v3 API, without I/O.
+//!
+//! Internal crate, no stable API.
 //!
 //! A [`Write`] travels in a log entry, and every node applies it to its [`Keyspace`]. Reads and
 //! watches use a [`View`]. The core provides the [`Storage`] of both. `FORMAT.md` specifies the

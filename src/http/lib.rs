@@ -1,4 +1,6 @@
-//! Internal crate, no stable API. HTTP/1.1 for all ports of kvorum.
+//! HTTP/1.1 for all ports of kvorum.
+//!
+//! Internal crate, no stable API.
 //!
 //! [`Request::parse`], [`Body`] and [`Framing`] do no I/O, so a frontend can use them in the
 //! reactor. [`HttpServer`] builds on them, and serves a port on a thread of its own.

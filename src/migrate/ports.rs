@@ -7,10 +7,10 @@ use kvorum_client::Client;
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 
 use crate::Notify;
-use crate::files::Bytes;
 use crate::groups::Groups;
 use crate::redis::Error;
 use crate::target::Target;
+use kvorum_formats::Bytes;
 
 /// The memory for the flags of a key.
 pub(crate) const FLAGS_BYTES: u64 = 32;

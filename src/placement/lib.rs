@@ -1,4 +1,6 @@
-//! Internal crate, no stable API. Places the members of a store's groups on machines, without I/O.
+//! Places the members of a store's groups on machines, without I/O.
+//!
+//! Internal crate, no stable API.
 //!
 //! The [`Placement`] is a record in the root group that assigns members to machines. Each machine
 //! runs the members that it is assigned. The machine of the root's leader is also the *controller*,

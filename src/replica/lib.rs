@@ -1,4 +1,6 @@
-//! Internal crate, no stable API. One member of a Raft group, without I/O.
+//! One member of a Raft group, without I/O.
+//!
+//! Internal crate, no stable API.
 //!
 //! The server and the simulator run the same [`Replica`]. Each of them is a [`Host`], which
 //! supplies the disk, the network, the clients and the clock. `turn.rs` has the order of a turn.

@@ -1,4 +1,6 @@
-//! Internal crate, no stable API. Runs Lua scripts, in log entries and in reads.
+//! Runs Lua scripts, in log entries and in reads.
+//!
+//! Internal crate, no stable API.
 //!
 //! All nodes run a script of an entry, and must get the same result. So the script sees nothing
 //! that differs between nodes: it starts with the same memory (`lua`), its clock is log time, and

@@ -30,6 +30,8 @@ use rustix::mm::{Advice, madvise};
 use rustix::thread::sched_getcpu;
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::threads;
+
 /// Size of a huge page. In this module, pages are huge pages, numbered by address.
 const PAGE_BYTES: usize = 2 << 20;
 
@@ -253,7 +255,7 @@ pub fn start() {
 }
 
 fn spawn(run: fn()) -> Option<Thread> {
-    let spawned = thread::Builder::new().name("kvorum-memory".into()).spawn(run);
+    let spawned = threads::spawn("kvorum-memory", run);
     let spawned =
         spawned.inspect_err(|error| log::warn!("cannot start the memory thread: {error}"));
     Some(spawned.ok()?.thread().clone())

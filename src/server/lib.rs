@@ -1,11 +1,13 @@
-//! Internal crate, no stable API. The server: sockets, the event loop, and its background threads.
+//! The server: sockets, the event loop, and its background threads.
+//!
+//! Internal crate, no stable API.
 //!
 //! Read `reactor` first: one iteration of its single-threaded event loop is a *turn*. Each module
 //! uses only those that follow it here:
 //!
 //! - `startup`: turns a configuration into a running node, or into an error message;
 //! - `reactor`: the event loop;
-//! - `console`: the data browser, whose sessions are clients of this node;
+//! - `console`: the data browser's page, and its connections to this node;
 //! - `admin`: metrics, health checks and a status page, on their own thread and port;
 //! - `connection`: the table of client connections, with their sockets and backpressure;
 //! - `frontends`: the binary, text, RESP, Memcached, etcd and Consul protocols;
@@ -23,7 +25,7 @@
 //! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
 //! - `memory_pool`: the memory limit that the members of a machine share;
 //! - `busy_poll`: keeps the reactor and the log thread awake between writes;
-//! - `logging`, `listener`, `clock`, `config` and `allocator`.
+//! - `logging`, `listener`, `threads`, `clock` and `allocator`.
 //!
 //! A SET arrives on a `connection`, a frontend decodes it, and `request` submits it to the core.
 //! The writes admitted in one turn go to the log thread and to `peer` as one batch. When these
@@ -35,7 +37,6 @@ pub mod allocator;
 mod auth;
 mod busy_poll;
 mod clock;
-pub mod config;
 mod connection;
 mod console;
 mod discovery;
@@ -55,6 +56,7 @@ mod shards;
 mod signals;
 mod startup;
 mod stats;
+mod threads;
 mod workers;
 
 pub use admin::MachineMonitor;

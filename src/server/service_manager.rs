@@ -16,6 +16,7 @@
 //!
 //! The reactor sends nothing while it serves, because a send can block.
 
+use std::io;
 use std::io::Write as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -23,10 +24,11 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use kvorum_protocol::limits::LONG_COMMAND_MAX;
 use sd_notify::NotifyState;
+
+use crate::threads;
 
 /// The time that each report of progress adds to the start. One log entry must fit into it.
 const EXTENSION_US: u32 = 90_000_000;
@@ -205,7 +207,7 @@ impl ServiceManager {
                 return;
             }
         };
-        thread::Builder::new().name("kvorum-notify".into()).spawn(feed)?;
+        threads::spawn("kvorum-notify", feed)?;
         Ok(Feeder { _running: Some(running) })
     }
 

@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::peer::Secret;
@@ -25,6 +24,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use crate::logging::{AuditFile, Tone, finish, say_event};
 use crate::peer::{SecretError, Security};
 use crate::service_manager::{Reload, ServiceManager};
+use crate::threads;
 use crate::workers::watchdog::Activity;
 
 /// The shutdown time limit, even with a stuck disk. With the final log flush it makes two seconds.
@@ -279,7 +279,7 @@ fn reload(file: &Path, read: ReadSecret, node: &ControlSender, running: &Reload)
         }
         drop(running);
     };
-    if let Err(error) = thread::Builder::new().name("kvorum-secret".into()).spawn(read) {
+    if let Err(error) = threads::spawn("kvorum-secret", read) {
         log::error!("cannot start a thread to reload a secret: {error}");
     }
 }

@@ -1,5 +1,6 @@
-//! Internal crate, no stable API. The replicated state machine, which is identical on all nodes
-//! with the same applied index.
+//! The replicated state machine, which is identical on all nodes with the same applied index.
+//!
+//! Internal crate, no stable API.
 //!
 //! [`apply`] executes log entries on the key [`store`] and the client [`sessions`], and returns an
 //! [`outcome`] for each. Commands access the state only through `keyspace`, which also runs

@@ -1,5 +1,7 @@
-//! Internal crate, no stable API. A node's storage: the write-ahead log ([`wal`]) and the
-//! [`snapshot`] files, on the file system interface of [`disk`].
+//! A node's storage: the write-ahead log ([`wal`]) and the [`snapshot`] files, on the file system
+//! interface of [`disk`].
+//!
+//! Internal crate, no stable API.
 //!
 //! The other modules schedule that work, as steps without threads, sockets or clocks. The server
 //! runs the steps on its threads; the simulator runs them in virtual time, on failing disks.

@@ -1,5 +1,6 @@
-//! Internal crate, no stable API. TLS 1.2 and 1.3 for servers and clients. This module owns no
-//! sockets, threads or async runtime.
+//! TLS 1.2 and 1.3 for servers and clients.
+//!
+//! Internal crate, no stable API. This crate owns no sockets, threads or async runtime.
 //!
 //! [`ServerFiles::load`] and [`ClientFiles::load`] build configurations from PEM files. A
 //! [`Session`] holds one connection's state, and is used like the underlying socket, which may be

@@ -1,4 +1,6 @@
-//! Internal crate, no stable API. The value files, which hold cold values (`--resident-max`).
+//! The value files, which hold cold values (`--resident-max`).
+//!
+//! Internal crate, no stable API.
 //!
 //! They are a cache: the log and the snapshots hold all data. So they are never synced, and a node
 //! deletes them when it starts. They have no keys and no headers either, because only the store's

@@ -333,7 +333,8 @@ fn every_directive_of_the_real_servers_is_known() {
         let all = String::from_utf8(cli.run().stdout).unwrap();
         let all: Vec<&str> = all.lines().collect();
         assert!(all.len() > 300, "{server}: {all:?}");
-        let unknown = all.iter().step_by(2).filter(|it| !kvorum_migrate::config::is_directive(it));
+        let unknown =
+            all.iter().step_by(2).filter(|it| !kvorum_config::redis_conf::is_directive(it));
         assert_eq!(unknown.collect::<Vec<_>>(), [""; 0].each_ref(), "{server}");
         let lines: String = all.chunks(2).map(|it| format!("{} \"{}\"\n", it[0], it[1])).collect();
         let report = Files::new(lines).convert().report;

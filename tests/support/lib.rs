@@ -1,5 +1,7 @@
-//! Internal crate, no stable API. Shared test helpers: server processes in their own directories,
-//! clients, system call fault injection and small disks.
+//! Shared test helpers: server processes in their own directories, clients, system call fault
+//! injection and small disks.
+//!
+//! Internal crate, no stable API.
 //!
 //! Helpers wait for an event or a condition, never for a fixed time, and panic after [`PATIENCE`].
 

@@ -9,9 +9,9 @@ mod list;
 mod serve;
 
 use clap::Subcommand;
+use kvorum_config::{is_wildcard, parse_name};
 use kvorum_placement::{Machine, Request};
 use kvorum_protocol::{Member, Role};
-use kvorum_server::config::{is_wildcard, parse_name};
 
 use crate::Error;
 use crate::shard::{ConfirmationFlags, Flags};

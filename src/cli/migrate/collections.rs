@@ -5,8 +5,8 @@ use kvorum_collections::Kind;
 use kvorum_migrate::target::{self, Staging};
 
 use super::json::{Import, ImportError};
-use crate::migrate::pair::{Content, Expiry, Pair};
-use crate::migrate::part::{DeferredMetadata, Part};
+use kvorum_formats::json::{Content, Expiry, Pair};
+use kvorum_formats::json::{DeferredMetadata, Part};
 
 /// A collection whose last line may be yet to come.
 pub(super) struct Open<'a> {

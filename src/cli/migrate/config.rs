@@ -25,7 +25,7 @@ pub(crate) struct ConvertFlags {
 }
 
 pub(crate) fn run(flags: &ConvertFlags) -> Result<(), Error> {
-    let conversion = kvorum_migrate::config::convert(&flags.file);
+    let conversion = kvorum_config::redis_conf::convert(&flags.file);
     let conversion = conversion.map_err(|error| Error::Command(error.into()))?;
     let commands = conversion.acl_commands();
     if flags.acl {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_commands::rdb::{Dialect, Loss};
-use kvorum_migrate::files::{Name, RdbWriter};
+use kvorum_formats::{Name, RdbWriter};
 
 use super::export::{ExportFlags, Output};
 use super::values::{Exported, each_value};

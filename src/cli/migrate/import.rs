@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
+use kvorum_formats::Opened;
 use kvorum_migrate::consul::{Origin, is_export};
-use kvorum_migrate::files::Opened;
 use kvorum_migrate::ports::Options;
 use kvorum_migrate::target::{Counts, Mode};
 use kvorum_protocol::limits::DATABASES;

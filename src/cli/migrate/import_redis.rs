@@ -6,8 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 
 use kvorum_client::Cause;
+use kvorum_formats::{Bytes, Files};
 use kvorum_migrate::file_import::{self, Event, Options, Summary};
-use kvorum_migrate::files::{Bytes, Files};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{Counts, Mode, Target, TargetError};
 

@@ -17,14 +17,13 @@ use kvorum_storage::snapshot::{GROUPS_MAGIC, MAGIC};
 
 use super::ImportFlags;
 use super::collections::{Held, Open};
-use super::documents::{self, Stop};
-use super::encoding::utf8;
 use super::import_redis::kept;
 use crate::Error;
-use crate::migrate::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
-use crate::migrate::part::DeferredMetadata;
 use crate::output::{Progress, counted, warn};
 use crate::servers::ClientError;
+use kvorum_formats::json::DeferredMetadata;
+use kvorum_formats::json::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
+use kvorum_formats::json::{Stop, read_documents, utf8};
 
 /// The maximum number of writes in flight.
 const WRITES_IN_FLIGHT: usize = 4096;
@@ -253,13 +252,15 @@ impl Import<'_> {
     }
 
     /// Like `run`, for arrays and multi-line objects.
-    fn run_documents(&mut self, input: impl io::Read, line: u64) -> Result<(), ImportError> {
-        let read = documents::read(input, line, |line, pair| self.store(line, pair));
-        match read {
+    fn run_documents(&mut self, mut input: impl io::Read, line: u64) -> Result<(), ImportError> {
+        let mut failure = None;
+        let mut store =
+            |line, pair| self.store(line, pair).map_err(|it| failure = Some(it)).is_ok();
+        match read_documents(&mut input, line, &mut store) {
             Ok(()) => self.finish(),
             Err(Stop::Input(error)) => Err(self.unreadable(None, error)),
             Err(Stop::NoPair { line, what }) => Err(self.stop_at(line, what)),
-            Err(Stop::Taker(error)) => Err(error),
+            Err(Stop::Taker) => Err(failure.expect("the callback has failed")),
         }
     }
 

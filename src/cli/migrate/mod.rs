@@ -4,16 +4,12 @@
 mod collections;
 pub(super) mod config;
 mod destination;
-mod documents;
-mod encoding;
 mod export;
 mod export_rdb;
 mod import;
 mod import_redis;
 mod json;
 pub(super) mod live;
-mod pair;
-mod part;
 mod recover;
 pub(super) mod values;
 

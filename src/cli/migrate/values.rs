@@ -7,7 +7,7 @@ use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb;
 use kvorum_core::SnapshotHead;
 use kvorum_core::state::consul::is_registered;
-use kvorum_migrate::files::Name;
+use kvorum_formats::Name;
 use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES};
 use kvorum_protocol::shards::{Map, SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};

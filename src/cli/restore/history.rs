@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use kvorum_config::LISTEN_DEFAULT;
 use kvorum_core::SalvagedState;
 use kvorum_protocol::shards::{Group, Map};
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId};
-use kvorum_server::config::LISTEN_DEFAULT;
 use kvorum_state::store::HashSecret;
 use kvorum_storage::archive::{ArchiveError, Catalog, Point, Rebuilt, Rfc3339};
 

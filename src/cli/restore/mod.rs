@@ -14,15 +14,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
+use kvorum_config::{
+    CgroupLimits, Config, LISTEN_DEFAULT, MachineSettings, RawConfig, ServeFlags,
+    parse_resident_max, resident_max_of,
+};
 use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::shards::{GROUPS_MAX, Map, ROOT};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, Member, MemberList, NodeId, Role};
-use kvorum_server::config::{
-    CgroupLimits, Config, LISTEN_DEFAULT, MachineSettings, RawConfig, ServeFlags,
-    parse_resident_max, resident_max_of,
-};
 use kvorum_state::store::VERSION_END;
 use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
 use kvorum_storage::disk::{Disk, DiskError, advice};

@@ -15,6 +15,10 @@ use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::connection::tracking::{Caching, Tracking};
 use queue::Queued;
 
+/// The node's id, minus one, is above these bits of a `CLIENT ID`, so that an id that reaches
+/// another node through a load balancer names no connection there. An id stays below 2^53.
+pub const CLIENT_ID_BITS: u32 = 37;
+
 /// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ReplyMode {

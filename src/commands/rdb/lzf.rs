@@ -11,9 +11,14 @@
 use super::cursor::Cursor;
 use super::{Error, Result, ensure};
 
+/// The longest run takes 3 bytes, and yields 264.
+const RATIO_MAX: usize = 88;
+
 /// Decompresses a string, which must have exactly `len` bytes.
 pub(super) fn decompress(compressed: &[u8], len: usize) -> Result<Vec<u8>> {
-    let (mut input, mut out) = (Cursor(compressed), Vec::new());
+    // `len` is only a claim, so the input bounds the allocation.
+    let mut out = Vec::with_capacity(len.min(compressed.len().saturating_mul(RATIO_MAX)));
+    let mut input = Cursor(compressed);
     while let Ok(first) = input.byte() {
         let (high, low) = (usize::from(first >> 5), usize::from(first & 0x1f));
         if high == 0 {

@@ -53,6 +53,12 @@ pub fn decode<M: Json>(body: &[u8], limits: Limits) -> Result<M, Error> {
 /// # Errors
 /// The bytes do not begin with a valid message.
 pub fn decode_next<M: Json>(bytes: &[u8], limits: Limits) -> Result<Option<(M, usize)>, Error> {
+    let Some((object, length)) = next_object(bytes, limits)? else { return Ok(None) };
+    Ok(Some((M::deserialize(object)?, length)))
+}
+
+/// Like [`decode_next`], for an object without its null fields.
+fn next_object(bytes: &[u8], limits: Limits) -> Result<Option<(Value, usize)>, Error> {
     // This bounds the memory of the parsed form. A flat transaction has up to 40 values for each
     // operation of its longest branch.
     let values_max = (48 * limits.txn_ops).max(16_384);
@@ -70,7 +76,7 @@ pub fn decode_next<M: Json>(bytes: &[u8], limits: Limits) -> Result<Option<(M, u
         return Err(Error("the request is not a JSON object".into()));
     }
     remove_nulls(&mut value);
-    Ok(Some((M::deserialize(value)?, values.byte_offset())))
+    Ok(Some((value, values.byte_offset())))
 }
 
 /// The parser limits the depth of this recursion.

@@ -16,9 +16,9 @@ use super::source::{Source, escaped};
 use super::stream::Spool;
 use super::{Summary, decode};
 use crate::Notify;
-use crate::files::Name;
 use crate::ports::Options;
 use crate::redis::Error;
+use kvorum_formats::Name;
 
 /// An estimate of the memory of a record and its indexes, besides two copies of its fields.
 const RECORD_BYTES: usize = 1024;

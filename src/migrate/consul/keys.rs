@@ -18,10 +18,10 @@ use super::source::{Source, escaped};
 use super::stream::{self, Spool};
 use super::{Summary, decode};
 use crate::Notify;
-use crate::files::{Input, Name};
 use crate::ports::{FLAGS_BYTES, Options};
 use crate::redis::Error;
 use crate::target::key_memory;
+use kvorum_formats::{Input, Name};
 
 /// The most operations in a transaction of Consul.
 const PAGE_KEYS: usize = 64;

@@ -12,13 +12,13 @@ mod stream;
 use kvorum_client::Client;
 
 use crate::Notify;
-use crate::files::Input;
 use crate::ports::{Options, Port, check_memory};
 use crate::redis::{Endpoint, Error};
 use crate::target::Counts;
 use catalog::Catalog;
 use keys::Keys;
 pub use keys::is_export;
+use kvorum_formats::Input;
 use source::Source;
 
 const PORT: Port = Port { name: "Consul", database_default: 0 };

@@ -10,7 +10,7 @@ use super::ImportError;
 use super::bolt::Problem;
 use super::import::{Origin, Source, Warn};
 use super::snapshot::{Lease, Snapshot};
-use crate::files::{self, Name};
+use kvorum_formats::Name;
 
 /// The most writes that etcd may have made after a snapshot, as `kvorum restore` assumes.
 const REVISION_MARGIN: i64 = 1_000_000_000_000;
@@ -97,5 +97,5 @@ impl Source for SnapshotFile {
 }
 
 fn failure(path: &Path, what: impl ToString) -> ImportError {
-    ImportError::File(files::ImportError::new(path, what.to_string()))
+    ImportError::File(kvorum_formats::ImportError::new(path, what.to_string()))
 }

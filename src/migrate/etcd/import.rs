@@ -23,8 +23,7 @@ use prost::Message as _;
 
 use super::source::{RANGE, count_keys};
 use super::{Endpoints, Error};
-use crate::files;
-use crate::files::Name;
+use kvorum_formats::Name;
 
 /// A batch is sent before it exceeds this size. A larger key has a batch of its own.
 const BATCH_BYTES: usize = 512 << 10;
@@ -93,7 +92,7 @@ pub enum ImportError {
     #[error("cannot import through the etcd port {address}: {error}{}", target_remedy(.error))]
     Target { address: String, error: Error },
     #[error("{0}")]
-    File(files::ImportError),
+    File(kvorum_formats::ImportError),
     #[error(
         "etcd compacted revision {0} during the copy; stop its clients and its \
          automatic compaction, then run the import again"

@@ -8,7 +8,7 @@ mod snapshot;
 mod source;
 mod transport;
 
-use crate::files::bolt;
+use kvorum_formats::bolt;
 
 pub use client::{Call, Client, Error, Options};
 pub use endpoints::Endpoints;

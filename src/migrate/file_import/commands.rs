@@ -7,11 +7,11 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::Args;
 
-use crate::files::{Problem, RdbReader, Write};
 use crate::groups::Groups;
 use crate::redis::replay::translate;
 use crate::target::{Add, Error, REQUEST_OVERHEAD_BYTES, commands_of};
 use crate::unix_time_ms;
+use kvorum_formats::{Problem, RdbReader, Write};
 
 /// Receives a command and its database.
 pub(super) type AddTo<'a> = &'a mut dyn FnMut(u8, &[&[u8]]);

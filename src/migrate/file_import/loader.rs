@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::cluster_version::Rules;
 
 use super::Options;
-use crate::files::Record;
 use crate::redis::replay::call_bytes;
 use crate::target::{Batch, Error, Probe, Target, TargetError};
+use kvorum_formats::Record;
 
 /// How long the cluster holds expired keys after the last request, if the import is killed.
 const HOLD_MS: &[u8] = b"900000";

@@ -15,9 +15,9 @@ use std::rc::Rc;
 
 use kvorum_protocol::Limits;
 
-use crate::files::{Bytes, Cut, Files, ImportError, Input, Seen, Watched, shown};
 use crate::groups::Groups;
 use crate::target::{Checker, Error, Memory, Target};
+use kvorum_formats::{Bytes, Cut, Files, ImportError, Input, Seen, Watched, shown};
 use loader::{Loader, admit};
 use pass::{Need, Notice, Pass};
 

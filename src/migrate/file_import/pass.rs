@@ -5,12 +5,12 @@ use kvorum_protocol::Limits;
 use super::Options;
 use super::commands::{convert, route};
 use super::loader::Loader;
-use crate::files::{
-    Cut, FileError, Input, Key, RdbReader, Record, Replay, START_BYTES, Value, Write, is_rdb_start,
-};
 use crate::groups::Groups;
 use crate::target::{Checker, Error};
 use crate::unix_time_ms;
+use kvorum_formats::{
+    Cut, FileError, Input, Key, RdbReader, Record, Replay, START_BYTES, Value, Write, is_rdb_start,
+};
 
 /// The length of the random marker that follows a diskless transfer, which `redis-cli --rdb -`
 /// cannot remove from its output.

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use kvorum_client::Client;
 use kvorum_protocol::limits::DATABASES;
 
-use crate::files::Name;
 use crate::ports::{FLAGS_BYTES, Options, Port, check_memory, server_info};
 use crate::redis::{Endpoint, Error};
 use crate::target::{Counts, Mode, Target, key_memory};
 use crate::{Notify, unix_time_ms};
+use kvorum_formats::Name;
 use source::{Fetched, Listed, Source};
 
 /// The limits of the items that are read in one round trip.

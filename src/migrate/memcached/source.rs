@@ -12,8 +12,8 @@ use base64::prelude::BASE64_STANDARD;
 use kvorum_tls::Stream;
 
 use crate::Notify;
-use crate::files::Name;
 use crate::redis::{Endpoint, Error, Stop};
+use kvorum_formats::Name;
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -8,8 +8,8 @@ use kvorum_client::Value;
 use super::Error;
 use super::connection::{Connection, read_line};
 use super::topology::Shard;
-use crate::files::{Input, Record};
 use crate::target::{self, Target};
+use kvorum_formats::{Input, Record};
 
 /// The length of a replication id, and of the mark that ends a diskless transfer.
 const ID_BYTES: usize = 40;

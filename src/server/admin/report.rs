@@ -136,7 +136,7 @@ impl Report {
             machine: server.control.settings.machine_memory,
             tiering: tiering_stats(turn),
             http_listen: server.config.http_listen.clone(),
-            evicts: server.config.evict != crate::config::Evict::None,
+            evicts: server.config.evict != kvorum_config::Evict::None,
             is_open: server.is_open(),
             watches: turn.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kvorum_core::Refusal;
@@ -16,9 +15,10 @@ use mio::Waker;
 use super::history::{History, Reading, STEP};
 use super::pages::{self, View};
 use super::query::{Querier, StatusResponder, Topic, query_channel};
-use crate::config::Config;
 use crate::listener::Listener;
+use crate::threads;
 use crate::workers::wal::SyncTimes;
+use kvorum_config::Config;
 
 /// Delay before retrying a sample that could not be taken.
 const SAMPLE_RETRY: Duration = Duration::from_millis(100);
@@ -94,7 +94,7 @@ pub fn open(
         start_unix_s: unix_s(),
     };
     // The thread runs until the process exits.
-    thread::Builder::new().name("kvorum-http".into()).spawn(move || monitor.run())?;
+    threads::spawn("kvorum-http", move || monitor.run())?;
     Ok((responder, handle))
 }
 
@@ -213,7 +213,7 @@ impl DiskMonitor {
         let shared = Arc::clone(&usage);
         let directory = config.data.clone();
         let run = move || receiver.iter().for_each(|()| shared.measure(&directory));
-        thread::Builder::new().name("kvorum-files".into()).spawn(run)?;
+        threads::spawn("kvorum-files", run)?;
         let monitor = DiskMonitor { usage, requests };
         monitor.refresh();
         Ok(monitor)

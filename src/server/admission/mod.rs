@@ -11,7 +11,7 @@ use std::time::Duration;
 use kvorum_core::Instant;
 use kvorum_tls::{Failure, Handshakes, ServerConfig, Session};
 
-use crate::config::Config;
+use kvorum_config::Config;
 use quotas::Quotas;
 
 pub use quotas::{QuotaHandle, network};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kvorum_core::Instant;
 
-use crate::config::ShareLimits;
+use kvorum_config::ShareLimits;
 
 /// The burst allowance: the unused rate of the last second may be spent at once.
 const BURST: Duration = Duration::from_secs(1);

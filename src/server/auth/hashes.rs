@@ -2,9 +2,9 @@
 //! logins do not delay other clients.
 
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::{io, thread};
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
@@ -13,6 +13,7 @@ use mio::Waker;
 use sha2::{Digest as _, Sha256};
 
 use super::logins::Ticket;
+use crate::threads;
 
 /// argon2id with 19 MiB, two passes and one lane, as OWASP recommends: 20 to 40 ms of one core.
 const MEMORY_KIB: u32 = 19 * 1024;
@@ -109,7 +110,7 @@ fn start(waker: Arc<Waker>) -> io::Result<(Sender<Job>, Receiver<Done>)> {
             }
         }
     };
-    thread::Builder::new().name("kvorum-password".into()).spawn(run)?;
+    threads::spawn("kvorum-password", run)?;
     Ok((jobs, results))
 }
 

@@ -13,6 +13,7 @@ use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdGrants, EtcdUse, User};
+use kvorum_console::PublishedUsers;
 use kvorum_core::{Authentication, Node, Principal};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use kvorum_protocol::shards::GROUP_USER;
@@ -28,7 +29,6 @@ use confirmations::Confirmations;
 pub use hashes::{HashThread, Job, check_modifier, is_same_secret, sha256};
 use logins::Logins;
 pub use logins::{Answer, Digest, Ticket, Verdict};
-pub use published::{Profile, PublishedUsers};
 
 /// The start of a [delegation](Access::delegation).
 pub const DELEGATION: &str = "for ";

@@ -1,39 +1,111 @@
-//! The console (`--console-listen`): a web page that browses and edits the data.
-//!
-//! The console is an ordinary client of its own node. Each session has a thread with two
-//! connections, on which it has authenticated as the browser's user: RESP for commands, and the
-//! binary protocol for watches. The node therefore authorizes, limits and audits every request, and
-//! attributes it to the browser's address. A session keeps its password in memory, because it
-//! opens further connections: for the command line, for etcd's API and to other groups.
-//!
-//! ```text
-//! browser -> HTTP thread ------> session thread --> `node` (RESP) ----> reactor
-//!            `guard`, `server`   `session`, `api`   `watch` (binary)
-//! ```
-//!
-//! - `guard` checks TLS, the host name and the origin of each request.
-//! - `server` serves the files in `page/`, and routes API requests to their session.
-//! - `sessions` is the bounded table of sessions, and `session` is the life of one.
-//! - `api` translates each request into commands. Every command does a bounded amount of work, and
-//!   the page continues a long scan with further requests.
-//! - `store` sends commands to the groups of a sharded store. The other groups attribute them to
-//!   this node's address.
+//! Starts the console (`--console-listen`), and gives it the page and its connections to this node.
 
-mod api;
-mod error;
-mod guard;
-mod node;
-mod reply;
-mod server;
-mod session;
-mod sessions;
-mod store;
-mod watch;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 
-pub use guard::{ConsoleTls, Guard};
-pub use server::{Console, open};
+use kvorum_config::Settings;
+use kvorum_console::{Connector, Guard, Network, Pages, PublishedMap, PublishedUsers};
+use kvorum_http::{Exchange, Response};
+use kvorum_tls::ClientFiles;
 
-/// The descriptors that the console needs: its HTTP connections, two lasting connections and a
-/// temporary one per session, and the idle connections to other groups.
-pub const DESCRIPTORS: usize =
-    kvorum_http::CONNECTIONS_MAX + 3 * sessions::THREADS_MAX + store::KEPT_MAX;
+use crate::admin::MonitorHandle;
+use crate::admin::files::{self, page_files};
+use crate::listener::{Listener, LocalConnector};
+use crate::shards::tls_of;
+
+const FILES: &[(&str, &str)] = page_files![
+    "activity.js",
+    "api.js",
+    "bytes.js",
+    "clients.js",
+    "collection.js",
+    "command.css",
+    "command.js",
+    "completion.js",
+    "confirm.js",
+    "console.css",
+    "consumers.js",
+    "dialog.js",
+    "edit.js",
+    "editor.js",
+    "etcd.js",
+    "json.js",
+    "key.js",
+    "keys.css",
+    "keys.js",
+    "largest.js",
+    "levels.js",
+    "locks.js",
+    "login.js",
+    "main.js",
+    "panel.js",
+    "purge.js",
+    "route.js",
+    "search.js",
+    "services.js",
+    "string.js",
+    "text.js",
+    "tree.js",
+    "widgets.js",
+    "words.js",
+];
+
+/// The listeners that the node must serve for the console, and the copies that it must update.
+pub struct Console {
+    /// Yields the connections for the client port.
+    pub clients: Listener,
+    /// Yields the connections for the etcd port.
+    pub etcd: Option<Listener>,
+    /// The users.
+    pub users: PublishedUsers,
+    /// The groups of a sharded store.
+    pub map: PublishedMap,
+}
+
+/// Starts serving `listener`.
+///
+/// # Errors
+/// A system call fails.
+pub fn open(
+    listener: Listener,
+    guard: Guard,
+    settings: &Settings,
+    monitor: MonitorHandle,
+) -> io::Result<Console> {
+    let config = &settings.base;
+    let (clients, to_clients) = Listener::local()?;
+    let (etcd, to_etcd) = config.etcd_port.is_some().then(Listener::local).transpose()?.unzip();
+    let (users, map) = (PublishedUsers::default(), PublishedMap::default());
+    let network = Network {
+        clients: Box::new(to_clients),
+        etcd: to_etcd.map(|it| Box::new(it) as _),
+        memcached_database: settings.memcached.as_ref().map(|port| port.database),
+        consul_database: settings.consul.listen.as_ref().map(|_| settings.consul.database),
+        has_catalog: settings.consul.listen.is_some() || settings.consul.dns_listen.is_some(),
+        map: map.clone(),
+        tls: tls_of(config)
+            .map(|it| ClientFiles { authority: it.authority, identity: it.identity }),
+        kept: Arc::default(),
+    };
+    kvorum_console::serve(listener, guard, network, users.clone(), monitor)?;
+    Ok(Console { clients, etcd, users, map })
+}
+
+impl Pages for MonitorHandle {
+    fn file(&self, path: &str) -> Option<Response> {
+        let page = (path == "/").then(|| files::page(include_str!("page/index.html")));
+        page.or_else(|| files::find(FILES, path))
+    }
+
+    fn monitor(&self, exchange: Exchange) {
+        self.forward(exchange);
+    }
+}
+
+impl Connector for LocalConnector {
+    fn connect(&self, peer: SocketAddr) -> io::Result<UnixStream> {
+        LocalConnector::connect(self, peer)
+    }
+}

@@ -19,8 +19,8 @@ use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::shards::{Group, Map};
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 
-use crate::config::{Config, is_wildcard};
 use crate::peer::Peers;
+use kvorum_config::{Config, is_wildcard};
 
 pub use records::{
     Addresses, etcd_address, full_members, has_stalled, request_transfer, runs_consul_checks,

@@ -30,6 +30,7 @@ use serde_json::json;
 
 use super::events::GROUP;
 use super::lines::LineQueue;
+use crate::threads;
 
 /// Lines that may wait for the disk.
 const WAITING_BYTES_MAX: usize = 4 << 20;
@@ -98,7 +99,7 @@ impl AuditFile {
             is_torn: false,
             partial_bytes: 0,
         };
-        thread::Builder::new().name("kvorum-audit".into()).spawn(move || writer.run())?;
+        threads::spawn("kvorum-audit", move || writer.run())?;
         Ok(AuditFile { queue })
     }
 

@@ -43,9 +43,10 @@ impl Log for Logger {
 
 /// Returns the name of a module in log lines and in `RUST_LOG`, which does not depend on its crate.
 fn public_target(module: &str) -> String {
-    const PREFIXES: [(&str, &str); 4] = [
+    const PREFIXES: [(&str, &str); 5] = [
         ("kvorum_server::allocator", "kvorum::allocator"),
-        ("kvorum_server::config", "kvorum::config"),
+        ("kvorum_config", "kvorum::config"),
+        ("kvorum_console", "kvorum::server::console"),
         ("kvorum_server", "kvorum::server"),
         ("kvorum_cli::", "kvorum::cli::"),
     ];

@@ -8,7 +8,6 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -16,6 +15,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 
 use super::events::{Tone, line_of, style};
 use super::lines::LineQueue;
+use crate::threads;
 
 /// Lines that may wait for the reader: enough for seconds of `--trace-peers`.
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -39,7 +39,7 @@ pub fn start() -> io::Result<()> {
     // Use a duplicate descriptor: the standard library's lock would be held while a write blocks.
     let output = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     if !HAS_WRITER.load(Ordering::Acquire) {
-        thread::Builder::new().name("kvorum-stderr".into()).spawn(move || serve(output))?;
+        threads::spawn("kvorum-stderr", move || serve(output))?;
         HAS_WRITER.store(true, Ordering::Release);
     }
     Ok(())

@@ -23,9 +23,9 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::SLOTS;
 use kvorum_state::store::SlotState;
 
-use crate::config::Supervised;
 use crate::presence::Presence;
 use division::{Figures, Residency, Sizes, Usage, scale};
+use kvorum_config::Supervised;
 use table::Contents;
 
 pub use resident::claim_resident_share;

@@ -9,7 +9,7 @@ use kvorum_core::Node;
 
 use super::division::{Figures, Residency, Usage, scale};
 use super::table::MemoryTable;
-use crate::config::Supervised;
+use kvorum_config::Supervised;
 
 /// The demand of a member whose size is not known yet: as much as it can get.
 const LOADING: Residency = Residency { demand: 1 << 50, floor: 0, counted_floor: 0 };

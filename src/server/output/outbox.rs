@@ -5,7 +5,6 @@ use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read as _, Write};
 use std::os::fd::AsFd as _;
 use std::sync::mpsc::Sender;
 use std::sync::{LazyLock, mpsc};
-use std::thread;
 
 use bytes::Bytes;
 use kvorum_protocol::resp::{SharedLongReply, Version};
@@ -15,6 +14,7 @@ use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
 
 use super::replies::Replies;
 use crate::output::{Frames, OUTBOX_BYTES_SOFT};
+use crate::threads;
 
 /// An outbox larger than this is freed when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
@@ -298,7 +298,7 @@ pub fn free_later(data: Box<dyn Send>) {
     static QUEUE: LazyLock<Sender<Box<dyn Send>>> = LazyLock::new(|| {
         let (sender, queued) = mpsc::channel();
         // Without the thread, sending fails, and the reactor drops the data itself.
-        _ = thread::Builder::new().name("kvorum-free".into()).spawn(|| queued.into_iter().count());
+        _ = threads::spawn("kvorum-free", || queued.into_iter().for_each(drop));
         sender
     });
     _ = QUEUE.send(data);

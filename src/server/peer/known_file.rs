@@ -9,13 +9,13 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread;
 
 use kvorum_protocol::peer::Introduction;
 use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
 use mio::Waker;
 
 use super::known::Known;
+use crate::threads;
 
 const NAME: &str = "peers";
 
@@ -104,7 +104,7 @@ impl KnownFile {
         let durable = Arc::new(Mutex::new(Known::default()));
         let theirs = Arc::clone(&durable);
         let run = move || write_all(&*disk, &waiting, &theirs, &waker);
-        thread::Builder::new().name("kvorum-peers".into()).spawn(run)?;
+        threads::spawn("kvorum-peers", run)?;
         Ok(KnownFile { versions, durable })
     }
 

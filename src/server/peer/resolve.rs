@@ -4,11 +4,12 @@
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Lane;
 use mio::Waker;
+
+use crate::threads;
 
 /// The result of a name lookup.
 #[derive(Debug)]
@@ -59,7 +60,7 @@ impl Resolver {
                 log::error!("cannot wake the reactor: {error}");
             }
         };
-        thread::Builder::new().name("kvorum-resolve".into()).spawn(look_up).map(drop)
+        threads::spawn("kvorum-resolve", look_up).map(drop)
     }
 
     /// Returns the results since the last call.

@@ -10,7 +10,7 @@ use kvorum_tls::{FileError, MemberConfigs, ServerFiles};
 use super::link::{End, Link, Origin};
 use super::peers::Peers;
 use super::route::lane_index;
-use crate::config::TlsMode;
+use kvorum_config::TlsMode;
 
 /// The TLS settings for peer connections.
 #[derive(Clone, Debug)]

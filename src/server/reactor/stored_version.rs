@@ -2,13 +2,15 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use kvorum_protocol::cluster_version::{OLDEST, features_above, first_release};
 
 use kvorum_core::Node;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::wal;
+
+use crate::threads;
 
 /// Tracks the cluster version of the data directory.
 pub struct StoredVersion {
@@ -54,7 +56,7 @@ impl StoredVersion {
             );
         };
         let guard = move || wal::guard(&*disk, version).unwrap_or_else(|error| warn(&error));
-        let spawned = thread::Builder::new().name("kvorum-guard".into()).spawn(guard);
+        let spawned = threads::spawn("kvorum-guard", guard);
         self.writer = spawned.inspect_err(|error| warn(error)).ok();
     }
 

@@ -17,7 +17,6 @@ use super::lookahead::Lookahead;
 use super::unaware::ClosedClients;
 use crate::admission::{Admission, BufferTotals, ClientTls};
 use crate::auth::Users;
-use crate::config::{Config, RedisSettings};
 use crate::discovery::Discovery;
 use crate::logging::AuditLog;
 use crate::memory_pool::PoolMember;
@@ -29,6 +28,7 @@ use crate::workers::archive::ArchiveStatus;
 use crate::workers::snapshots::SnapshotRequest;
 use crate::workers::values::ValueHost;
 use crate::workers::wal::SyncTimes;
+use kvorum_config::{Config, RedisSettings};
 
 /// The process-wide state that all connections share.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl ServerContext {
         let run_id: [u8; 20] = rand::random();
         ServerContext {
             run_id: run_id.iter().map(|byte| format!("{byte:02x}")).collect(),
-            advertises_local_address: crate::config::is_wildcard(&address),
+            advertises_local_address: kvorum_config::is_wildcard(&address),
             shards: Shards::new(&address),
             address,
             redis: RedisSettings::default(),

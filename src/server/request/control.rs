@@ -15,9 +15,10 @@ use rustix::process::{Signal, getpid, getppid, kill_process};
 use super::context::ServerContext;
 use super::execute::ClientState;
 use super::turn::{Pause, Turn};
+use crate::logging;
 use crate::memory_pool::Update;
 use crate::pubsub::PubSub;
-use crate::{config, logging};
+use kvorum_config as config;
 
 const RESIDENT_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 

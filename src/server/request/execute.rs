@@ -29,10 +29,6 @@ use crate::stats::latencies::{Group, reason_of};
 /// The error for a failed login. It omits the cause, to hide which users exist.
 const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
 
-/// The node's id, minus one, is above these bits of a `CLIENT ID`, so that an id that reaches
-/// another node through a load balancer names no connection there. An id stays below 2^53.
-pub const CLIENT_ID_BITS: u32 = 37;
-
 const BACKUP_NEEDS_ETCD: &str =
     "this user may not read the etcd keyspace, which a backup contains; add the rule etcd%R~*";
 

@@ -14,12 +14,12 @@ use kvorum_protocol::peer::NamedClient;
 use log::LevelFilter;
 
 use crate::admission::READ_BUFFER_BYTES;
-use crate::config::{self, Relaxed};
 use crate::discovery::{client_address, cluster_address, topology};
 use crate::logging;
 use crate::request::{Baseline, ClientState, Turn};
 use crate::stats::process::ProcessUse;
 use crate::stats::tiering::TieringStats;
+use kvorum_config::{self as config, Relaxed};
 
 /// Calls `visit` with the current status. `login` is whether the command's password is correct.
 /// Process statistics cost two file reads, so they are included only if `wants_process`.

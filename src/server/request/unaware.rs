@@ -12,9 +12,6 @@ use kvorum_core::Instant;
 use crate::request::{ClientView, Turn};
 use crate::shards::Routing;
 
-/// The name of the console's connections, which a split does not break.
-pub const CONSOLE_NAME: &str = "console";
-
 /// How long a client is listed after its last request.
 const LISTED_FOR: Duration = Duration::from_secs(5 * 60);
 
@@ -34,7 +31,7 @@ impl Client {
     fn of(connection: &ClientView<'_>) -> Option<Client> {
         let client = connection.client;
         let name = connection.resp.map_or("", |state| state.name());
-        let would_break = !client.routing.is_aware() && name != CONSOLE_NAME;
+        let would_break = !client.routing.is_aware() && name != kvorum_console::CLIENT_NAME;
         (client.has_used_data && would_break).then(|| Client {
             address: client.peer.ip().to_canonical(),
             name: name.to_owned(),

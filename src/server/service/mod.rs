@@ -18,7 +18,6 @@ use kvorum_protocol::{ErrorCode, Response};
 pub use crate::admission::TOO_MANY_OF_USER;
 pub use crate::auth::{Access, EtcdNeed, is_same_secret, sha256};
 pub use crate::clock::monotonic;
-pub use crate::config::is_wildcard;
 pub use crate::discovery::member_changes::NOT_IN_SYNC;
 pub use crate::output::free_later;
 pub use crate::request::{Login, Pause, Served, Unhashed};
@@ -26,7 +25,9 @@ pub use crate::stats::histogram::{Histogram, micros};
 pub use crate::stats::observers::{ACCEPTED, DONE};
 pub use crate::stats::process::ProcessUse;
 pub use crate::stats::prometheus::{Kind, Samples};
+pub use crate::threads::spawn as spawn_thread;
 pub use host::{Client, Endpoint, Host};
+pub use kvorum_config::is_wildcard;
 
 /// Returns the output that stalled clients may keep while a response waits for memory.
 pub fn stalled_bytes_max(output_max: usize) -> usize {

@@ -15,7 +15,7 @@ use kvorum_protocol::{Command, ErrorCode, Op, Password, Request};
 
 use super::secret::USER_CHANGED;
 use super::verifier::denial_in;
-use crate::config::{Config, TlsMode};
+use kvorum_config::{Config, TlsMode};
 
 /// The time for a connection and its authentication, after which the next member is tried.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);

@@ -12,10 +12,10 @@ use kvorum_protocol::shards::{Group, GroupMember, ROOT, Status};
 use kvorum_protocol::{NodeId, Role};
 
 use super::Shards;
-use crate::config::is_wildcard;
 use crate::discovery::{
     Directory, Recorder, client_address, cluster_address, has_stalled, on_host_of,
 };
+use kvorum_config::is_wildcard;
 
 /// The interval at which the members and their reachability are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);

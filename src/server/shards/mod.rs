@@ -14,7 +14,6 @@ mod delivery;
 mod description;
 mod leaders;
 mod links;
-mod published;
 mod routing;
 mod secret;
 mod users;
@@ -22,6 +21,7 @@ mod verifier;
 
 use std::collections::HashSet;
 
+use kvorum_console::PublishedMap;
 use kvorum_core::shards::without_code;
 use kvorum_core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
 use kvorum_protocol::limits::SETTINGS;
@@ -32,7 +32,6 @@ use crate::discovery::Recorder;
 pub use delivery::tls_of;
 pub use description::{replication, status};
 pub use links::Links;
-pub use published::PublishedMap;
 pub use routing::{Routing, owner_address, refusal_response, refuse_if_superseded};
 pub use secret::{CLUSTER_PORT_DELAY, check_login, machine_password, note_denied};
 pub use verifier::Verifier;

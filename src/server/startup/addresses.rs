@@ -7,8 +7,8 @@ use kvorum_protocol::{Member, MemberList, Role};
 use mio::net::TcpStream;
 
 use super::error::ServeError;
-use crate::config::{Config, LISTEN_DEFAULT, is_wildcard};
 use crate::request::context::ServerContext;
+use kvorum_config::{Config, LISTEN_DEFAULT, is_wildcard};
 
 /// This node's addresses.
 pub struct Addresses {
@@ -148,7 +148,7 @@ fn without_wildcard(address: &str, other: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::RawConfig;
+    use kvorum_config::RawConfig;
 
     #[test]
     fn a_wildcard_is_never_advertised() {

@@ -24,7 +24,6 @@ use super::ports::Ports;
 use crate::admission::ClientTls;
 use crate::auth::{Users, sha256};
 use crate::clock;
-use crate::config::{self, Config, Settings, TlsMode};
 use crate::frontends::Port;
 use crate::frontends::etcd::Etcd;
 use crate::frontends::memcached::MemcachedPort;
@@ -38,6 +37,7 @@ use crate::service::{Service, ServiceHandle};
 use crate::service_manager::Reload;
 use crate::shards::machine_password;
 use crate::signals::{ControlReceiver, ControlSender, Loaded};
+use kvorum_config::{self as config, Config, Settings, TlsMode};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);

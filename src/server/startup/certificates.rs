@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, SystemTime};
 
 use kvorum_tls::{Concern, FileError, FileStamp, Identity, ServerFiles, Validity, stamps};
 
-use crate::config::{Config, TlsMode, is_wildcard};
-use crate::console::ConsoleTls;
 use crate::peer;
 use crate::service_manager::Reload;
 use crate::signals::{Control, ControlSender, Loaded};
+use crate::threads;
+use kvorum_config::{Config, TlsMode, is_wildcard};
+use kvorum_console::ConsoleTls;
 
 /// The interval between checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -98,7 +98,7 @@ impl Certificates {
                 node.send(Control::UseCertificates(loaded));
             }
         };
-        if let Err(error) = thread::Builder::new().name("kvorum-certs".into()).spawn(watch) {
+        if let Err(error) = threads::spawn("kvorum-certs", watch) {
             log::error!("cannot start the thread that reloads certificates: {error}");
         }
     }
@@ -159,7 +159,7 @@ mod tests {
             tls_cert_file: Some(certificate.clone()),
             tls_key_file: Some(key.clone()),
             client_tls: TlsMode::Optional,
-            ..Config::new(&crate::config::RawConfig::default()).unwrap()
+            ..Config::new(&kvorum_config::RawConfig::default()).unwrap()
         };
         let mut certificates = Certificates::new(&config).unwrap();
         assert!(certificates.load().unwrap().clients.is_some());

@@ -7,10 +7,10 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
 use super::error::ServeError;
-use crate::config::{ConsulSettings, Evict};
 use crate::frontends::consul::Consul;
 use crate::listener::Listener;
 use crate::request::ServerContext;
+use kvorum_config::{ConsulSettings, Evict};
 
 /// Passes the settings of the open ports to `INFO` and to the other members.
 pub fn publish(settings: &ConsulSettings, server: &mut ServerContext) {

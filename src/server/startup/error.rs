@@ -12,9 +12,9 @@ use kvorum_storage::wal::WalError;
 use kvorum_tls::FileError;
 
 use super::data::join;
-use crate::config::ConfigError;
 use crate::peer::{KnownError, SecretError, list_members};
 use crate::reactor::Fatal;
+use kvorum_config::ConfigError;
 
 /// Why the server could not start, or had to stop.
 // The messages include their causes, so `r#source` keeps those out of `Error::source`.

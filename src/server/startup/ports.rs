@@ -5,17 +5,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_console::Guard;
 use kvorum_storage::wal::IDENTITY_NAME;
 
 use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
 use crate::admin::{MachineMonitor, MonitorHandle, StatusResponder};
-use crate::config::{Config, ConsulSettings, PortAddresses, Settings, is_wildcard};
-use crate::console::{Console, Guard};
+use crate::console::Console;
 use crate::frontends::dns::Dns;
 use crate::listener::Listener;
 use crate::{admin, console, discovery};
+use kvorum_config::{Config, ConsulSettings, PortAddresses, Settings, is_wildcard};
 
 /// How long to retry an unresolvable listen address. When containers start together, DNS may lag
 /// behind the processes.

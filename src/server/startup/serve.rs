@@ -18,13 +18,14 @@ use super::data::join::AskMembers;
 use super::data::{self, directory, outvoted};
 use super::error::ServeError;
 use super::ports::EarlyPorts;
-use crate::config::{Config, Footprint, LogFormat, Relaxed, Settings};
 use crate::frontends::{consul, dns};
 use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
 use crate::service_manager::ServiceManager;
 use crate::signals::{self, Control, ReadSecret};
-use crate::{console, peer, shards};
+use crate::threads;
+use crate::{peer, shards};
+use kvorum_config::{Config, Footprint, LogFormat, Relaxed, Settings};
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
 const OTHERS_EXPECTED: usize = 8;
@@ -189,7 +190,7 @@ fn announce(id: NodeId, listen: SocketAddr) {
         let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
         drop(done);
     };
-    match thread::Builder::new().name("kvorum-ready".into()).spawn(write) {
+    match threads::spawn("kvorum-ready", write) {
         Ok(_) => _ = written.recv_timeout(ANNOUNCE_MAX),
         Err(error) => log::error!("cannot print the ready line: {error}"),
     }
@@ -212,7 +213,7 @@ fn raise_descriptor_limit(settings: &Settings, others: usize) -> usize {
     let config = &settings.base;
     let connections_max = config.connections_max;
     let http = config.http_listen.as_ref().map_or(0, |_| kvorum_http::CONNECTIONS_MAX as u64);
-    let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
+    let console = config.console_listen.as_ref().map_or(0, |_| kvorum_console::DESCRIPTORS as u64);
     let checks = settings.consul.listen.as_ref().map_or(0, |_| consul::descriptors() as u64);
     let dns = settings.consul.dns_listen.as_ref().map_or(0, |_| dns::CONNECTIONS_MAX as u64);
     let mut limit = getrlimit(Resource::Nofile);

@@ -4,7 +4,6 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
@@ -14,6 +13,7 @@ use kvorum_storage::archive::{
 use kvorum_storage::disk::{Disk, FileDisk};
 
 use super::archive_location::Location;
+use crate::threads;
 
 /// The archive counts as lagging when a committed entry has waited this long.
 const LAG_MAX: Duration = Duration::from_secs(60);
@@ -119,7 +119,7 @@ impl ArchiveThread {
                 while archiver.step(&mut link) {}
             }
         };
-        thread::Builder::new().name("kvorum-archive".into()).spawn(run)?;
+        threads::spawn("kvorum-archive", run)?;
         Ok(handle)
     }
 

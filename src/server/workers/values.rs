@@ -9,9 +9,9 @@ use std::time::Duration;
 use kvorum_values::{Damage, Host};
 use mio::Waker;
 
-use crate::config::Settings;
 use crate::logging::AuditFile;
 use crate::stats::histogram::SharedHistogram;
+use kvorum_config::Settings;
 
 /// The server's side of the value files.
 #[derive(Debug, Default)]

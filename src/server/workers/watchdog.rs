@@ -18,7 +18,6 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_core as core;
@@ -28,6 +27,7 @@ use kvorum_values::ValueFiles;
 use crate::clock;
 use crate::peer::SharedLinks;
 use crate::stats::process::ThreadProbe;
+use crate::threads;
 
 /// The reactor counts as busy for this long after the last sample that found it so.
 const BUSY_FOR: Duration = Duration::from_millis(500);
@@ -131,7 +131,7 @@ impl Watchdog {
                 }
             }
         };
-        thread::Builder::new().name("kvorum-watchdog".into()).spawn(watch)?;
+        threads::spawn("kvorum-watchdog", watch)?;
         Ok(Watchdog { _running: running })
     }
 }

@@ -61,11 +61,12 @@ pub struct Line<'a> {
 }
 
 impl Line<'_> {
-    /// Writes the line, including its line break.
-    ///
-    /// # Errors
-    /// Those of `out`.
-    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
+    /// Appends the line, including its line break.
+    pub fn append_to(&self, out: &mut Vec<u8>) {
+        self.write(out).expect("writing to a Vec cannot fail");
+    }
+
+    fn write(&self, out: &mut impl Write) -> io::Result<()> {
         out.write_all(b"{")?;
         write_field("key", self.key, out)?;
         out.write_all(b",")?;
@@ -303,7 +304,7 @@ impl<'a> Export<'a> {
             let (flags, is_stale) = (fields.attributes.unpack().flags, item.is_stale());
             let line = Line { database, key, value, expires_at, flags, is_stale };
             let Some(kind) = fields.form.kind() else {
-                line.write(out).expect("writing to a Vec cannot fail");
+                line.append_to(out);
                 continue;
             };
             let exported = |element| exported(element, self.time, self.options);

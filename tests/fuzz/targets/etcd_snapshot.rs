@@ -6,7 +6,7 @@
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../src/migrate/files/bolt.rs"]
+#[path = "../../../src/formats/bolt.rs"]
 mod bolt;
 #[path = "../../../src/migrate/etcd/snapshot.rs"]
 mod snapshot;

@@ -6,19 +6,19 @@
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../src/migrate/files/aof.rs"]
+#[path = "../../../src/formats/aof.rs"]
 mod aof;
-#[path = "../../../src/migrate/files/error.rs"]
+#[path = "../../../src/formats/error.rs"]
 mod error;
-#[path = "../../../src/migrate/files/input.rs"]
+#[path = "../../../src/formats/input.rs"]
 mod input;
-#[path = "../../../src/migrate/files/rdb.rs"]
+#[path = "../../../src/formats/rdb.rs"]
 mod rdb;
-#[path = "../../../src/migrate/files/replay.rs"]
+#[path = "../../../src/formats/replay.rs"]
 mod replay;
-#[path = "../../../src/migrate/files/tail.rs"]
+#[path = "../../../src/formats/tail.rs"]
 mod tail;
-#[path = "../../../src/migrate/files/value.rs"]
+#[path = "../../../src/formats/value.rs"]
 mod value;
 
 use std::io::{self, Read};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, Read};
 
-use kvorum_migrate::files::{FileError, Input, RdbReader, Record, Value};
+use kvorum_formats::{FileError, Input, RdbReader, Record, Value};
 
 use super::contents::{Release, assert_equal};
 use super::data::{expiry, fill, list_key, noise, rdb, string, string_key};

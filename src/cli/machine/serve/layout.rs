@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use kvorum_client::Options;
+use kvorum_config::{LISTEN_DEFAULT, MachineSettings, TlsMode, is_wildcard};
 use kvorum_placement::{Group, Machine, Placement, address_in_range, overlap};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Member, NodeId, Quorum};
-use kvorum_server::config::{LISTEN_DEFAULT, MachineSettings, TlsMode, is_wildcard};
 use kvorum_server::{MachineMonitor, check_port};
 
 use super::directory::{self, State};

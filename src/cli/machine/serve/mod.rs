@@ -26,8 +26,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Login, Options};
+use kvorum_config::{Config, MachineSettings, Supervised};
 use kvorum_protocol::shards::GROUP_USER;
-use kvorum_server::config::{Config, MachineSettings, Supervised};
 use kvorum_server::{
     MemoryTable, ServeError, ServiceManager, machine_password, set_log_group, tls_of,
 };

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_client::Client;
-use kvorum_migrate::files::Bytes;
+use kvorum_formats::Bytes;
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::{
     self, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop, Switched,

@@ -17,9 +17,9 @@ use super::switch::check_unswitched;
 use super::topology::{Nodes, Shard, Topology};
 use super::{Endpoint, Error, Options};
 use crate::Notify;
-use crate::files::{Bytes, Input, Record};
 use crate::groups::Groups;
 use crate::target::{self, Capacity, Counts, Mode, Target};
+use kvorum_formats::{Bytes, Input, Record};
 
 /// Copies all keys and functions, and returns their counts. `progress` receives the number of keys
 /// so far.

@@ -8,11 +8,11 @@ use std::fmt::Display;
 use kvorum_client::Value;
 
 use super::check_database;
-use crate::files::Bytes;
 use crate::redis::connection::Connection;
 use crate::redis::{Error, quoted};
 use crate::target::Target;
 use crate::unix_time_ms;
+use kvorum_formats::Bytes;
 
 /// The bounds on the replies of one pipeline. The lower one fits in the buffer that Redis has
 /// allocated for each connection anyway.

@@ -3,7 +3,6 @@
 
 use kvorum_protocol::shards::SLOTS;
 
-use crate::files::Bytes;
 use crate::groups::{Groups, if_permitted};
 use crate::redis::Error;
 use crate::redis::connection::Connection;
@@ -12,6 +11,7 @@ use crate::redis::follow::ledger;
 use crate::redis::switch::{is_fenced, is_paused};
 use crate::redis::topology::Nodes;
 use crate::target::Usage;
+use kvorum_formats::Bytes;
 
 /// The remedy for a destination that is fenced.
 pub(super) const LIFT_FENCE: &str =

@@ -9,7 +9,6 @@ use kvorum_protocol::limits::DATABASES;
 
 use super::Context;
 use super::ledger::{Ledger, State};
-use crate::files::Input;
 use crate::groups::Groups;
 use crate::redis::connection::{Library, libraries};
 use crate::redis::copy::skipper;
@@ -18,6 +17,7 @@ use crate::redis::topology::Shard;
 use crate::redis::verify::scan_target;
 use crate::redis::{Error, Words, words};
 use crate::target::{Capacity, Target};
+use kvorum_formats::Input;
 
 /// A full copy that the source has announced.
 pub(super) struct Resync {

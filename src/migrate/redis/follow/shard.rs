@@ -11,13 +11,13 @@ use super::ledger::Ledger;
 use super::resync::Resync;
 use super::spool::Spool;
 use super::stream::Applier;
-use crate::files::Input;
 use crate::groups::Groups;
 use crate::redis::Error;
 use crate::redis::connection::{Connection, SILENCE_MAX};
 use crate::redis::psync::{self, Offset, Sync};
 use crate::redis::topology::Shard;
 use crate::target::Target;
+use kvorum_formats::Input;
 
 /// The first and the longest pause before a new connection.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));

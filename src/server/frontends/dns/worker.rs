@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_consul::dns::{Code, Responder, Transport, Update};
@@ -15,6 +14,7 @@ use slab::Slab;
 
 use super::tcp::Connection;
 use super::udp::{self, Datagrams};
+use crate::service::spawn_thread;
 
 /// The most TCP connections. A further one replaces the one that has been idle longest.
 pub const CONNECTIONS_MAX: usize = 256;
@@ -79,7 +79,7 @@ pub fn spawn(
         (Waker::new(poll.registry(), Token(WAKER))?, Default::default());
     let shared = Arc::new(Shared { waker, is_stopped, udp, tcp });
     let handle = Arc::clone(&shared);
-    thread::Builder::new().name("kvorum-dns".into()).spawn(move || {
+    spawn_thread("kvorum-dns", move || {
         let answers =
             Answers { responder: Responder::new(datacenter, rand::random()), updates, shared };
         let sockets = sockets.into_iter().map(Datagrams::new).collect();

@@ -27,7 +27,6 @@ use kvorum_state::store::{Item, KeyHash};
 use mio::net::TcpStream;
 
 use super::{KEPT_LIST_BYTES, Modes, Protocol};
-use crate::config::{FollowerWrites, Fsync};
 use crate::frontends::reply_queue::ReplyQueue;
 use crate::output::{Fanout, Frames, Replies};
 use crate::request::blocking::{REDIS_PY, is_outage};
@@ -36,6 +35,7 @@ use crate::request::{
     Turn,
 };
 use crate::{clock, listener};
+use kvorum_config::{FollowerWrites, Fsync};
 
 use errors::{Errors, may_have_errors};
 use modes::error_in_mode;

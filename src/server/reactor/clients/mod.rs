@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_commands::CLIENT_ID_BITS;
 use kvorum_commands::Work;
 use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedWrite};
 use kvorum_protocol::{LogIndex, Response};
@@ -34,7 +35,7 @@ use crate::frontends::{Frontend, Port};
 use crate::listener::Listener;
 use crate::output::OutboxPool;
 use crate::pubsub::PubSub;
-use crate::request::{CLIENT_ID_BITS, ClientState, ServerContext, Turn, collect_script_calls};
+use crate::request::{ClientState, ServerContext, Turn, collect_script_calls};
 use crate::service::ServiceHandle;
 use crate::shards::{Links, Verifier, refusal_response, tls_of};
 use crate::stats::latencies::reason_of;

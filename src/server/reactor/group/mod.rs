@@ -27,13 +27,13 @@ use super::poller::Poller;
 use super::{Fatal, PEER_LISTENER};
 use crate::auth::Access;
 use crate::clock;
-use crate::config::Fsync;
 use crate::connection::Connections;
 use crate::peer::{Peers, PeersConfig};
 use crate::pubsub::PubSub;
 use crate::request::{GroupContext, ServerContext, Turn};
 use crate::workers::wal::{Fetched, LogReader, LogThread};
 use crate::workers::watchdog::{Activity, Watchdog};
+use kvorum_config::Fsync;
 
 use archive::ArchiveDriver;
 use defragmenter::Defragmenter;

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Failure, Login, Probe, Reason, Reply, Tls, Value};
+use kvorum_console::PublishedMap;
 use kvorum_core::shards::{Rejection, StatusExtension, Trust};
 use kvorum_core::{self as core, Node};
 use kvorum_protocol::command::Call;
@@ -25,7 +26,6 @@ use kvorum_protocol::shards::{GROUP_USER, Group, Map, Message as _, ROOT, Status
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request};
 use mio::Waker;
 
-use super::PublishedMap;
 use super::delivery::CONNECT_MAX;
 use super::secret::{Credentials, parse_answer};
 use tasks::{Task, Tasks};

@@ -18,9 +18,9 @@ use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
 
 use super::repair::repair;
-use crate::config::Config;
 use crate::service_manager::ServiceManager;
 use crate::startup::error::ServeError;
+use kvorum_config::Config;
 
 /// The interval between progress messages during a long recovery.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

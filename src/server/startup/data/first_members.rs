@@ -5,10 +5,10 @@ use kvorum_core::Recovery;
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 
 use super::join::Invitation;
-use crate::config::Config;
 use crate::peer::list_members;
 use crate::startup::addresses::{advertised, lone};
 use crate::startup::error::ServeError;
+use kvorum_config::Config;
 
 /// The membership that a node uses until its log has a newer one.
 #[derive(Debug)]

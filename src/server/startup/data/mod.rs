@@ -19,12 +19,12 @@ use kvorum_storage::disk::{Disk, FileDisk};
 use kvorum_storage::wal;
 
 use super::error::ServeError;
-use crate::config::{Config, Settings};
 use crate::service_manager::ServiceManager;
 use crate::workers::values::ValueHost;
 use directory::Data;
 use first_members::Start;
 use join::{AskMembers, Invitation};
+use kvorum_config::{Config, Settings};
 
 /// Whether log writes bypass the page cache. See `wal/FORMAT.md`.
 const DIRECT_IO: bool = true;

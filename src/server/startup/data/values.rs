@@ -8,9 +8,9 @@ use kvorum_state::store::tier::Tiering;
 use kvorum_values::{Directory, Host, Sizes, ValueFiles};
 use rustix::fs::{Access, access};
 
-use crate::config::Settings;
 use crate::memory_pool::claim_resident_share;
 use crate::startup::error::ServeError;
+use kvorum_config::Settings;
 
 /// The directory of the value files within the data directory.
 const DIRECTORY: &str = "values";

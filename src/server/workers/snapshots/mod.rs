@@ -4,13 +4,15 @@
 mod reads;
 mod streams;
 
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::{io, thread};
 
 use kvorum_storage::disk::Throttle;
 use kvorum_storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 use mio::Waker;
+
+use crate::threads;
 
 pub(super) use reads::lower_priority;
 pub use reads::{SnapshotReads, SnapshotRequest};
@@ -54,7 +56,7 @@ impl SnapshotThread {
                 });
             }
         };
-        thread::Builder::new().name("kvorum-snapshot".into()).spawn(run)?;
+        threads::spawn("kvorum-snapshot", run)?;
         Ok(SnapshotThread { jobs, results, throttle })
     }
 

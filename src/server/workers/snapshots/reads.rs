@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
 use std::time::Duration;
 
 use kvorum_core::{ReplyTo, SnapshotPart};
@@ -18,6 +17,7 @@ use kvorum_storage::snapshot::{PartReader, SnapshotError};
 use mio::Waker;
 
 use super::Format;
+use crate::threads;
 
 /// The most reads in flight.
 const READS_MAX: usize = 4;
@@ -155,7 +155,7 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
             }
         }
     };
-    thread::Builder::new().name("kvorum-backup".into()).spawn(run)?;
+    threads::spawn("kvorum-backup", run)?;
     Ok((jobs, results))
 }
 

@@ -7,7 +7,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 
 use kvorum_commands::ExportOptions;
 use kvorum_core::{Instant, ReplyTo};
@@ -20,6 +19,7 @@ use kvorum_storage::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
 use mio::Waker;
 
 use super::reads::lower_priority;
+use crate::threads;
 
 /// The output format of a stream.
 #[derive(Clone, Copy, Debug)]
@@ -201,7 +201,7 @@ impl Streams {
                 );
             }
         };
-        match thread::Builder::new().name("kvorum-export".into()).spawn(run) {
+        match threads::spawn("kvorum-export", run) {
             Ok(_) => Some(Stream::Running { jobs, used_at: now }),
             Err(error) => {
                 let message = format!("cannot start a thread: {error}; try again later");

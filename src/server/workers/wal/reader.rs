@@ -8,7 +8,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
 use std::time::Duration;
 
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
@@ -19,6 +18,8 @@ use kvorum_core::{Fetch, SnapshotFetch, SnapshotPart};
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::PartReader;
 use kvorum_storage::wal::Fetcher;
+
+use crate::threads;
 
 /// The thread's `nice(1)` value. The reactor and the log writer go first on a busy machine, but a
 /// lagging member still catches up.
@@ -89,7 +90,7 @@ impl LogReader {
         let stop = Arc::new(AtomicBool::new(false));
         let reader = ReadLoop { read, done, waker, stop: Arc::clone(&stop) };
         let run = move || reader.run(&waiting);
-        thread::Builder::new().name("kvorum-reader".into()).spawn(run)?;
+        threads::spawn("kvorum-reader", run)?;
         Ok(LogReader { requests, results, stop })
     }
 
@@ -272,7 +273,7 @@ mod tests {
         let deadline = Instant::now() + PATIENCE;
         while users.strong_count() > 0 {
             assert!(Instant::now() < deadline, "the thread does not end");
-            thread::yield_now();
+            std::thread::yield_now();
         }
     }
 

@@ -10,7 +10,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::LogIndex;
@@ -20,8 +20,9 @@ use mio::Waker;
 
 use crate::busy_poll::{BusyPoll, Window};
 use crate::clock;
-use crate::config::Fsync;
 use crate::stats::histogram::{Histogram, SharedHistogram, micros};
+use crate::threads;
+use kvorum_config::Fsync;
 
 /// The timing of the last group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,7 +109,7 @@ impl LogThread {
             busy_poll: BusyPoll::default(),
         };
         let run = move || log_loop.run();
-        let thread = thread::Builder::new().name("kvorum-log".into()).spawn(run)?;
+        let thread = threads::spawn("kvorum-log", run)?;
         Ok(LogThread { shared, thread: Some(thread), times })
     }
 

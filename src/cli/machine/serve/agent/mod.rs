@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
+use kvorum_config::MachineSettings;
 use kvorum_placement::Placement;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::ROOT;
 use kvorum_server::ServiceManager;
-use kvorum_server::config::MachineSettings;
 
 use super::directory::{self, OwnFiles, State};
 use super::layout::Layout;

@@ -2,10 +2,10 @@
 
 use kvorum_client::{Cause, Failure};
 use kvorum_commands::host_and_port;
+use kvorum_config::{Evict, MachineSettings};
 use kvorum_placement::{Goal, Group, Machine, Member, Placement, Stage, address_in_range};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{MembersLine, Role};
-use kvorum_server::config::{Evict, MachineSettings};
 use kvorum_storage::wal::Identity;
 
 use super::Agent;

@@ -4,9 +4,9 @@ use std::io::Read as _;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use kvorum_config::MachineSettings;
 use kvorum_placement::{SPARE_IDS_START, listed};
 use kvorum_protocol::shards::ROOT;
-use kvorum_server::config::MachineSettings;
 use kvorum_server::tls_of;
 use kvorum_tls::Role;
 

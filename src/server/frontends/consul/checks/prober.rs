@@ -1,10 +1,10 @@
 //! The thread that drives all attempts, and the reactor's handle of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use kvorum_consul::target::Networks;
 use kvorum_state::consul::Probe;
@@ -12,6 +12,7 @@ use mio::{Events, Poll, Token, Waker};
 
 use super::attempt::{Attempt, Context, Outcome, Step};
 use super::resolver::{Resolver, share};
+use crate::service::spawn_thread;
 
 /// The longest attempt, whatever its `Timeout`.
 const TIMEOUT_MAX: Duration = Duration::from_mins(5);
@@ -54,7 +55,7 @@ impl Prober {
         let context = Context { poll, resolver, networks: networks.clone(), tls: [None, None] };
         let (attempts, deadlines) = Default::default();
         let worker = Worker { context, outbox, attempts, deadlines, last_token: WAKER };
-        thread::Builder::new().name("kvorum-checks".into()).spawn(move || worker.run(&inbox))?;
+        spawn_thread("kvorum-checks", move || worker.run(&inbox))?;
         Ok(Prober { jobs, finished, waker, in_flight: 0, in_flight_max: descriptors - lookups_max })
     }
 

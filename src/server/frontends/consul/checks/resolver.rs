@@ -1,12 +1,14 @@
 //! Looks up host names. A lookup blocks its thread and cannot be canceled, so the pool grows while
 //! lookups are slow, and none waits for another.
 
+use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::{io, thread};
 
 use mio::{Token, Waker};
+
+use crate::service::spawn_thread;
 
 const IDLE_THREADS_MAX: usize = 4;
 
@@ -50,7 +52,7 @@ impl Resolver {
     fn spawn(&self) -> io::Result<Thread> {
         let (thread, lookups): (Thread, _) = channel();
         let (outbox, waker) = (self.outbox.clone(), Arc::clone(&self.waker));
-        thread::Builder::new().name("kvorum-resolve".into()).spawn(move || {
+        spawn_thread("kvorum-resolve", move || {
             for (token, host) in lookups {
                 let found = (host, 0).to_socket_addrs().map(|all| all.map(|it| it.ip()).collect());
                 let _ = outbox.send((token, found));

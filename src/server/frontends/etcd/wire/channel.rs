@@ -235,23 +235,30 @@ impl Channel {
     fn begin(&mut self, message: &impl Message, items: Option<(List, usize)>) {
         assert_eq!(self.list.0, 0, "the previous response is complete");
         self.list = (items.map_or(0, |(_, bytes)| bytes), true);
-        let out = &mut self.output;
-        if self.encoding == Encoding::Grpc {
-            let length = message.encoded_len();
-            let total = u32::try_from(length + self.list.0).expect("a response is below 4 GiB");
-            self.traffic.1 += total as usize;
-            out.reserve(GRPC_PREFIX_BYTES + length);
-            out.push(0);
-            out.extend_from_slice(&total.to_be_bytes());
-            return message.encode_raw(out);
+        match self.encoding {
+            Encoding::Grpc => message.encode_raw(self.begin_grpc(message.encoded_len())),
+            Encoding::Json => self.begin_json(&|out| json::encode(message, out), items),
         }
+    }
+
+    /// Appends the prefix of a message whose head has `length` bytes.
+    fn begin_grpc(&mut self, length: usize) -> &mut Vec<u8> {
+        let total = u32::try_from(length + self.list.0).expect("a response is below 4 GiB");
+        self.traffic.1 += total as usize;
+        self.output.reserve(GRPC_PREFIX_BYTES + length);
+        self.output.push(0);
+        self.output.extend_from_slice(&total.to_be_bytes());
+        &mut self.output
+    }
+
+    fn begin_json(&mut self, encode: &dyn Fn(&mut Vec<u8>), items: Option<(List, usize)>) {
         if self.streams {
-            out.extend_from_slice(b"{\"result\":");
+            self.output.extend_from_slice(b"{\"result\":");
         }
-        json::encode(message, out);
+        encode(&mut self.output);
         let Some((list, _)) = items else { return self.end_json() };
-        out.pop();
-        out.extend_from_slice(format!(",\"{}\":[", list.name).as_bytes());
+        self.output.pop();
+        self.output.extend_from_slice(format!(",\"{}\":[", list.name).as_bytes());
     }
 
     /// Continues the current response with items from [`List::encode`].

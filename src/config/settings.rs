@@ -1,0 +1,249 @@
+//! All settings of a node: the released [`Config`], and the settings added since.
+
+use kvorum_consul::target::Networks;
+use kvorum_etcd::limits::Limits;
+use kvorum_protocol::limits::{DATABASES, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
+
+use super::container::RESIDENT_BYTES_MIN;
+use super::{
+    CgroupLimits, Config, ConfigError, FollowerWrites, Footprint, RawConfig, Supervised, given,
+    number, size, value,
+};
+
+/// All settings of one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The settings of release 0.1.2.
+    pub base: Config,
+    /// The cluster version does not rise above this one while this node is a member.
+    pub hold_cluster_version: Option<u16>,
+    /// The settings for Redis clients.
+    pub redis: RedisSettings,
+    /// The settings for etcd clients.
+    pub etcd: EtcdSettings,
+    /// The settings of the Memcached port, if there is one.
+    pub memcached: Option<MemcachedSettings>,
+    /// The settings for Consul clients.
+    pub consul: ConsulSettings,
+    /// Whether a single node keeps less than [`Config::history_bytes`] until its first watch or
+    /// `LIST`.
+    pub reduces_history: bool,
+    /// The memory for keys and values, if cold values move to the disk.
+    pub resident_max: Option<usize>,
+    /// Whether all values count as cold, for tests.
+    #[doc(hidden)]
+    pub spills_everything: bool,
+    /// Set if a machine runs this node.
+    pub supervised: Option<Supervised>,
+}
+
+/// The settings for etcd clients that are newer than release 0.1.2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EtcdSettings {
+    /// The limit on an encoded write.
+    pub request_bytes_max: usize,
+    /// The limit on the operations in a branch of a transaction.
+    pub txn_ops_max: usize,
+}
+
+impl Default for EtcdSettings {
+    fn default() -> EtcdSettings {
+        let Limits { request_bytes, txn_ops } = Limits::DEFAULT;
+        EtcdSettings { request_bytes_max: request_bytes, txn_ops_max: txn_ops }
+    }
+}
+
+impl EtcdSettings {
+    fn new(raw: &RawConfig) -> Result<EtcdSettings, ConfigError> {
+        let (default, max) = (Limits::DEFAULT, Limits::MAX);
+        let ops = number(raw, "etcd_txn_ops_max", default.txn_ops as u64, max.txn_ops as u64)?;
+        Ok(EtcdSettings {
+            request_bytes_max: size(raw, "etcd_request_bytes_max", max.request_bytes)?
+                .unwrap_or(default.request_bytes),
+            txn_ops_max: usize::try_from(ops).expect("it is at most a usize"),
+        })
+    }
+
+    /// Returns them in the form that the keyspace checks.
+    #[doc(hidden)]
+    pub fn limits(self) -> Limits {
+        Limits { request_bytes: self.request_bytes_max, txn_ops: self.txn_ops_max }
+    }
+}
+
+/// The settings of the Memcached port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemcachedSettings {
+    /// Its address.
+    pub listen: String,
+    /// The database of the items.
+    pub database: u8,
+}
+
+impl MemcachedSettings {
+    fn new(raw: &RawConfig) -> Result<Option<MemcachedSettings>, ConfigError> {
+        // `flush_all` empties the database, so the default is far from those of Redis clients.
+        let database = given(raw, "memcached_database", database)?.unwrap_or(DATABASES - 1);
+        let listen = given(raw, "memcached_listen", value::address)?;
+        Ok(listen.map(|listen| MemcachedSettings { listen, database }))
+    }
+}
+
+/// Returns `--resident-max` alone.
+///
+/// # Errors
+/// It is invalid.
+pub fn resident_max_of(raw: &RawConfig) -> Result<Option<usize>, ConfigError> {
+    let parse = |word: &str| (word != "none").then(|| parse_resident_max(word)).transpose();
+    Ok(given(raw, "resident_max", parse)?.flatten())
+}
+
+/// Parses `--resident-max`.
+///
+/// # Errors
+/// A description of the valid values.
+pub fn parse_resident_max(word: &str) -> Result<usize, String> {
+    let bytes = value::size(word, u64::MAX).ok().and_then(|bytes| bytes.try_into().ok());
+    bytes.filter(|bytes| *bytes >= RESIDENT_BYTES_MIN).ok_or(
+        "a size of at least 16mb and below 16 EiB, in whole units, such as 1536mb or 4GiB".into(),
+    )
+}
+
+fn database(word: &str) -> Result<u8, String> {
+    word.parse()
+        .ok()
+        .filter(|it| *it < DATABASES)
+        .ok_or(format!("a number from 0 to {}", DATABASES - 1))
+}
+
+/// The settings for Consul clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsulSettings {
+    /// The address of the HTTP API.
+    pub listen: Option<String>,
+    /// The address for DNS.
+    pub dns_listen: Option<String>,
+    /// The database of the keys.
+    pub database: u8,
+    /// The name of the datacenter, in lower case.
+    pub datacenter: String,
+    #[doc(hidden)]
+    pub check_networks: Networks,
+}
+
+impl Default for ConsulSettings {
+    fn default() -> ConsulSettings {
+        ConsulSettings::new(&RawConfig::default()).expect("the defaults are valid")
+    }
+}
+
+impl ConsulSettings {
+    fn new(raw: &RawConfig) -> Result<ConsulSettings, ConfigError> {
+        let label = |word: &str| {
+            let is_plain = word.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+            match is_plain && (1..64).contains(&word.len()) {
+                true => Ok(word.to_ascii_lowercase()),
+                false => Err("a name of up to 63 letters, digits, hyphens and underscores".into()),
+            }
+        };
+        Ok(ConsulSettings {
+            listen: given(raw, "consul_listen", value::address)?,
+            dns_listen: given(raw, "dns_listen", value::address)?,
+            database: given(raw, "consul_database", database)?.unwrap_or(0),
+            datacenter: given(raw, "consul_datacenter", label)?.unwrap_or("dc1".into()),
+            check_networks: given(raw, "consul_check_networks", str::parse)?.unwrap_or_default(),
+        })
+    }
+}
+
+/// The settings for Redis clients that are newer than release 0.1.2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RedisSettings {
+    /// Whether the client port of every node that forwards writes reports the role `master`.
+    pub reports_master: bool,
+    /// Whether the Sentinel port answers queries without authentication.
+    pub sentinel_anonymous: bool,
+    /// The limit on the commands of one transaction.
+    pub transaction_bytes_max: usize,
+}
+
+impl Default for RedisSettings {
+    fn default() -> RedisSettings {
+        let transaction_bytes_max = TRANSACTION_BYTES_DEFAULT;
+        RedisSettings { reports_master: false, sentinel_anonymous: false, transaction_bytes_max }
+    }
+}
+
+impl RedisSettings {
+    fn new(raw: &RawConfig, base: &Config) -> Result<RedisSettings, ConfigError> {
+        let reports_master = |word: &str| match word.to_ascii_lowercase().as_str() {
+            "master" if base.follower_writes == FollowerWrites::Redirect => {
+                Err("possible with --follower-writes redirect; use 'actual'".into())
+            }
+            "master" => Ok(true),
+            "actual" => Ok(false),
+            _ => Err("'actual' or 'master'".into()),
+        };
+        let is_anonymous = |word: &str| match value::boolean(word)? {
+            true if base.sentinel_port.is_none() => {
+                Err("possible without a Sentinel port; set --sentinel-listen".into())
+            }
+            is_anonymous => Ok(is_anonymous),
+        };
+        Ok(RedisSettings {
+            reports_master: given(raw, "report_role", reports_master)?.unwrap_or(false),
+            sentinel_anonymous: given(raw, "sentinel_anonymous", is_anonymous)?.unwrap_or(false),
+            transaction_bytes_max: size(raw, "transaction_bytes_max", TRANSACTION_BYTES_MAX)?
+                .unwrap_or(TRANSACTION_BYTES_DEFAULT),
+        })
+    }
+}
+
+impl Settings {
+    /// Parses the raw values, and fits the defaults into the container's limits.
+    ///
+    /// # Errors
+    /// A value is invalid or conflicts with another.
+    pub fn new(raw: &RawConfig, limits: CgroupLimits) -> Result<Settings, ConfigError> {
+        let supervised = Supervised::new(raw)?;
+        let members = supervised.as_ref().map_or(1, |it| it.members);
+        let resident_max = resident_max_of(raw)?;
+        let base = Config::new(raw)?.shared_by(Footprint { members, resident_max }, raw, limits);
+        Ok(Settings {
+            redis: RedisSettings::new(raw, &base)?,
+            etcd: EtcdSettings::new(raw)?,
+            memcached: MemcachedSettings::new(raw)?,
+            consul: ConsulSettings::new(raw)?,
+            resident_max,
+            spills_everything: given(raw, "spill_everything", value::boolean)?.unwrap_or(false),
+            supervised,
+            reduces_history: raw.get("history_bytes").is_none(),
+            base,
+            hold_cluster_version: given(raw, "hold_cluster_version", value::held_version)?
+                .flatten(),
+        })
+    }
+}
+
+impl From<Config> for Settings {
+    fn from(base: Config) -> Settings {
+        let (redis, etcd, consul) = Default::default();
+        Settings {
+            base,
+            hold_cluster_version: None,
+            redis,
+            etcd,
+            memcached: None,
+            consul,
+            reduces_history: false,
+            resident_max: None,
+            spills_everything: false,
+            supervised: None,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The copies of the users and of the map that the node keeps current for the console's threads.
+//!
+//! The console uses the users to end the sessions of a user that has changed, and to show only what
+//! a user may read. The copy never grants a permission.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use kvorum_commands::acl::User;
+use kvorum_protocol::shards::Map;
+
+/// The rules and the passwords of a user on this node.
+#[derive(PartialEq, Eq)]
+pub struct Profile {
+    /// The replicated rules.
+    pub user: User,
+    /// Whether this node accepts any password for the user.
+    pub is_open: bool,
+    /// The hash of `--password-file`, which applies to `default`.
+    pub node_password: Option<Box<str>>,
+}
+
+impl Profile {
+    /// Whether the user is enabled and must present a password.
+    pub fn is_protected(&self) -> bool {
+        let has_password = self.user.passwords().len() > 0 || self.node_password.is_some();
+        self.user.is_on() && has_password && !self.is_open
+    }
+}
+
+/// All users by name.
+pub type Profiles = HashMap<Box<str>, Arc<Profile>>;
+
+/// The latest [`Profiles`]. The lock is held only to copy or replace a pointer.
+#[derive(Clone, Default)]
+pub struct PublishedUsers(Arc<Mutex<Option<Arc<Profiles>>>>);
+
+impl PublishedUsers {
+    /// Returns the users, or `None` until the node has loaded its state.
+    pub fn get(&self) -> Option<Arc<Profiles>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns one user.
+    pub fn profile(&self, name: &str) -> Option<Arc<Profile>> {
+        self.get()?.get(name).cloned()
+    }
+
+    /// Replaces the users.
+    pub fn set(&self, users: Profiles) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(users));
+    }
+}
+
+/// The latest map, with only the verified members, because the console sends them passwords.
+/// The lock is held only to copy or replace a pointer.
+#[derive(Clone, Debug, Default)]
+pub struct PublishedMap(Arc<Mutex<Option<Arc<Map>>>>);
+
+impl PublishedMap {
+    /// Returns the map, or `None` if the cluster is not sharded.
+    pub fn get(&self) -> Option<Arc<Map>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the map.
+    pub fn set(&self, map: Map) {
+        let map = Some(Arc::new(map));
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = map;
+    }
+}

@@ -1,0 +1,370 @@
+//! Parses one JSON object of an import: a line of an export,
+//! whose key may also expire by `ttl`, `ttl_ms` or `expires_at`.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use kvorum_protocol::duration;
+use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
+use serde_json::Value;
+
+use crate::json::part::{Part, unsigned};
+
+/// The longest text that can be a pair: each byte of it as `\u0000`.
+pub const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 256;
+
+/// How many characters of an unknown field name an error shows.
+const NAME_CHARS_SHOWN: usize = 40;
+
+/// A later `expires_at` is past the year 5000, so it is a time in milliseconds by mistake.
+const UNIX_SECONDS_MAX: f64 = 1e11;
+
+/// Parses a line, with or without its line ending. Returns an error message on failure.
+pub fn parse_pair(line: &[u8]) -> Result<Pair, String> {
+    serde_json::from_slice(line.trim_ascii_end()).map_err(|error| no_pair(&error))
+}
+
+/// Formats a JSON error without its line number, which the caller adds.
+pub fn no_pair(error: &serde_json::Error) -> String {
+    let line = format!(" at line {} column ", error.line());
+    let mut what = error.to_string().replace(&line, " at column ");
+    if what.starts_with("invalid unicode") {
+        what += "; the text is not UTF-8, so convert it with iconv";
+    }
+    format!(r#"expected an object such as {{"key":"k","value":"v"}}: {what}"#)
+}
+
+/// A key and its value.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Pair {
+    /// The number of the database.
+    pub database: u8,
+    /// The key.
+    pub key: Vec<u8>,
+    /// The value.
+    pub value: Content,
+    /// The TTL or the expiry time, if any.
+    pub expiry: Option<Expiry>,
+}
+
+/// The value of a pair.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Content {
+    /// A string without attributes.
+    String(Vec<u8>),
+    /// A string with the attributes of a Memcached item or a Consul key.
+    Item {
+        /// The string.
+        value: Vec<u8>,
+        /// The client's flags.
+        flags: u64,
+        /// Whether a Memcached client has to compute the value again.
+        is_stale: bool,
+    },
+    /// A collection, or a part of one.
+    Collection(Part),
+}
+
+/// When a key expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// This many milliseconds after it is stored.
+    After(i64),
+    /// At this Unix time in milliseconds.
+    At(i64),
+}
+
+impl Expiry {
+    /// Calls `take` with the command that gives a key this expiry time.
+    pub fn set(self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
+        match self {
+            Expiry::After(ms) => take(&[b"PEXPIRE", key, ms.to_string().as_bytes()]),
+            Expiry::At(ms) => take(&[b"PEXPIREAT", key, ms.to_string().as_bytes()]),
+        }
+    }
+
+    /// Parses the field `name`. Null and -1, which is Redis's TTL of a persistent key, give `None`.
+    fn parse(name: &str, value: &Value) -> Result<Option<Expiry>, String> {
+        if value.is_null() || value.as_f64() == Some(-1.0) {
+            return Ok(None);
+        }
+        #[allow(clippy::cast_possible_truncation, reason = "the server refuses a saturated time")]
+        let scaled = |unit_ms: f64| {
+            let number = value.as_f64().filter(|number| *number > 0.0)?;
+            let exact = value.as_i64().filter(|_| unit_ms == 1.0);
+            Some(exact.unwrap_or((number * unit_ms).round() as i64).max(1))
+        };
+        let (expiry, expected) = match name {
+            "ttl" => {
+                let with_unit = || {
+                    i64::try_from(duration::parse_ms(value.as_str()?).filter(|ms| *ms > 0)?).ok()
+                };
+                let expected = r#"a positive number of seconds, or a duration such as "10m""#;
+                (scaled(1000.0).or_else(with_unit).map(Expiry::After), expected)
+            }
+            "ttl_ms" => (scaled(1.0).map(Expiry::After), "a positive number of milliseconds"),
+            "expires_at" => {
+                let seconds = scaled(1000.0).filter(|_| value.as_f64() < Some(UNIX_SECONDS_MAX));
+                let date = || value.as_str()?.parse::<jiff::Timestamp>().ok();
+                let ms = seconds.or_else(|| Some(date()?.as_millisecond().max(1)));
+                (ms.map(Expiry::At), r#"a Unix time in seconds, or "2030-01-31T12:00:00Z""#)
+            }
+            _ => (scaled(1.0).map(Expiry::At), "a Unix time in milliseconds"),
+        };
+        expiry.map(Some).ok_or_else(|| format!("{name} must be {expected}"))
+    }
+}
+
+impl<'de> Deserialize<'de> for Pair {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Pair, D::Error> {
+        from.deserialize_map(PairVisitor)
+    }
+}
+
+/// Rejects duplicate fields, which a map would accept.
+struct PairVisitor;
+
+impl<'de> Visitor<'de> for PairVisitor {
+    type Value = Pair;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with a key and a value")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Pair, M::Error> {
+        let (mut key, mut value, mut database, mut expiry) = (None, None, None, None);
+        let (mut part, mut offset, mut total) = (None, None, None);
+        let (mut flags, mut is_stale) = (None, None);
+        while let Some(name) = map.next_key::<String>()? {
+            let (place, is_encoded) = match name.as_str() {
+                "key" => (&mut key, false),
+                "key_base64" => (&mut key, true),
+                "value" => (&mut value, false),
+                "value_base64" => (&mut value, true),
+                "database" => {
+                    let number: u8 = map.next_value()?;
+                    if number >= DATABASES {
+                        let last = DATABASES - 1;
+                        let what = format_args!("the databases are 0 to {last}, not {number}");
+                        return Err(M::Error::custom(what));
+                    }
+                    if database.replace(number).is_some() {
+                        return Err(M::Error::custom("duplicate database"));
+                    }
+                    continue;
+                }
+                "ttl" | "ttl_ms" | "expires_at" | "expires_at_ms" => {
+                    let parsed = Expiry::parse(&name, &map.next_value()?);
+                    if let Some(parsed) = parsed.map_err(M::Error::custom)?
+                        && expiry.replace(parsed).is_some()
+                    {
+                        return Err(M::Error::custom("more than one expiry field"));
+                    }
+                    continue;
+                }
+                "flags" | "stale" => {
+                    let is_duplicate = match name.as_str() {
+                        "flags" => {
+                            let invalid = || M::Error::custom("flags must be a number of 64 bits");
+                            flags
+                                .replace(unsigned(&map.next_value()?).ok_or_else(invalid)?)
+                                .is_some()
+                        }
+                        _ => is_stale.replace(map.next_value::<bool>()?).is_some(),
+                    };
+                    if is_duplicate {
+                        return Err(M::Error::custom(format_args!("duplicate {name}")));
+                    }
+                    continue;
+                }
+                "offset" | "total" => {
+                    let number = if name == "offset" { &mut offset } else { &mut total };
+                    if number.replace(map.next_value()?).is_some() {
+                        return Err(M::Error::custom(format_args!("duplicate {name}")));
+                    }
+                    continue;
+                }
+                other => {
+                    if let Some(kind) = Part::kind_named(other) {
+                        let parsed = Part::parse(kind, &map.next_value::<Vec<_>>()?)
+                            .map_err(M::Error::custom)?;
+                        if part.replace(parsed).is_some() {
+                            return Err(M::Error::custom("duplicate value"));
+                        }
+                        continue;
+                    }
+                    let start: String = other.chars().take(NAME_CHARS_SHOWN).collect();
+                    let remedy = match (&key, &value) {
+                        (None, None) => " (jq 'to_entries' converts an object to pairs)",
+                        _ => "",
+                    };
+                    let what = format_args!("unknown field {start:?}{remedy}");
+                    return Err(M::Error::custom(what));
+                }
+            };
+            let text: String = map.next_value()?;
+            let bytes = match is_encoded {
+                false => text.into_bytes(),
+                true => BASE64_STANDARD.decode(text).map_err(|error| {
+                    M::Error::custom(format_args!("{name} is not valid base64: {error}"))
+                })?,
+            };
+            if place.replace(bytes).is_some() {
+                let what = name.strip_suffix("_base64").unwrap_or(&name);
+                return Err(M::Error::custom(format_args!("duplicate {what}")));
+            }
+        }
+        let missing = |what| M::Error::custom(format_args!("missing {what}"));
+        let key = key.ok_or_else(|| missing("key"))?;
+        if total.is_some() && offset.is_none() {
+            return Err(missing("offset"));
+        }
+        let value = match (value, part) {
+            (Some(value), None) if offset.is_none() => Content::String(value),
+            (Some(_), None) => return Err(M::Error::custom("a string cannot have an offset")),
+            (Some(_), Some(_)) => return Err(M::Error::custom("duplicate value")),
+            (None, None) => return Err(missing("value")),
+            (None, Some(mut part)) => {
+                (part.offset, part.total) = (offset, total);
+                if total.is_some_and(|total| total < part.end()) {
+                    return Err(M::Error::custom("more elements than total"));
+                }
+                Content::Collection(part)
+            }
+        };
+        let value = match (value, flags.unwrap_or(0), is_stale.unwrap_or(false)) {
+            (value, 0, false) => value,
+            (Content::String(value), flags, is_stale) => Content::Item { value, flags, is_stale },
+            _ => return Err(M::Error::custom("only a string can have flags or be stale")),
+        };
+        Ok(Pair { database: database.unwrap_or(0), key, value, expiry })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::LogTimeMs;
+    use proptest::prelude::*;
+
+    use super::*;
+    use kvorum_storage::snapshot::Line;
+
+    #[test]
+    fn text_stands_as_it_is_and_other_bytes_in_base64() {
+        let line = |key: &[u8], value: &[u8]| {
+            let mut out = Vec::new();
+            Line { key, value, ..Line::default() }.append_to(&mut out);
+            String::from_utf8(out).unwrap()
+        };
+        assert_eq!(
+            line(b"k", "\u{e4}\n\"".as_bytes()),
+            "{\"key\":\"k\",\"value\":\"\u{e4}\\n\\\"\"}\n"
+        );
+        assert_eq!(line(b"\xff", b""), "{\"key_base64\":\"/w==\",\"value\":\"\"}\n");
+    }
+
+    proptest! {
+        #[test]
+        fn every_pair_comes_back(
+            database in 0..DATABASES,
+            key: Vec<u8>,
+            value: Vec<u8>,
+            at in proptest::option::of(1..i64::MAX),
+        ) {
+            let (mut line, expires_at) = (Vec::new(), at.map(|at| LogTimeMs(at.unsigned_abs())));
+            let pair = Line { database, key: &key, value: &value, expires_at, ..Line::default() };
+            pair.append_to(&mut line);
+            prop_assert!(line.len() <= PAIR_BYTES_MAX);
+            let (value, expiry) = (Content::String(value), at.map(Expiry::At));
+            prop_assert_eq!(parse_pair(&line), Ok(Pair { database, key, value, expiry }));
+        }
+    }
+
+    #[test]
+    fn an_expiry_is_relative_or_absolute() {
+        let parse =
+            |fields: &str| parse_pair(format!(r#"{{"key":"k","value":"v",{fields}}}"#).as_bytes());
+        for (fields, expected) in [
+            (r#""ttl":60"#, Some(Expiry::After(60_000))),
+            (r#""ttl":0.25"#, Some(Expiry::After(250))),
+            (r#""ttl":"10m""#, Some(Expiry::After(600_000))),
+            (r#""ttl_ms":7"#, Some(Expiry::After(7))),
+            (r#""expires_at":1800000000"#, Some(Expiry::At(1_800_000_000_000))),
+            (r#""expires_at":"1970-01-01T01:00:02+01:00""#, Some(Expiry::At(2000))),
+            (r#""ttl":-1,"expires_at":null"#, None),
+        ] {
+            assert_eq!(parse(fields).unwrap().expiry, expected, "{fields}");
+        }
+        for (fields, expected) in [
+            (r#""ttl":0"#, "ttl must be a positive number"),
+            (r#""ttl":-2"#, "ttl must be a positive number"),
+            (r#""ttl_ms":"1s""#, "ttl_ms must be"),
+            (r#""expires_at":1800000000000"#, "a Unix time in seconds"),
+            (r#""expires_at":"2030-01-31 12:00""#, "a Unix time in seconds"),
+            (r#""ttl":1,"expires_at_ms":1"#, "more than one expiry"),
+        ] {
+            assert!(parse(fields).unwrap_err().contains(expected), "{fields}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_pair_is_refused() {
+        for (line, expected) in [
+            (&b""[..], "EOF"),
+            (b"[]", "expected an object with a key"),
+            (b"\"k\"", "expected an object with a key"),
+            (br#"{"key":"k"}"#, "missing value"),
+            (br#"{"value":"v"}"#, "missing key"),
+            (br#"{"key":"k","value":"v","offset":0}"#, "a string cannot have an offset"),
+            (br#"{"key":"k","set":[],"flags":1}"#, "only a string can have flags"),
+            (br#"{"key":"k","value":"v","flags":-1}"#, "a number of 64 bits"),
+            (br#"{"key":"k","set":[],"total":0}"#, "missing offset"),
+            (br#"{"key":"k","stream":[{"id":"*","fields":[["a","b"]]}]}"#, "element 1 of stream"),
+            (br#"{"key":"k","stream":[{"id":"1-0","fields":[]}]}"#, "element 1 of stream"),
+            (br#"{"key":"k","stream":[{"last_id":"1-0","length":1}]}"#, "element 1 of stream"),
+            (br#"{"key":"k","value":"v","set":[]}"#, "duplicate value"),
+            (br#"{"key":"k","list":[],"set":[]}"#, "duplicate value"),
+            (br#"{"key":"k","list":["a",1]}"#, "element 2 of list must be a string"),
+            (br#"{"key":"k","set":[{"base64":"a"}]}"#, "element 1 of set must be"),
+            (br#"{"key":"k","hash":[["a","b",-1]]}"#, "element 1 of hash must be"),
+            (br#"{"key":"k","zset":[["a","nan"]]}"#, "element 1 of zset must be"),
+            (br#"{"key":"k","value":1}"#, "expected a string"),
+            (br#"{"key":"k","value":null}"#, "expected a string"),
+            (br#"{"key":"k","value":"v","more":1}"#, r#"unknown field "more" at column"#),
+            (br#"{"Key":"k","value":"v"}"#, r#"unknown field "Key""#),
+            (br#"{"key":"k","key":"l","value":"v"}"#, "duplicate key"),
+            (br#"{"key":"k","value":"v","value":"v"}"#, "duplicate value"),
+            (br#"{"key":"k","key_base64":"aw==","value":"v"}"#, "duplicate key"),
+            (br#"{"key":"k","k\u0065y":"l","value":"v"}"#, "duplicate key"),
+            (br#"{"key":"k","value":"v","database":16}"#, "the databases are 0 to 15, not 16"),
+            (br#"{"key":"k","value":"v","database":"1"}"#, "expected u8"),
+            (br#"{"database":1,"database":1,"key":"k","value":"v"}"#, "duplicate database"),
+            (br#"{"key":"k","value_base64":"a"}"#, "value_base64 is not valid base64"),
+            (br#"{"key":"k","value_base64":"/w"}"#, "value_base64 is not valid base64"),
+            (br#"{"key":"k","value":"v"} x"#, "trailing"),
+            (br#"{"key":"k","value":"v"}{"key":"l","value":"v"}"#, "trailing"),
+            (b"{\"key\":\"k\",\"value\":\"v\"}\0", "trailing"),
+            (b"{\"key\":\"k\0\",\"value\":\"v\"}", "control character"),
+            (b"\xef\xbb\xbf{\"key\":\"k\",\"value\":\"v\"}", "expected value"),
+            (br#"{"key":"\ud800","value":"v"}"#, "hex escape"),
+            (br#"{"key":"\udc00\ud800","value":"v"}"#, "hex escape"),
+            (b"{\"key\":\"\xff\",\"value\":\"v\"}", "unicode"),
+            (b"{\"key\":\"\xed\xa0\x80\",\"value\":\"v\"}", "unicode"),
+        ] {
+            let error = parse_pair(line).unwrap_err();
+            assert!(error.contains(expected), "{}: {error}", line.escape_ascii());
+            assert!(!error.contains("at line"), "{error}");
+        }
+        // Escaped, any character may stand in a pair.
+        let nul = br#" {"value":"\ud83d\ude00","key":"\u0000"} "#;
+        let pair = Pair {
+            database: 0,
+            key: vec![0],
+            value: Content::String("\u{1f600}".into()),
+            expiry: None,
+        };
+        assert_eq!(parse_pair(nul), Ok(pair));
+    }
+}

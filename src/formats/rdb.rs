@@ -1,0 +1,449 @@
+//! Reads an RDB file: a magic word and a version, records, an end marker and a checksum.
+//!
+//! A record begins with an opcode or with the type byte of a value, which is followed by the key's
+//! name and its value. Some opcodes, such as that of an expiry time, apply to the next key.
+
+use kvorum_collections::stream::Stream;
+use kvorum_commands::rdb::{self, Budget, CollectionType, Reader, Version};
+use kvorum_protocol::Limits;
+use kvorum_protocol::limits::{COMBINED_ELEMENTS_MAX, DATABASES};
+
+use super::error::{FileError, Problem};
+use super::input::{BUFFER_BYTES_MAX, Input};
+use super::value::{Large, Size, Small, Unread, Value, Visit};
+
+pub mod opcode {
+    /// In Redis, metadata of modules for the next key. In Valkey, a slot migration in progress.
+    pub const KEY_METADATA_OR_SLOT_IMPORT: u8 = 243;
+    pub const SLOT_INFO: u8 = 244;
+    pub const FUNCTION: u8 = 245;
+    pub const MODULE_AUX: u8 = 247;
+    pub const IDLE: u8 = 248;
+    pub const FREQUENCY: u8 = 249;
+    pub const AUX: u8 = 250;
+    pub const RESIZE: u8 = 251;
+    pub const EXPIRY_MS: u8 = 252;
+    pub const EXPIRY_SECONDS: u8 = 253;
+    pub const SELECT: u8 = 254;
+    pub const END: u8 = 255;
+}
+
+const MODULE_TYPE: u8 = 7;
+
+/// The first version with a checksum.
+const CHECKSUMS: Version = Version(5);
+
+/// The most bytes of a [`Small`] collection in the file, and after decompression.
+const SMALL_BYTES_MAX: usize = 256 << 10;
+const SMALL_INFLATED_BYTES_MAX: usize = 4 << 20;
+const _: () = assert!(2 * SMALL_BYTES_MAX <= BUFFER_BYTES_MAX);
+
+/// A record that matters to an import.
+pub enum Record<'r> {
+    /// A property of the file, such as `repl-offset`, or in Redis 5 and 6 a script, named `lua`.
+    Aux {
+        /// The name of the property.
+        name: Vec<u8>,
+        /// Its value.
+        value: Vec<u8>,
+    },
+    /// A library of functions.
+    Function {
+        /// The offset of the record.
+        offset: u64,
+        /// The library's code.
+        code: Vec<u8>,
+    },
+    /// A key.
+    Key(Key<'r>),
+    /// Something that kvorum cannot store, and that the reader has skipped.
+    Unsupported(FileError),
+}
+
+/// A key with its value.
+pub struct Key<'r> {
+    /// The offset of the type byte.
+    pub offset: u64,
+    /// The database.
+    pub database: u8,
+    /// The name.
+    pub name: Vec<u8>,
+    /// The expiry time in Unix milliseconds, which is positive and may have passed.
+    pub expires_at: Option<u64>,
+    /// The value.
+    pub value: Value<'r>,
+}
+
+/// Reads the records of an RDB file.
+pub struct RdbReader<'i, 'a> {
+    input: &'i mut Input<'a>,
+    version: Version,
+    limits: Limits,
+    database: u64,
+    /// The offset of the current record.
+    offset: u64,
+    /// The [`Large`] collection that comes next in the input, and its name.
+    unread: Option<(CollectionType, Vec<u8>)>,
+}
+
+/// Returns whether a file that begins with these bytes claims to be an RDB file.
+pub fn is_rdb_start(start: &[u8]) -> bool {
+    start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")
+}
+
+fn version_of(header: &[u8; 9]) -> Option<Version> {
+    let digits = header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY"))?;
+    str::from_utf8(digits).ok()?.parse().ok().map(Version)
+}
+
+impl<'i, 'a> RdbReader<'i, 'a> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// The input is not an RDB file.
+    pub fn open(input: &'i mut Input<'a>) -> Result<Self, FileError> {
+        input.start_checksum();
+        let mut reader = RdbReader::of_value(input, Version(0), Limits::MAX);
+        let header = reader.decode(|it| it.array()).and_then(|header| {
+            version_of(&header).ok_or(Problem::Damaged("the header is not that of an RDB file"))
+        });
+        reader.version = header.map_err(|problem| FileError::at(reader.offset, problem))?;
+        Ok(reader)
+    }
+
+    fn of_value(input: &'i mut Input<'a>, version: Version, limits: Limits) -> Self {
+        RdbReader { offset: input.offset(), input, version, limits, database: 0, unread: None }
+    }
+
+    /// Reports the keys that a server with these limits refuses as unsupported.
+    #[must_use]
+    pub fn with_limits(self, limits: Limits) -> Self {
+        RdbReader { limits, ..self }
+    }
+
+    /// Calls `take` with the key whose value is in a payload of `DUMP`.
+    ///
+    /// # Errors
+    /// The payload is damaged or unsupported, or `take` fails.
+    pub fn read_payload<E: From<FileError>>(
+        (database, name, expires_at): (u8, &[u8], Option<u64>),
+        payload: &[u8],
+        limits: Limits,
+        take: impl FnOnce(Key<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let damaged = || FileError {
+            offset: 0,
+            key: Some((database.into(), name.to_vec())),
+            problem: Problem::Damaged("wrong checksum of a DUMP payload"),
+        };
+        let (content, version) = rdb::unseal(payload).map_err(|_| damaged())?;
+        let (&type_byte, value) = content.split_first().ok_or_else(damaged)?;
+        let mut input = Input::new(value);
+        let mut reader = RdbReader::of_value(&mut input, version, limits);
+        reader.database = database.into();
+        take(reader.key(type_byte, name.to_vec(), expires_at.map(|at| at.max(1)))?)
+    }
+
+    /// Returns the next record, or `None` once the checksum is verified.
+    ///
+    /// # Errors
+    /// The input is truncated, damaged or unreadable.
+    #[expect(clippy::should_implement_trait, reason = "the records borrow from the reader")]
+    pub fn next(&mut self) -> Result<Option<Record<'_>>, FileError> {
+        if self.unread.is_some()
+            && let Err(error) = self.read(&mut |_| true)
+            && !error.is_unsupported()
+        {
+            return Err(error);
+        }
+        let (mut expires_at, mut has_metadata) = (None, false);
+        let record = loop {
+            self.offset = self.input.offset();
+            match self.step(&mut expires_at, &mut has_metadata) {
+                Ok(Step::Continue) => {}
+                Ok(Step::End) => return Ok(None),
+                Ok(Step::Aux(name, value)) => return Ok(Some(Record::Aux { name, value })),
+                Ok(Step::Function(code)) => {
+                    return Ok(Some(Record::Function { offset: self.offset, code }));
+                }
+                Ok(Step::Key(type_byte, name)) if has_metadata => {
+                    let what = "kvorum does not support the metadata that a module has attached";
+                    let error = self.of_key(name.clone(), Problem::Unsupported(what.to_owned()));
+                    break self.key(type_byte, name, None).and(Err(error));
+                }
+                Ok(Step::Key(type_byte, name)) => break self.key(type_byte, name, expires_at),
+                Err(problem) => break Err(FileError::at(self.offset, problem)),
+            }
+        };
+        match record {
+            Ok(key) => Ok(Some(Record::Key(key))),
+            Err(error) if error.is_unsupported() => Ok(Some(Record::Unsupported(error))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads an opcode and its operands, or a type byte and a name.
+    fn step(&mut self, expiry: &mut Option<u64>, has_metadata: &mut bool) -> Result<Step, Problem> {
+        // Redis writes -1 for none. Any other time before 1970 has passed.
+        let time = |ms: i64| (ms != -1).then_some(ms.max(1).cast_unsigned());
+        match self.decode(|it| it.byte())? {
+            opcode::END => return self.check_end().map(|()| Step::End),
+            opcode::SELECT => self.database = self.decode(|it| it.length())?,
+            opcode::EXPIRY_MS => *expiry = time(i64::from_le_bytes(self.decode(|it| it.array())?)),
+            opcode::EXPIRY_SECONDS => {
+                *expiry = time(i64::from(u32::from_le_bytes(self.decode(|it| it.array())?)) * 1000);
+            }
+            // Each node keeps its own statistics for eviction, and its tables grow as needed.
+            opcode::FREQUENCY => _ = self.decode(|it| it.byte())?,
+            opcode::IDLE => self.skip_lengths(1)?,
+            opcode::RESIZE => self.skip_lengths(2)?,
+            opcode::SLOT_INFO => self.skip_lengths(3)?,
+            opcode::AUX => return self.decode(|it| Ok(Step::Aux(string(it)?, string(it)?))),
+            opcode::FUNCTION => return self.decode(string).map(Step::Function),
+            opcode::MODULE_AUX => {
+                let name = self.decode(skip_module_value)?;
+                let what = format!("kvorum does not support the data of module type {name}");
+                return Err(Problem::Unsupported(what));
+            }
+            opcode::KEY_METADATA_OR_SLOT_IMPORT if self.version >= Version::VALKEY_9 => {
+                let what = "the file was saved during a slot migration, so some of its slots are \
+                            incomplete; save it again when the migration has ended";
+                return Err(Problem::Unreadable(what.to_owned()));
+            }
+            opcode::KEY_METADATA_OR_SLOT_IMPORT => {
+                self.decode(skip_key_metadata)?;
+                *has_metadata = true;
+            }
+            unknown @ 0x80.. => return Err(self.unknown("opcode", unknown)),
+            // A name that is too long to hold leaves the value unread.
+            type_byte => match self.decode(string) {
+                Err(Problem::Unsupported(_)) => return Err(Problem::Damaged("a huge key name")),
+                name => return Ok(Step::Key(type_byte, name?)),
+            },
+        }
+        Ok(Step::Continue)
+    }
+
+    fn skip_lengths(&mut self, count: usize) -> Result<(), Problem> {
+        self.decode(|it| (0..count).try_for_each(|_| it.length().map(drop)))
+    }
+
+    fn check_end(&mut self) -> Result<(), Problem> {
+        let computed = self.input.finish_checksum();
+        if self.version < CHECKSUMS {
+            return Ok(());
+        }
+        // A server with `rdbchecksum no` writes zeros.
+        let stored = self.decode(|it| it.array())?;
+        if stored == computed || stored == [0; 8] {
+            Ok(())
+        } else {
+            Err(Problem::Damaged("wrong checksum"))
+        }
+    }
+
+    fn unknown(&self, what: &str, byte: u8) -> Problem {
+        let remedy = if self.version == self.version.known() {
+            "the input is damaged, or not from a release of Redis or Valkey"
+        } else {
+            "it needs a newer format than that of Redis 8.8 and Valkey 9.1"
+        };
+        Problem::Unreadable(format!("unknown {what} {byte}; {remedy}"))
+    }
+
+    /// Reads a key's value, or stops before it if it is large.
+    fn key(
+        &mut self,
+        type_byte: u8,
+        name: Vec<u8>,
+        expires_at: Option<u64>,
+    ) -> Result<Key<'_>, FileError> {
+        let version = self.version.known();
+        let found = match CollectionType::of(type_byte, version) {
+            Some(collection) => Ok(match self.measure_small(collection) {
+                Some((len, size)) => Found::Small(len, size),
+                None => Found::Large(collection),
+            }),
+            None => self.other_value(type_byte).map(Found::String),
+        };
+        let checked = found.map(|found| (found, self.check_place(&name)));
+        let (found, database) = match checked {
+            Ok((found, Ok(database))) => (found, database),
+            Ok((found, Err(problem))) => {
+                match found {
+                    Found::String(_) => {}
+                    Found::Small(len, _) => _ = self.input.take_buffered(len),
+                    Found::Large(collection) => self.unread = Some((collection, name.clone())),
+                }
+                return Err(self.of_key(name, problem));
+            }
+            Err(problem) => return Err(self.of_key(name, problem)),
+        };
+        let offset = self.offset;
+        let value = match found {
+            Found::String(string) => Value::String(string),
+            Found::Small(len, size) => {
+                let encoded = self.input.take_buffered(len);
+                Value::Small(Small { size, type_byte, version, encoded })
+            }
+            Found::Large(collection) => {
+                self.unread = Some((collection, name.clone()));
+                Value::Large(Large { kind: collection.kind(), reader: self })
+            }
+        };
+        Ok(Key { offset, database, name, expires_at, value })
+    }
+
+    /// Checks that a key can exist in the current database, and returns that.
+    fn check_place(&self, name: &[u8]) -> Result<u8, Problem> {
+        if name.len() > self.limits.key_bytes_max {
+            return Err(Problem::over_limit("name", self.limits.key_bytes_max));
+        }
+        check_database(self.database)
+    }
+
+    /// Reads a string, or skips a value of a type that kvorum lacks.
+    fn other_value(&mut self, type_byte: u8) -> Result<Vec<u8>, Problem> {
+        let what = match type_byte {
+            rdb::STRING => return self.decode(string),
+            MODULE_TYPE => format!("the module type {}", self.decode(skip_module_value)?),
+            unknown => return Err(self.unknown("value type", unknown)),
+        };
+        Err(Problem::Unsupported(format!("kvorum does not support {what}")))
+    }
+
+    /// Looks ahead, and returns the length and the totals of a collection that is small and valid.
+    /// Any other is left to [`Unread::read`], which also finds out what is wrong with it.
+    fn measure_small(&mut self, collection: CollectionType) -> Option<(usize, Size)> {
+        let fitting = self.limits.value_bytes_max.saturating_sub(Small::FRAMING_BYTES);
+        let len_max = SMALL_BYTES_MAX.min(fitting);
+        let measured = loop {
+            let unread = self.input.unread();
+            let window = &unread[..unread.len().min(len_max)];
+            let mut budget = Budget::new(COMBINED_ELEMENTS_MAX, SMALL_INFLATED_BYTES_MAX);
+            let mut reader = Reader::new(window, &mut budget);
+            let mut size = Size::new(collection.kind());
+            let walked = collection.walk(&mut reader, &mut |item| {
+                size.add(item);
+                Ok(())
+            });
+            let (len, may_grow) = (window.len() - reader.buffered().len(), window.len() < len_max);
+            match walked {
+                Ok(stream) => {
+                    size.add_groups(stream.as_ref());
+                    break Some((len, size));
+                }
+                Err(rdb::Error::Malformed) if may_grow && self.input.read_more() => {}
+                Err(_) => break None,
+            }
+        };
+        self.input.forget_end();
+        measured
+    }
+
+    /// Runs a decoder on the input.
+    fn decode<T>(
+        &mut self,
+        decoder: impl FnOnce(&mut Reader<'_>) -> rdb::Result<T>,
+    ) -> Result<T, Problem> {
+        let mut budget = Budget::new(usize::MAX, usize::MAX);
+        let mut reader = Reader::streaming(self.input, &mut budget);
+        match (decoder(&mut reader), reader.deferred()) {
+            (Ok(decoded), None) => Ok(decoded),
+            (Ok(_), Some(deferred)) => Err(Problem::deferred(deferred)),
+            (Err(error), _) => Err(self.input.explain(error)),
+        }
+    }
+
+    fn of_key(&self, name: Vec<u8>, problem: Problem) -> FileError {
+        FileError { offset: self.offset, key: Some((self.database, name)), problem }
+    }
+}
+
+impl Unread for RdbReader<'_, '_> {
+    fn read(&mut self, visit: Visit<'_>) -> Result<(Size, Option<Stream>), FileError> {
+        let (collection, name) = self.unread.take().expect("a large value is read once");
+        let (mut size, limit) = (Size::new(collection.kind()), self.limits.value_bytes_max);
+        let walked = self.decode(|reader| {
+            collection.walk(reader, &mut |item| {
+                size.add(item);
+                let continues = size.longest > limit || visit(item);
+                if continues { Ok(()) } else { Err(rdb::Error::Malformed) }
+            })
+        });
+        let problem = match walked {
+            Ok(stream) if size.longest <= limit => {
+                size.add_groups(stream.as_ref());
+                return Ok((size, stream));
+            }
+            Ok(_) => Problem::Unsupported(format!(
+                "an element of {} bytes is over the server's --value-bytes-max of {limit}",
+                size.longest
+            )),
+            Err(problem) => problem,
+        };
+        Err(self.of_key(name, problem))
+    }
+}
+
+enum Step {
+    Continue,
+    End,
+    Aux(Vec<u8>, Vec<u8>),
+    Function(Vec<u8>),
+    /// A type byte and a name, which the value follows.
+    Key(u8, Vec<u8>),
+}
+
+enum Found {
+    String(Vec<u8>),
+    /// The next bytes of the buffer.
+    Small(usize, Size),
+    Large(CollectionType),
+}
+
+fn string(reader: &mut Reader<'_>) -> rdb::Result<Vec<u8>> {
+    reader.string().map(Into::into)
+}
+
+/// Checks that kvorum has a database.
+pub(super) fn check_database(database: u64) -> Result<u8, Problem> {
+    let missing = || format!("kvorum has no database {database}, only 0 to {}", DATABASES - 1);
+    let database = u8::try_from(database).ok().filter(|database| *database < DATABASES);
+    database.ok_or_else(|| Problem::Unsupported(missing()))
+}
+
+/// The characters of a module type's name, which has nine, in the upper 54 bits of its id.
+const MODULE_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// Skips a module's value or auxiliary data. Returns the name of its type.
+///
+/// A module writes numbers and strings, each after a tag, so that they can be skipped without it.
+fn skip_module_value(reader: &mut Reader<'_>) -> rdb::Result<String> {
+    let id = reader.length()?;
+    skip_tagged(reader)?;
+    let character = |at: u32| MODULE_ALPHABET[(id >> (58 - 6 * at) & 63) as usize];
+    Ok((0..9).map(character).map(char::from).collect())
+}
+
+/// Skips what modules have attached to the next key.
+fn skip_key_metadata(reader: &mut Reader<'_>) -> rdb::Result {
+    (0..reader.length()?).try_for_each(|_| {
+        let _class: [u8; 4] = reader.array()?;
+        skip_tagged(reader)
+    })
+}
+
+fn skip_tagged(reader: &mut Reader<'_>) -> rdb::Result {
+    loop {
+        match reader.length()? {
+            0 => return Ok(()),
+            1 | 2 => _ = reader.length()?,
+            3 => _ = reader.array::<4>()?,
+            4 => _ = reader.array::<8>()?,
+            5 => _ = reader.string()?,
+            _ => return Err(rdb::Error::Malformed),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The commands that store a key.
+
+use kvorum_protocol::Limits;
+
+use super::{Add, Error, Part, Parts, REQUEST_OVERHEAD_BYTES, TargetError};
+use kvorum_formats::{Key, Value};
+
+/// Returns the size of the command that stores a key, and that of its content, if one suffices.
+pub(super) fn single_size(key: &Key<'_>, limits: Limits) -> Option<(usize, usize)> {
+    match &key.value {
+        Value::String(string) => {
+            let bytes = key.name.len() + string.len();
+            let fits = string.len() <= limits.value_bytes_max
+                && bytes + REQUEST_OVERHEAD_BYTES <= limits.request_bytes_max();
+            fits.then_some((bytes, bytes))
+        }
+        // It has at most a quarter of the smallest request, and so has a batch that is not full.
+        Value::Small(small) => Some((0, usize::try_from(small.size.bytes).ok()?)),
+        Value::Large(_) => None,
+    }
+}
+
+/// Adds the command that stores a string or a small collection, and that `keeps` an existing key.
+pub(super) fn single_command(key: &Key<'_>, keeps: bool, add: Add<'_>) {
+    let expires_at = key.expires_at.map(|at| at.to_string());
+    match (&key.value, expires_at.as_deref().map(str::as_bytes)) {
+        (Value::String(string), None) if keeps => add(&[b"SET", &key.name, string, b"NX"]),
+        (Value::String(string), Some(at)) if keeps => {
+            add(&[b"SET", &key.name, string, b"NX", b"PXAT", at]);
+        }
+        (Value::Small(small), at) if keeps => {
+            add(&[b"RESTORE", &key.name, at.unwrap_or(b"0"), &small.payload(), b"ABSTTL"]);
+        }
+        (Value::String(string), None) => add(&[b"SET", &key.name, string]),
+        (Value::String(string), Some(at)) => add(&[b"SET", &key.name, string, b"PXAT", at]),
+        (Value::Small(small), at) if !small.size.is_empty() => {
+            let at = at.unwrap_or(b"0");
+            add(&[b"RESTORE", &key.name, at, &small.payload(), b"REPLACE", b"ABSTTL"]);
+        }
+        _ => add(&[b"DEL", &key.name]),
+    }
+}
+
+/// Passes on the parts of a large value. Returns the number of pending entries that it loses.
+pub(super) fn split(
+    name: &[u8],
+    value: Value<'_>,
+    limits: Limits,
+    take: &mut dyn FnMut(&Part) -> Result<(), TargetError>,
+) -> Result<usize, Error> {
+    let parts = Parts::new(name, limits, take);
+    match value {
+        Value::String(string) => Ok(parts.string(&string).map(|()| 0)?),
+        Value::Large(collection) => parts.collection(collection),
+        Value::Small(_) => unreachable!("a small collection needs one command"),
+    }
+}
+
+pub(super) fn expire(key: &[u8], expires_at: Option<u64>, add: Add<'_>) {
+    if let Some(at) = expires_at {
+        add(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
+    }
+}
+
+/// Adds commands that store a key in place, and that each fit in a request. Returns the number of
+/// pending entries that they lose.
+///
+/// # Errors
+/// A large value cannot be read.
+pub fn commands_of(key: Key<'_>, limits: Limits, add: Add<'_>) -> Result<usize, Error> {
+    if single_size(&key, limits).is_some() {
+        single_command(&key, false, add);
+        return Ok(0);
+    }
+    add(&[b"DEL", &key.name]);
+    let lost = split(&key.name, key.value, limits, &mut |part| {
+        part.commands(&key.name, add);
+        Ok(())
+    })?;
+    expire(&key.name, key.expires_at, add);
+    Ok(lost)
+}

@@ -1,0 +1,11 @@
+//! Starts named threads.
+
+use std::io;
+use std::thread::{Builder, JoinHandle};
+
+/// Starts a thread. The closure is boxed, so that the standard library's code for a new thread is
+/// compiled once instead of for each caller.
+pub fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    let run: Box<dyn FnOnce() + Send> = Box::new(run);
+    Builder::new().name(name.into()).spawn(run)
+}
