@@ -474,7 +474,8 @@ fn the_production_profile_optimizes_every_crate() {
 #[test]
 fn a_crate_begins_with_what_it_does() {
     let roots = sources().into_iter().filter(|source| source.path.ends_with("/lib.rs"));
-    let is_notice = |source: &Source| source.text.split("//!\n").next().unwrap().contains("stable API");
+    let is_notice =
+        |source: &Source| source.text.split("//!\n").next().unwrap().contains("stable API");
     let breaches: Vec<String> = roots.filter(is_notice).map(|source| source.path).collect();
     report("the notice about the API follows the summary", &breaches);
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use kvorum_tls::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 
 use crate::Error;
+use crate::output::Stdout;
 
 /// The validity of the CA, which outlasts the certificates that it signs.
 const CA_DAYS: u32 = 20 * 365;
@@ -66,7 +67,7 @@ pub(super) enum CertificatesError {
 pub(super) fn run(command: &CertificatesCommand) -> Result<(), Error> {
     let CertificatesCommand::New(flags) = command;
     let made = make(flags).map_err(|error| Error::Command(error.into()))?;
-    Ok(io::stdout().write_all(made.as_bytes())?)
+    Stdout.write_all(made.as_bytes())
 }
 
 /// Creates the certificates and returns the text to print.

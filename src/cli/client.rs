@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::list::warn_if_pattern;
-use crate::output::{JsonFlag, with_bytes};
+use crate::output::{JsonFlag, Stdout, with_bytes};
 use crate::servers::{ClientError, ClientFlags, invalid};
 
 /// The limits on the keys that `delete --prefix` sends in one request.
@@ -148,24 +148,22 @@ fn time_or_never(word: &str) -> Result<Lifetime, String> {
 pub(super) fn ping(flags: &PingFlags) -> Result<(), Error> {
     // Connecting includes authentication and one round trip.
     flags.client.client()?;
-    Ok(writeln!(io::stdout(), "PONG")?)
+    writeln!(Stdout, "PONG")
 }
 
 pub(super) fn get(flags: &GetFlags) -> Result<(), Error> {
     let found = flags.client.connect()?.calls().get(flags.key.as_bytes());
     let found = found.map_err(ClientError::Call)?.ok_or(Error::NotFound)?;
-    let mut out = io::stdout().lock();
     if flags.json.is_set {
         let fields = [("key", flags.key.as_bytes()), ("value", &found.value)];
         let object = with_bytes(json!({ "version": found.version.0 }), &fields);
-        return Ok(writeln!(out, "{object}")?);
+        return writeln!(Stdout, "{object}");
     }
     if flags.version {
-        write!(out, "{} ", found.version)?;
+        write!(Stdout, "{} ", found.version)?;
     }
-    out.write_all(&found.value)?;
-    out.write_all(b"\n")?;
-    Ok(out.flush()?)
+    Stdout.write_all(&found.value)?;
+    writeln!(Stdout)
 }
 
 pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
@@ -193,7 +191,7 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
         if let Some(Value::Error(message)) = answers.first() {
             return Err(ClientError::Call(kvorum_client::Error::failed(message)).into());
         }
-        return Ok(writeln!(io::stdout(), "OK")?);
+        return writeln!(Stdout, "OK");
     }
     // Use the plain SET request where possible, because older servers support nothing else.
     if options == SetOptions::default() {
@@ -203,7 +201,7 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
     {
         return Err(Error::Conflict(version));
     }
-    Ok(writeln!(io::stdout(), "OK")?)
+    writeln!(Stdout, "OK")
 }
 
 /// Returns a check that the enclosing `kvorum lock` still holds its lock.
@@ -219,7 +217,7 @@ pub(super) fn incr(flags: &IncrFlags) -> Result<(), Error> {
     let sum = flags.client.connect()?.calls().incr(flags.key.as_bytes(), flags.by);
     let sum = sum.map_err(ClientError::Call)?;
     let object = with_bytes(json!({ "value": sum }), &[("key", flags.key.as_bytes())]);
-    Ok(flags.json.print(sum, &object)?)
+    flags.json.print(sum, &object)
 }
 
 pub(super) fn expire(flags: &ExpireFlags) -> Result<(), Error> {
@@ -235,7 +233,7 @@ pub(super) fn expire(flags: &ExpireFlags) -> Result<(), Error> {
     if !exists.map_err(ClientError::Call)? {
         return Err(Error::NotFound);
     }
-    Ok(writeln!(io::stdout(), "OK")?)
+    writeln!(Stdout, "OK")
 }
 
 pub(super) fn ttl(flags: &TtlFlags) -> Result<(), Error> {
@@ -248,7 +246,7 @@ pub(super) fn ttl(flags: &TtlFlags) -> Result<(), Error> {
         _ => return Err(Error::NotFound),
     };
     let object = with_bytes(json!({ "ttl_ms": ms }), &[("key", flags.key.as_bytes())]);
-    Ok(flags.json.print(text, &object)?)
+    flags.json.print(text, &object)
 }
 
 pub(super) fn delete(flags: &DeleteFlags) -> Result<(), Error> {
@@ -276,7 +274,7 @@ pub(super) fn delete(flags: &DeleteFlags) -> Result<(), Error> {
         (_, 1) => "OK".to_owned(),
         (_, given) => format!("OK {count} of {given}"),
     };
-    Ok(flags.json.print(text, &json!({ "deleted": count }))?)
+    flags.json.print(text, &json!({ "deleted": count }))
 }
 
 /// Deletes the keys that start with `prefix`, and returns their number. Each request has its own

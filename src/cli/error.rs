@@ -82,11 +82,30 @@ pub(super) enum Error {
     TransferTimeout(String),
     #[error("the cluster has no leader; try again")]
     NoLeader,
+    #[error("cannot {action}: {source}")]
+    System { action: String, source: io::Error },
     #[error("cannot write to standard output: {0}")]
-    Output(#[from] io::Error),
+    Output(io::Error),
+    /// The reader of a [`Listing`](crate::output::Listing) has closed the pipe, as `head` does. The
+    /// command ends successfully.
+    #[error("standard output is closed")]
+    ListingClosed,
 }
 
 impl Error {
+    /// Returns a function that describes the failure of `action`, such as "start a thread".
+    pub fn system(action: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
+        |source| Error::System { action: action.into(), source }
+    }
+
+    /// Converts the error of a write to a [`Listing`](crate::output::Listing).
+    pub fn of_listing(error: io::Error) -> Error {
+        match error.kind() {
+            io::ErrorKind::BrokenPipe => Error::ListingClosed,
+            _ => Error::Output(error),
+        }
+    }
+
     pub fn exit_code(&self) -> ExitCode {
         match self {
             Error::Usage(_) | Error::Config(_) | Error::Refused(_) => ExitCode::from(2),
@@ -110,7 +129,8 @@ impl From<ServeError> for Error {
 impl From<BenchError> for Error {
     fn from(error: BenchError) -> Error {
         match error {
-            BenchError::Print(error) => Error::Output(error),
+            // The report follows the run.
+            BenchError::Print(error) => Error::of_listing(error),
             error => Error::Bench(error),
         }
     }
@@ -119,7 +139,7 @@ impl From<BenchError> for Error {
 impl From<WalError> for Error {
     fn from(error: WalError) -> Error {
         match error {
-            WalError::Output { source } => Error::Output(source),
+            WalError::Output { source } => Error::of_listing(source),
             error => Error::Wal(error),
         }
     }

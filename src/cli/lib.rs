@@ -37,7 +37,6 @@ mod user;
 mod wal;
 mod watch;
 
-use std::io;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
@@ -377,13 +376,11 @@ pub fn main() -> ExitCode {
     let result = match usage::parse(std::env::args_os().collect()) {
         Ok(cli) => run(cli),
         // clap returns --help and --version as errors.
-        Err(text) if !text.use_stderr() => text.print().map_err(Error::Output),
+        Err(text) if !text.use_stderr() => text.print().map_err(Error::of_listing),
         Err(error) => Err(Error::Usage(error)),
     };
     let code = match result {
-        Ok(()) => ExitCode::SUCCESS,
-        // The reader closed the pipe on purpose, as `head` does.
-        Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
+        Ok(()) | Err(Error::ListingClosed) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);
             error.exit_code()

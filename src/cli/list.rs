@@ -1,7 +1,6 @@
 //! `kvorum list` and `kvorum keys`: print keys in order.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, BufWriter, Write};
 use std::iter;
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -12,7 +11,7 @@ use kvorum_storage::snapshot::Line;
 use serde_json::json;
 
 use crate::Error;
-use crate::output::{JsonFlag, warn, with_bytes};
+use crate::output::{JsonFlag, Listing, warn, with_bytes};
 use crate::servers::{ClientError, ClientFlags};
 
 /// How many keys `--values` checks for other types, so that it does not read a prefix twice.
@@ -51,7 +50,7 @@ pub(super) struct KeysFlags {
 pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
     let (connected, prefix) = (flags.client.connect()?, flags.prefix.as_bytes());
     let limit = flags.limit.unwrap_or(usize::MAX);
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = Listing::new();
     let mut is_empty = true;
     if flags.values {
         is_empty = !print_values(connected.calls(), prefix, limit, &mut out)?;
@@ -64,7 +63,7 @@ pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
     if is_empty {
         warn_if_pattern("list", &flags.prefix);
     }
-    Ok(out.flush()?)
+    out.flush()
 }
 
 /// Prints the strings, and warns if keys of other types are among them. Returns whether it found a
@@ -73,7 +72,7 @@ fn print_values(
     calls: Calls<'_>,
     prefix: &[u8],
     limit: usize,
-    out: &mut impl Write,
+    out: &mut Listing,
 ) -> Result<bool, Error> {
     // The server omits other types silently, so a listing of the first keys runs alongside.
     let mut keys = calls.list_keys(prefix).take(CHECKED_KEYS_MAX).map_while(Result::ok).peekable();
@@ -107,17 +106,17 @@ fn print_values(
 pub(super) fn keys(flags: &KeysFlags) -> Result<(), Error> {
     let (connected, pattern) = (flags.client.connect()?, flags.pattern.as_bytes());
     let prefix = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = Listing::new();
     for key in connected.calls().list_keys(prefix) {
         let key = key.map_err(ClientError::Call)?;
         if pattern == b"*" || matches(pattern, &key) {
             print_key(&key, &flags.json, &mut out)?;
         }
     }
-    Ok(out.flush()?)
+    out.flush()
 }
 
-fn print_key(key: &[u8], json: &JsonFlag, out: &mut impl Write) -> io::Result<()> {
+fn print_key(key: &[u8], json: &JsonFlag, out: &mut Listing) -> Result<(), Error> {
     match json.is_set {
         true => writeln!(out, "{}", with_bytes(json!({}), &[("key", key)])),
         false => writeln!(out, "{}", Escaped(key)),
@@ -127,11 +126,9 @@ fn print_key(key: &[u8], json: &JsonFlag, out: &mut impl Write) -> io::Result<()
 /// Prints a warning if a prefix looks like a glob-style pattern.
 pub(super) fn warn_if_pattern(command: &str, prefix: &OsStr) {
     if prefix.as_bytes().iter().any(|byte| b"*?".contains(byte)) {
-        // Ignore a closed standard error.
-        let _ = writeln!(
-            io::stderr(),
-            "kvorum: warning: {command} takes a prefix, in which * and ? are ordinary characters; \
+        warn(format_args!(
+            "warning: {command} takes a prefix, in which * and ? are ordinary characters; \
              `kvorum keys` takes a pattern"
-        );
+        ));
     }
 }

@@ -1,13 +1,13 @@
 //! `kvorum completions` and `kvorum man`, generated from the command line definitions.
 
 use std::fs;
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use clap::Command;
 use clap_complete::Shell;
 
 use crate::Error;
+use crate::output::Stdout;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CompletionsFlags {
@@ -28,7 +28,7 @@ pub(super) fn completions(flags: &CompletionsFlags, command: &Command) -> Result
     let mut command = Command::new("kvorum").args(command.get_arguments()).subcommands(shown);
     let mut script = Vec::new();
     clap_complete::generate(flags.shell, &mut command, "kvorum", &mut script);
-    Ok(io::stdout().write_all(&script)?)
+    Stdout.write_all(&script)
 }
 
 pub(super) fn man(flags: &ManFlags, command: Command) -> Result<(), Error> {
@@ -38,6 +38,6 @@ pub(super) fn man(flags: &ManFlags, command: Command) -> Result<(), Error> {
         return written.map_err(|source| Error::Manual { directory: directory.clone(), source });
     }
     let mut page = Vec::new();
-    clap_mangen::Man::new(command).render(&mut page)?;
-    Ok(io::stdout().write_all(&page)?)
+    clap_mangen::Man::new(command).render(&mut page).expect("writing to a Vec cannot fail");
+    Stdout.write_all(&page)
 }

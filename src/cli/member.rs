@@ -1,6 +1,5 @@
 //! `kvorum member`: lists and changes the cluster membership.
 
-use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
@@ -9,7 +8,7 @@ use kvorum_protocol::{Change, Member, MembersLine, NodeId, Role};
 use serde_json::json;
 
 use crate::Error;
-use crate::output::{JsonFlag, align};
+use crate::output::{JsonFlag, Stdout, align};
 use crate::servers::{ClientError, ClientFlags, pause};
 use crate::shard::is_run_by_machines;
 
@@ -79,7 +78,7 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
                 let (Member { id, client, peer, .. }, role) = (member, role(&line, member));
                 json!({ "id": id.0, "role": role, "client": client, "peer": peer })
             });
-            Ok(flags.json.print(table(&line).trim_end(), &members.collect())?)
+            flags.json.print(table(&line).trim_end(), &members.collect())
         }
         MemberCommand::Add(flags) => add(flags),
         MemberCommand::Remove(flags) => {
@@ -96,7 +95,7 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
 
 fn change(flags: &IdFlags, change: &Change, done: &str) -> Result<(), Error> {
     execute(&flags.client, &flags.client.client_of_group()?, change).map_err(failure)?;
-    Ok(writeln!(io::stdout(), "node {} {done}", flags.id)?)
+    writeln!(Stdout, "node {} {done}", flags.id)
 }
 
 fn add(flags: &AddFlags) -> Result<(), Error> {
@@ -132,27 +131,26 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
         }
     };
     if after.is_some_and(|it| is_done(&promote, &it)) {
-        return Ok(writeln!(io::stdout(), "node {id} is a voter already")?);
+        return writeln!(Stdout, "node {id} is a voter already");
     }
     let servers: Vec<&str> = before.members.voters().map(|member| member.client.as_str()).collect();
-    let mut out = io::stdout();
-    writeln!(out, "node {id} is a learner now; start it if it is not running:")?;
+    writeln!(Stdout, "node {id} is a learner now; start it if it is not running:")?;
     let is_sharded = client.shard_map().is_ok_and(|map| map.is_some());
     let port = if is_sharded { " --cluster-listen HOST:PORT" } else { "" };
-    writeln!(out, "  kvorum serve --id {id} --data DIR --join {}{port}", servers.join(","))?;
+    writeln!(Stdout, "  kvorum serve --id {id} --data DIR --join {}{port}", servers.join(","))?;
     writeln!(
-        out,
+        Stdout,
         "  (add the settings of the other nodes: --cluster-secret-file, TLS and further ports)"
     )?;
     if flags.learner {
         return Ok(());
     }
     writeln!(
-        out,
+        Stdout,
         "waiting for it to catch up; if interrupted, run `kvorum member promote {id}` later"
     )?;
     persist(flags, &client, &promote, deadline)?;
-    Ok(writeln!(out, "node {id} is a voter now")?)
+    writeln!(Stdout, "node {id} is a voter now")
 }
 
 /// Retries a step toward a new voter until the deadline. Returns the member list if the change was
@@ -181,7 +179,7 @@ fn persist(
         }
         if *error.cause() == Cause::Busy && printed != cause {
             cause.clone_into(&mut printed);
-            writeln!(io::stdout(), "  {cause}")?;
+            writeln!(Stdout, "  {cause}")?;
         }
         pause();
     }

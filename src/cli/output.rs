@@ -1,6 +1,7 @@
 //! The output that commands share: JSON, tables, progress and warnings.
 
-use std::io::{self, Write};
+use std::fmt::{Arguments, Display};
+use std::io::{self, BufWriter, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -8,6 +9,50 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value as Json, json};
 
 use kvorum_client::Value;
+
+use crate::Error;
+
+/// Standard output, for the result of a command. If the reader has closed the pipe, the output is
+/// discarded and the command goes on, so that its exit code still reports its work.
+pub(super) struct Stdout;
+
+impl Stdout {
+    pub(super) fn write_all(&self, bytes: &[u8]) -> Result<(), Error> {
+        let mut out = io::stdout().lock();
+        match out.write_all(bytes).and_then(|()| out.flush()) {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Error::Output(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Implements `write!` and `writeln!`.
+    pub(super) fn write_fmt(&self, text: Arguments<'_>) -> Result<(), Error> {
+        self.write_all(text.to_string().as_bytes())
+    }
+}
+
+/// Buffered standard output of any length, for a command that changes and checks nothing. If the
+/// reader has closed the pipe, the command ends with [`Error::ListingClosed`].
+pub(super) struct Listing(pub BufWriter<StdoutLock<'static>>);
+
+impl Listing {
+    pub(super) fn new() -> Listing {
+        Listing(BufWriter::new(io::stdout().lock()))
+    }
+
+    pub(super) fn write_all(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.0.write_all(bytes).map_err(Error::of_listing)
+    }
+
+    /// Implements `write!` and `writeln!`.
+    pub(super) fn write_fmt(&mut self, text: Arguments<'_>) -> Result<(), Error> {
+        self.0.write_fmt(text).map_err(Error::of_listing)
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Error> {
+        self.0.flush().map_err(Error::of_listing)
+    }
+}
 
 #[derive(Debug, clap::Args)]
 pub(super) struct JsonFlag {
@@ -18,10 +63,10 @@ pub(super) struct JsonFlag {
 
 impl JsonFlag {
     /// Prints one line on standard output, in the selected format.
-    pub(super) fn print(&self, text: impl std::fmt::Display, json: &Json) -> io::Result<()> {
+    pub(super) fn print(&self, text: impl Display, json: &Json) -> Result<(), Error> {
         match self.is_set {
-            true => writeln!(io::stdout(), "{json}"),
-            false => writeln!(io::stdout(), "{text}"),
+            true => writeln!(Stdout, "{json}"),
+            false => writeln!(Stdout, "{text}"),
         }
     }
 }
@@ -121,14 +166,18 @@ impl Progress {
     fn print(&self, suffix: &str) {
         let (what, unit, (done, of)) = (self.what, self.unit, self.last);
         let of = of.map_or_else(String::new, |of| format!(" of {of}"));
-        // Ignore a closed standard error.
-        let _ = writeln!(io::stderr(), "{what}: {done}{of} {unit}{suffix}");
+        note(format_args!("{what}: {done}{of} {unit}{suffix}"));
     }
 }
 
-/// Prints a warning, unless standard error is closed.
-pub(super) fn warn(warning: impl std::fmt::Display) {
-    let _ = writeln!(io::stderr(), "kvorum: {warning}");
+/// Prints a line on standard error, unless that is closed.
+pub(super) fn note(line: impl Display) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+/// Like [`note`], with the program's name before the line.
+pub(super) fn warn(warning: impl Display) {
+    note(format_args!("kvorum: {warning}"));
 }
 
 pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {

@@ -1,6 +1,5 @@
 //! `kvorum repair`.
 
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,6 +9,7 @@ use kvorum_storage::wal::IDENTITY_NAME;
 
 use crate::Error;
 use crate::machine::directory::for_members;
+use crate::output::Stdout;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RepairFlags {
@@ -31,15 +31,14 @@ fn repair_member(directory: &Path) -> Result<(), Error> {
     }
     let disk = FileDisk::open(directory, true).map_err(ServeError::Disk)?;
     let disk: Arc<dyn Disk> = Arc::new(disk);
-    let mut out = io::stdout().lock();
     let Some(repaired) = repair(&disk, directory, None)? else {
-        writeln!(out, "{}: nothing to repair", directory.display())?;
+        writeln!(Stdout, "{}: nothing to repair", directory.display())?;
         return Ok(());
     };
-    writeln!(out, "{repaired}")?;
+    writeln!(Stdout, "{repaired}")?;
     let Repaired { former_end, .. } = repaired;
     writeln!(
-        out,
+        Stdout,
         "start it as before; until it has recovered index {}, the node cannot become the leader \
          and votes only for candidates that have this entry",
         former_end.index

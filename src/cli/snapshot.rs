@@ -1,13 +1,12 @@
 //! `kvorum snapshot`.
 
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use serde_json::json;
 
 use crate::Error;
 use crate::backup::take_snapshot;
-use crate::output::JsonFlag;
+use crate::output::{JsonFlag, warn};
 use crate::servers::ClientFlags;
 use crate::snapshot_file::{print_summary, verify_file};
 
@@ -38,9 +37,7 @@ enum SnapshotCommand {
 
 pub(super) fn run(flags: &SnapshotFlags) -> Result<(), Error> {
     match &flags.command {
-        Some(SnapshotCommand::Verify { json, file }) => {
-            Ok(print_summary(&verify_file(file)?, json)?)
-        }
+        Some(SnapshotCommand::Verify { json, file }) => print_summary(&verify_file(file)?, json),
         None => take(&flags.client, &flags.json),
     }
 }
@@ -59,7 +56,7 @@ fn take(flags: &ClientFlags, json: &JsonFlag) -> Result<(), Error> {
             Err(error) => {
                 has_failed = true;
                 let error = error.strip_prefix(&format!("{server}: ")).unwrap_or(&error);
-                writeln!(io::stderr(), "kvorum: {server}: {error}")?;
+                warn(format_args!("{server}: {error}"));
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Opens, verifies and summarizes a snapshot or a backup.
 
-use std::io;
 use std::path::Path;
 
 use kvorum_storage::disk::FileDisk;
 use kvorum_storage::snapshot::{SnapshotError, Summary, Verified, verify_backup};
 use serde_json::json;
 
+use crate::Error;
 use crate::output::JsonFlag;
 
 pub(crate) fn verify_file(file: &Path) -> Result<Vec<Verified>, SnapshotError> {
@@ -15,7 +15,7 @@ pub(crate) fn verify_file(file: &Path) -> Result<Vec<Verified>, SnapshotError> {
 }
 
 /// Prints one line for each snapshot.
-pub(crate) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Result<()> {
+pub(crate) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> Result<(), Error> {
     for Verified { summary, map, etcd, consul_records, .. } in snapshots {
         let Summary { index, term, keys, sessions, bytes, cluster, cluster_version } = summary;
         let cluster = format!("{:016x}", cluster.0);

@@ -1,13 +1,13 @@
 //! `kvorum transfer`: starts a leadership transfer and waits for it to complete.
 
 use std::fmt;
-use std::io::{self, Write as _};
 use std::time::Instant;
 
 use kvorum_client::{Client, ErrorKind};
 use kvorum_protocol::NodeId;
 
 use crate::Error;
+use crate::output::Stdout;
 use crate::servers::{ClientError, ClientFlags, pairs, pause};
 
 #[derive(Debug, clap::Args)]
@@ -69,7 +69,7 @@ fn has_moved(before: Option<View>, now: View, to: Option<u16>) -> bool {
 }
 
 fn report(view: Option<View>) -> Result<(), Error> {
-    Ok(view.map_or(Ok(()), |view| writeln!(io::stdout(), "{view}"))?)
+    Ok(view.map_or(Ok(()), |view| writeln!(Stdout, "{view}"))?)
 }
 
 /// Returns the newest view among all servers. A single one could be the old leader, with a stale

@@ -1,7 +1,6 @@
 //! `kvorum user`: manages users and permissions, like `ACL` in RESP.
 
 use std::ffi::OsString;
-use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
@@ -13,7 +12,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::access::{PasswordError, ask_for_password, read_password};
-use crate::output::JsonFlag;
+use crate::output::{JsonFlag, Stdout};
 use crate::servers::{ClientError, ClientFlags, ask_all};
 use crate::shard::{addresses, status_of};
 
@@ -113,7 +112,7 @@ pub(super) fn run(command: &UserCommand) -> Result<(), Error> {
             let removed = call(&flags.client, &[b"ACL", b"DELUSER", flags.name.as_bytes()])?;
             match removed.as_integer() {
                 Some(0) => Err(Error::NotFound),
-                _ => Ok(writeln!(io::stdout(), "removed user {}", flags.name)?),
+                _ => writeln!(Stdout, "removed user {}", flags.name),
             }
         }
     }
@@ -133,7 +132,7 @@ fn list(flags: &ListFlags) -> Result<(), Error> {
         let (name, rules) = line.split_once(' ').unwrap_or((line, ""));
         json!({ "name": name, "rules": rules })
     });
-    Ok(flags.json.print(lines.join("\n"), &users.collect())?)
+    flags.json.print(lines.join("\n"), &users.collect())
 }
 
 /// Makes a line of `ACL LIST`, which describes one node, true for the cluster: `default` has
@@ -179,7 +178,7 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     let words = [b"ACL", &b"SETUSER"[..], flags.name.as_bytes()];
     let words: Vec<&[u8]> = words.into_iter().chain(rules.iter().map(String::as_bytes)).collect();
     call(&flags.client, &words)?;
-    Ok(writeln!(io::stdout(), "{} can log in", flags.name)?)
+    writeln!(Stdout, "{} can log in", flags.name)
 }
 
 fn permissions(flags: &AddFlags) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! `kvorum watch`: streams key changes.
 
 use std::ffi::OsString;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ use signal_hook::low_level::emulate_default_handler;
 
 use crate::Error;
 use crate::list::warn_if_pattern;
-use crate::output::with_bytes;
+use crate::output::{Listing, warn, with_bytes};
 use crate::servers::{ClientError, ClientFlags};
 use crate::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
 
@@ -66,7 +66,7 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
     };
     let mut watch = watch.map_err(ClientError::Call)?;
     let handler = (!flags.command.is_empty()).then(|| Handler::start(flags)).transpose()?;
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = Listing::new();
     loop {
         // Flush only when no event is ready, to batch the output.
         let next = match watch.wait(Duration::ZERO).map_err(ClientError::Call)? {
@@ -138,7 +138,7 @@ impl<'a> Change<'a> {
     }
 
     /// Prints it as the text protocol does.
-    fn print(&self, out: &mut impl Write) -> io::Result<()> {
+    fn print(&self, out: &mut Listing) -> Result<(), Error> {
         let mut line = Vec::new();
         match self {
             Change::Key(change) => {
@@ -218,7 +218,7 @@ impl<'a> Handler<'a> {
             _ => return self.supervisor.wait().map_err(failed),
         };
         // A closed standard error does not end the watch.
-        let _ = writeln!(io::stderr(), "kvorum: {}: {failure}", program.display());
+        warn(format_args!("{}: {failure}", program.display()));
         Ok(())
     }
 }

@@ -446,6 +446,37 @@ fn a_closed_output_pipe_is_not_an_error() {
 }
 
 #[test]
+fn a_closed_output_does_not_change_the_work_or_the_exit_code() {
+    let mut server = Server::start(&[]);
+    let (address, data) = (server.address().to_owned(), server.data().display().to_string());
+    let code = |line: &str, input: &str| {
+        let (stdin, mut writer) = std::io::pipe().unwrap();
+        std::io::Write::write_all(&mut writer, input.as_bytes()).unwrap();
+        drop(writer);
+        let (_, closed) = std::io::pipe().unwrap();
+        let mut command = kvorum();
+        command.args(line.split(' ')).env("KVORUM_SERVERS", &address).stdin(stdin);
+        command.stderr(closed.try_clone().unwrap()).stdout(closed);
+        Process::spawn(&mut command).output().status.code().unwrap()
+    };
+    assert_eq!(code("set k v", ""), 0);
+    assert_eq!(server.text().ask("GET k"), "VALUE v");
+    for line in ["list k", "export -", "status", &format!("wal dump {data}")] {
+        assert_eq!(code(line, ""), 0, "{line}");
+    }
+    assert_eq!(code("cli", "SET a 1\nSET b 2\n"), 1, "the second line is not sent");
+    assert_eq!(code("cli NO-SUCH-COMMAND", ""), 1);
+    server.terminate();
+    assert_eq!(code("status --timeout-ms 100", ""), 1);
+}
+
+#[test]
+fn the_demo_names_a_directory_that_it_cannot_use() {
+    let output = kvorum().arg("demo").env("TMPDIR", "/proc/none").run();
+    refuses(&output, 1, "cannot create a directory in /proc/none");
+}
+
+#[test]
 fn bench_measures_a_server_in_every_protocol() {
     let server = Server::start(&[]);
     for protocol in ["binary", "text", "resp"] {

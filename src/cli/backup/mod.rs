@@ -4,7 +4,7 @@ pub(super) mod groups;
 pub(super) mod partial;
 
 use std::collections::VecDeque;
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use kvorum_storage::snapshot::Verified;
 
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
-use crate::output::{JsonFlag, Progress};
+use crate::output::{JsonFlag, Progress, note};
 use crate::servers::{ClientError, ClientFlags, pause};
 use crate::snapshot_file::{print_summary, verify_file};
 use crate::status::{RESTORE_ADVICE, has_lost_quorum};
@@ -113,7 +113,7 @@ pub(super) fn run(flags: &BackupFlags) -> Result<(), Error> {
     let mut file = PartialFile::create(&flags.file)?;
     let snapshots = fetch(&flags.client, &mut file, "backup")?;
     file.publish()?;
-    Ok(print_summary(&snapshots, &flags.json)?)
+    print_summary(&snapshots, &flags.json)
 }
 
 /// Downloads and verifies a backup, after checking that the servers belong to one store.
@@ -237,11 +237,9 @@ impl Source {
             attempts += 1;
             match self.fetch(what, |bytes| file.write(bytes)) {
                 Err(BackupError::Replaced { server }) if attempts < ATTEMPTS_MAX => {
-                    // Ignore a closed standard error.
-                    let _ = writeln!(
-                        io::stderr(),
+                    note(format_args!(
                         "{what}: {server}: a newer snapshot replaced this one; restarting"
-                    );
+                    ));
                     file.truncate(start)?;
                     self = reopen()?;
                 }

@@ -8,7 +8,7 @@ mod node;
 mod story;
 mod tour;
 
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::iter::repeat;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
@@ -22,6 +22,7 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::Error;
+use crate::output::Listing;
 use crate::servers::{pairs, pause};
 use node::{Node, TemporaryDirectory, how};
 pub(super) use node::{NodeFlags, run as run_node};
@@ -85,9 +86,12 @@ struct Demo {
 }
 
 pub(super) fn run(flags: &DemoFlags) -> Result<(), Error> {
-    let directory = TemporaryDirectory::new()?;
+    let parent = std::env::temp_dir();
+    let action =
+        format!("create a directory in {}; set TMPDIR to a writable one", parent.display());
+    let directory = TemporaryDirectory::new().map_err(Error::system(action))?;
     let (sender, events) = channel();
-    forward_signals(sender.clone())?;
+    forward_signals(sender.clone()).map_err(Error::system("install the signal handlers"))?;
     let groups = flags.shards.unwrap_or(1);
     let nodes = node::nodes(groups, flags.port, directory.path())?;
     let stories = (0..groups).map(|_| Story::new(usize::from(NODES))).collect();
@@ -182,15 +186,17 @@ impl Demo {
         self.nodes.iter().map(|node| node.client(group)).collect::<Vec<_>>().join(",")
     }
 
-    fn start_node(&mut self, at: usize) -> io::Result<u32> {
+    fn start_node(&mut self, at: usize) -> Result<u32, Error> {
         let members: Vec<String> = self.nodes.iter().map(Node::member).collect();
-        let (pid, id) = (self.nodes[at].start(&members)?, self.nodes[at].id);
+        let id = self.nodes[at].id;
+        let pid =
+            self.nodes[at].start(&members).map_err(Error::system(format!("start node {id}")))?;
         self.stories.iter_mut().for_each(|story| story.started(id, pid));
         Ok(pid)
     }
 
     /// Kills the leader that the tour has asked for, once there is one.
-    fn kill_victim(&mut self) -> io::Result<()> {
+    fn kill_victim(&mut self) -> Result<(), Error> {
         let Some((group, _)) = self.victim else { return Ok(()) };
         let leader = self.story(group).leader();
         let Some(node) = self.nodes.iter().find(|node| Some(node.id) == leader) else {
@@ -204,7 +210,8 @@ impl Demo {
     /// Reports the nodes that have exited and schedules their restart.
     fn reap(&mut self) -> Result<(), Error> {
         for at in 0..self.nodes.len() {
-            let Some(status) = self.nodes[at].take_exit()? else { continue };
+            let exit = self.nodes[at].take_exit().map_err(Error::system("wait for a node"))?;
+            let Some(status) = exit else { continue };
             let (now, id) = (self.start.elapsed(), self.nodes[at].id);
             if !self.story(1).has_answered(id) {
                 return Err(Error::Demo { id, last_line: self.nodes[at].last_line() });
@@ -232,29 +239,29 @@ impl Demo {
         Ok(())
     }
 
-    fn print_about(&mut self, group: u16, line: &str) -> io::Result<()> {
+    fn print_about(&mut self, group: u16, line: &str) -> Result<(), Error> {
         match self.stories.len() {
             1 => self.print_event(line),
             _ => self.print_event(&format!("group {group}: {line}")),
         }
     }
 
-    fn print_event(&mut self, line: &str) -> io::Result<()> {
+    fn print_event(&mut self, line: &str) -> Result<(), Error> {
         let line = format!("[{:8.3} s] {line}\n", self.start.elapsed().as_secs_f64());
         if let Some(pending) = &mut self.pending {
             pending.push_str(&line);
             return Ok(());
         }
-        let mut out = io::stdout().lock();
+        let mut out = Listing::new();
         out.write_all(line.as_bytes())?;
         out.flush()
     }
 
     /// Prints the nodes and example commands, once. The examples use the leader, because a follower
     /// does not forward the writes of the text protocol.
-    fn introduce(&mut self) -> io::Result<()> {
+    fn introduce(&mut self) -> Result<(), Error> {
         let Some(pending) = self.pending.take() else { return Ok(()) };
-        let mut out = io::stdout().lock();
+        let mut out = Listing::new();
         writeln!(out, "Started three nodes on this machine. Their data is deleted on exit.\n")?;
         for node in &self.nodes {
             writeln!(
@@ -296,8 +303,8 @@ write is lost. Press Ctrl-C to stop the demo.\n\n{pending}"
     }
 
     /// Prints the nodes of a sharded store and example commands.
-    fn introduce_store(&self) -> io::Result<()> {
-        let mut out = io::stdout().lock();
+    fn introduce_store(&self) -> Result<(), Error> {
+        let mut out = Listing::new();
         writeln!(out, "\nThe store keeps running. Its data is deleted on exit.\n")?;
         for (group, node) in self.groups().flat_map(|group| repeat(group).zip(&self.nodes)) {
             let pid = node.pid().map_or("-".to_owned(), |pid| pid.to_string());

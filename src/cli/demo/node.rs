@@ -49,7 +49,8 @@ pub(crate) struct NodeFlags {
 
 /// Runs a node that ends when the demo does, however that ends.
 pub(crate) fn run(flags: &NodeFlags) -> Result<(), Error> {
-    set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
+    let tied = set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from);
+    tied.map_err(Error::system("tie the node to the demo"))?;
     // The parent may have exited before the death signal was set.
     if getppid().map(Pid::as_raw_pid) != Some(flags.parent) {
         return Ok(());
@@ -77,8 +78,9 @@ pub(super) fn nodes(groups: u16, port: Option<u16>, directory: &Path) -> Result<
         first = first.or_else(|_| check_ports(groups, rand::random_range(32_768..PORT_MAX)));
     }
     let (first, secret) = (first?, directory.join(SECRET_NAME));
-    let mut secret = File::options().write(true).create_new(true).mode(0o600).open(secret)?;
-    secret.write_all(new_secret().as_bytes())?;
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&secret);
+    let written = file.and_then(|mut file| file.write_all(new_secret().as_bytes()));
+    written.map_err(Error::system(format!("write {}", secret.display())))?;
     let node = |id| Node {
         id,
         groups,

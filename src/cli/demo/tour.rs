@@ -169,6 +169,13 @@ impl Tour {
     /// Runs `kvorum shard` as an operator would, and prints the command and its output.
     fn shard(&self, arguments: &[&str]) -> Result<(), Error> {
         self.announce(&format!("$ kvorum shard {}", arguments.join(" ")));
+        match self.run_shard(arguments).map_err(Error::system("run `kvorum shard`"))?.success() {
+            true => Ok(()),
+            false => Err(Error::Shard(format!("`kvorum shard {}` has failed", arguments[0]))),
+        }
+    }
+
+    fn run_shard(&self, arguments: &[&str]) -> io::Result<std::process::ExitStatus> {
         let timeout_ms = TIMEOUT.as_millis().to_string();
         let mut command = own_program()?;
         command.args(["--servers", &self.groups[0], "--timeout-ms", &timeout_ms, "shard"]);
@@ -177,10 +184,7 @@ impl Tour {
         // The command holds the write end of the pipe.
         drop(command);
         BufReader::new(output).lines().map_while(Result::ok).for_each(|line| self.announce(&line));
-        match child.wait()?.success() {
-            true => Ok(()),
-            false => Err(Error::Shard(format!("`kvorum shard {}` has failed", arguments[0]))),
-        }
+        child.wait()
     }
 
     fn announce(&self, line: &str) {

@@ -2,7 +2,6 @@
 //! request in the placement. The controller does the work, and the command follows it.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use serde_json::json;
 use super::connection::Connection;
 use super::{PlanFlags, list};
 use crate::Error;
-use crate::output::{counted, warn};
+use crate::output::{counted, note, warn};
 use crate::servers::pause_until;
 use crate::shard::{can_ask, confirm, printable};
 
@@ -103,7 +102,7 @@ fn print_plan(
     placement: &Placement,
     survey: &Survey,
     forecast: &Forecast,
-) -> io::Result<()> {
+) -> Result<(), Error> {
     let changes = list::changes(placement, survey, forecast);
     let (moves, changes_json) = list::table(&changes);
     let (machines, machines_json) = list::machines(&forecast.placement, &forecast.survey);
@@ -130,11 +129,11 @@ fn follow(flags: &PlanFlags, connection: &mut Connection, request: &Request) -> 
             Ok((placement, survey)) => {
                 let forecast = Forecast::new(&placement, &survey);
                 if let Some(result) = result(request, &placement, &survey, &forecast)? {
-                    return Ok(flags.common.json.print(&result, &json!({ "result": result }))?);
+                    return flags.common.json.print(&result, &json!({ "result": result }));
                 }
                 let count = list::changes(&placement, &survey, &forecast).len() as u64;
                 if std::mem::replace(&mut left, count) != count && count > 0 {
-                    writeln!(io::stderr(), "{} remaining", counted(count, "group", "groups"))?;
+                    note(format_args!("{} remaining", counted(count, "group", "groups")));
                 }
                 list::findings(&placement, &survey)
             }

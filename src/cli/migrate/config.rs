@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use crate::Error;
-use crate::output::warn;
+use crate::output::{Stdout, warn};
 
 /// Convert a redis.conf to kvorum's settings and ACL commands
 ///
@@ -33,14 +33,15 @@ pub(crate) fn run(flags: &ConvertFlags) -> Result<(), Error> {
             "the ACL commands replace the passwords and permissions of users with the same names; \
              compare them with `kvorum user list` first",
         );
-        io::stderr().write_all(conversion.acl_report().as_bytes())?;
-        return Ok(io::stdout().write_all(commands.as_bytes())?);
+        _ = io::stderr().write_all(conversion.acl_report().as_bytes());
+        return Stdout.write_all(commands.as_bytes());
     }
-    io::stdout().write_all(conversion.toml().as_bytes())?;
+    Stdout.write_all(conversion.toml().as_bytes())?;
     let mut report = conversion.report();
     if !commands.is_empty() {
         report += "\nRun these ACL commands once after the first start; --acl prints only them:\n";
         report += &commands;
     }
-    Ok(io::stderr().write_all(report.as_bytes())?)
+    _ = io::stderr().write_all(report.as_bytes());
+    Ok(())
 }

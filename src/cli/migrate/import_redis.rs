@@ -1,7 +1,6 @@
 //! Imports RDB and AOF files, and prints the progress and the result.
 
 use std::cell::{Cell, RefCell};
-use std::io::{self, Write as _};
 use std::path::Path;
 use std::rc::Rc;
 
@@ -13,7 +12,7 @@ use kvorum_migrate::target::{Counts, Mode, Target, TargetError};
 
 use super::ImportFlags;
 use crate::Error;
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::ClientError;
 
 /// Reports how much of the input a pass has read, so that it also advances within a large key.
@@ -107,7 +106,7 @@ pub(super) fn import(
     let counts = target.as_ref().map(Target::counts).unwrap_or_default();
     summary.keys = summary.keys.saturating_sub(counts.kept_keys);
     summary.libraries = summary.libraries.saturating_sub(counts.kept_libraries);
-    Ok(writeln!(io::stdout(), "{}{}", describe(summary, flags.dry_run), kept(counts))?)
+    writeln!(Stdout, "{}{}", describe(summary, flags.dry_run), kept(counts))
 }
 
 /// Returns the end of a result, such as `; kept 2 existing keys`.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
-use std::io::{self, BufRead, ErrorKind, Read as _, Write};
+use std::io::{self, BufRead, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use kvorum_client::{
@@ -19,7 +19,7 @@ use super::ImportFlags;
 use super::collections::{Held, Open};
 use super::import_redis::kept;
 use crate::Error;
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::ClientError;
 use kvorum_formats::json::DeferredMetadata;
 use kvorum_formats::json::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
@@ -123,7 +123,7 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     }
     let verb = if is_dry_run { "would import" } else { "imported" };
     let kept = kept(Counts { kept_keys: import.kept, ..Counts::default() });
-    writeln!(io::stdout(), "{verb} {} pairs{kept}", import.stored - import.expired)?;
+    writeln!(Stdout, "{verb} {} pairs{kept}", import.stored - import.expired)?;
     Ok(())
 }
 

@@ -4,7 +4,6 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::io::{self, BufWriter, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -30,7 +29,7 @@ use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 use super::import_redis::kept;
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use crate::Error;
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, Stdout, counted, warn};
 use crate::restore::{History, PointFlags, RestoreError, Spill, map_of};
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
@@ -136,7 +135,7 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     if let count @ 1.. = libraries - counts.kept_libraries {
         line = format!("{line}, {}", counted(count, "function library", "function libraries"));
     }
-    Ok(writeln!(io::stdout(), "{line}{}", kept(counts))?)
+    writeln!(Stdout, "{line}{}", kept(counts))
 }
 
 pub(super) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
@@ -301,17 +300,17 @@ fn plan(
     let groups = target.groups().clone();
     let mut lookups: Vec<_> = groups.clients().iter().map(|_| Lookups::default()).collect();
     let (mut counts, mut libraries) = (Counts::default(), Vec::new());
-    let (mut out, mut kept_names) = (BufWriter::new(io::stdout()), Vec::new());
+    let mut kept_names = Vec::new();
     // Returns whether the key or the library is kept.
     let mut list = |what: std::fmt::Arguments<'_>, exists: bool| {
         let is_kept = exists && !flags.overwrite;
         if flags.dry_run && !is_kept {
-            writeln!(out, "{what}: {}", if exists { "overwrite" } else { "add" })?;
+            writeln!(Stdout, "{what}: {}", if exists { "overwrite" } else { "add" })?;
         }
         if is_kept && kept_names.len() < KEPT_NAMES_MAX {
             kept_names.push(what.to_string());
         }
-        io::Result::Ok(is_kept)
+        Ok::<_, Error>(is_kept)
     };
     let mut look_up = |group: usize, lookups: &mut Lookups| {
         if lookups.keys.is_empty() {
@@ -376,7 +375,6 @@ fn plan(
         let exists = found != client::Value::Array(Vec::new());
         counts.kept_libraries += u64::from(list(format_args!("library {name:?}"), exists)?);
     }
-    out.flush()?;
     if !kept_names.is_empty() {
         let more = if counts.kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
         warn(format_args!(

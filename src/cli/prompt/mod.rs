@@ -25,6 +25,7 @@ use kvorum_protocol::{Command, Limits, Op, Request, Response};
 use rustyline::error::ReadlineError;
 use serde_json::json;
 
+use crate::output::{Stdout, note};
 use crate::servers::{ClientError, ClientFlags};
 use crate::{Error, output};
 use editor::{Entered, LineEditor};
@@ -95,12 +96,13 @@ enum Output {
 impl Prompt {
     fn run_arguments(&mut self, arguments: &[OsString]) -> Result<(), Error> {
         let words: Vec<&[u8]> = arguments.iter().map(|word| word.as_bytes()).collect();
-        let mut out = io::stdout().lock();
         match self.execute_words(&words) {
-            Output::Reply(reply) if out.is_terminal() => out.write_all(&escape_controls(reply))?,
-            Output::Reply(reply) => out.write_all(&reply)?,
-            Output::Text(text) => out.write_all(text.as_bytes())?,
-            Output::Help => out.write_all(words::help().as_bytes())?,
+            Output::Reply(reply) if io::stdout().is_terminal() => {
+                Stdout.write_all(&escape_controls(reply))?
+            }
+            Output::Reply(reply) => Stdout.write_all(&reply)?,
+            Output::Text(text) => Stdout.write_all(text.as_bytes())?,
+            Output::Help => Stdout.write_all(words::help().as_bytes())?,
             Output::Quit => {}
         }
         if self.failed == 0 { Ok(()) } else { Err(Error::Exited(1)) }
@@ -135,7 +137,7 @@ impl Prompt {
                         println!("{}", style.reply(reply.trim_end_matches('\n')));
                     }
                 }
-                io::stdout().flush()?;
+                io::stdout().flush().map_err(Error::Terminal)?;
             }
         }
     }
@@ -161,17 +163,18 @@ impl Prompt {
                 Ok(None) => (self.reject("the last line has no newline, so it was not sent"), true),
                 Err(error) => (self.reject(&error.to_string()), true),
             };
-            match output {
-                Output::Reply(reply) => out.write_all(&reply)?,
-                Output::Text(text) => out.write_all(text.as_bytes())?,
+            let printed = match output {
+                Output::Reply(reply) => reply,
+                Output::Text(text) => text.into_bytes(),
                 Output::Help => {
                     let mut help = Vec::new();
                     text::encode_help(&mut help);
-                    out.write_all(&help)?;
+                    help
                 }
                 Output::Quit => break,
-            }
-            out.flush()?;
+            };
+            // The input may be endless, and may have writes, so a closed pipe is a failure.
+            out.write_all(&printed).and_then(|()| out.flush()).map_err(Error::Output)?;
             if is_last {
                 break;
             }
@@ -316,8 +319,7 @@ impl Prompt {
     }
 
     fn notify(&self, notice: &str) {
-        // Ignore a closed standard error.
-        let _ = writeln!(io::stderr(), "{}", self.style.dim(notice));
+        note(format_args!("{}", self.style.dim(notice)));
     }
 
     fn reject(&mut self, reason: &str) -> Output {

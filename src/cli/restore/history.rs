@@ -12,7 +12,7 @@ use kvorum_storage::archive::{ArchiveError, Catalog, Point, Rebuilt, Rfc3339};
 use super::{Spill, load_threads};
 use crate::Error;
 use crate::output::Progress;
-use crate::wal::{open_catalog, warn};
+use crate::wal::{open_catalog, warn_of_ignored};
 
 /// The state at a point in a cluster's history. Its member list is a placeholder.
 pub(crate) struct Archived {
@@ -51,7 +51,7 @@ impl Archived {
         let Rebuilt { remains, avoided } =
             range.rebuild(point, members, secret, load_threads(), spill.start()?, &mut report)?;
         progress.end();
-        warn(&avoided)?;
+        warn_of_ignored(&avoided);
         Ok(Archived { cluster: range.cluster, remains, highest: catalog.highest() })
     }
 }

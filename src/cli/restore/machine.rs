@@ -3,7 +3,6 @@
 //! All machines derive the same member lists from their settings. When they start, they register
 //! these members in a new placement, and the controller joins the groups.
 
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use kvorum_core::SalvagedState;
@@ -22,7 +21,7 @@ use super::{
 use crate::Error;
 use crate::machine::VOTERS_DEFAULT;
 use crate::machine::directory::{self, OWN_DIRECTORY, is_subdirectory};
-use crate::output::warn;
+use crate::output::{Stdout, warn};
 use crate::snapshot_file::FileOfDisk;
 
 /// The copies of the groups in backups and stopped machines, or else their history.
@@ -114,17 +113,22 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
     directory::end_restore(&*own.disk(), machine.id.0.into(), count)?;
     targets.into_iter().chain([own]).for_each(Target::keep);
 
-    let mut out = io::stdout().lock();
-    writeln!(out, "{}", lines.join("\n"))?;
+    writeln!(Stdout, "{}", lines.join("\n"))?;
     if !others.is_empty() {
-        writeln!(out, "the groups join after the start, and need no `kvorum shard add`")?;
+        writeln!(Stdout, "the groups join after the start, and need no `kvorum shard add`")?;
     } else if count > 1 {
-        writeln!(out, "the keys will be divided among {count} groups, for Redis Cluster clients")?;
+        writeln!(
+            Stdout,
+            "the keys will be divided among {count} groups, for Redis Cluster clients"
+        )?;
     }
     if machine.members.members().len() > 1 {
-        writeln!(out, "first restore all machines from the same sources, each with its own --id")?;
+        writeln!(
+            Stdout,
+            "first restore all machines from the same sources, each with its own --id"
+        )?;
     }
-    print_start(flags, machine, &mut out)?;
+    print_start(flags, machine)?;
     Ok(())
 }
 

@@ -8,7 +8,7 @@ mod stopped;
 mod target;
 
 use std::fmt;
-use std::io::{self, Write};
+use std::io::{self};
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 
 use crate::Error;
 use crate::machine::directory;
-use crate::output::Progress;
+use crate::output::{Progress, Stdout};
 use crate::shard::VERSION_MARGIN_DEFAULT;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::{TIME_HELP, open_catalog, parse_time};
@@ -325,7 +325,7 @@ fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), 
         Archived::read(&open_catalog(&flags.sources)?, point, flags.at.cluster, &node.spill())?;
     let (end, keys) = (archived.remains.head.end, archived.remains.state.store.keys());
     let (version, time) = (end.index, Rfc3339(end.time));
-    writeln!(io::stdout(), "recovered: version={version} time={time} keys={keys}")?;
+    writeln!(Stdout, "recovered: version={version} time={time} keys={keys}")?;
     let origin = Origin::of_archived(&archived, flags.version_margin)?;
     let restored = restore_state(node, &target, &origin, &mut archived.remains)?;
     finish(flags, node, target, &origin, restored)
@@ -446,26 +446,25 @@ fn finish(
         return Err(RestoreError::OtherGroup { found }.into());
     }
     target.keep();
-    let mut out = io::stdout().lock();
     let (data, index) = (node.data.display(), origin.index);
-    writeln!(out, "restored {data}: index={index} cluster={:016x}", cluster.0)?;
-    writeln!(out, "new versions and fencing tokens are higher than {}", origin.end.index)?;
-    print_start(flags, node, &mut out)?;
+    writeln!(Stdout, "restored {data}: index={index} cluster={:016x}", cluster.0)?;
+    writeln!(Stdout, "new versions and fencing tokens are higher than {}", origin.end.index)?;
+    print_start(flags, node)?;
     if node.members.members().len() > 1 {
         let source = match flags.at.point() {
             Some(_) => "to the same point",
             None if flags.sources[0].is_dir() => "from the same directory",
             None => "from the same file",
         };
-        writeln!(out, "restore the other members {source}, each with its own --id")?;
+        writeln!(Stdout, "restore the other members {source}, each with its own --id")?;
         if flags.at.point().is_some() {
-            writeln!(out, "restore all members before you start any of them")?;
+            writeln!(Stdout, "restore all members before you start any of them")?;
         }
     }
-    Ok(map.map_or(Ok(()), |map| print_steps(&map, &mut out))?)
+    Ok(map.map_or(Ok(()), |map| print_steps(&map))?)
 }
 
-fn print_start(flags: &RestoreFlags, node: &NewNode, out: &mut dyn Write) -> io::Result<()> {
+fn print_start(flags: &RestoreFlags, node: &NewNode) -> Result<(), Error> {
     let listed = flags.members.iter().map(|member| format!(" --member {member}"));
     let learners = flags.learners.iter().map(|member| format!(" --learner {member}"));
     // `serve` refuses a member list beside `join`, and reads the members from the snapshot.
@@ -474,9 +473,9 @@ fn print_start(flags: &RestoreFlags, node: &NewNode, out: &mut dyn Write) -> io:
     more.extend(flags.voters.map(|voters| format!(" --voters {voters}")));
     let config = flags.config.as_ref().map(|file| format!(" --config {}", file.display()));
     let (config, id, data) = (config.unwrap_or_default(), node.id, node.data.display());
-    writeln!(out, "start it: kvorum serve{config} --id {id} --data {data}{more}")?;
+    writeln!(Stdout, "start it: kvorum serve{config} --id {id} --data {data}{more}")?;
     if flags.config.is_none() {
-        writeln!(out, "  (add the node's other settings, such as TLS and further ports)")?;
+        writeln!(Stdout, "  (add the node's other settings, such as TLS and further ports)")?;
     }
     Ok(())
 }
@@ -610,18 +609,18 @@ fn select(
 }
 
 /// Prints the slots of a restored group, and how to complete the store.
-fn print_steps(map: &Map, out: &mut dyn Write) -> io::Result<()> {
+fn print_steps(map: &Map) -> Result<(), Error> {
     let others = list(map.groups.iter().map(|group| group.number).filter(|it| *it != map.own));
     if others.is_empty() {
         return Ok(());
     }
-    writeln!(out, "group={} slots={}", map.own, map.slots_of(map.own))?;
-    writeln!(out, "restore and start the other groups: {others}")?;
+    writeln!(Stdout, "group={} slots={}", map.own, map.slots_of(map.own))?;
+    writeln!(Stdout, "restore and start the other groups: {others}")?;
     if map.own == ROOT {
-        writeln!(out, "a group that still runs needs no restore: add it with --force")?;
+        writeln!(Stdout, "a group that still runs needs no restore: add it with --force")?;
     }
     let which = if map.own == ROOT { "each of them" } else { "this group" };
-    writeln!(out, "then add {which}: kvorum shard add ADDRESS --servers ADDRESS_OF_GROUP_1")
+    writeln!(Stdout, "then add {which}: kvorum shard add ADDRESS --servers ADDRESS_OF_GROUP_1")
 }
 
 fn list(groups: impl Iterator<Item = u32>) -> String {

@@ -10,6 +10,7 @@ use std::{io, process};
 use kvorum_state::store::tier::Tiering;
 use kvorum_values::{Damage, Host, SegmentFile, Sizes, ValueFiles, Volume};
 
+use crate::Error;
 use crate::output::warn;
 
 /// The memory limit of a state, and the place of the values that exceed it.
@@ -21,12 +22,12 @@ pub(crate) struct Spill {
 
 impl Spill {
     /// Starts the value files of one state, if there is a limit.
-    pub(super) fn start(&self) -> io::Result<Option<Tiering>> {
+    pub(super) fn start(&self) -> Result<Option<Tiering>, Error> {
         let Some(resident_max) = self.resident_max else { return Ok(None) };
         kvorum_server::allocator::save_memory();
         let files =
             ValueFiles::new(Box::new(self.clone()), Arc::new(self.clone()), Sizes::default());
-        files.start()?;
+        files.start().map_err(Error::system("start the threads of the value files"))?;
         Ok(Some(Tiering { files: Arc::new(files), resident_max, spills_everything: false }))
     }
 }

@@ -1,7 +1,6 @@
 //! Restores from a stopped node's directory, for when no other node is left or a single node's log
 //! is damaged. The directory is only read.
 
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use kvorum_core::{Recovery, ReplayError, SalvagedState, SessionBounds};
@@ -15,6 +14,7 @@ use kvorum_storage::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
 use super::{NewNode, RestoreError, load_threads};
 use crate::Error;
 use crate::output::Progress;
+use crate::output::Stdout;
 
 /// The state salvaged from a stopped node.
 pub(super) struct Stopped {
@@ -95,12 +95,12 @@ impl Stopped {
     }
 
     /// Prints what was recovered and what is missing.
-    pub(super) fn print(&self) -> io::Result<()> {
-        let (mut out, path) = (io::stdout().lock(), self.directory.display());
+    pub(super) fn print(&self) -> Result<(), Error> {
+        let path = self.directory.display();
         let SalvagedState { head, state, .. } = &self.remains;
         let (index, term, keys) = (head.end.index, head.end.term, state.store.keys());
-        writeln!(out, "{path}: index={index} term={term} keys={keys}")?;
-        self.notes.iter().try_for_each(|note| writeln!(out, "{path}: {note}"))
+        writeln!(Stdout, "{path}: index={index} term={term} keys={keys}")?;
+        self.notes.iter().try_for_each(|note| writeln!(Stdout, "{path}: {note}"))
     }
 }
 

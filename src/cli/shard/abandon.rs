@@ -5,7 +5,6 @@
 //! and running the command again continues it.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -148,7 +147,7 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     let numbers: Vec<String> = lost.iter().map(u32::to_string).collect();
     let text = format!("abandoned group {}", numbers.join(", "));
     let keys = totals.map_or(0, |totals| totals.keys);
-    Ok(flags.common.json.print(text, &json!({ "abandoned": lost, "refilled_keys": keys }))?)
+    flags.common.json.print(text, &json!({ "abandoned": lost, "refilled_keys": keys }))
 }
 
 /// Returns the memory that a group has left, beside the remaining groups on each of its machines.
@@ -181,7 +180,7 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
         let (mut running, mut has_leader) = (Vec::new(), false);
         for member in members {
             let Ok(report) = store.root.report_of(&member.client) else {
-                warn_if_listening(number, &member.client)?;
+                warn_if_listening(number, &member.client);
                 continue;
             };
             let is_it = store.root.check_identity(&report.status, map.store, number).is_ok();
@@ -208,16 +207,14 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
 }
 
 /// Warns of a node that may be frozen, and would serve its slots for a moment when it resumes.
-fn warn_if_listening(group: u32, address: &str) -> io::Result<()> {
+fn warn_if_listening(group: u32, address: &str) {
     let mut sockets = address.to_socket_addrs().into_iter().flatten();
     if sockets.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_MAX).is_ok()) {
-        writeln!(
-            io::stderr(),
-            "kvorum: warning: {address} accepts connections, but sends no status; if it is a node \
+        warn(format_args!(
+            "warning: {address} accepts connections, but sends no status; if it is a node \
              of group {group}, stop it first"
-        )?;
+        ));
     }
-    Ok(())
 }
 
 fn print_plan(
@@ -225,7 +222,7 @@ fn print_plan(
     outcome: &Reconciliation,
     target: u32,
     backup: Option<(&Backup, Totals)>,
-) -> io::Result<()> {
+) -> Result<(), Error> {
     let lost = union(&outcome.lost);
     let covered = backup.map(|(backup, _)| backup.slots()).unwrap_or_default();
     let keys = backup.map_or(0, |(_, totals)| totals.keys);

@@ -3,7 +3,6 @@
 //! All groups are checked before the first one is added. An interruption after `Reserve` only
 //! skips a group number. After `Join`, the group announces itself to the root.
 
-use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Cause, Failure, Login, Options};
@@ -17,6 +16,7 @@ use super::store::{self, Remote, addresses, decode};
 use super::{Flags, secret};
 use crate::Error;
 use crate::address::{UrlSettings, parse_servers};
+use crate::output::warn;
 use crate::servers::{ClientError, ClientFlags, invalid, pause};
 
 /// The time that the members of a new cluster get to publish their cluster ports.
@@ -50,13 +50,13 @@ pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), E
         )));
     }
     if status.map.is_none() {
-        warn_of_missing_ports(root.name(), &status.group)?;
+        warn_of_missing_ports(root.name(), &status.group);
     }
     for own in candidates.iter().filter_map(|candidate| candidate.status.map.as_ref()) {
         rejoin::prepare_root(&root, own)?;
     }
     for candidate in &candidates {
-        warn_of_missing_ports(candidate.remote.name(), &candidate.status.group)?;
+        warn_of_missing_ports(candidate.remote.name(), &candidate.status.group);
         let (number, map) = match &candidate.status.map {
             None => candidate.join(&flags.client, &root, &status.group)?,
             Some(own) => {
@@ -117,13 +117,12 @@ fn has_cluster_port(group: &Group) -> bool {
     group.members.iter().any(|member| member.cluster.is_some())
 }
 
-fn warn_of_missing_ports(name: &str, group: &Group) -> io::Result<()> {
-    let Some(ids) = without_cluster_port(group) else { return Ok(()) };
-    writeln!(
-        io::stderr(),
-        "kvorum: warning: {name}: node {ids} has no cluster port, so Redis Cluster clients cannot \
+fn warn_of_missing_ports(name: &str, group: &Group) {
+    let Some(ids) = without_cluster_port(group) else { return };
+    warn(format_args!(
+        "warning: {name}: node {ids} has no cluster port, so Redis Cluster clients cannot \
          use it; set --cluster-listen"
-    )
+    ));
 }
 
 /// Waits until the root has the addresses of a group, and the group has the root's users. Returns

@@ -1,6 +1,5 @@
 //! Waits for moves to end, and `kvorum shard cancel`.
 
-use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::shards::{Move, MoveState, Step};
@@ -10,6 +9,7 @@ use super::Flags;
 use super::format::scheduled_move;
 use super::store::Store;
 use crate::Error;
+use crate::output::note;
 use crate::servers::{ask_all, pause_until};
 
 /// The interval between two progress reports.
@@ -24,13 +24,13 @@ pub(super) fn cancel(flags: &Flags) -> Result<(), Error> {
     let schedule = &store.status.schedule;
     let open: Vec<Move> = schedule.moves.iter().filter(|it| it.is_open()).cloned().collect();
     if open.is_empty() {
-        return Ok(flags.json.print("no move is in progress", &json!({ "cancelled": 0 }))?);
+        return flags.json.print("no move is in progress", &json!({ "cancelled": 0 }));
     }
     store.step(Step::Cancel(schedule.last_move))?;
     let count = open.len();
     let cancelled = follow(flags, &mut store, open)?.len();
     let text = format!("cancelled {cancelled} of {count} moves");
-    Ok(flags.json.print(text, &json!({ "cancelled": cancelled }))?)
+    flags.json.print(text, &json!({ "cancelled": cancelled }))
 }
 
 /// Prints the outcome of each move when it ends, and the progress on standard error. Returns the
@@ -101,7 +101,6 @@ fn report(store: &Store<'_>, open: &[Move]) -> Result<(), Error> {
         Ok(source) => scheduled_move(order, Some(source)).0,
         Err(error) => format!("{}; waiting: {error}", scheduled_move(order, None).0),
     }));
-    // Ignore a closed standard error.
-    lines.iter().for_each(|line| _ = writeln!(io::stderr(), "{line}"));
+    lines.iter().for_each(|line| note(line));
     Ok(())
 }

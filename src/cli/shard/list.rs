@@ -1,7 +1,5 @@
 //! `kvorum shard list`. It also works while the root or other groups are down.
 
-use std::io::{self, Write as _};
-
 use kvorum_protocol::shards::{Group, MoveState, ROOT, Status};
 use serde_json::{Value as Json, json};
 
@@ -10,6 +8,7 @@ use super::format::{self, Share};
 use super::moves::check_owners;
 use super::store::{Remote, addresses, query};
 use crate::Error;
+use crate::output::warn;
 use crate::servers::ask_all;
 
 pub(super) fn run(flags: &Flags) -> Result<(), Error> {
@@ -18,7 +17,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     let Some(mut map) = report.status.map.clone() else {
         seed.check_current(&report)?;
         let text = "the cluster is not sharded; `kvorum shard add` adds a second group";
-        return Ok(flags.json.print(text, &json!({ "store": null, "groups": [], "moves": [] }))?);
+        return flags.json.print(text, &json!({ "store": null, "groups": [], "moves": [] }));
     };
     let numbers = map.groups.iter().map(|group| group.number).collect();
     let replies = ask_all(numbers, |number| {
@@ -63,7 +62,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     flags.json.print(text.trim_end(), &json)?;
     let mut result = Ok(());
     for error in replies.iter().filter_map(|(_, reply)| reply.as_ref().err()) {
-        writeln!(io::stderr(), "kvorum: {error}")?;
+        warn(error);
         result = Err(Error::Exited(1));
     }
     // The map of an abandoned group has not followed the repair.

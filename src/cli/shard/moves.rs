@@ -60,7 +60,7 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
         print_plan(flags, &store, goal, &layout, &reports)?;
         check(&store, &layout, &reports, flags.force)?;
     } else if planned.is_empty() {
-        writeln!(io::stderr(), "kvorum: these moves are already in progress")?;
+        warn("these moves are already in progress");
     } else {
         return Err(Error::Refused(
             "another plan is in progress; wait for it (`kvorum shard list`), or run `kvorum shard \
@@ -76,7 +76,7 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
     }
     for group in stalled {
         store.extra_step(0, ExtraStep::Stall(group))?;
-        writeln!(io::stderr(), "kvorum: cancelled the moves of group {group}, which is down")?;
+        warn(&format!("cancelled the moves of group {group}, which is down"));
     }
     if !planned.is_empty() {
         moves = submit(&store, planned)?;
@@ -285,7 +285,7 @@ fn print_plan(
     goal: Goal<'_>,
     layout: &Layout,
     reports: &Reports,
-) -> io::Result<()> {
+) -> Result<(), Error> {
     let mut rows = vec![["from", "to", "slots", "keys", "bytes", "ranges"].map(str::to_owned)];
     let mut moves = Vec::new();
     for Move { source, target, slots, .. } in layout.moves() {

@@ -4,7 +4,6 @@
 //! A restored group serves no slot until its map has the addresses of all groups. So the slots are
 //! reconciled just before the last group learns the root's address.
 
-use std::io::{self, Write as _};
 use std::iter::successors;
 
 use kvorum_core::shards::{ExtraStep, absent_groups, is_complete};
@@ -16,6 +15,7 @@ use super::repair::{Survey, describe, union};
 use super::store::{Remote, Report, addresses};
 use super::{VERSION_MARGIN_DEFAULT, secret};
 use crate::Error;
+use crate::output::warn;
 use crate::servers::ClientFlags;
 
 /// The most restores between two ids of one store.
@@ -228,10 +228,7 @@ fn reconcile(
     }
     if !lost.is_empty() {
         let slots = describe(&lost);
-        writeln!(
-            io::stderr(),
-            "kvorum: warning: no group has the keys of {slots}; they are empty"
-        )?;
+        warn(format_args!("warning: no group has the keys of {slots}; they are empty"));
     }
     let orphans = union(&outcome.lost.extract_if(.., |it, _| map.group(*it).is_none()).collect());
     let of_root = outcome.lost.entry(ROOT).or_default();

@@ -1,6 +1,5 @@
 //! `kvorum shard rotate-secret`, and the secret of a group that joins.
 
-use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use kvorum_core::shards::{ExtraStep, Secret, StatusExtension};
@@ -10,6 +9,7 @@ use serde_json::json;
 use super::Flags;
 use super::store::{Remote, Store, decode};
 use crate::Error;
+use crate::output::warn;
 use crate::servers::{ClientError, pause};
 
 /// The time for which a removal waits for its rotation, which a group that is down cannot finish.
@@ -36,19 +36,18 @@ pub(super) fn rotate(flags: &Flags) -> Result<(), Error> {
         )));
     }
     let json = json!({ "secret_version": secret_version });
-    Ok(flags.json.print("all groups have a new secret", &json)?)
+    flags.json.print("all groups have a new secret", &json)
 }
 
 /// Gives the rotation after the removal of a group some time to end that group's access.
 pub(super) fn await_rotation(root: &Remote) -> Result<(), Error> {
     let lacking = wait(root, Instant::now() + ROTATION_WAIT)?.lacking_secret;
     if let Some(group) = lacking.first() {
-        writeln!(
-            io::stderr(),
-            "kvorum: warning: group {group} is down or below cluster version 9, so the secret that \
+        warn(format_args!(
+            "warning: group {group} is down or below cluster version 9, so the secret that \
              the removed group knows is not yet replaced everywhere; `kvorum shard rotate-secret` \
              shows when it is"
-        )?;
+        ));
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 mod conditions;
 pub(super) mod versions;
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Cause, Client, Connection, Failure, Options, Reply};
@@ -15,7 +15,7 @@ use kvorum_protocol::{LogIndex, MembersLine, NodeId, Request};
 use serde_json::{Map, Value};
 
 use crate::Error;
-use crate::output::{GAP, align, number_or_string};
+use crate::output::{GAP, Stdout, align, number_or_string, warn};
 use crate::servers::{ClientError, ClientFlags, ask_all, pairs};
 use crate::shard::{addresses, running_move, status_of, suspension_of};
 
@@ -286,25 +286,22 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
         }
         (false, false) => table(&rows, Some(COLUMNS_MAX)),
     };
-    let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes())?;
+    Stdout.write_all(text.as_bytes())?;
     if !flags.json {
-        out.write_all(moves(&rows, &client).as_bytes())?;
+        Stdout.write_all(moves(&rows, &client).as_bytes())?;
     }
-    out.flush()?;
     for row in &rows {
         match &row.answer {
-            Answer::Silent { reason, .. } => writeln!(io::stderr(), "kvorum: {reason}")?,
-            Answer::Removed => writeln!(
-                io::stderr(),
-                "kvorum: {}: no member has this address any more; remove it from --servers",
+            Answer::Silent { reason, .. } => warn(reason),
+            Answer::Removed => warn(format_args!(
+                "{}: no member has this address any more; remove it from --servers",
                 row.server
-            )?,
+            )),
             Answer::Status(_) => {}
         }
     }
     for problem in problems {
-        writeln!(io::stderr(), "kvorum: {problem}")?;
+        warn(problem);
     }
     let is_silent = |row: &Row| matches!(row.answer, Answer::Silent { .. });
     if rows[..named].iter().any(is_silent) { Err(Error::Unreachable) } else { Ok(()) }

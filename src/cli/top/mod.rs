@@ -14,6 +14,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::Error;
+use crate::output::Stdout;
 use crate::servers::{ClientError, ClientFlags, pause_until};
 use frame::{Size, draw};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
@@ -56,16 +57,12 @@ pub(super) fn run(flags: &TopFlags) -> Result<(), Error> {
         return Err(ClientError::Call(error.clone()).into());
     }
     if flags.json {
-        return Ok(writeln!(io::stdout(), "{}", first.json())?);
+        return writeln!(Stdout, "{}", first.json());
     }
     if flags.once || !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         pause_until(first.at + INTERVAL);
         let second = Sample::take(&client, &servers);
-        let mut out = io::stdout().lock();
-        for line in draw(&first, &second, PLAIN_SIZE) {
-            writeln!(out, "{line}")?;
-        }
-        return Ok(out.flush()?);
+        return writeln!(Stdout, "{}", draw(&first, &second, PLAIN_SIZE).join("\n"));
     }
     let (sender, events) = channel();
     // Catch signals before changing the terminal, so that it is always restored.

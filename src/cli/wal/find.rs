@@ -19,7 +19,7 @@ use kvorum_storage::archive::{Coverage, Point, Rfc3339};
 use kvorum_storage::wal::catalog_names;
 use serde_json::{Value, json};
 
-use super::{TIME_HELP, open_catalog, parse_time, print_fields};
+use super::{TIME_HELP, line_of, open_catalog, parse_time};
 use crate::Error;
 use crate::output::{JsonFlag, warn};
 
@@ -280,7 +280,7 @@ impl Search<'_> {
         if let Some(more @ 1..) = action.keys.len().checked_sub(KEYS_SHOWN_MAX) {
             fields.push(("more_keys", json!(more)));
         }
-        print_fields(&mut self.out, &self.flags.json, fields)
+        writeln!(self.out, "{}", line_of(&self.flags.json, fields))
     }
 }
 
@@ -301,17 +301,17 @@ pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
             printed = search.batch(range.cluster, batch);
             *printed.as_ref().unwrap_or(&ControlFlow::Break(()))
         });
-        _ = printed?;
+        _ = printed.map_err(Error::of_listing)?;
         damage = damage.or(read.err());
     }
     for (cluster, batch) in &catalog.uncommitted {
         // Another source may have the entries, or those that have replaced them.
         let last = Point::Version(batch.header().last_index());
         if !search.coverage.iter().any(|range| range.cluster == *cluster && range.contains(last)) {
-            _ = search.batch(*cluster, batch)?;
+            _ = search.batch(*cluster, batch).map_err(Error::of_listing)?;
         }
     }
-    search.out.flush()?;
+    search.out.flush().map_err(Error::of_listing)?;
     if search.has_uncovered {
         warn(
             "note: to_version=none means that these directories cannot restore the state before \

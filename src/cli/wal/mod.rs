@@ -2,7 +2,7 @@
 
 mod find;
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::Error;
 use crate::machine::directory::{for_members, members};
-use crate::output::{self, JsonFlag, number_or_string};
+use crate::output::{JsonFlag, Listing, Stdout, number_or_string, warn};
 
 /// Describes the input of [`parse_time`].
 pub(super) const TIME_HELP: &str =
@@ -70,36 +70,41 @@ pub(super) fn run(command: &WalCommand) -> Result<(), Error> {
         WalCommand::Ranges { json, sources } => print_ranges(&open_catalog(sources)?, json),
         WalCommand::Dump { brief, json, directory } => {
             if let Some(other) = members(directory).values().nth(1) {
-                output::warn(format_args!(
+                warn(format_args!(
                     "note: this is the log of group 1; for another group, give its directory, such \
                      as {}",
                     other.display()
                 ));
             }
-            print_log(if *brief { outline } else { dump }, directory, json)
+            let (print, mut out): (Print, _) =
+                (if *brief { outline } else { dump }, Listing::new());
+            let printed = print_log(print, directory, json, &mut out.0);
+            // Print the records before the damage ahead of the error.
+            printed.and(out.flush())
         }
         WalCommand::Verify { json, directory } if is_archive(directory) => {
             verify_archive(directory, json)
         }
-        WalCommand::Verify { json, directory } => {
-            for_members(directory, |member| print_log(verify, member, json))
-        }
+        WalCommand::Verify { json, directory } => for_members(directory, |member| {
+            let mut report = Vec::new();
+            let verified = print_log(verify, member, json, &mut report);
+            verified.and(Stdout.write_all(&report))
+        }),
     }
 }
 
+type Print = fn(&Path, &mut dyn Write) -> Result<Summary, WalError>;
+
 fn print_log(
-    print: fn(&Path, &mut dyn Write) -> Result<Summary, WalError>,
+    print: Print,
     directory: &Path,
     json: &JsonFlag,
+    out: &mut dyn Write,
 ) -> Result<(), Error> {
-    let mut out: Box<dyn Write> = Box::new(BufWriter::new(io::stdout().lock()));
-    if json.is_set {
-        out = Box::new(JsonLines { out, line: Vec::new() });
-    }
-    let result = print(directory, &mut out);
-    // Print the records before the damage ahead of the error.
-    out.flush()?;
-    result?;
+    match json.is_set {
+        true => print(directory, &mut JsonLines { out, line: Vec::new() })?,
+        false => print(directory, out)?,
+    };
     Ok(())
 }
 
@@ -107,13 +112,13 @@ fn print_log(
 pub(super) fn open_catalog(sources: &[PathBuf]) -> Result<Catalog, Error> {
     let sources = Vec::from_iter(sources.iter().flat_map(|path| members(path).into_values()));
     let catalog = Catalog::open(&sources)?;
-    warn(&catalog.unreadable)?;
+    warn_of_ignored(&catalog.unreadable);
     Ok(catalog)
 }
 
 /// Prints errors that do not end the command.
-pub(super) fn warn(errors: &[ArchiveError]) -> io::Result<()> {
-    errors.iter().try_for_each(|error| writeln!(io::stderr(), "kvorum: file ignored: {error}"))
+pub(super) fn warn_of_ignored(errors: &[ArchiveError]) {
+    errors.iter().for_each(|error| warn(format_args!("file ignored: {error}")));
 }
 
 fn print_ranges(catalog: &Catalog, json: &JsonFlag) -> Result<(), Error> {
@@ -125,7 +130,7 @@ fn print_ranges(catalog: &Catalog, json: &JsonFlag) -> Result<(), Error> {
             ("first_time", json!(Rfc3339(first.1).to_string())),
             ("last_time", json!(Rfc3339(last.1).to_string())),
         ];
-        print_fields(&mut io::stdout(), json, fields)?;
+        writeln!(Stdout, "{}", line_of(json, fields))?;
     }
     Ok(())
 }
@@ -135,16 +140,12 @@ fn verify_archive(directory: &Path, json: &JsonFlag) -> Result<(), Error> {
     print_ranges(&catalog, json)?;
     let mut errors = catalog.verify();
     let Some(last) = errors.pop() else { return Ok(()) };
-    errors.iter().try_for_each(|error| writeln!(io::stderr(), "kvorum: {error}"))?;
+    errors.iter().for_each(warn);
     Err(last.into())
 }
 
-/// Prints one line: a JSON object, or `name=value` pairs.
-fn print_fields(
-    out: &mut dyn Write,
-    json: &JsonFlag,
-    fields: Vec<(&str, Value)>,
-) -> io::Result<()> {
+/// Formats one line: a JSON object, or `name=value` pairs.
+fn line_of(json: &JsonFlag, fields: Vec<(&str, Value)>) -> String {
     fn word(value: &Value) -> String {
         match value {
             Value::Null => "none".to_owned(),
@@ -154,10 +155,10 @@ fn print_fields(
         }
     }
     if json.is_set {
-        return writeln!(out, "{}", fields.into_iter().collect::<Value>());
+        return fields.into_iter().collect::<Value>().to_string();
     }
     let pairs = fields.iter().map(|(name, value)| format!("{name}={}", word(value)));
-    writeln!(out, "{}", pairs.collect::<Vec<_>>().join(" "))
+    pairs.collect::<Vec<_>>().join(" ")
 }
 
 /// Parses a time as the subcommands of `kvorum wal` print it, or with any UTC offset.
@@ -167,13 +168,13 @@ pub(super) fn parse_time(text: &str) -> Result<LogTimeMs, String> {
 }
 
 /// Converts each line of a dump to JSON.
-struct JsonLines {
-    out: Box<dyn Write>,
+struct JsonLines<'a> {
+    out: &'a mut dyn Write,
     /// The incomplete line.
     line: Vec<u8>,
 }
 
-impl Write for JsonLines {
+impl Write for JsonLines<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.line.extend_from_slice(part);

@@ -27,8 +27,12 @@ fn a_machine_is_added_drained_and_removed() {
     assert_eq!(counts(&machines.settle(), "voters")[3], 1);
     assert!(machines.run(&add).contains("No voter moves"));
 
-    machines.run("machine drain 2");
-    assert_eq!(counts(&machines.settle(), "leaders")[1], 0);
+    // The plan cannot be printed, which must not end the command.
+    let (_, closed) = std::io::pipe().unwrap();
+    assert!(Process::spawn(machines.command("machine drain 2").stdout(closed)).wait().success());
+    let list = machines.settle();
+    assert_eq!(column(&list, "state")[1], "drained");
+    assert_eq!(counts(&list, "leaders")[1], 0);
     machines.run("machine resume 2");
 
     machines.run("machine remove 1");

@@ -1,7 +1,5 @@
 //! `kvorum import` of a running Consul, or of the output of `consul kv export`.
 
-use std::io::{self, Write as _};
-
 use kvorum_client::Login;
 use kvorum_migrate::consul::{self, Origin, Summary};
 use kvorum_migrate::redis::Endpoint;
@@ -11,7 +9,7 @@ use super::failed;
 use super::remote::Remote;
 use crate::Error;
 use crate::migrate::ImportFlags;
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::invalid;
 
 /// The scheme of a URL, and its default port.
@@ -62,7 +60,7 @@ pub(crate) fn import(flags: &ImportFlags, origin: Origin<'_>) -> Result<(), Erro
     if summary.kept_services > 0 {
         line += &format!("; kept {} existing", summary.kept_services);
     }
-    writeln!(io::stdout(), "{line}")?;
+    writeln!(Stdout, "{line}")?;
     flags.check_unsupported(summary.unsupported)
 }
 

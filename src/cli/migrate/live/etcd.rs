@@ -1,7 +1,6 @@
 //! `kvorum import` of a running etcd or of its snapshot file.
 
 use std::fs::File;
-use std::io::{self, Write as _};
 use std::path::Path;
 
 use kvorum_client::Login;
@@ -13,7 +12,7 @@ use super::failed;
 use super::remote::Remote;
 use crate::Error;
 use crate::migrate::ImportFlags;
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::{ClientError, ClientFlags, ask_all, invalid, pairs, pause};
 
 /// The scheme of a URL, and its default port.
@@ -84,7 +83,7 @@ fn import(flags: &ImportFlags, source: &mut dyn Source, target: Endpoints) -> Re
     }
     let verb = flags.verb();
     let (keys, leases) = (counted(keys, "key", "keys"), counted(leases, "lease", "leases"));
-    Ok(writeln!(io::stdout(), "{verb} {keys} ({bytes} bytes) and {leases} at revision {revision}")?)
+    writeln!(Stdout, "{verb} {keys} ({bytes} bytes) and {leases} at revision {revision}")
 }
 
 fn source(flags: &ImportFlags, url: &str) -> Result<Endpoints, Error> {

@@ -1,6 +1,5 @@
 //! `kvorum export --to redis:// --follow`.
 
-use std::io::{self, Write as _};
 use std::time::Instant;
 
 use kvorum_commands::changes::EXPORT_HOLD_MS;
@@ -10,7 +9,7 @@ use super::failed;
 use super::redis::{STATUS_INTERVAL, endpoint, stop_on_signal};
 use crate::Error;
 use crate::migrate::ExportFlags;
-use crate::output::{counted, warn};
+use crate::output::{Stdout, counted, note, warn};
 
 /// The flags of `kvorum export` that make a Redis follow.
 #[derive(Debug, clap::Args)]
@@ -47,7 +46,7 @@ pub(crate) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
         if !printed.is_some_and(is_known) {
             printed = Some((*status, Instant::now()));
             // The export continues if standard error is closed.
-            let _ = writeln!(io::stderr(), "export: {}", describe(status));
+            note(format_args!("export: {}", describe(status)));
         }
     };
     let status =
@@ -59,7 +58,7 @@ pub(crate) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
         let reason = format!("stopped before Redis had all writes of kvorum; to resume, {resume}");
         return Err(Error::Command(reason.into()));
     }
-    writeln!(io::stdout(), "stopped in sync: {} sent", counted(status.keys, "key", "keys"))?;
+    writeln!(Stdout, "stopped in sync: {} sent", counted(status.keys, "key", "keys"))?;
     warn(format_args!("after the switch, run kvorum export --finish; to resume instead, {resume}"));
     Ok(())
 }
@@ -86,5 +85,5 @@ pub(crate) fn finish(flags: &ExportFlags) -> Result<(), Error> {
         );
     }
     let line = was_in_sync.map_or("there is no export to finish", |_| "finished the export");
-    Ok(writeln!(io::stdout(), "{line}")?)
+    writeln!(Stdout, "{line}")
 }

@@ -1,7 +1,5 @@
 //! `kvorum import --from memcached://`.
 
-use std::io::{self, Write as _};
-
 use kvorum_migrate::memcached::{self, Summary};
 use kvorum_migrate::redis::Endpoint;
 
@@ -9,7 +7,7 @@ use super::failed;
 use super::remote::Remote;
 use crate::Error;
 use crate::migrate::ImportFlags;
-use crate::output::{Progress, warn};
+use crate::output::{Progress, Stdout, warn};
 use crate::servers::invalid;
 
 /// The scheme of a URL, and its default port.
@@ -41,6 +39,6 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
             line += &format!("; skipped {count} {kind}");
         }
     }
-    writeln!(io::stdout(), "{line}")?;
+    writeln!(Stdout, "{line}")?;
     flags.check_unsupported(unsupported)
 }

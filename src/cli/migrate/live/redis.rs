@@ -1,6 +1,5 @@
 //! `kvorum import --from redis://` and `kvorum export --to redis://`.
 
-use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,7 +20,7 @@ use super::{failed, verify};
 use crate::Error;
 use crate::migrate::values::{Exported, each_value};
 use crate::migrate::{ExportFlags, ImportFlags};
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, Stdout, counted, note, warn};
 use crate::servers::invalid;
 
 /// The interval of status lines while their numbers change.
@@ -103,7 +102,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         let keys = redis::copy(&source, &client, options, &notify, &mut |it| progress.at(it, None));
         let keys = keys.map_err(failed)?;
         progress.end();
-        Ok(writeln!(io::stdout(), "{}", flags.describe(keys))?)
+        writeln!(Stdout, "{}", flags.describe(keys))
     };
     if flags.dry_run && !flags.replace && !flags.keep_existing && has_keys(&client) == Some(true) {
         warn("kvorum already has keys; --follow needs an empty cluster, or --replace");
@@ -162,10 +161,7 @@ fn switch(source: &Endpoint, client: &Client, stop: &Stop) -> Result<(), Error> 
     // The exit code reports the switch even if the reader has closed the pipe.
     let _ = verify::print(summary).and_then(|()| {
         let pause = pause.as_millis();
-        writeln!(
-            io::stdout(),
-            "switched after a pause of {pause} ms; point the applications to kvorum"
-        )
+        writeln!(Stdout, "switched after a pause of {pause} ms; point the applications to kvorum")
     });
     Ok(())
 }
@@ -174,7 +170,7 @@ fn switch(source: &Endpoint, client: &Client, stop: &Stop) -> Result<(), Error> 
 pub(crate) fn finish(flags: &ImportFlags) -> Result<(), Error> {
     let positions = redis::finish(&flags.client.client()?).map_err(failed)?;
     let line = if positions > 0 { "finished the import" } else { "there is no import to finish" };
-    Ok(writeln!(io::stdout(), "{line}")?)
+    writeln!(Stdout, "{line}")
 }
 
 /// Returns a flag that SIGINT and SIGTERM set. Once it is set, they end the process.
@@ -219,7 +215,7 @@ impl Printer {
             Phase::SafeToSwitch => format!("safe to switch: {numbers}; the source takes no writes"),
         };
         // The import continues if standard error is closed.
-        let _ = writeln!(io::stderr(), "import: {line}");
+        note(format_args!("import: {line}"));
     }
 }
 
@@ -243,7 +239,7 @@ fn stopped(status: &Status) -> Result<(), Error> {
         );
         return Err(Error::Command(reason.into()));
     }
-    writeln!(io::stdout(), "stopped in sync: {}", numbers(status))?;
+    writeln!(Stdout, "stopped in sync: {}", numbers(status))?;
     warn(format_args!(
         "to open kvorum for writes, run kvorum import --finish; to resume instead, run it again \
          without --replace within {minutes} minutes"
@@ -270,5 +266,5 @@ pub(crate) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     keys -= destination.omitted();
     destination.finish().map_err(failed)?.iter().for_each(warn);
     progress.end();
-    Ok(writeln!(io::stdout(), "exported {}", counted(keys, "key", "keys"))?)
+    writeln!(Stdout, "exported {}", counted(keys, "key", "keys"))
 }

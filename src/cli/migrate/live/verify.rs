@@ -1,14 +1,12 @@
 //! `kvorum verify`: compares the data with that of a Redis.
 
-use std::io::{self, Write as _};
-
 use kvorum_migrate::redis::{self, Summary};
 
 use super::failed;
 use super::redis::endpoint;
 use super::remote::RemoteFlags;
 use crate::Error;
-use crate::output::{Progress, counted, warn};
+use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::ClientFlags;
 
 /// Compare all keys with those of a running Redis
@@ -36,21 +34,21 @@ pub(crate) fn run(flags: &VerifyFlags) -> Result<(), Error> {
     let summary = summary.map_err(failed)?;
     progress.end();
     let written = print(summary);
-    if summary.differences > 0 { Err(Error::Exited(1)) } else { Ok(written?) }
+    if summary.differences > 0 { Err(Error::Exited(1)) } else { written }
 }
 
 /// Returns a function that prints the progress and the differences of a comparison.
 pub(super) fn reporter(progress: &mut Progress) -> impl FnMut(&Summary, Option<&str>) {
     |summary, difference| {
         progress.at(summary.keys, None);
-        // The exit code reports the result even if the reader has closed the pipe.
-        let _ = difference.map(|line| writeln!(io::stdout(), "{line}"));
+        // The summary reports an output that fails.
+        let _ = difference.map(|line| writeln!(Stdout, "{line}"));
     }
 }
 
 pub(super) fn print(
     Summary { keys, differences, unsettled, lacks_functions }: Summary,
-) -> io::Result<()> {
+) -> Result<(), Error> {
     if lacks_functions {
         warn("Redis refused FUNCTION LIST, so the functions were not compared");
     }
@@ -63,5 +61,5 @@ pub(super) fn print(
         let keys = counted(unsettled, "key", "keys");
         line += &format!("; {keys} changed too often to be compared");
     }
-    writeln!(io::stdout(), "{line}")
+    writeln!(Stdout, "{line}")
 }
