@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Message};
-use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
+use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Term};
 
 use crate::raft::event::EventReason;
 use crate::raft::local::Local;
@@ -14,7 +14,7 @@ use crate::raft::outbox::Fetch;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::{Condition, Needed, majority, reached_by};
 use crate::raft::receive::Violation;
-use crate::raft::transfer::Transfer;
+use crate::raft::transfer::{StallTimer, Transfer};
 use crate::raft::{Raft, Transition};
 use crate::time::{Instant, Now};
 
@@ -40,8 +40,8 @@ pub struct Leading {
     check_quorum_at: Instant,
     /// The commit index in the last message to all.
     pub sent_commit: LogIndex,
-    /// The last durable record, and when it became the last.
-    pub durable_since: (Lsn, Instant),
+    /// Measures how long the local disk has made no progress.
+    pub stall: StallTimer,
 }
 
 impl Leading {
@@ -62,7 +62,7 @@ impl Leading {
             commit_notice_at: Instant::NEVER,
             check_quorum_at: now.after(election_timeout),
             sent_commit: LogIndex(0),
-            durable_since: (Lsn(0), now),
+            stall: StallTimer::default(),
         }
     }
 

@@ -174,6 +174,37 @@ fn a_transfer_makes_its_target_the_leader() {
 }
 
 #[test]
+fn a_long_command_is_not_taken_for_a_stalled_disk() {
+    for is_proposed_before in [false, true] {
+        let mut cluster = Cluster::elected();
+        let leader = cluster.leader();
+        cluster.stalled = vec![leader];
+        if is_proposed_before {
+            cluster.propose(leader);
+            IDS.repeat(3).into_iter().for_each(|id| cluster.turn(id));
+        }
+        // Keepalives bridge the command. After it, the followers sync before the leader does.
+        cluster.now.monotonic = cluster.now.monotonic.after(Duration::from_secs(2));
+        let now = cluster.now;
+        for from in IDS {
+            let keepalive = cluster.member(from).keepalive().unwrap();
+            for to in IDS.into_iter().filter(|to| *to != from && keepalive.is_for(*to)) {
+                assert!(cluster.member(to).accept(&now, from, &keepalive.message).unwrap());
+                cluster.member(to).step(from, keepalive.message.clone()).unwrap();
+            }
+        }
+        cluster.propose(leader);
+        cluster.member(leader).seal(&now, cluster_version::NEWEST, MemoryLimit::default());
+        IDS.repeat(5).into_iter().for_each(|id| cluster.turn(id));
+        assert_eq!(cluster.leader(), leader);
+
+        // A disk that stays stalled does cause a transfer.
+        cluster.run();
+        assert_ne!(cluster.leader(), leader);
+    }
+}
+
+#[test]
 fn only_a_follower_with_watchers_receives_a_commit_at_once() {
     let mut cluster = Cluster::elected();
     let (leader, followers) = (cluster.leader(), cluster.followers());

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
+use kvorum_protocol::{Lsn, NodeId};
 
 use crate::raft::Raft;
 use crate::raft::event::{EventKind, EventReason};
@@ -14,6 +14,30 @@ use crate::time::{Instant, Now};
 
 /// A leader whose disk makes no progress for this long transfers leadership.
 const STALL_MAX: Duration = Duration::from_secs(1);
+
+/// The most time that counts towards a stall between two ticks. A longer gap is a long command or
+/// a paused process, during which the disk may not have received the records yet.
+const TICK_GAP_MAX: Duration = Duration::from_millis(250);
+
+/// Measures how long records have waited for a disk that makes no progress.
+#[derive(Debug, Default)]
+pub struct StallTimer {
+    /// The last durable record and the time of the last tick, if records were waiting then.
+    last: Option<(Lsn, Instant)>,
+    elapsed: Duration,
+}
+
+impl StallTimer {
+    /// Returns the duration of the stall. `durable` is `None` if no record is waiting.
+    fn tick(&mut self, durable: Option<Lsn>, now: Instant) -> Duration {
+        self.elapsed = match self.last.filter(|(last, _)| Some(*last) == durable) {
+            Some((_, at)) => self.elapsed + now.since(at).min(TICK_GAP_MAX),
+            None => Duration::ZERO,
+        };
+        self.last = durable.map(|durable| (durable, now));
+        self.elapsed
+    }
+}
 
 /// A leadership transfer in progress. No writes are admitted meanwhile.
 #[derive(Clone, Copy, Debug)]
@@ -129,8 +153,7 @@ impl Leading {
     /// Aborts a transfer that has timed out, and starts one if the local disk has stalled. Fails
     /// with the reason why the leader must step down.
     pub(super) fn tick_transfer(&mut self, local: &mut Local) -> Result<(), EventReason> {
-        let (now, durable) = (local.now, local.log.durable_lsn());
-        let is_idle = local.log.staged_bytes() == 0;
+        let now = local.now;
         if let Some(late) = self.transfer.filter(|transfer| now >= transfer.deadline) {
             let aborted = EventKind::TransferAborted(late.to);
             local.events.record(local.election.term(), aborted, EventReason::TransferTimeout);
@@ -139,11 +162,8 @@ impl Leading {
             }
             self.transfer = None;
         }
-        if is_idle || self.durable_since.0 != durable {
-            self.durable_since = (durable, now);
-            return Ok(());
-        }
-        if self.transfer.is_some() || now.since(self.durable_since.1) < STALL_MAX {
+        let waits_after = (local.log.staged_bytes() > 0).then(|| local.log.durable_lsn());
+        if self.stall.tick(waits_after, now) < STALL_MAX || self.transfer.is_some() {
             return Ok(());
         }
         // Another voter is no better if its disk is stuck, too.
@@ -152,7 +172,7 @@ impl Leading {
         let best = better.max_by_key(|member| member.durable).map(|member| member.id);
         if let Some(best) = best {
             // Restart the stall timer to delay the next attempt.
-            self.durable_since = (durable, now);
+            self.stall = StallTimer::default();
             self.begin_transfer(local, best, EventReason::DiskStalled);
         }
         Ok(())
