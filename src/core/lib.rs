@@ -64,7 +64,7 @@ pub use kvorum_state as state;
 pub use machine::Machine;
 pub use node::{Node, NodeStatus, Writers};
 pub use options::{Options, ReadContext, ReadOutcome, WriteOutcome};
-pub use output::{Answer, Output, Reply, ReplyTo, TimedWrite};
+pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
     ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
     Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, Record,

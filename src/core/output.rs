@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::{CommandNumber, SlowCommand};
+use kvorum_commands::{CommandNumber, SlowCommand, Work};
 use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::resp::SharedLongReply;
@@ -37,16 +37,18 @@ pub struct Output {
     pub forwarded: Vec<(u64, LogIndex)>,
     /// The bytes that the replies refer to.
     pub values: Values,
-    /// How long it took to apply some writes; see
-    /// [`Machine::time_writes`](crate::Machine::time_writes).
-    pub timed: Vec<TimedWrite>,
+    /// How long it took to execute some requests; see
+    /// [`Machine::time_writes`](crate::Machine::time_writes) and [`ReplyTo::is_timed`].
+    pub timed: Vec<TimedRequest>,
 }
 
-/// The time that it took to apply one write.
+/// The time that it took to apply a write, or to execute a read that had to wait.
 #[derive(Debug)]
-pub struct TimedWrite {
+pub struct TimedRequest {
     /// Its command.
     pub command: CommandNumber,
+    /// The part of the command that was timed.
+    pub work: Work,
     /// The duration.
     pub took: Duration,
     /// Its reply address, if a client of this node has sent it.
@@ -68,13 +70,15 @@ pub struct ReplyTo {
     /// Whether any node may serve the request, also across a change of leader. The request must not
     /// have a session, and all requests of a connection must agree on this.
     pub forwards: bool,
+    /// Whether the core times a read whose reply comes later. The shell times the other reads.
+    pub is_timed: bool,
 }
 
 impl ReplyTo {
     /// Creates a destination without a latency stamp or forwarding.
     #[must_use]
     pub const fn new(connection: u64, tag: u32) -> ReplyTo {
-        ReplyTo { connection, tag, stamp: 0, forwards: false }
+        ReplyTo { connection, tag, stamp: 0, forwards: false, is_timed: false }
     }
 }
 

@@ -86,10 +86,15 @@ impl Stopwatch {
         self.next = self.next.min(number);
     }
 
+    /// Returns the current time, unless timing is disabled.
+    pub fn now(&self) -> Option<Instant> {
+        self.clock.map(|clock| clock())
+    }
+
     /// Returns the current time if operation `number` is to be timed.
     #[inline]
     pub fn begin(&self, number: u64) -> Option<Instant> {
-        if number < self.next { None } else { self.clock.map(|clock| clock()) }
+        if number < self.next { None } else { self.now() }
     }
 
     /// Finishes a measurement and returns its duration.

@@ -14,6 +14,7 @@ mod keys;
 mod locks;
 mod port;
 mod slices;
+mod slow_log;
 mod state;
 mod tools;
 mod users;

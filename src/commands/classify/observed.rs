@@ -1,6 +1,7 @@
 //! The view of a command for the slow log, `MONITOR` and the audit log. Passwords are always
 //! redacted.
 
+use kvorum_protocol::command::{Command, Op};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::{Args, Arguments};
 
@@ -201,9 +202,21 @@ impl SlowCommand {
         SlowCommand(shortened(args))
     }
 
+    /// Describes a request of etcd or Consul by its name alone. `SLOWLOG` needs no permission for
+    /// their data, so it must not show any.
+    #[must_use]
+    pub fn named<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> SlowCommand {
+        SlowCommand(words.into_iter().map(<[u8]>::to_vec).collect())
+    }
+
     /// Describes a request. A transaction is timed as a whole, and appears as `EXEC`.
     #[must_use]
     pub fn of_request(request: &Request<'_>) -> Option<SlowCommand> {
+        if let Request::Write(Command { op: Op::Call(call), .. }) = request
+            && call.is_etcd()
+        {
+            return Some(SlowCommand::named(call.iter().take(1)));
+        }
         match Spelled::of(request, &mut Args::new()) {
             Spelled::Command(args, _) => Some(SlowCommand::of(args)),
             Spelled::Transaction(_) => Some(SlowCommand(vec![b"EXEC".into()])),

@@ -72,13 +72,13 @@ impl SlowLog {
         self.threshold_us.map(Duration::from_micros)
     }
 
-    /// Records a command if it reached a threshold.
+    /// Records a command if it reached a threshold. `client` returns its sender's address and name.
     pub fn note(
         &mut self,
         took: Duration,
         unix_time_s: u64,
         command: impl FnOnce() -> Option<SlowCommand>,
-        [address, name]: [&str; 2],
+        client: impl FnOnce() -> [String; 2],
     ) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.latency.note(took_us / 1000, unix_time_s);
@@ -88,7 +88,7 @@ impl SlowLog {
         let Some(SlowCommand(arguments)) = command() else { return };
         let id = self.next_id;
         self.next_id += 1;
-        let (address, name) = (address.to_owned(), name.to_owned());
+        let [address, name] = client();
         self.entries.push_front(Slow { id, unix_time_s, took_us, arguments, address, name });
         self.shorten();
     }
@@ -120,7 +120,7 @@ mod tests {
         let mut call = Vec::new();
         Call::encode(0, words.iter().copied(), &mut call);
         let command = || Some(SlowCommand::of(Args::new().load(Call::written(&call))));
-        log.note(Duration::from_micros(took_us), 7, command, ["address", "name"]);
+        log.note(Duration::from_micros(took_us), 7, command, Default::default);
     }
 
     #[test]

@@ -1,15 +1,17 @@
 //! The progress of applying committed entries in slices, and its timing.
 
+use std::cell::RefCell;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use kvorum_commands::{ScriptTrace, SlowLog};
+use kvorum_commands::{ScriptTrace, SlowCommand, SlowLog, Work, command_of};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::{Batch, LogIndex};
+use kvorum_protocol::{Batch, LogIndex, Read, Request};
 use kvorum_state::apply::for_each_entry;
 
 use crate::machine::Machine;
+use crate::output::{ReplyTo, TimedRequest};
 use crate::sampling::Stopwatch;
 use crate::time::Instant;
 
@@ -28,8 +30,10 @@ pub(crate) struct Applying {
     awaits_values: bool,
     /// For [`time_writes`](Machine::time_writes).
     pub(crate) stopwatch: Stopwatch,
-    /// A timed write that takes this long is reported with its arguments.
-    pub(crate) slow_from: Option<Duration>,
+    /// A timed request that takes this long is reported with its arguments.
+    slow_from: Option<Duration>,
+    /// The reads that were timed since the last poll.
+    timed_reads: RefCell<Vec<TimedRequest>>,
 }
 
 impl Applying {
@@ -53,6 +57,34 @@ impl Applying {
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         self.is_paused && !self.awaits_values
+    }
+
+    /// Describes a request that has been timed.
+    pub(crate) fn describe(
+        &self,
+        request: &Request<'_>,
+        sender: Option<ReplyTo>,
+        took: Duration,
+    ) -> TimedRequest {
+        let is_slow = sender.is_some() && self.slow_from.is_some_and(|threshold| took >= threshold);
+        let slow = is_slow.then(|| SlowCommand::of_request(request)).flatten();
+        let work = if let Request::Read(_) = request { Work::Serve } else { Work::Apply };
+        TimedRequest { command: command_of(request), work, took, sender, slow }
+    }
+
+    /// Records the duration of a read.
+    #[inline(never)]
+    pub(crate) fn end_read(&self, read: &Read<'_>, to: ReplyTo, began: Instant) {
+        let took = self.stopwatch.now().expect("it has begun").since(began);
+        self.timed_reads.borrow_mut().push(self.describe(&Request::Read(*read), Some(to), took));
+    }
+
+    /// Moves the timed reads to `timed`.
+    #[inline]
+    pub(crate) fn report_reads(&mut self, timed: &mut Vec<TimedRequest>) {
+        if !self.timed_reads.get_mut().is_empty() {
+            timed.append(self.timed_reads.get_mut());
+        }
     }
 
     /// Allows the next slice.
@@ -102,7 +134,7 @@ impl Machine {
         self.applying.stopwatch.mark(index.0);
     }
 
-    /// Sets the duration from which a timed write is reported with its arguments.
+    /// Sets the duration from which a timed request is reported with its arguments.
     pub fn set_slow_threshold(&mut self, slow_from: Option<Duration>) {
         self.applying.slow_from = slow_from;
     }

@@ -7,29 +7,23 @@
 
 use std::ops::ControlFlow;
 
-use kvorum_commands::{SlowCommand, command_of};
 use kvorum_crash as crash;
 use kvorum_crash::{Suspect, inject_bug};
-use kvorum_protocol::{Op, Request};
+use kvorum_protocol::Request;
 use kvorum_state::apply::{Entry, apply, for_each_entry};
 
 use super::Node;
 use crate::machine::applying::KEY_STEPS;
-use crate::output::{Output, TimedWrite};
+use crate::output::{Output, TimedRequest};
 use crate::requests::forwarding::Match;
 use crate::time::Instant;
 
 impl Node {
     #[inline(never)]
-    fn end_timing(&mut self, entry: &Entry<'_>, role: Match, began: Instant) -> TimedWrite {
+    fn end_timing(&mut self, entry: &Entry<'_>, role: Match, began: Instant) -> TimedRequest {
         let took = self.machine.applying.stopwatch.end(entry.index.0, began);
-        let request = Request::Write(entry.command);
         let sender = self.requests.sender_of(entry.index, role);
-        let is_slow = self.machine.applying.slow_from.is_some_and(|threshold| took >= threshold);
-        // SLOWLOG needs no permission for the etcd keyspace, so it must not show its data.
-        let is_slow = is_slow && !matches!(entry.command.op, Op::Call(call) if call.is_etcd());
-        let slow = sender.filter(|_| is_slow).and_then(|_| SlowCommand::of_request(&request));
-        TimedWrite { command: command_of(&request), took, sender, slow }
+        self.machine.applying.describe(&Request::Write(entry.command), sender, took)
     }
 
     /// Applies one slice of committed entries. Returns true if `out` must be delivered before the

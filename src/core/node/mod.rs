@@ -181,6 +181,7 @@ impl Node {
         self.requests.replies.drain_replies(out);
         more |= self.requests.forwarding.answer_forwarded(&mut self.machine, out);
         out.take_peer_output(self.machine.raft.ready());
+        self.machine.applying.report_reads(&mut out.timed);
         out.steps.append(&mut self.shards.requests);
         self.machine.report_users();
         more

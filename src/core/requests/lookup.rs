@@ -7,7 +7,8 @@ use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBui
 use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
 
-use crate::output::{Answer, Values};
+use crate::machine::Machine;
+use crate::output::{Answer, ReplyTo, Values};
 use crate::refusal::Refusal;
 
 /// Looks up each key as MGET does: a collection counts as absent.
@@ -134,6 +135,23 @@ fn run_into(
 /// hash of its first argument, if known.
 #[inline]
 pub fn look_up_into(
+    machine: &Machine,
+    read: &Read<'_>,
+    to: ReplyTo,
+    hash: Option<KeyHash>,
+    values: &mut Values,
+) -> Answer {
+    let applying = &machine.applying;
+    let began = to.is_timed.then(|| applying.stopwatch.now()).flatten();
+    let answer = answer_into(&machine.state, read, to.connection, hash, values);
+    if let Some(began) = began {
+        applying.end_read(read, to, began);
+    }
+    answer
+}
+
+#[inline]
+fn answer_into(
     state: &State,
     read: &Read<'_>,
     connection: u64,

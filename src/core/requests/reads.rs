@@ -263,9 +263,7 @@ impl Requests {
             return Ok(ReadOutcome::Later);
         }
         let before = self.rounds.value_bytes();
-        let state = &machine.state;
-        let take =
-            |values: &mut _| look_up_into(state, read, context.to.connection, context.hash, values);
+        let take = |values: &mut _| look_up_into(machine, read, context.to, context.hash, values);
         let answer = self.rounds.hold(
             condition,
             (context.to, read),
@@ -376,7 +374,7 @@ impl Requests {
         while machine.steps() < steps_end
             && let Some(waiting) = self.reads.take(machine.raft.log().applied())
         {
-            let (state, read) = (&machine.state, waiting.read.borrow());
+            let read = waiting.read.borrow();
             if let Some(condition) = waiting.condition
                 && !machine.raft.is_confirmed(condition)
             {
@@ -385,11 +383,11 @@ impl Requests {
                     condition,
                     (waiting.to, &read),
                     (waiting.deadline, waiting.arrival),
-                    |values| look_up_into(state, &read, waiting.to.connection, None, values),
+                    |values| look_up_into(machine, &read, waiting.to, None, values),
                 );
                 continue;
             }
-            let answer = look_up_into(state, &read, waiting.to.connection, None, &mut out.values);
+            let answer = look_up_into(machine, &read, waiting.to, None, &mut out.values);
             out.replies.push(Reply { to: waiting.to, answer });
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
                 return true;

@@ -618,5 +618,5 @@ fn is_suspended(node: &Node) -> bool {
 
 fn reply_to(slot: usize, stamp: u32, forwards: bool) -> ReplyTo {
     let tag = u32::try_from(slot).expect("the memory of waiters is bounded");
-    ReplyTo { connection: Origin::Waiters.id(), tag, stamp, forwards }
+    ReplyTo { stamp, forwards, ..Origin::Waiters.reply_to(tag) }
 }

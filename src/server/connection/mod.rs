@@ -185,6 +185,11 @@ impl Connection {
         &self.frontend
     }
 
+    /// Returns the client's address and name.
+    pub fn slow_log_names(&self) -> [String; 2] {
+        self.frontend.resp().map_or_else(|| self.client.slow_log_names(), |it| it.slow_log_names())
+    }
+
     /// Whether it has output for the next flush.
     pub fn is_dirty(&self) -> bool {
         self.is_dirty

@@ -15,8 +15,8 @@ use kvorum_state::store::{Item, KeyHash};
 use super::Protocol;
 use crate::output::Replies;
 use crate::request::{
-    ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn, WAITING_MAX,
-    is_node_command, observe_request,
+    ClientState, Observation, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
+    WAITING_MAX, is_node_command,
 };
 
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
@@ -157,7 +157,9 @@ impl BinaryFrontend {
             }
         };
         let command = command_of(request);
+        let observation = Observation::begin(turn, client, command, request);
         let options = RequestOptions {
+            is_timed: observation.is_timed,
             level: head.level,
             timeout: timeout_of(head),
             min_version: head.min_version,
@@ -189,9 +191,7 @@ impl BinaryFrontend {
                 encode_response(out, head.id, &response);
             }
         }
-        if turn.server.count_request(command) {
-            observe_request(turn, client, "binary", request, outcome == Outcome::Waiting);
-        }
+        observation.finish(turn, client, "binary", request, outcome == Outcome::Waiting);
         Ok(())
     }
 

@@ -335,14 +335,6 @@ impl Frontend {
         }
     }
 
-    /// Returns the client's address and name.
-    pub fn slow_log_names(&self) -> [&str; 2] {
-        [
-            self.addresses().map_or("", |[peer, _]| peer),
-            self.resp().map_or("", |resp| resp.state().name()),
-        ]
-    }
-
     /// Returns the RESP state, for `CLIENT LIST`.
     pub fn resp(&self) -> Option<&RespFrontend> {
         match self {

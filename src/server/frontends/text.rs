@@ -12,7 +12,7 @@ use super::{KEPT_LIST_BYTES, Protocol};
 use crate::frontends::reply_queue::ReplyQueue;
 use crate::output::Replies;
 use crate::request::{
-    ClientState, Pause, RequestOptions, Served, Turn, observe_request, refusal_response,
+    ClientState, Observation, Pause, RequestOptions, Served, Turn, refusal_response,
 };
 
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
@@ -159,13 +159,14 @@ impl TextFrontend {
             }
             match request {
                 Ok((request, shape)) => {
+                    let observation =
+                        Observation::begin(turn, client, command_of(&request), &request);
+                    let options = RequestOptions { is_timed: observation.is_timed, ..options };
                     if let Err(pause) = self.execute(client, turn, &request, &options, shape, out) {
                         return Served { consumed, pause };
                     }
-                    if turn.server.count_request(command_of(&request)) {
-                        let waits = self.replies.newest() == Some(None);
-                        observe_request(turn, client, "text", &request, waits);
-                    }
+                    let waits = self.replies.newest() == Some(None);
+                    observation.finish(turn, client, "text", &request, waits);
                     consumed += length;
                     continue;
                 }

@@ -50,7 +50,7 @@ impl ClientState {
             if is_read(call) { (Group::Read, options.level) } else { (Group::Write, None) };
         let stamp = turn.server.latencies.stamp(group);
         let request = BlockRequest {
-            to: ReplyTo { connection: self.id, tag, stamp, forwards: self.may_forward() },
+            to: ReplyTo { stamp, forwards: self.may_forward(), ..ReplyTo::new(self.id, tag) },
             call,
             session: command.session,
             credentials: self.access.without_quota(),

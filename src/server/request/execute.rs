@@ -64,6 +64,8 @@ pub struct RequestOptions {
     pub command: CommandNumber,
     /// A watch also reports the changes of collections.
     pub with_collections: bool,
+    /// The core times a read whose reply comes later.
+    pub is_timed: bool,
 }
 
 /// Per-connection client state, shared by all protocols.
@@ -377,7 +379,7 @@ impl ClientState {
     #[inline]
     pub(super) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
         let (stamp, forwards) = (turn.server.latencies.stamp(group), self.may_forward());
-        ReplyTo { connection: self.id, tag, stamp, forwards }
+        ReplyTo { stamp, forwards, ..ReplyTo::new(self.id, tag) }
     }
 
     /// Whether its writes may be forwarded. Only the leader has the current secret of the groups.
@@ -502,7 +504,10 @@ impl ClientState {
             self.snapshot_form = SnapshotForm::Old(version);
         }
         let reader = ReadContext {
-            to: self.reply_to(turn, tag, Group::of_read(read)),
+            to: ReplyTo {
+                is_timed: options.is_timed,
+                ..self.reply_to(turn, tag, Group::of_read(read))
+            },
             after: self.last_write.max(options.min_version),
             hash: options.hash,
             options: Options {

@@ -27,6 +27,6 @@ pub use context::{GroupContext, ServerContext};
 pub use control::{Baseline, apply_effect, collect_script_calls};
 pub use execute::{ClientState, Outcome, RequestOptions};
 pub use lookahead::DecodedCommand;
-pub use observation::{note_duration, observe_request};
+pub use observation::{Observation, note_duration, observe_request};
 pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_response};
 pub use turn::{ClientList, ClientView, Pause, Served, Turn, WAITING_MAX};

@@ -1,6 +1,8 @@
 //! The server and one of its clients, as a service sees them.
 
-use kvorum_commands::AuditClass;
+use std::time::Duration;
+
+use kvorum_commands::{AuditClass, SlowCommand};
 use kvorum_core::{
     Instant, Node, Options, Principal, ReadContext, ReadOutcome, Refusal, ReplyTo, TransferError,
     WriteOutcome,
@@ -107,7 +109,11 @@ impl<'a> Host<'a> {
             &options,
             principal,
         ) {
-            WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Ok(true),
+            WriteOutcome::Waiting(index) => {
+                recorder.node.machine_mut().time_entry(index);
+                Ok(true)
+            }
+            WriteOutcome::Forwarded => Ok(true),
             WriteOutcome::Later => Ok(false),
             WriteOutcome::Refused(refusal) => Err(refusal),
         }
@@ -305,6 +311,16 @@ impl<'a> Client<'a> {
         needs: impl IntoIterator<Item = EtcdNeed<'k>>,
     ) -> bool {
         self.state.authorize_etcd(&mut host.turn, access, needs)
+    }
+
+    /// Reports the execution time of a read to `SLOWLOG`, under these words. The core times writes.
+    pub fn note_read(&self, host: &mut Host<'_>, took: Duration, words: &[&str]) {
+        let described = || Some(SlowCommand::named(words.iter().map(|word| word.as_bytes())));
+        let Turn { now, server, .. } = &mut host.turn;
+        server
+            .control
+            .slow_log
+            .note(took, now.wall_ms / 1000, described, || self.state.slow_log_names());
     }
 
     /// Adds a call, given by its protocol, name and class, to the audit log.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kvorum::core::{Instant, NodeConfig, Now, Options, ReplyTo, WriteOutcome};
+use kvorum_commands::SlowCommand;
 use kvorum_etcd::View;
 use kvorum_protocol::{Command, Op};
 
@@ -83,7 +84,9 @@ fn the_slow_log_gets_no_keys_or_values() {
         world.node.machine_mut().time_entry(index);
         world.settle();
     }
-    assert_eq!(world.timed.iter().map(|it| it.slow.is_some()).collect::<Vec<_>>(), [false, true]);
+    let expected = [&[&b"etcd.put"[..]][..], &[b"SET", b"k", b"v"]];
+    let expected = expected.map(|words| Some(SlowCommand::named(words.iter().copied())));
+    assert_eq!(world.timed.iter().map(|it| it.slow.clone()).collect::<Vec<_>>(), expected);
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod upgrade;
 use std::time::Duration;
 
 use kvorum::core::{
-    Node, NodeConfig, Now, Options, Output, Record, ReplyTo, TimedWrite, WriteOutcome,
+    Node, NodeConfig, Now, Options, Output, Record, ReplyTo, TimedRequest, WriteOutcome,
 };
 use kvorum_protocol::command::{Call, Check, Transaction, TransactionBuilder};
 use kvorum_protocol::{Command, LogIndex, Lsn, Op};
@@ -24,7 +24,7 @@ pub struct World {
     /// The bytes of the last reply.
     reply: Option<Vec<u8>>,
     /// The writes whose duration the node has measured.
-    pub timed: Vec<TimedWrite>,
+    pub timed: Vec<TimedRequest>,
 }
 
 impl Driver for World {

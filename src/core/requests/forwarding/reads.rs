@@ -276,13 +276,7 @@ impl Forwarding {
         let steps_end = machine.steps() + machine.config.slice_steps;
         let number = self.writes.first_number();
         while let Some(held) = self.reads.take_before(number) {
-            let answer = look_up_into(
-                &machine.state,
-                &held.read.borrow(),
-                held.to.connection,
-                None,
-                &mut out.values,
-            );
+            let answer = look_up_into(machine, &held.read.borrow(), held.to, None, &mut out.values);
             out.replies.push(Reply { to: held.to, answer });
             if machine.steps() >= steps_end {
                 machine.applying.pause();

@@ -1,5 +1,7 @@
 //! Executes one complete request: submits its write, or confirms its read and lets it block.
 
+use std::time::Duration;
+
 use kvorum_commands::AuditClass;
 use kvorum_consul::{Action, Read, Response, Write};
 use kvorum_core::{Instant, Node, Refusal};
@@ -9,7 +11,7 @@ use kvorum_state::store::tier::Waiter;
 use super::queue::Reply;
 use super::render::Render;
 use super::scope::{Scope, Shared, Step, class_of};
-use crate::service::{ACCEPTED, Pause};
+use crate::service::{ACCEPTED, Pause, monotonic};
 
 /// Go's client retries only the status 500.
 fn failure(node: &Node, refusal: Refusal) -> Response {
@@ -48,6 +50,8 @@ struct Progress {
     /// without a leader.
     next_barrier: Instant,
     render: Option<Render>,
+    /// The time spent on rendering.
+    busy: Duration,
 }
 
 impl Exchange {
@@ -77,6 +81,7 @@ impl Exchange {
             deadline: scope.quorum_deadline(),
             wait_end: None,
             render: None,
+            busy: Duration::ZERO,
             next_barrier: scope.host.now(),
         };
         authorized.map(|()| Exchange {
@@ -227,9 +232,13 @@ impl Progress {
             }
         }
         let render = self.render.get_or_insert_with(|| Render::new(scope, read));
-        let Some(mut response) = render.advance(scope, read) else {
+        let began = monotonic();
+        let response = render.advance(scope, read);
+        self.busy += monotonic().since(began);
+        let Some(mut response) = response else {
             return Step::Wait(Pause::Replies, Instant::NEVER);
         };
+        scope.client.note_read(scope.host, self.busy, &["consul", scope.route.path]);
         if let (Some(subject), Some(_)) = (&read.subject, unchanged) {
             response.index =
                 Some(scope.shared.waits.index(scope.host.node().state(), subject, unchanged));

@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::time::Duration;
 
 use foldhash::HashMap;
+use kvorum_commands::AuditClass;
 use kvorum_core::{Instant, Node};
 use kvorum_etcd::{Code, Error};
 use kvorum_http::HEAD_BYTES_MAX;
@@ -41,6 +43,8 @@ struct Call {
     is_ready: bool,
     /// The stamp for the latency of a short call.
     stamp: Option<u32>,
+    /// The time that its task has run.
+    busy: Duration,
 }
 
 impl Call {
@@ -172,6 +176,7 @@ impl Session {
             is_long,
             is_ready: true,
             stamp,
+            busy: Duration::ZERO,
         };
         self.calls.insert(self.last_number, Box::new(call));
         self.ready.push_back(self.last_number);
@@ -253,6 +258,7 @@ impl Session {
         if !self.has_work(host.node()) {
             return;
         }
+        let mut began = monotonic();
         for _ in 0..self.ready.len() {
             let Some(number) = self.ready.pop_front() else { break };
             let Some(mut call) = self.calls.remove(&number) else { continue };
@@ -260,6 +266,13 @@ impl Session {
             self.unstarted.take_if(|newest| *newest == number);
             let advanced = self.advance_call(number, &mut call, client, host, shared);
             let now = monotonic();
+            call.busy += now.since(std::mem::replace(&mut began, now));
+            if let (Ok(Step::Done) | Err(_), Some(_), Some(method)) =
+                (&advanced, call.stamp, call.method)
+                && method.class() == AuditClass::Read
+            {
+                client.note_read(host, call.busy, &["etcd", method.name()]);
+            }
             shared.counts.add_traffic(call.channel.take_traffic());
             match advanced {
                 Ok(Step::Done) => self.finish((number, call), &Ok(()), now, host, shared),

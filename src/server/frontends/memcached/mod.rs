@@ -26,7 +26,9 @@ use slab::Slab;
 use super::reply_queue::ReplyQueue;
 use super::{KEPT_LIST_BYTES, Protocol};
 use crate::output::Replies;
-use crate::request::{self, ClientState, Pause, RequestOptions, Served, Turn, observe_request};
+use crate::request::{
+    self, ClientState, Observation, Pause, RequestOptions, Served, Turn, observe_request,
+};
 use reads::Barrier;
 
 /// The name of the protocol in the audit log.
@@ -301,16 +303,15 @@ impl MemcachedFrontend {
         let Exchange { client, turn, out, style, echo, .. } = exchange;
         let (kind, keys) = (Kind::of(operation), operation.keys.count());
         let mut pending = Pending { style: *style, kind, keys, echo: None };
-        let (tag, command, last_write) =
-            (self.replies.next_tag(), command_of(&request), client.last_write);
-        let is_timed = turn.server.control.slow_log.times(command, call.len());
-        let began = (is_timed && operation.verb == Verb::Get).then(crate::clock::monotonic);
+        let observation = Observation::begin(turn, client, command_of(&request), &request);
+        let options =
+            RequestOptions { is_timed: observation.is_timed, ..RequestOptions::default() };
+        let tag = self.replies.next_tag();
         let (statistics, mut stays_open) = (&self.port.statistics, true);
-        let outcome =
-            client.execute(turn, tag, &request, &RequestOptions::default(), |response, _| {
-                self.replies
-                    .reply(out, |out| stays_open = pending.answer(response, echo, statistics, out));
-            });
+        let outcome = client.execute(turn, tag, &request, &options, |response, _| {
+            self.replies
+                .reply(out, |out| stays_open = pending.answer(response, echo, statistics, out));
+        });
         let waits = outcome == request::Outcome::Waiting;
         if waits {
             client.waiting_bytes += fetched_bytes;
@@ -320,11 +321,7 @@ impl MemcachedFrontend {
             self.echo_bytes += echo.len();
         }
         self.replies.settle(outcome, Some(pending))?;
-        if is_timed && client.last_write != last_write {
-            turn.node.machine_mut().time_entry(client.last_write);
-        }
-        began.inspect(|began| self.note_duration(turn, *began, call));
-        exchange.observe(command, &request, waits);
+        observation.finish(turn, client, PROTOCOL, &request, waits);
         if stays_open { Ok(()) } else { Err(Pause::Close) }
     }
 }

@@ -5,12 +5,11 @@
 //! *barrier*, which is an ordinary read of its key. Any later state is recent enough for all
 //! requests that had arrived before the barrier began, so a pipeline needs only one.
 
-use kvorum_commands::CommandNumber;
 use kvorum_commands::keyspace::Keyspace;
 use kvorum_commands::memcached::Stored;
-use kvorum_core::Instant;
+use kvorum_commands::{CommandNumber, SlowCommand};
 use kvorum_memcached::{Encoder, Failure, Keys, Kind, Operation, Outcome, Verb};
-use kvorum_protocol::command::{Call, CallBuilder};
+use kvorum_protocol::command::CallBuilder;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::request::Read;
 use kvorum_protocol::resp::Args;
@@ -19,7 +18,7 @@ use kvorum_replica::slots::is_fenced;
 
 use super::{Exchange, MemcachedFrontend, PROTOCOL};
 use crate::clock;
-use crate::request::{Pause, RequestOptions, Turn, note_duration, observe_request};
+use crate::request::{Pause, RequestOptions, note_duration, observe_request};
 use crate::stats::latencies::Group;
 
 const MCGET: CommandNumber = CommandNumber::of("mcget");
@@ -172,10 +171,14 @@ impl MemcachedFrontend {
         statistics.count(Kind::Get, keys, Outcome::Found(hits));
         client.admission_deadline = None;
         turn.server.latencies.answer(Group::Read);
-        began.inspect(|began| self.note_duration(turn, *began, read.call(database, scratch)));
         if turn.server.count_request(MCGET) {
             let request = Request::Read(Read::Call(read.call(database, scratch)));
             observe_request(turn, client, PROTOCOL, &request, false);
+        }
+        if let Some(began) = began {
+            let described =
+                || Some(SlowCommand::of(Args::new().load(read.call(database, scratch))));
+            note_duration(turn, MCGET, began, described, || client.slow_log_names());
         }
         true
     }
@@ -195,11 +198,5 @@ impl MemcachedFrontend {
         let items = keys.filter_map(|key| state.store.item(db_index, key));
         let sizes = items.filter(|item| item.is_string()).map(|item| item.value_len());
         sizes.sum::<usize>() + unapplied_bytes
-    }
-
-    /// Records the duration of a read.
-    #[cold]
-    pub(super) fn note_duration(&self, turn: &mut Turn<'_>, began: Instant, call: Call<'_>) {
-        note_duration(turn, MCGET, began, Args::new().load(call), [&self.addresses[0], ""]);
     }
 }

@@ -393,7 +393,7 @@ impl RespFrontend {
             Action::Request { request, shape: Shape::Receivers(_) } => {
                 let is_sharded = role_of(args.get(0)) == Role::PublishesToShard;
                 let count = self.count_receivers(turn, args.get(1), is_sharded);
-                self.request(client, turn, &request, None, Shape::Receivers(count), out)
+                self.request(client, turn, &request, (None, is_timed), Shape::Receivers(count), out)
             }
             Action::Request { request, shape: Shape::Written | Shape::Read }
                 if self.state.command().blocks() =>
@@ -403,7 +403,7 @@ impl RespFrontend {
                 done
             }
             Action::Request { request, shape } => {
-                self.request(client, turn, &request, hash, shape, out)
+                self.request(client, turn, &request, (hash, is_timed), shape, out)
             }
             Action::Later => Err(Pause::Replies),
             Action::Wait { wait, shape } => self.wait(client, turn, &wait, shape, out),
@@ -461,7 +461,7 @@ impl RespFrontend {
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         request: &Request<'_>,
-        hash: Option<KeyHash>,
+        (hash, is_timed): (Option<KeyHash>, bool),
         shape: Shape,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
@@ -470,8 +470,13 @@ impl RespFrontend {
         // After `READONLY`, reads use this node's state, even on a follower.
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
         let level = is_local.then_some(Quorum::Count(1));
-        let options =
-            RequestOptions { level, hash, is_authorized: true, ..RequestOptions::default() };
+        let options = RequestOptions {
+            level,
+            hash,
+            is_timed,
+            is_authorized: true,
+            ..RequestOptions::default()
+        };
         let emit = |response: &Response<'_>, item: Option<&Item>| {
             if may_have_errors(response) {
                 self.errors.note_response(command, shape, response);
@@ -592,7 +597,7 @@ impl RespFrontend {
             _ => unreachable!("a blocking command is a call"),
         };
         if !may_wait(call) {
-            return self.request(client, turn, request, None, shape, out);
+            return self.request(client, turn, request, (None, true), shape, out);
         }
         turn.server.has_python_workers |= self.state.uses_library(REDIS_PY);
         // The earlier commands decide whether this one waits.

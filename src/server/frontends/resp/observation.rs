@@ -1,7 +1,7 @@
 //! Reports RESP commands to the statistics, the slow log, the other observers and the tracking
 //! table.
 
-use kvorum_commands::{CommandNumber, Observed, each_read_key, is_rejection};
+use kvorum_commands::{CommandNumber, Observed, SlowCommand, each_read_key, is_rejection};
 use kvorum_core::Instant;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{LogIndex, Request};
@@ -64,7 +64,7 @@ impl RespFrontend {
         );
     }
 
-    /// Records a command's duration under the client's address and name.
+    /// Records a command's duration, unless the core executes it later, and times it then.
     pub(super) fn note_duration(
         &self,
         turn: &mut Turn<'_>,
@@ -72,7 +72,15 @@ impl RespFrontend {
         began: Instant,
         args: Arguments<'_>,
     ) {
-        note_duration(turn, command, began, args, [self.peer_address(), self.state.name()]);
+        if self.is_blocked || self.replies.newest() != Some(None) {
+            let described = || Some(SlowCommand::of(args));
+            note_duration(turn, command, began, described, || self.slow_log_names());
+        }
+    }
+
+    /// Returns the client's address and name.
+    pub fn slow_log_names(&self) -> [String; 2] {
+        [self.peer_address(), self.state.name()].map(str::to_owned)
     }
 
     /// Tracks the keys of a request before it reads them, so that every later change invalidates

@@ -60,7 +60,7 @@ impl RespFrontend {
                 (client.last_write, std::mem::take(&mut turn.server.scratch.lists));
             let action = command.action(&self.state, args, &turn.server.limits(), &mut lists);
             let Some(Action::Request { request, shape }) = &action else { return None };
-            let done = self.request(client, turn, request, hash, *shape, out);
+            let done = self.request(client, turn, request, (hash, is_timed), *shape, out);
             turn.server.scratch.lists = lists;
             if done.is_err() {
                 return Some(done);

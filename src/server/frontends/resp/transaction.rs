@@ -76,7 +76,9 @@ impl RespFrontend {
         };
         // Authorize `EXEC` again: permissions may have changed since its commands were queued.
         let is_authorized = shape == Shape::Watch;
-        let options = RequestOptions { is_authorized, timeout, ..RequestOptions::default() };
+        let is_timed = matches!(shape, Shape::Exec);
+        let options =
+            RequestOptions { is_authorized, timeout, is_timed, ..RequestOptions::default() };
         let outcome = client.execute(turn, tag, request, &options, emit);
         match (shape, outcome) {
             (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),

@@ -17,8 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_commands::CLIENT_ID_BITS;
-use kvorum_commands::Work;
-use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedWrite};
+use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedRequest};
 use kvorum_protocol::{LogIndex, Response};
 use kvorum_replica::{Origin, RETRIED_BYTES_MIN};
 use kvorum_state::store::tier::Waiter;
@@ -485,14 +484,14 @@ impl Clients {
         self.flush(replica);
     }
 
-    /// Records the durations of applied writes in the statistics and the slow log.
+    /// Records the durations that the core has measured, in the statistics and the slow log.
     #[inline]
     pub fn note_applied(&mut self, now: &Now, replica: &mut Replica) {
-        for TimedWrite { command, took, sender, slow } in replica.out.timed.drain(..) {
-            self.server.observers.commands.time(command, Work::Apply, took);
+        for TimedRequest { command, work, took, sender, slow } in replica.out.timed.drain(..) {
+            self.server.observers.commands.time(command, work, took);
             let id = sender.map(|to| replica.waiters.connection_of(to));
             let connection = id.and_then(|id| self.connections.get_mut(id));
-            let names = connection.map_or(["", ""], |it| it.frontend().slow_log_names());
+            let names = || connection.map(|it| it.slow_log_names()).unwrap_or_default();
             self.server.control.slow_log.note(took, now.wall_ms / 1000, || slow, names);
         }
     }

@@ -1,0 +1,57 @@
+//! `SLOWLOG` gets the requests of every protocol, also those that a follower executes later.
+
+use kvorum::client::{Client, Options};
+
+use crate::harness::Api;
+use crate::support::client::Raw;
+use crate::support::cluster::{Cluster, Place};
+use crate::support::http::try_send;
+use crate::support::ports::free_address;
+use crate::support::resp::{Resp, ask};
+
+#[test]
+fn each_request_gets_one_entry_on_the_node_that_received_it() {
+    let mut places: Vec<Place> = (0..2).map(|_| Place::free()).collect();
+    let ports = [(); 2].map(|()| [(); 3].map(|()| free_address()));
+    for (place, ports) in places.iter_mut().zip(&ports) {
+        let flags = ["etcd", "consul", "memcached"].iter().zip(ports);
+        place.arguments = flags.map(|(name, port)| format!("--{name}-listen={port}")).collect();
+    }
+    let mut cluster = Cluster::prepare_at(places, 2, &[]);
+    (1..=2).for_each(|id| cluster.start_node(id));
+    let leader = cluster.leader();
+    for (id, [etcd, consul, memcached]) in (1..).zip(&ports) {
+        let mut admin = Resp::connect(cluster.address(id));
+        assert_eq!(ask(&mut admin, "CONFIG SET slowlog-log-slower-than 0"), "+OK");
+        let mut expect = |logged: &str, has_address: bool, send: &mut dyn FnMut()| {
+            ask(&mut admin, "SLOWLOG RESET");
+            send();
+            let log = ask(&mut admin, "SLOWLOG GET -1");
+            let entries: Vec<&str> = log.split(logged).skip(1).collect();
+            assert_eq!(entries.len(), 1, "node {id}, {logged}: {log}");
+            let rest = entries[0].split(" *6 ").next().unwrap();
+            assert_eq!(rest.contains("127.0.0.1:"), has_address, "node {id}, {logged}: {log}");
+            assert!(!log.contains("secret") && !log.contains("c2VjcmV0"), "{log}");
+        };
+        let mut resp = Resp::connect(cluster.address(id));
+        expect("KEYS $1 *", true, &mut || _ = ask(&mut resp, "KEYS *"));
+        expect("GET $4 text", true, &mut || _ = cluster.text(id).ask("GET text"));
+        expect("MCGET $4 item", true, &mut || {
+            let mut client = Raw::connect(memcached);
+            client.send(b"get item\r\n");
+            assert_eq!(client.bytes(5), b"END\r\n");
+        });
+        let post = |path: &str| {
+            let head = format!("POST /v3/kv/{path} HTTP/1.1");
+            assert_eq!(try_send(etcd, &head, r#"{"key":"c2VjcmV0"}"#).unwrap().status, 200);
+        };
+        expect("etcd.put", false, &mut || post("put"));
+        expect("etcd $5 Range", true, &mut || post("range"));
+        expect("consul $3 kv/", true, &mut || _ = Api::at(consul).call("GET", "kv/secret", ""));
+        if id == leader {
+            let client = Client::connect([cluster.address(id)], Options::default()).unwrap();
+            expect("GET $6 binary", true, &mut || _ = client.get("binary").unwrap());
+            expect("SET $6 binary", true, &mut || _ = client.set("binary", "v").unwrap());
+        }
+    }
+}
