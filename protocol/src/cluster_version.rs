@@ -39,12 +39,20 @@ pub const SHARDS: u16 = 8;
 /// subscriber counts and turns of blocked clients across nodes.
 pub const RELEASE_0_1_3: u16 = 9;
 
+/// All changes of release 0.1.4.
+pub const RELEASE_0_1_4: u16 = 10;
+
 /// The highest version that this release supports.
-pub const NEWEST: u16 = RELEASE_0_1_3;
+pub const NEWEST: u16 = RELEASE_0_1_4;
 
 /// Each release, with the highest version that it supports.
-pub const RELEASES: &[(&str, u16)] =
-    &[("0.1.0", OLDEST), ("0.1.1", COUNTED_LOOPS), ("0.1.2", SHARDS), ("0.1.3", RELEASE_0_1_3)];
+pub const RELEASES: &[(&str, u16)] = &[
+    ("0.1.0", OLDEST),
+    ("0.1.1", COUNTED_LOOPS),
+    ("0.1.2", SHARDS),
+    ("0.1.3", RELEASE_0_1_3),
+    ("0.1.4", RELEASE_0_1_4),
+];
 
 /// Defines [`Rules`] from a list of versions, each with the rules that hold from it on.
 macro_rules! rules {
@@ -230,7 +238,10 @@ pub fn features_above(held: u16) -> String {
         (SHARDS, "sharding"),
         (
             RELEASE_0_1_3,
-            "repairs of a sharded store, permission checks of forwarded writes, arrays",
+            "Memcached, Consul, machines, export --follow, import --switch, repairs of a sharded \
+             store, permission checks of forwarded writes, arrays, XNACK, the options of Redis 8 and \
+             Valkey 9, large transactions, subscriber counts across nodes, etcd's administration of \
+             users and members, higher limits of etcd requests",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
@@ -279,6 +290,10 @@ mod tests {
     #[test]
     fn a_hold_disables_the_features_of_later_versions() {
         assert!(features_above(STREAMS).starts_with("the etcd keyspace, IMPORT, sharding, "));
+        for feature in ["Memcached", "Consul", "machines", "export --follow", "arrays"] {
+            assert!(features_above(SHARDS).contains(feature), "{feature}");
+            assert!(!features_above(RELEASE_0_1_3).contains(feature), "{feature}");
+        }
         assert_eq!(features_above(NEWEST), "no feature");
     }
 }

@@ -1,6 +1,6 @@
 //! Cluster versions: the version of a new cluster, holding it, and undoing an upgrade.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
@@ -137,6 +137,7 @@ fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
     assert_eq!(table.matches(&format!(" {RELEASE}/6\n")).count(), 3, "{table}");
     assert!(note.contains("6 allows a downgrade to release 0.1.2"), "{note}");
     assert!(note.contains("disables the etcd keyspace, IMPORT, sharding"), "{note}");
+    assert!(note.contains("Memcached, Consul, machines, export --follow"), "{note}");
     assert!(note.contains("; set it on node 2, 3 too"), "{note}");
 
     restart(&mut cluster, 1, &[]);
@@ -219,7 +220,7 @@ fn a_hold_must_be_a_known_cluster_version() {
     }
 }
 
-/// Tests with the binary of release 0.1.2, which `tests/run --programs` builds.
+/// Tests with the binaries of releases 0.1.2 and 0.1.3, which `tests/run --programs` builds.
 mod previous_release {
     use super::*;
 
@@ -271,8 +272,18 @@ mod previous_release {
     }
 
     #[test]
-    fn an_upgrade_under_load_is_undone_repeated_and_released() {
-        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+    fn an_upgrade_from_0_1_2_under_load_is_undone_repeated_and_released() {
+        undo_repeat_and_release("0.1.2", 8);
+    }
+
+    #[test]
+    fn an_upgrade_from_0_1_3_under_load_is_undone_repeated_and_released() {
+        undo_repeat_and_release("0.1.3", 9);
+    }
+
+    fn undo_repeat_and_release(release: &str, held: u16) {
+        let Some(old) = program(&format!("kvorum-{release}"), "kvorum") else { return };
+        let hold = [HOLD, &held.to_string()];
         let mut cluster = Cluster::prepare(3, 0, &[]);
         (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
         let rounds = under_load(&cluster.servers(), |rounds| {
@@ -283,12 +294,12 @@ mod previous_release {
                 }
                 await_version(cluster, version);
             };
-            restart(&mut cluster, 1, &[HOLD, "8"]);
+            restart(&mut cluster, 1, &hold);
             until("all releases are known", || {
                 let [table, _] = status(&cluster);
-                (table.matches(" 0.1.2\n").count() == 2).then_some(())
+                (table.matches(&format!(" {release}")).count() == 2).then_some(())
             });
-            upgrade(&mut cluster, &[HOLD, "8"], 8);
+            upgrade(&mut cluster, &hold, held);
             for id in 1..=3 {
                 // The old release must read the snapshots of the new one too.
                 assert!(cluster.text(id).ask("SNAPSHOT").starts_with("SNAPSHOT index="));
@@ -297,7 +308,7 @@ mod previous_release {
                 cluster.wait_until_applied(&[id]);
                 await_rounds(rounds, 20);
             }
-            upgrade(&mut cluster, &[HOLD, "8"], 8);
+            upgrade(&mut cluster, &hold, held);
             upgrade(&mut cluster, &[], NEWEST);
         });
 
@@ -355,9 +366,63 @@ mod previous_release {
             await_rounds(rounds, 20);
         });
 
-        let (client, rounds) = (machines.client(), i64::try_from(rounds).unwrap());
-        let map = client.shard_map().unwrap().unwrap();
+        let map = machines.client().shard_map().unwrap().unwrap();
         assert!([1, 2].iter().all(|group| !map.slots_of(*group).is_empty()));
+        assert_has_rounds(&machines, rounds);
+    }
+
+    #[test]
+    fn an_upgrade_of_machines_under_load_is_undone_repeated_and_released() {
+        let Some(old) = program("kvorum-0.1.3", "kvorum") else { return };
+        let (old, new) = (Some(PathBuf::from(old)), None);
+        let mut machines = Machines::prepare(3, "--groups 2");
+        machines.binary = old.clone();
+        (1..=3).for_each(|id| machines.launch(id, ""));
+        machines.settle();
+        let rounds = under_load(&machines.servers().join(","), |rounds| {
+            let hold = format!("{HOLD} 9");
+            for (binary, flags, version) in [
+                (&new, &*hold, format!(" {RELEASE}/9")),
+                (&old, "", " 0.1.3/9".to_owned()),
+                (&new, &*hold, format!(" {RELEASE}/9")),
+                (&new, "", format!(" {RELEASE}/{NEWEST}")),
+            ] {
+                machines.binary = binary.clone();
+                for id in 1..=3 {
+                    // The next process must read the snapshots of this one, and its log after a crash.
+                    machines.run(&format!(
+                        "snapshot -u {},{}",
+                        machines.address(id, 1),
+                        machines.address(id, 2)
+                    ));
+                    await_rounds(rounds, 10);
+                    if id == 2 {
+                        machines.kill(id)
+                    } else {
+                        machines.terminate(id)
+                    }
+                    machines.run_machine(id, flags);
+                    machines.settle();
+                    await_rounds(rounds, 10);
+                }
+                until(&version, || {
+                    let table = machines.command("status").run().stdout;
+                    (String::from_utf8_lossy(&table).matches(&version).count() == 6).then_some(())
+                });
+            }
+        });
+        assert_has_rounds(&machines, rounds);
+
+        let guard = format!("group-2/segment-DO-NOT-REMOVE-needs-kvorum-{RELEASE}");
+        until("the directory is guarded", || machines.data(1).join(&guard).exists().then_some(()));
+        machines.terminate(1);
+        machines.binary = old;
+        machines.launch(1, "");
+        machines.process(1).stderr.wait_for(&format!("needs-kvorum-{RELEASE}"));
+    }
+
+    fn assert_has_rounds(machines: &Machines, rounds: u64) {
+        let (client, rounds) = (machines.client(), i64::try_from(rounds).unwrap());
         for count in [["HLEN", "hash"], ["LLEN", "list"], ["XLEN", "stream"]] {
             assert_eq!(client.command(&count).unwrap(), Value::Integer(rounds), "{count:?}");
         }
@@ -367,16 +432,16 @@ mod previous_release {
 
     #[test]
     fn an_old_member_that_starts_late_is_refused_until_it_is_upgraded() {
-        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+        let Some(old) = program("kvorum-0.1.3", "kvorum") else { return };
         let mut cluster = Cluster::prepare(3, 0, &[]);
         [1, 2].into_iter().for_each(|id| cluster.start_node(id));
         let leader = cluster.leader();
         assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
         start_old(&mut cluster, 3, &old);
-        await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:8"));
+        await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:9"));
         assert_eq!(ask(&cluster, leader, "HSET h b 2"), ":1");
         let exit = cluster.terminate(3);
-        assert!(exit.code == Some(0) && exit.stderr.contains("accepts at most 8"), "{exit:?}");
+        assert!(exit.code == Some(0) && exit.stderr.contains("accepts at most 9"), "{exit:?}");
         cluster.start_node(3);
         assert_eq!(ask(&cluster, 3, "HLEN h"), ":2");
     }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::ports::{RANGE_PORTS, free_ranges};
 use crate::process::{Process, Run as _, succeeds};
-use crate::server::kvorum;
+use crate::server::{kvorum, kvorum_at};
 use crate::{PATIENCE, poll};
 
 /// The most machines, including those that a test adds.
@@ -25,6 +25,8 @@ pub struct Machines {
     pub flags: Vec<String>,
     /// Further variables of the client commands.
     pub environment: Vec<(String, String)>,
+    /// The program of the next start of any machine, if it is another release.
+    pub binary: Option<PathBuf>,
     founders: usize,
     processes: [Option<Process>; MACHINES_MAX],
     host: fn(usize) -> String,
@@ -42,7 +44,16 @@ impl Machines {
         let (processes, environment) = Default::default();
         let first_ports = std::array::from_fn(|_| free_ranges());
         let (flags, host) = (words(flags), |_| "127.0.0.1".to_owned());
-        Machines { flags, environment, founders, processes, host, first_ports, directory }
+        Machines {
+            flags,
+            environment,
+            binary: None,
+            founders,
+            processes,
+            host,
+            first_ports,
+            directory,
+        }
     }
 
     /// Starts the founders, and waits until the store has settled.
@@ -106,7 +117,8 @@ impl Machines {
     /// Starts a machine with the further flags in `more`, without waiting for it.
     pub fn launch(&mut self, id: usize, more: &str) {
         assert!(self.processes[id - 1].is_none(), "machine {id} is stopped");
-        self.processes[id - 1] = Some(Process::start(kvorum().args(self.arguments(id, more))));
+        let mut program = self.binary.as_deref().map_or_else(kvorum, kvorum_at);
+        self.processes[id - 1] = Some(Process::start(program.args(self.arguments(id, more))));
     }
 
     /// Like `launch`, and waits for the ready line.
