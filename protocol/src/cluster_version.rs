@@ -239,9 +239,9 @@ pub fn features_above(held: u16) -> String {
         (
             RELEASE_0_1_3,
             "Memcached, Consul, machines, export --follow, import --switch, repairs of a sharded \
-             store, permission checks of forwarded writes, arrays, XNACK, the options of Redis 8 and \
-             Valkey 9, large transactions, subscriber counts across nodes, etcd's administration of \
-             users and members, higher limits of etcd requests",
+             store, permission checks of forwarded writes, arrays, XNACK, the options of Redis 8 \
+             and Valkey 9, large transactions, subscriber counts across nodes, etcd's \
+             administration of users and members, higher limits of etcd requests",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

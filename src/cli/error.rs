@@ -13,7 +13,6 @@ use kvorum_storage::archive::ArchiveError;
 use kvorum_storage::snapshot::SnapshotError;
 use kvorum_storage::wal::WalError;
 
-use crate::output::counted;
 use crate::servers::ClientError;
 
 /// The reason that a command failed.
@@ -71,7 +70,7 @@ pub(super) enum Error {
     /// No server was reachable. Holds the prompt's error line.
     #[error("{}", .0.strip_prefix("ERROR ").unwrap_or(.0))]
     NotConnected(String),
-    #[error("{} failed", counted(*.0, "request", "requests"))]
+    #[error("{} request{} failed", .0, if *.0 == 1 { "" } else { "s" })]
     Failed(u64),
     #[error("cannot write the man pages to {directory}: {source}")]
     Manual { directory: PathBuf, source: io::Error },
@@ -86,7 +85,7 @@ pub(super) enum Error {
     System { action: String, source: io::Error },
     #[error("cannot write to standard output: {0}")]
     Output(io::Error),
-    /// The reader of a [`Listing`](crate::output::Listing) has closed the pipe, as `head` does. The
+    /// The reader of a `Listing` has closed the pipe, as `head` does. The
     /// command ends successfully.
     #[error("standard output is closed")]
     ListingClosed,
@@ -98,7 +97,7 @@ impl Error {
         |source| Error::System { action: action.into(), source }
     }
 
-    /// Converts the error of a write to a [`Listing`](crate::output::Listing).
+    /// Converts the error of a write to a `Listing`.
     pub fn of_listing(error: io::Error) -> Error {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Error::ListingClosed,

@@ -15,6 +15,7 @@ pub mod redis_conf;
 mod relaxed;
 mod settings;
 mod suggest;
+mod supervised;
 mod value;
 
 use std::path::PathBuf;
@@ -28,12 +29,13 @@ pub use container::{CgroupLimits, Footprint};
 pub use error::{ConfigError, Origin, redacted};
 pub use flags::{ServeFlags, SettingFlags};
 pub use kvorum_storage::Fsync;
-pub use machine::{MachineSettings, Supervised};
+pub use machine::MachineSettings;
 pub use raw::RawConfig;
 pub use relaxed::Relaxed;
 pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};
 pub use settings::{parse_resident_max, resident_max_of};
 pub use suggest::{closest_name, setting_of_redis};
+pub use supervised::Supervised;
 pub use value::{is_wildcard, name as parse_name};
 
 use error::Conflict;
@@ -515,6 +517,11 @@ fn given<T>(
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Option<T>, ConfigError> {
     raw.get(key).map(|given| given.parse(parse)).transpose()
+}
+
+fn count(raw: &RawConfig, key: &str, max: u64) -> Result<Option<u32>, ConfigError> {
+    let number = given(raw, key, |word| value::number(word, max))?;
+    Ok(number.map(|number| number.try_into().expect("the limits have 32 bits")))
 }
 
 /// On or off; off unless it is given.

@@ -9,7 +9,10 @@ use kvorum_protocol::shards::GROUPS_MAX;
 use kvorum_protocol::{Member, NodeId, Role};
 
 use super::error::Conflict;
-use super::{CgroupLimits, Config, ConfigError, Footprint, RawConfig, Settings, given, value};
+use super::supervised::Supervised;
+use super::{
+    CgroupLimits, Config, ConfigError, Footprint, RawConfig, Settings, count, given, value,
+};
 
 /// The settings of which any one makes `kvorum serve` run a machine.
 const KEYS: [&str; 5] = ["groups", "voters", "zone", "leader_zone", "repair_after"];
@@ -33,18 +36,6 @@ pub struct MachineSettings {
     pub secret_file: Option<PathBuf>,
     /// The unparsed values of all settings, by their names in the file.
     pub values: BTreeMap<&'static str, Vec<String>>,
-}
-
-/// The settings that a machine adds for a member that it runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Supervised {
-    /// The number of the member's group.
-    pub group: u32,
-    /// The number of members among which the machine divides its buffers.
-    pub members: u32,
-    /// The file with the secret of the machines.
-    pub secret_file: PathBuf,
 }
 
 impl MachineSettings {
@@ -116,22 +107,4 @@ fn expected_members(policy: &Policy, machines: usize) -> u32 {
     let machines = u32::try_from(machines.max(1)).unwrap_or(u32::MAX);
     let voters = policy.voters.unwrap_or(machines.min(VOTERS_MAX.into())).min(machines);
     1 + ((policy.groups - 1) * voters).div_ceil(machines)
-}
-
-impl Supervised {
-    pub(super) fn new(raw: &RawConfig) -> Result<Option<Supervised>, ConfigError> {
-        let group = count(raw, "machine_group", GROUPS_MAX as u64)?;
-        let secret_file = given(raw, "machine_secret_file", value::file)?;
-        let members = count(raw, "machine_members", GROUPS_MAX as u64)?.unwrap_or(1);
-        Ok(group.zip(secret_file).map(|(group, secret_file)| Supervised {
-            group,
-            members,
-            secret_file,
-        }))
-    }
-}
-
-fn count(raw: &RawConfig, key: &str, max: u64) -> Result<Option<u32>, ConfigError> {
-    let number = given(raw, key, |word| value::number(word, max))?;
-    Ok(number.map(|number| number.try_into().expect("the limits have 32 bits")))
 }

@@ -2,9 +2,9 @@
 //!
 //! Internal crate, no stable API.
 //!
-//! [`kvorum_formats`] reads and writes their formats, and [`target`] writes to the [`groups`] of a store.
-//! [`redis`], [`file_import`], [`etcd`], [`memcached`] and [`consul`] each connect one kind of
-//! source.
+//! [`kvorum_formats`] reads and writes their formats, and [`target`] writes to the [`groups`] of a
+//! store. [`redis`], [`file_import`], [`etcd`], [`memcached`] and [`consul`] each connect one kind
+//! of source.
 
 pub mod consul;
 pub mod etcd;

@@ -45,6 +45,9 @@ fn long_entries_and_reads_cause_no_election() {
     run_long(&mut admin, &mut connect(leader), "EVAL");
     run_long(&mut admin, &mut connect(leader), "EVAL_RO");
 
+    // After a leader change, the node that is killed below could be the one that `admin` uses.
+    assert_eq!(cluster.leader(), leader, "a long command has caused a leader change");
+
     // The leader's majority now depends on the one follower that is busy.
     let followers = cluster.followers();
     let mut follower = connect(followers[0]);

@@ -389,7 +389,7 @@ mod previous_release {
             ] {
                 machines.binary = binary.clone();
                 for id in 1..=3 {
-                    // The next process must read the snapshots of this one, and its log after a crash.
+                    // The next process must read these snapshots, and the log of a crash.
                     machines.run(&format!(
                         "snapshot -u {},{}",
                         machines.address(id, 1),

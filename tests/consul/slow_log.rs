@@ -42,7 +42,7 @@ fn each_request_gets_one_entry_on_the_node_that_received_it() {
             assert_eq!(client.bytes(5), b"END\r\n");
         });
         let post = |path: &str| {
-            let head = format!("POST /v3/kv/{path} HTTP/1.1");
+            let head = format!("POST /v3/kv/{path} HTTP/1.1\r\n");
             assert_eq!(try_send(etcd, &head, r#"{"key":"c2VjcmV0"}"#).unwrap().status, 200);
         };
         expect("etcd.put", false, &mut || post("put"));

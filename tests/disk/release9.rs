@@ -75,7 +75,7 @@ fn assert_serves(data: &Path, flags: &[&str], export: &str) -> Server {
         }
 
         let request = format!(r#"{{"key":"{etcd_key}"}}"#);
-        let body = try_send(&etcd, "POST /v3/kv/range HTTP/1.1", &request).unwrap().body;
+        let body = try_send(&etcd, "POST /v3/kv/range HTTP/1.1\r\n", &request).unwrap().body;
         assert!(body.contains(r#""value":"dmFsdWU=""#), "{body}");
     }
     server

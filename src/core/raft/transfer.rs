@@ -22,19 +22,20 @@ const TICK_GAP_MAX: Duration = Duration::from_millis(250);
 /// Measures how long records have waited for a disk that makes no progress.
 #[derive(Debug, Default)]
 pub struct StallTimer {
-    /// The last durable record and the time of the last tick, if records were waiting then.
-    last: Option<(Lsn, Instant)>,
+    /// The last durable record at the last tick.
+    durable: Lsn,
+    ticked_at: Instant,
     elapsed: Duration,
 }
 
 impl StallTimer {
-    /// Returns the duration of the stall. `durable` is `None` if no record is waiting.
-    fn tick(&mut self, durable: Option<Lsn>, now: Instant) -> Duration {
-        self.elapsed = match self.last.filter(|(last, _)| Some(*last) == durable) {
-            Some((_, at)) => self.elapsed + now.since(at).min(TICK_GAP_MAX),
-            None => Duration::ZERO,
-        };
-        self.last = durable.map(|durable| (durable, now));
+    /// Returns the duration of the stall.
+    fn tick(&mut self, local: &Local) -> Duration {
+        let gap = local.now.since(std::mem::replace(&mut self.ticked_at, local.now));
+        let durable = std::mem::replace(&mut self.durable, local.log.durable_lsn());
+        let is_stalled = local.log.staged_bytes() > 0 && durable == self.durable;
+        self.elapsed =
+            if is_stalled { self.elapsed + gap.min(TICK_GAP_MAX) } else { Duration::ZERO };
         self.elapsed
     }
 }
@@ -162,8 +163,7 @@ impl Leading {
             }
             self.transfer = None;
         }
-        let waits_after = (local.log.staged_bytes() > 0).then(|| local.log.durable_lsn());
-        if self.stall.tick(waits_after, now) < STALL_MAX || self.transfer.is_some() {
+        if self.stall.tick(local) < STALL_MAX || self.transfer.is_some() {
             return Ok(());
         }
         // Another voter is no better if its disk is stuck, too.
@@ -172,7 +172,7 @@ impl Leading {
         let best = better.max_by_key(|member| member.durable).map(|member| member.id);
         if let Some(best) = best {
             // Restart the stall timer to delay the next attempt.
-            self.stall = StallTimer::default();
+            self.stall.elapsed = Duration::ZERO;
             self.begin_transfer(local, best, EventReason::DiskStalled);
         }
         Ok(())

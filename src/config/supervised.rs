@@ -1,0 +1,32 @@
+//! The settings of a member that a machine runs.
+
+use std::path::PathBuf;
+
+use kvorum_protocol::shards::GROUPS_MAX;
+
+use super::{ConfigError, RawConfig, count, given, value};
+
+/// The settings that a machine adds for a member that it runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Supervised {
+    /// The number of the member's group.
+    pub group: u32,
+    /// The number of members among which the machine divides its buffers.
+    pub members: u32,
+    /// The file with the secret of the machines.
+    pub secret_file: PathBuf,
+}
+
+impl Supervised {
+    pub(super) fn new(raw: &RawConfig) -> Result<Option<Supervised>, ConfigError> {
+        let group = count(raw, "machine_group", GROUPS_MAX as u64)?;
+        let secret_file = given(raw, "machine_secret_file", value::file)?;
+        let members = count(raw, "machine_members", GROUPS_MAX as u64)?.unwrap_or(1);
+        Ok(group.zip(secret_file).map(|(group, secret_file)| Supervised {
+            group,
+            members,
+            secret_file,
+        }))
+    }
+}
