@@ -480,6 +480,21 @@ fn a_crate_begins_with_what_it_does() {
     report("the notice about the API follows the summary", &breaches);
 }
 
+/// Otherwise a renamed test would return to the quick ones unnoticed.
+#[test]
+fn every_listed_test_exists() {
+    let sources = sources();
+    let exists = |name: &str| {
+        let last = words(name).last().unwrap_or_default();
+        let item = if name.ends_with("::") { format!("mod {last}") } else { format!("fn {last}(") };
+        sources.iter().any(|source| source.text.contains(&item))
+    };
+    let lines = include_str!("tiers.txt").lines().filter(|line| !line.starts_with('#'));
+    let names = lines.filter_map(|line| line.split(' ').nth(1));
+    let breaches: Vec<String> = names.filter(|name| !exists(name)).map(str::to_owned).collect();
+    report("tests/tiers.txt lists tests that do not exist", &breaches);
+}
+
 /// The README documents the test command; `.ci/run` must run the same one.
 #[test]
 fn the_readme_and_ci_run_the_same_tests() {

@@ -14,6 +14,12 @@ env:
 
 jobs:
   checks:
+    name: ${{ matrix.name }}
+    strategy:
+      matrix:
+        include:
+          - { name: lint, steps: format clippy documentation linters }
+          - { name: test, steps: build tests }
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     # The tests install Debian 12's packages, and create namespaces and loop devices.
@@ -22,10 +28,12 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/cache@v4
+        with:
+          path: target
+          key: ${{ matrix.name }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: tests/apt-install python3-pip nodejs npm
-      - run: cargo install --locked --debug mdbook@0.5.2
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.steps }}
 
   dependencies:
     runs-on: ubuntu-24.04

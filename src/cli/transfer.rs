@@ -69,7 +69,7 @@ fn has_moved(before: Option<View>, now: View, to: Option<u16>) -> bool {
 }
 
 fn report(view: Option<View>) -> Result<(), Error> {
-    Ok(view.map_or(Ok(()), |view| writeln!(Stdout, "{view}"))?)
+    view.map_or(Ok(()), |view| writeln!(Stdout, "{view}"))
 }
 
 /// Returns the newest view among all servers. A single one could be the old leader, with a stale

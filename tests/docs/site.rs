@@ -60,7 +60,7 @@ fn the_site_builds_and_its_links_resolve() {
     let mut folders = [root().join("target/programs/mdbook/bin")].to_vec();
     folders.extend(std::env::split_paths(&path));
     let Some(mdbook) = folders.into_iter().find_map(installed) else {
-        return support::skipped("the manual's site", "mdbook is missing; run tests/install");
+        return support::skipped("the manual's site", "mdbook is missing; run tests/install --all");
     };
     let output = Command::new(mdbook).args(["build", "docs"]).current_dir(root()).run();
     let log = String::from_utf8_lossy(&output.stderr);

@@ -461,7 +461,7 @@ fn finish(
             writeln!(Stdout, "restore all members before you start any of them")?;
         }
     }
-    Ok(map.map_or(Ok(()), |map| print_steps(&map))?)
+    map.map_or(Ok(()), |map| print_steps(&map))
 }
 
 fn print_start(flags: &RestoreFlags, node: &NewNode) -> Result<(), Error> {

@@ -101,6 +101,6 @@ fn report(store: &Store<'_>, open: &[Move]) -> Result<(), Error> {
         Ok(source) => scheduled_move(order, Some(source)).0,
         Err(error) => format!("{}; waiting: {error}", scheduled_move(order, None).0),
     }));
-    lines.iter().for_each(|line| note(line));
+    lines.iter().for_each(note);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Vault, Patroni, Traefik and Prometheus, which `tests/install --programs` installs.
+//! Vault, Patroni, Traefik and Prometheus, which `tests/install --all` installs.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The clients that only `tests/install --programs` installs.
+//! The clients that only `tests/install --all` installs.
 
 use super::{Library, check_on_cluster, check_with_credentials};
 use crate::support::{program, skipped, try_tool};
