@@ -484,14 +484,21 @@ fn a_crate_begins_with_what_it_does() {
 #[test]
 fn every_listed_test_exists() {
     let sources = sources();
-    let exists = |name: &str| {
-        let last = words(name).last().unwrap_or_default();
-        let item = if name.ends_with("::") { format!("mod {last}") } else { format!("fn {last}(") };
-        sources.iter().any(|source| source.text.contains(&item))
+    let exists = |binary: &str, name: &str| {
+        let directory = format!("/{}", binary.trim_start_matches("kvorum_"));
+        let (modules, function) = name.rsplit_once("::").unwrap_or(("", name));
+        let function = if function.is_empty() { String::new() } else { format!("fn {function}(") };
+        sources.iter().any(|Source { path, text }| {
+            let has =
+                |name| words(path).any(|it| it == name) || text.contains(&format!("mod {name} {{"));
+            path.contains(&directory) && words(modules).all(has) && text.contains(&function)
+        })
     };
     let lines = include_str!("tiers.txt").lines().filter(|line| !line.starts_with('#'));
-    let names = lines.filter_map(|line| line.split(' ').nth(1));
-    let breaches: Vec<String> = names.filter(|name| !exists(name)).map(str::to_owned).collect();
+    let breaches: Vec<String> = (lines.filter_map(|line| line.split_once(' ')))
+        .filter(|(binary, name)| !exists(binary, name))
+        .map(|(binary, name)| format!("{binary} {name}"))
+        .collect();
     report("tests/tiers.txt lists tests that do not exist", &breaches);
 }
 

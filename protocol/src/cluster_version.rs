@@ -233,15 +233,17 @@ pub fn features_above(held: u16) -> String {
         (COUNTED_LOOPS, "permission checks in scripts"),
         (HARDENED, "lease owners, replicated settings"),
         (COLLECTIONS, "hashes, sets, sorted sets, lists"),
-        (STREAMS, "streams, write forwarding"),
+        (STREAMS, "streams, geospatial indexes, HyperLogLog, DUMP, RESTORE, write forwarding"),
         (ETCD, "the etcd keyspace, IMPORT"),
         (SHARDS, "sharding"),
         (
             RELEASE_0_1_3,
-            "Memcached, Consul, machines, export --follow, import --switch, repairs of a sharded \
-             store, permission checks of forwarded writes, arrays, XNACK, the options of Redis 8 \
-             and Valkey 9, large transactions, subscriber counts across nodes, etcd's \
-             administration of users and members, higher limits of etcd requests",
+            "Memcached, Consul, machines, export --follow, import --switch, the refusal of writes \
+             during import --follow, repairs of a sharded store, permission checks of forwarded \
+             writes, arrays, XNACK, the newer options of BITOP, GEOSEARCH and HSETEX, `server` in \
+             scripts, large transactions, subscriber counts and the order of blocked clients \
+             across nodes, etcd's administration of users and members, higher limits of etcd \
+             requests",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

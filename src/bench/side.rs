@@ -1,5 +1,6 @@
 //! One side of a benchmark: its connected servers and its workload, reused across runs.
 
+use std::io::{self, Write as _};
 use std::time::Duration;
 
 use super::commands::KeyName;
@@ -142,7 +143,7 @@ fn timeline_interval(args: &Args) -> Option<Duration> {
 
 fn print_progress(args: &Args, name: &str, progress: &Progress<'_>) {
     if !args.quiet {
-        eprintln!("{}", progress_line(name, progress));
+        _ = writeln!(io::stderr(), "{}", progress_line(name, progress));
     }
 }
 

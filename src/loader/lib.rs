@@ -2,8 +2,8 @@
 //!
 //! Internal crate, no stable API.
 //!
-//! A [`target`] batches the writes to the [`groups`]. It is apart from `kvorum-migrate` because it
-//! runs for every key, and so is optimized in every build.
+//! A [`target`] batches the writes to the [`groups`]. This crate is separate from `kvorum-migrate`
+//! because it runs for every key, and so is optimized in every build.
 
 pub mod groups;
 pub mod stop;

@@ -109,6 +109,7 @@ impl Session {
     }
 
     #[cold]
+    #[inline]
     fn take_received(&mut self, into: &mut [u8]) -> usize {
         let count = self.received.len().min(into.len());
         into[..count].copy_from_slice(&self.received[..count]);
@@ -117,6 +118,7 @@ impl Session {
         count
     }
 
+    #[inline]
     fn look_for_unread(&mut self) {
         let state = self.connection.process_new_packets();
         self.has_unread =
@@ -124,6 +126,7 @@ impl Session {
     }
 
     /// Decrypts the first `count` bytes in place. What does not fit waits for the next read.
+    #[inline]
     fn decrypt(&mut self, bytes: &mut [u8], count: usize) -> io::Result<usize> {
         let (mut taken, mut plain) = (0, 0);
         loop {
@@ -204,12 +207,14 @@ impl Session {
 
     /// Returns whether the handshake is incomplete, so the other side is not yet authenticated.
     #[must_use]
+    #[inline]
     pub fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
     /// Returns whether data is waiting for the socket to become writable.
     #[must_use]
+    #[inline]
     pub fn wants_write(&self) -> bool {
         self.connection.wants_write()
     }
@@ -217,18 +222,21 @@ impl Session {
     /// Returns whether the next read may return data without a new readiness event, because the
     /// last read filled its buffer.
     #[must_use]
+    #[inline]
     pub fn has_more(&self) -> bool {
         self.socket_has_more || self.has_unread
     }
 
     /// Returns whether the next read can complete without reading the socket.
     #[must_use]
+    #[inline]
     pub fn has_unread(&self) -> bool {
         self.has_unread
     }
 
     /// Returns the number of bytes accepted but not yet sent.
     #[must_use]
+    #[inline]
     pub fn unsent_bytes(&self) -> usize {
         self.unsent_bytes
     }

@@ -464,7 +464,8 @@ fn a_closed_output_does_not_change_the_work_or_the_exit_code() {
     for line in ["list k", "export -", "status", &format!("wal dump {data}")] {
         assert_eq!(code(line, ""), 0, "{line}");
     }
-    assert_eq!(code("cli", "SET a 1\nSET b 2\n"), 1, "the second line is not sent");
+    assert_eq!(code("cli", "SET a 1\nSET b 2\n"), 1);
+    assert_eq!(server.text().ask("GET b"), "NOT_FOUND", "the second line is not sent");
     assert_eq!(code("cli NO-SUCH-COMMAND", ""), 1);
     server.terminate();
     assert_eq!(code("status --timeout-ms 100", ""), 1);

@@ -1,5 +1,5 @@
 //! Job queues, unmodified, on three nodes. Producers and workers use one follower while the leader
-//! is killed, and every job runs. `tests/run` installs the libraries.
+//! is killed, and every job runs. `tests/install --all` installs the libraries.
 
 use std::process::{Command, Stdio};
 

@@ -1,5 +1,5 @@
 //! Libraries for Redis in Python and Node.js, unmodified, most of them while the leader is killed.
-//! `tests/run` installs them.
+//! `tests/install --all` installs them.
 
 use std::process::Command;
 

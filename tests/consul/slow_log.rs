@@ -8,6 +8,7 @@ use crate::support::cluster::{Cluster, Place};
 use crate::support::http::try_send;
 use crate::support::ports::free_address;
 use crate::support::resp::{Resp, ask};
+use crate::support::until;
 
 #[test]
 fn each_request_gets_one_entry_on_the_node_that_received_it() {
@@ -41,14 +42,33 @@ fn each_request_gets_one_entry_on_the_node_that_received_it() {
             client.send(b"get item\r\n");
             assert_eq!(client.bytes(5), b"END\r\n");
         });
-        let post = |path: &str| {
+        expect("MCSET $5 other", true, &mut || {
+            let mut client = Raw::connect(memcached);
+            client.send(b"set other 0 0 1\r\nv\r\n");
+            assert_eq!(client.bytes(8), b"STORED\r\n");
+        });
+        let mut waiter = Resp::connect(cluster.address(id));
+        expect("XREAD $5 BLOCK", true, &mut || {
+            let stream = format!("stream{id}");
+            waiter.send(&["XREAD", "BLOCK", "0", "STREAMS", &stream, "0"]);
+            until("it blocks", || ask(&mut resp, "INFO clients").find("blocked_clients:1"));
+            assert!(!ask(&mut resp, "SLOWLOG GET -1").contains("XREAD"), "it has not run yet");
+            ask(&mut resp, &format!("XADD {stream} * field value"));
+            assert!(waiter.next().contains("value"));
+        });
+        let post = |path: &str, body: &str| {
             let head = format!("POST /v3/kv/{path} HTTP/1.1\r\n");
-            assert_eq!(try_send(etcd, &head, r#"{"key":"c2VjcmV0"}"#).unwrap().status, 200);
+            assert_eq!(try_send(etcd, &head, body).unwrap().status, 200);
         };
-        expect("etcd.put", false, &mut || post("put"));
-        expect("etcd $5 Range", true, &mut || post("range"));
+        let key = r#"{"key":"c2VjcmV0"}"#;
+        expect("etcd.put", false, &mut || post("put", key));
+        expect("etcd $5 Range", true, &mut || post("range", key));
+        let reads = format!(r#"{{"success":[{{"request_range":{key}}}]}}"#);
+        expect("etcd $3 Txn", true, &mut || post("txn", &reads));
+        expect("CONSUL $3 TXN", false, &mut || _ = Api::at(consul).call("PUT", "kv/secret", "v"));
         expect("consul $3 kv/", true, &mut || _ = Api::at(consul).call("GET", "kv/secret", ""));
         if id == leader {
+            expect("SET $4 text", true, &mut || _ = cluster.text(id).ask("SET text v"));
             let client = Client::connect([cluster.address(id)], Options::default()).unwrap();
             expect("GET $6 binary", true, &mut || _ = client.get("binary").unwrap());
             expect("SET $6 binary", true, &mut || _ = client.set("binary", "v").unwrap());

@@ -70,11 +70,11 @@ impl Browser {
         if !self.session.is_null() {
             message["sessionId"] = self.session.clone();
         }
-        write!(self.to, "{message}\0").expect("chromium runs; `tests/run` installs it");
+        write!(self.to, "{message}\0").expect("chromium runs; `tests/install --all` installs it");
         loop {
             let mut answer = Vec::new();
             self.from.read_until(0, &mut answer).expect("chromium answers");
-            answer.pop().expect("chromium runs; `tests/run` installs it");
+            answer.pop().expect("chromium runs; `tests/install --all` installs it");
             let answer: Value = serde_json::from_slice(&answer).expect("it is JSON");
             if answer["id"] == self.asked {
                 return answer;

@@ -1,5 +1,6 @@
-//! Unmodified cluster clients that count with INCR while a test disturbs the store. `tests/run`
-//! installs the libraries, and `tests/cluster/sharding/counter.py` describes their reports.
+//! Unmodified cluster clients that count with INCR while a test disturbs the store.
+//! `tests/install --all` installs the libraries, and `tests/cluster/sharding/counter.py` describes
+//! their reports.
 
 use std::process::Command;
 

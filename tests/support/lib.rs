@@ -109,7 +109,7 @@ pub fn program(prefix: &str, name: &str) -> Option<String> {
     let path = directory.map(|it| Path::new(&it).join(prefix).join("bin").join(name));
     let found = path.filter(|path| path.exists()).map(|path| path.display().to_string());
     if found.is_none() {
-        is_allowed(Err(format!("it lacks {prefix}, which tests/install --all gets with micromamba")));
+        is_allowed(Err(format!("it lacks {prefix}, which `tests/install --all` installs")));
     }
     found
 }

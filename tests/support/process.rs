@@ -36,7 +36,7 @@ impl Process {
     #[track_caller]
     pub fn spawn(command: &mut Command) -> Process {
         Process::try_spawn(command).unwrap_or_else(|error| {
-            panic!("cannot start {command:?}: {error}; `tests/run` installs missing programs")
+            panic!("cannot start {command:?}: {error}; run `tests/install --all`")
         })
     }
 

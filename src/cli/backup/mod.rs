@@ -4,7 +4,7 @@ pub(super) mod groups;
 pub(super) mod partial;
 
 use std::collections::VecDeque;
-use std::io::{self};
+use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ mod node;
 mod story;
 mod tour;
 
-use std::io::{self};
+use std::io;
 use std::iter::repeat;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
@@ -87,9 +87,10 @@ struct Demo {
 
 pub(super) fn run(flags: &DemoFlags) -> Result<(), Error> {
     let parent = std::env::temp_dir();
-    let action =
-        format!("create a directory in {}; set TMPDIR to a writable one", parent.display());
-    let directory = TemporaryDirectory::new().map_err(Error::system(action))?;
+    let directory = TemporaryDirectory::new().map_err(|error| {
+        let problem = format!("cannot create a directory in {}: {error}", parent.display());
+        Error::Command(format!("{problem}; set TMPDIR to a writable one").into())
+    })?;
     let (sender, events) = channel();
     forward_signals(sender.clone()).map_err(Error::system("install the signal handlers"))?;
     let groups = flags.shards.unwrap_or(1);

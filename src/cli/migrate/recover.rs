@@ -29,7 +29,7 @@ use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 use super::import_redis::kept;
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use crate::Error;
-use crate::output::{Progress, Stdout, counted, warn};
+use crate::output::{Listing, Progress, Stdout, counted, warn};
 use crate::restore::{History, PointFlags, RestoreError, Spill, map_of};
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
@@ -300,12 +300,12 @@ fn plan(
     let groups = target.groups().clone();
     let mut lookups: Vec<_> = groups.clients().iter().map(|_| Lookups::default()).collect();
     let (mut counts, mut libraries) = (Counts::default(), Vec::new());
-    let mut kept_names = Vec::new();
+    let (mut kept_names, mut listing) = (Vec::new(), Listing::new());
     // Returns whether the key or the library is kept.
     let mut list = |what: std::fmt::Arguments<'_>, exists: bool| {
         let is_kept = exists && !flags.overwrite;
         if flags.dry_run && !is_kept {
-            writeln!(Stdout, "{what}: {}", if exists { "overwrite" } else { "add" })?;
+            writeln!(listing, "{what}: {}", if exists { "overwrite" } else { "add" })?;
         }
         if is_kept && kept_names.len() < KEPT_NAMES_MAX {
             kept_names.push(what.to_string());
@@ -375,6 +375,7 @@ fn plan(
         let exists = found != client::Value::Array(Vec::new());
         counts.kept_libraries += u64::from(list(format_args!("library {name:?}"), exists)?);
     }
+    listing.flush()?;
     if !kept_names.is_empty() {
         let more = if counts.kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
         warn(format_args!(

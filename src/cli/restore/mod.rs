@@ -8,7 +8,7 @@ mod stopped;
 mod target;
 
 use std::fmt;
-use std::io::{self};
+use std::io;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

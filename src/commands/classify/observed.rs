@@ -212,10 +212,12 @@ impl SlowCommand {
     /// Describes a request. A transaction is timed as a whole, and appears as `EXEC`.
     #[must_use]
     pub fn of_request(request: &Request<'_>) -> Option<SlowCommand> {
-        if let Request::Write(Command { op: Op::Call(call), .. }) = request
-            && call.is_etcd()
-        {
-            return Some(SlowCommand::named(call.iter().take(1)));
+        if let Request::Write(Command { op: Op::Call(call), .. }) = request {
+            if call.is_etcd() {
+                return Some(SlowCommand::named(call.iter().take(1)));
+            } else if call.iter().next() == Some(b"CONSUL") {
+                return Some(SlowCommand::named(call.iter().take(2)));
+            }
         }
         match Spelled::of(request, &mut Args::new()) {
             Spelled::Command(args, _) => Some(SlowCommand::of(args)),

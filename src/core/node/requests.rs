@@ -12,7 +12,7 @@ use crate::requests::admission::write_capacity_bytes;
 use crate::requests::authorization::Principal;
 use crate::requests::lookup::as_string;
 use crate::requests::replica_wait::Wait;
-use crate::time::Now;
+use crate::time::{Instant, Now};
 
 impl Node {
     /// Whether a connection has a forwarded write that is not applied yet.
@@ -137,6 +137,17 @@ impl Node {
         scratch: &'a mut Vec<u8>,
     ) -> Result<ReadOutcome<'a>, Refusal> {
         self.requests.read(&mut self.machine, &mut self.shards, now, context, read, scratch)
+    }
+
+    /// Returns the start time of a read, unless timing is disabled.
+    #[must_use]
+    pub fn begin_read(&self) -> Option<Instant> {
+        self.machine.applying.stopwatch.now()
+    }
+
+    /// Reports the duration of a read that was answered at once, like that of a deferred one.
+    pub fn end_read(&self, read: &Read<'_>, to: ReplyTo, began: Instant) {
+        self.machine.applying.end_read(read, to, began);
     }
 
     /// Whether the limit on pending reads would make [`read`](Node::read) return

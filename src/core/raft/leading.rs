@@ -66,13 +66,13 @@ impl Leading {
         }
     }
 
-    /// The next heartbeat, check-quorum or transfer timeout.
+    /// The next heartbeat, check-quorum, transfer timeout or check of a stalled disk.
     pub fn deadline(&self, is_alone: bool) -> Instant {
         if is_alone {
             return Instant::NEVER;
         }
         let transfer = self.transfer.as_ref().map_or(Instant::NEVER, |transfer| transfer.deadline);
-        self.next_heartbeat().min(self.check_quorum_at).min(transfer)
+        self.next_heartbeat().min(self.check_quorum_at).min(transfer).min(self.stall.deadline())
     }
 
     fn next_heartbeat(&self) -> Instant {

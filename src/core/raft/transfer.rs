@@ -38,6 +38,12 @@ impl StallTimer {
             if is_stalled { self.elapsed + gap.min(TICK_GAP_MAX) } else { Duration::ZERO };
         self.elapsed
     }
+
+    /// Returns the latest time for the next tick, so that a long heartbeat interval does not delay
+    /// the transfer.
+    pub fn deadline(&self) -> Instant {
+        if self.elapsed.is_zero() { Instant::NEVER } else { self.ticked_at.after(TICK_GAP_MAX) }
+    }
 }
 
 /// A leadership transfer in progress. No writes are admitted meanwhile.

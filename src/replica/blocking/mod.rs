@@ -214,7 +214,7 @@ impl<C: Credentials> Waiters<C> {
         self.queues.of_connection(connection).next().is_some()
     }
 
-    /// Returns the connection that a pending write belongs to, even if a waiter has submitted it.
+    /// Returns the connection that a pending request belongs to, even if a waiter has submitted it.
     pub fn connection_of(&self, to: ReplyTo) -> u64 {
         match Origin::of(to) {
             Origin::Waiters => self.queues.request(to.tag as usize).connection,
@@ -514,16 +514,20 @@ impl<C: Credentials> Waiters<C> {
     /// Runs a waiter's command on the applied state. Returns false if that is not possible now.
     fn read(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) -> bool {
         let options = Options { quorum: Some(Quorum::Count(1)), timeout: None };
-        let context = ReadContext {
-            to: reply_to(slot, stamp, false),
-            after: LogIndex(0),
-            hash: None,
-            options,
-        };
-        let (read, mut scratch) = (Read::Call(self.queues.request(slot).call()), Vec::new());
+        let blocked = self.queues.request(slot);
+        let to = ReplyTo { is_timed: blocked.is_timed, ..reply_to(slot, stamp, false) };
+        let context = ReadContext { to, after: LogIndex(0), hash: None, options };
+        let (read, mut scratch) = (Read::Call(blocked.call()), Vec::new());
+        let began = blocked.is_timed.then(|| node.begin_read()).flatten();
         match node.read(now, &context, &read, &mut scratch) {
             Ok(ReadOutcome::Ready(Response::Reply { reply, .. }, _)) => {
-                self.queues.finish(slot, End::Reply(reply.to_vec().into()));
+                let end = End::Reply(reply.to_vec().into());
+                if let Some(began) = began {
+                    // The slot may have another waiter when the duration is reported.
+                    let sender = ReplyTo::new(blocked.connection, blocked.tag);
+                    node.end_read(&read, sender, began);
+                }
+                self.queues.finish(slot, end);
             }
             Ok(ReadOutcome::Ready(..)) => unreachable!("a call returns a reply"),
             Ok(ReadOutcome::Waiting { .. }) => {

@@ -1,4 +1,4 @@
-//! Times and counts the requests of the other protocols, and reports them as their RESP commands.
+//! Times and counts binary, text and Memcached requests, and reports them as their RESP commands.
 
 use kvorum_commands::{AuditClass, CommandNumber, Observed, SlowCommand, Spelled, Work};
 use kvorum_core::Instant;

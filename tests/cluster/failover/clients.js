@@ -1,5 +1,5 @@
 // Like clients.py, for ioredis and node-redis. The cluster client of node-redis looks for a new
-// master only from version 6 on, which `tests/run` installs as `redis6`.
+// master only from version 6 on, which `tests/install --all` installs as `redis6`.
 
 const { readFileSync } = require("node:fs");
 

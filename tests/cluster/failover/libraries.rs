@@ -1,5 +1,5 @@
-//! Sentinel clients and cluster clients, unmodified, while the leader is killed. `tests/run`
-//! installs them.
+//! Sentinel clients and cluster clients, unmodified, while the leader is killed.
+//! `tests/install --all` installs them.
 
 use std::process::Command;
 

@@ -59,7 +59,7 @@ fn build_and_run(compiler: &str, runner: &str) -> String {
 fn output_of(command: &mut Command) -> String {
     let program = command.get_program().display().to_string();
     let output = command.output().unwrap_or_else(|error| {
-        panic!("cannot run {program}: {error}; tests/run installs it");
+        panic!("cannot run {program}: {error}; tests/install --all installs it");
     });
     assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()

@@ -2,12 +2,11 @@
 //! a correct checksum in its first meta page.
 //!
 //! The reader does not panic, loop or allocate what the file merely claims, and returns only keys
-//! that an import accepts. It is included by path, for the reason given in `redis_files.rs`.
+//! that an import accepts. It is included by path, because its crate also needs TLS and HTTP/2,
+//! which take minutes to build with instrumentation.
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../src/formats/bolt.rs"]
-mod bolt;
 #[path = "../../../src/migrate/etcd/snapshot.rs"]
 mod snapshot;
 
@@ -15,6 +14,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt;
 
+use kvorum_formats::bolt;
 use kvorum_fuzz::{bounded, decoder_bytes};
 use libfuzzer_sys::fuzz_target;
 use snapshot::Snapshot;

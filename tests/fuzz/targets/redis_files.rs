@@ -1,35 +1,14 @@
 //! The readers of RDB files and AOFs. The input is a choice of read size, and a file.
 //!
 //! Neither reader panics or allocates what the file merely claims, and the result is the same
-//! however the bytes arrive. The readers are included by path, because their crate also needs TLS
-//! and HTTP/2, which take minutes to build with instrumentation.
+//! however the bytes arrive.
 #![no_main]
-#![allow(dead_code)]
-
-#[path = "../../../src/formats/aof.rs"]
-mod aof;
-#[path = "../../../src/formats/error.rs"]
-mod error;
-#[path = "../../../src/formats/input.rs"]
-mod input;
-#[path = "../../../src/formats/rdb.rs"]
-mod rdb;
-#[path = "../../../src/formats/replay.rs"]
-mod replay;
-#[path = "../../../src/formats/tail.rs"]
-mod tail;
-#[path = "../../../src/formats/value.rs"]
-mod value;
 
 use std::io::{self, Read};
 
-use error::FileError;
-use input::Input;
+use kvorum_formats::{FileError, Input, RdbReader, Record, Replay, Value, is_rdb_start};
 use kvorum_fuzz::{LIMITS, bounded, choice};
 use libfuzzer_sys::fuzz_target;
-use rdb::{RdbReader, Record};
-use replay::Replay;
-use value::Value;
 
 /// Leaves space for decompression, but not for a length that the input merely claims.
 const MEMORY_BYTES_MAX: usize = 128 << 20;
@@ -56,7 +35,7 @@ fn describe(file: impl Read) -> Vec<String> {
 }
 
 fn read(input: &mut Input<'_>, lines: &mut Vec<String>) -> Result<(), FileError> {
-    if rdb::is_rdb_start(input.look_ahead(9)) {
+    if is_rdb_start(input.look_ahead(9)) {
         // With low limits, short collections count as large too.
         let mut reader = RdbReader::open(input)?.with_limits(LIMITS);
         while let Some(record) = reader.next()? {

@@ -42,7 +42,10 @@ fn dalli_with_the_binary_protocol() {
 fn dalli_with_the_meta_protocol() {
     let Some(ruby) = program("ruby", "ruby") else { return };
     if try_tool(&ruby, &["-e", "require 'dalli'"]).is_err() {
-        return skipped("Dalli's meta protocol", "tests/run could not install the gem of Dalli 5");
+        return skipped(
+            "Dalli's meta protocol",
+            "tests/install --all could not install the gem of Dalli 5",
+        );
     }
     check_on_cluster(&[Library { interpreter: &ruby, script: "client.rb", name: "dalli-meta" }]);
 }

@@ -45,6 +45,8 @@ struct Call {
     stamp: Option<u32>,
     /// The time that its task has run.
     busy: Duration,
+    /// Whether it only reads. The core times the other calls when it applies them.
+    is_read: bool,
 }
 
 impl Call {
@@ -177,6 +179,7 @@ impl Session {
             is_ready: true,
             stamp,
             busy: Duration::ZERO,
+            is_read: method.is_some_and(|method| method.class() == AuditClass::Read),
         };
         self.calls.insert(self.last_number, Box::new(call));
         self.ready.push_back(self.last_number);
@@ -269,7 +272,7 @@ impl Session {
             call.busy += now.since(std::mem::replace(&mut began, now));
             if let (Ok(Step::Done) | Err(_), Some(_), Some(method)) =
                 (&advanced, call.stamp, call.method)
-                && method.class() == AuditClass::Read
+                && call.is_read
             {
                 client.note_read(host, call.busy, &["etcd", method.name()]);
             }
@@ -334,6 +337,7 @@ impl Session {
             channel: &mut call.channel,
             caller: &call.caller,
             reply: &mut call.reply,
+            is_read: &mut call.is_read,
             has_new_permissions,
             is_backlogged: !self.backlog.is_empty(),
             may_log_in: self.logins.front().is_none_or(|first| *first == number),

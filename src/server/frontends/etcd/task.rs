@@ -101,6 +101,8 @@ pub struct Context<'a, 't> {
     pub channel: &'a mut Channel,
     pub caller: &'a Caller,
     pub reply: &'a mut Option<Reply>,
+    /// Set by a task that only reads, although its method can write.
+    pub is_read: &'a mut bool,
     /// Whether the users have changed since the call last advanced.
     pub has_new_permissions: bool,
     /// Whether an earlier call of the connection waits for capacity in the core.

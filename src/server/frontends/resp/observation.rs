@@ -72,7 +72,7 @@ impl RespFrontend {
         began: Instant,
         args: Arguments<'_>,
     ) {
-        if self.is_blocked || self.replies.newest() != Some(None) {
+        if self.replies.newest() != Some(None) {
             let described = || Some(SlowCommand::of(args));
             note_duration(turn, command, began, described, || self.slow_log_names());
         }

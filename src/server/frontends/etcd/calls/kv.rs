@@ -117,6 +117,7 @@ pub fn txn(context: &mut Context<'_, '_>, request: TxnRequest) -> Advanced {
     if !request.is_read_only() {
         return authorize_and_write::<TxnResponse>(context, Write::Txn(request));
     }
+    *context.is_read = true;
     let mut needs = Vec::new();
     add_txn(&request, &mut needs);
     context.authorize(&needs)?;
