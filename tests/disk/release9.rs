@@ -3,7 +3,7 @@
 //! `fixtures/release9` never changes. Each directory is that of a killed process. Its snapshot has
 //! the data whose names end in 1, and only its log has those that end in 2: every Redis type, the
 //! results of a script, and on a node also users, functions and the data of the other protocols.
-//! The `.jsonl` files are that release's sorted exports. The backup and the archive are the node's.
+//! The `.jsonl` files are that release's sorted exports. `backup` and the archive are the node's.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,10 @@ use crate::support::client::Raw;
 use crate::support::http::{get, try_send};
 use crate::support::machines::Machines;
 use crate::support::ports::free_address;
-use crate::support::process::{output_of, succeeds};
+use crate::support::process::{Run as _, output_of, succeeds};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
-use crate::support::tool;
+use crate::support::{tool, until};
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/release9").join(name)
@@ -113,6 +113,21 @@ fn a_machine_opens_the_directories_of_its_groups() {
     let mut machines = Machines::prepare(1, "--groups 3");
     unpack_into("machine", &machines.data(1));
     machines.launch(1, "");
+    machines.settle();
+    assert_export(&machines.address(1, 1), "machine");
+}
+
+/// The root raises its cluster version after it has announced itself, and before the others join.
+#[test]
+fn the_groups_of_a_restored_machine_join() {
+    let mut machines = Machines::prepare(1, "--groups 3");
+    let mut restore = kvorum();
+    restore.arg("restore").arg(fixture("machine-backup")).arg("--data").arg(machines.data(1));
+    succeeds(restore.args(["--groups", "3"]));
+    machines.launch(1, "");
+    until("the groups have joined", || {
+        machines.command("shard list").run().status.success().then_some(())
+    });
     machines.settle();
     assert_export(&machines.address(1, 1), "machine");
 }

@@ -134,8 +134,8 @@ struct Leader {
     upkeep: Upkeep,
     /// The last step that this leader has appended to its own log, until it is applied.
     own_entry: Option<LogIndex>,
-    /// The versions of the record and the description at the last round of work.
-    seen: (LogIndex, u64),
+    /// The versions of the record, the description and the cluster at the last round of work.
+    seen: (LogIndex, u64, u16),
     /// The time of the next round of work if the state does not change.
     wake_at: Instant,
 }
@@ -240,8 +240,9 @@ impl Shards {
             && !self.is_superseded(machine)
     }
 
-    fn shard_versions(&self, machine: &Machine) -> (LogIndex, u64) {
-        (machine.state.store.slots.record_version(), self.description.revision)
+    fn shard_versions(&self, machine: &Machine) -> (LogIndex, u64, u16) {
+        let state = &machine.state;
+        (state.store.slots.record_version(), self.description.revision, state.metadata.version)
     }
 
     /// Takes the steps that are due.
