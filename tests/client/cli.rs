@@ -461,9 +461,10 @@ fn a_closed_output_does_not_change_the_work_or_the_exit_code() {
     };
     assert_eq!(code("set k v", ""), 0);
     assert_eq!(server.text().ask("GET k"), "VALUE v");
-    for line in ["list k", "export -", "status", &format!("wal dump {data}")] {
+    for line in ["list k", "status", &format!("wal dump {data}")] {
         assert_eq!(code(line, ""), 0, "{line}");
     }
+    assert_eq!(code("export -", ""), 1, "an import cannot detect an incomplete export");
     assert_eq!(code("cli", "SET a 1\nSET b 2\n"), 1);
     assert_eq!(server.text().ask("GET b"), "NOT_FOUND", "the second line is not sent");
     assert_eq!(code("cli NO-SUCH-COMMAND", ""), 1);

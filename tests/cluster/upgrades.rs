@@ -138,7 +138,7 @@ fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
     assert!(note.contains("6 allows a downgrade to release 0.1.2"), "{note}");
     assert!(note.contains("disables the etcd keyspace, IMPORT, sharding"), "{note}");
     assert!(note.contains("Memcached, Consul, machines, export --follow"), "{note}");
-    assert!(note.contains("; set it on node 2, 3 too"), "{note}");
+    assert!(note.contains("; set it on nodes 2, 3 too"), "{note}");
 
     restart(&mut cluster, 1, &[]);
     await_member_versions(&cluster, cluster.leader(), &format!("1:{NEWEST},2:{NEWEST},3:{NEWEST}"));

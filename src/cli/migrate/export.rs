@@ -341,7 +341,7 @@ impl Output {
     pub(super) fn write(&mut self, bytes: &[u8], pairs: u64) -> Result<(), Error> {
         match &mut self.file {
             Some(file) => file.write(bytes)?,
-            None => io::stdout().write_all(bytes).map_err(Error::of_listing)?,
+            None => io::stdout().write_all(bytes).map_err(Error::Output)?,
         }
         self.pairs += pairs;
         self.progress.at(self.pairs, None);
@@ -352,7 +352,7 @@ impl Output {
         self.progress.end();
         match self.file {
             Some(file) => Ok(file.publish()?),
-            None => io::stdout().flush().map_err(Error::of_listing),
+            None => io::stdout().flush().map_err(Error::Output),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_protocol::cluster_version::{features_above, first_release};
+use kvorum_protocol::cluster_version::{NEWEST, features_above, first_release};
 
 use super::{Answer, Row};
 use crate::servers::member_versions;
@@ -79,6 +79,7 @@ pub(super) fn notes(rows: &[Row], store_is_held: bool) -> Vec<String> {
     }
     let holds = rows.iter().filter_map(|row| row.number(HOLD_FIELD));
     notes.extend(match holds.min() {
+        Some(NEWEST) => Some(format!("{HOLD} {NEWEST} has no effect in this release")),
         Some(held) if held >= version => Some(describe_hold(rows, held)),
         Some(held) => Some(format!(
             "{HOLD} {held} cannot lower cluster version {version}, so releases before {release} \
@@ -97,11 +98,12 @@ pub(super) fn is_held(rows: &[Row]) -> bool {
 }
 
 fn describe_hold(rows: &[Row], held: u16) -> String {
-    let without = rows.iter().filter(|row| row.field(HOLD_FIELD) == Some("none"));
-    let without: Vec<&str> = without.filter_map(|row| row.field("id")).collect();
-    let advice = match without[..] {
+    let differs = |row: &&Row| row.field(HOLD_FIELD).is_some_and(|it| it != held.to_string());
+    let others: Vec<&str> = rows.iter().filter(differs).filter_map(|row| row.field("id")).collect();
+    let advice = match others[..] {
         [] => String::new(),
-        _ => format!("; set it on node {} too", without.join(", ")),
+        [id] => format!("; set it on node {id} too"),
+        _ => format!("; set it on nodes {} too", others.join(", ")),
     };
     format!(
         "{HOLD} {held} allows a downgrade to release {}, and disables {}{advice}",
@@ -135,6 +137,17 @@ mod tests {
                         release 0.1.3 at cluster version 3: 1 of 4 nodes\n";
         assert_eq!(summary(&rows), expected);
         assert_eq!(notes(&rows, false), [""; 0]);
+    }
+
+    #[test]
+    fn nodes_with_a_higher_hold_or_without_one_are_named() {
+        let rows = rows(&[
+            "id=1 cluster_version=8 cluster_version_hold=8",
+            "id=2 cluster_version=8 cluster_version_hold=9",
+            "id=3 cluster_version=8 cluster_version_hold=none",
+        ]);
+        let [note] = &notes(&rows, true)[..] else { panic!("expected one note") };
+        assert!(note.ends_with("; set it on nodes 2, 3 too"), "{note}");
     }
 
     #[test]
