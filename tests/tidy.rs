@@ -485,13 +485,13 @@ fn a_crate_begins_with_what_it_does() {
 fn every_listed_test_exists() {
     let sources = sources();
     let exists = |binary: &str, name: &str| {
-        let directory = format!("/{}", binary.trim_start_matches("kvorum_"));
+        let directory = binary.trim_start_matches("kvorum_");
         let (modules, function) = name.rsplit_once("::").unwrap_or(("", name));
         let function = if function.is_empty() { String::new() } else { format!("fn {function}(") };
         sources.iter().any(|Source { path, text }| {
             let has =
                 |name| words(path).any(|it| it == name) || text.contains(&format!("mod {name} {{"));
-            path.contains(&directory) && words(modules).all(has) && text.contains(&function)
+            has(directory) && words(modules).all(has) && text.contains(&function)
         })
     };
     let lines = include_str!("tiers.txt").lines().filter(|line| !line.starts_with('#'));
