@@ -65,10 +65,14 @@ impl Member {
 
     /// Sends the node's only blocking queries, and returns once all wait. Each path has a `?`.
     pub fn block<const N: usize>(&self, paths: [&str; N]) -> [Pending; N] {
+        self.block_at(paths, paths.map(|path| self.api.get(path).index))
+    }
+
+    /// Like [`block`](Self::block), with an index for each path.
+    pub fn block_at<const N: usize>(&self, paths: [&str; N], indexes: [u64; N]) -> [Pending; N] {
         self.await_metric("blocking_queries", 0);
-        let queries = paths.map(|path| {
-            let path = format!("{path}&index={}", self.api.get(path).index);
-            self.api.begin("GET", &path, "").unwrap()
+        let queries = std::array::from_fn(|at| {
+            self.api.begin("GET", &format!("{}&index={}", paths[at], indexes[at]), "").unwrap()
         });
         self.await_metric("blocking_queries", N.try_into().unwrap());
         queries

@@ -29,7 +29,8 @@ fn a_query_waits_for_its_own_subject_and_ends_with_its_socket() {
         "session/list?",
     ];
     let indexes = paths.map(|path| api.get(path).index);
-    let [mut key, mut missing, mut tree, mut web, mut db, sessions] = member.block(paths);
+    let [mut key, mut missing, mut tree, mut web, mut db, sessions] =
+        member.block_at(paths, indexes);
 
     // These writes push the indexes out of the history.
     for _ in 0..5 {
