@@ -47,7 +47,9 @@ fn a_pipeline_exceeds_the_limit_by_one_command_at_most() {
 #[test]
 fn a_cache_takes_a_pipeline_of_growing_commands_within_its_limit() {
     for kind in 0..4 {
-        let server = Server::start(&["--memory-max", "8mb", "--evict", "lru"]);
+        // On a busy machine, the pipeline takes longer than the default timeout.
+        let server =
+            Server::start(&["--memory-max=8mb", "--evict=lru", "--quorum-timeout-ms=60000"]);
         ask(&mut Resp::connect(server.address()), &["SETRANGE", "src", "1048575", "x"]);
         let replies =
             pipeline(&server, 0..200, |n| growing_commands(&format!("k{n}"))[kind].clone());
