@@ -273,15 +273,16 @@ mod previous_release {
 
     #[test]
     fn an_upgrade_from_0_1_2_under_load_is_undone_repeated_and_released() {
-        undo_repeat_and_release("0.1.2", 8);
+        undo_repeat_and_release("0.1.2", 8, " 0.1.2\n");
     }
 
     #[test]
     fn an_upgrade_from_0_1_3_under_load_is_undone_repeated_and_released() {
-        undo_repeat_and_release("0.1.3", 9);
+        undo_repeat_and_release("0.1.3", 9, " 0.1.3/9\n");
     }
 
-    fn undo_repeat_and_release(release: &str, held: u16) {
+    /// `row_end` is the end of an old node's row in `kvorum status`.
+    fn undo_repeat_and_release(release: &str, held: u16, row_end: &str) {
         let Some(old) = program(&format!("kvorum-{release}"), "kvorum") else { return };
         let hold = [HOLD, &held.to_string()];
         let mut cluster = Cluster::prepare(3, 0, &[]);
@@ -297,7 +298,7 @@ mod previous_release {
             restart(&mut cluster, 1, &hold);
             until("all releases are known", || {
                 let [table, _] = status(&cluster);
-                (table.matches(&format!(" {release}")).count() == 2).then_some(())
+                (table.matches(row_end).count() == 2).then_some(())
             });
             upgrade(&mut cluster, &hold, held);
             for id in 1..=3 {
@@ -390,11 +391,9 @@ mod previous_release {
                 machines.binary = binary.clone();
                 for id in 1..=3 {
                     // The next process must read these snapshots, and the log of a crash.
-                    machines.run(&format!(
-                        "snapshot -u {},{}",
-                        machines.address(id, 1),
-                        machines.address(id, 2)
-                    ));
+                    for group in 1..=2 {
+                        machines.run(&format!("snapshot -u {}", machines.address(id, group)));
+                    }
                     await_rounds(rounds, 10);
                     if id == 2 {
                         machines.kill(id)
@@ -406,7 +405,7 @@ mod previous_release {
                     await_rounds(rounds, 10);
                 }
                 until(&version, || {
-                    let table = machines.command("status").run().stdout;
+                    let table = machines.command("status --wide").run().stdout;
                     (String::from_utf8_lossy(&table).matches(&version).count() == 6).then_some(())
                 });
             }
