@@ -70,8 +70,6 @@ pub(super) enum Error {
     /// No server was reachable. Holds the prompt's error line.
     #[error("{}", .0.strip_prefix("ERROR ").unwrap_or(.0))]
     NotConnected(String),
-    #[error("{} request{} failed", .0, if *.0 == 1 { "" } else { "s" })]
-    Failed(u64),
     #[error("cannot write the man pages to {directory}: {source}")]
     Manual { directory: PathBuf, source: io::Error },
     #[error("cannot use the terminal: {0}")]

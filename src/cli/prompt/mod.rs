@@ -25,7 +25,7 @@ use kvorum_protocol::{Command, Limits, Op, Request, Response};
 use rustyline::error::ReadlineError;
 use serde_json::json;
 
-use crate::output::{Stdout, note};
+use crate::output::{Stdout, counted, note};
 use crate::servers::{ClientError, ClientFlags};
 use crate::{Error, output};
 use editor::{Entered, LineEditor};
@@ -70,7 +70,10 @@ pub(super) fn run(flags: &PromptFlags) -> Result<(), Error> {
         return prompt.run_interactive();
     }
     prompt.run_piped(is_typed || flags.redis || flags.json)?;
-    if prompt.failed == 0 { Ok(()) } else { Err(Error::Failed(prompt.failed)) }
+    if prompt.failed == 0 {
+        return Ok(());
+    }
+    Err(Error::Command(format!("{} failed", counted(prompt.failed, "request", "requests")).into()))
 }
 
 /// Executes input lines.
@@ -319,7 +322,7 @@ impl Prompt {
     }
 
     fn notify(&self, notice: &str) {
-        note(format_args!("{}", self.style.dim(notice)));
+        note(self.style.dim(notice));
     }
 
     fn reject(&mut self, reason: &str) -> Output {
