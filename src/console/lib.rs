@@ -35,7 +35,7 @@ mod watch;
 
 pub use guard::{ConsoleTls, Guard};
 pub use node::{CLIENT_NAME, Connector};
-pub use published::{Profile, Profiles, PublishedMap, PublishedUsers};
+pub use published::{Profile, Profiles, Published, PublishedMap, PublishedUsers};
 pub use server::{Pages, serve};
 pub use store::Network;
 

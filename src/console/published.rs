@@ -31,41 +31,34 @@ impl Profile {
 /// All users by name.
 pub type Profiles = HashMap<Box<str>, Arc<Profile>>;
 
-/// The latest [`Profiles`]. The lock is held only to copy or replace a pointer.
-#[derive(Clone, Default)]
-pub struct PublishedUsers(Arc<Mutex<Option<Arc<Profiles>>>>);
+/// The latest users. There are none until the node has loaded its state.
+pub type PublishedUsers = Published<Profiles>;
 
-impl PublishedUsers {
-    /// Returns the users, or `None` until the node has loaded its state.
-    pub fn get(&self) -> Option<Arc<Profiles>> {
+/// The latest map, if the cluster is sharded. It has only the verified members, because the console
+/// sends them passwords.
+pub type PublishedMap = Published<Map>;
+
+/// A value that one thread replaces, and others read. The lock is held only to copy or replace a
+/// pointer.
+#[derive(Clone, Debug, Default)]
+pub struct Published<T>(Arc<Mutex<Option<Arc<T>>>>);
+
+impl<T> Published<T> {
+    /// Returns the latest value, if one has been set.
+    pub fn get(&self) -> Option<Arc<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns one user.
-    pub fn profile(&self, name: &str) -> Option<Arc<Profile>> {
-        self.get()?.get(name).cloned()
-    }
-
-    /// Replaces the users.
-    pub fn set(&self, users: Profiles) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(users));
+    /// Replaces the value.
+    pub fn set(&self, value: T) {
+        let value = Some(Arc::new(value));
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = value;
     }
 }
 
-/// The latest map, with only the verified members, because the console sends them passwords.
-/// The lock is held only to copy or replace a pointer.
-#[derive(Clone, Debug, Default)]
-pub struct PublishedMap(Arc<Mutex<Option<Arc<Map>>>>);
-
-impl PublishedMap {
-    /// Returns the map, or `None` if the cluster is not sharded.
-    pub fn get(&self) -> Option<Arc<Map>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Replaces the map.
-    pub fn set(&self, map: Map) {
-        let map = Some(Arc::new(map));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = map;
+impl PublishedUsers {
+    /// Returns one user.
+    pub fn profile(&self, name: &str) -> Option<Arc<Profile>> {
+        self.get()?.get(name).cloned()
     }
 }
