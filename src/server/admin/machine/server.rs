@@ -2,10 +2,10 @@
 //! members has a further one, so that scrapes and the page cannot delay a probe.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::Instant;
-use std::{io, thread};
 
 use kvorum_http::{CONNECTIONS_MAX, Exchange, HttpServer, Request, Response};
 use kvorum_protocol::shards::ROOT;
@@ -16,6 +16,7 @@ use crate::admin::health::answer;
 use crate::admin::pages::{self, parameter};
 use crate::admin::server::ReadOnly;
 use crate::listener::Listener;
+use crate::threads;
 
 const PATHS: [&str; 5] = ["/metrics", "/livez", "/readyz", "/status.json", "/history.json"];
 
@@ -23,12 +24,11 @@ impl MachineMonitor {
     /// Serves `listener` until the process exits.
     pub(crate) fn serve(&self, listener: Listener) -> io::Result<()> {
         let mut http = HttpServer::new(Some(listener), Arc::new(ReadOnly))?;
-        let builder = || thread::Builder::new().name("kvorum-http".into());
         let mut queues = BTreeMap::new();
         for path in PATHS {
             let (queue, requests) = sync_channel::<(Exchange, Instant)>(CONNECTIONS_MAX);
             let (monitor, mut cache) = (self.clone(), Cache::default());
-            builder().spawn(move || {
+            threads::spawn("kvorum-http", move || {
                 for (exchange, arrived_at) in requests {
                     let response = monitor.answer(path, &exchange.request, arrived_at, &mut cache);
                     exchange.respond(response);
@@ -46,7 +46,7 @@ impl MachineMonitor {
                 }
             }
         };
-        builder().spawn(route).map(drop)
+        threads::spawn("kvorum-http", route).map(drop)
     }
 
     fn answer(
