@@ -109,7 +109,6 @@ impl Session {
     }
 
     #[cold]
-    #[inline]
     fn take_received(&mut self, into: &mut [u8]) -> usize {
         let count = self.received.len().min(into.len());
         into[..count].copy_from_slice(&self.received[..count]);
