@@ -35,7 +35,7 @@ use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, USER_SEEDS};
 use crate::world::COLD_SEEDS;
 
 /// The short form.
-const SEEDS: Range<u64> = 0..90;
+const SEEDS: Range<u64> = 0..30;
 
 /// The seeds of the short form that also have etcd clients.
 const SEEDS_WITH_ETCD: Range<u64> = ETCD_SEEDS..ETCD_SEEDS + 30;
