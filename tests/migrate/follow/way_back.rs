@@ -136,7 +136,8 @@ fn a_key_that_redis_has_expired_returns_when_kvorum_has_extended_its_ttl() {
     let mut exporter = Importer::export(server.address(), &redis.url);
     exporter.wait_for("in sync");
     let members: String = (0..3000).map(|number| format!(" member{number}")).collect();
-    run(server.address(), &format!("SADD set{members}; PEXPIRE set 1000"));
+    // Redis must never get the set without its TTL.
+    run(server.address(), &format!("MULTI; SADD set{members}; PEXPIRE set 1000; EXEC"));
     wait_for_redis(server.address(), &redis);
     exporter.pause();
     run(server.address(), &format!("SADD set new{members}; PERSIST set"));
