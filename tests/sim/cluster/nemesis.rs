@@ -253,9 +253,12 @@ impl World {
         if core.members().changed(change).is_ok_and(|list| !self.is_sound(&list, None)) {
             return self.note_node(place, || format!("is not asked to {change}"));
         }
-        let to = OPERATOR.reply_to(0);
+        let (to, end) = (OPERATOR.reply_to(0), core.status().last);
         let begun = core.change_members(now, to, change, None, None);
         self.note_node(place, || format!("is asked to {change}: {begun:?}"));
+        if begun.is_ok() {
+            self.test.checks.accepts_change(place, end);
+        }
         if let (Ok(_), Change::Add(member)) = (begun, change) {
             let place = place_of(member.id);
             self.machines[place].is_out = false;

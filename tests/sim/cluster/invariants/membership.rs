@@ -12,11 +12,19 @@ use crate::world::{Checked, Place, ensure, place_of};
 pub struct Members {
     /// The furthest that each node's log has ever gone.
     furthest: Vec<LogIndex>,
+    /// The end of each node's log when it last accepted a change. The change then seals the open
+    /// batch, which no other member can have.
+    ends_at_change: Vec<LogIndex>,
 }
 
 impl Members {
     pub fn new(nodes: usize) -> Members {
-        Members { furthest: vec![LogIndex(0); nodes] }
+        Members { furthest: vec![LogIndex(0); nodes], ends_at_change: vec![LogIndex(0); nodes] }
+    }
+
+    /// Records that a leader whose log had this end has accepted a change.
+    pub fn accepts_change(&mut self, place: Place, end: LogIndex) {
+        self.ends_at_change[place] = end;
     }
 
     /// A node has the log up to here.
@@ -46,9 +54,9 @@ impl Members {
             format!("n{} makes {new:?} of the voters {old:?}", place + 1)
         })?;
         for id in come {
-            let has = self.furthest[place_of(id)];
-            ensure(has.0 + PROMOTION_LAG_MAX >= log.end().0, "new voters have the log", || {
-                format!("n{id} becomes a voter with {has} of {}", log.end())
+            let (has, end) = (self.furthest[place_of(id)], self.ends_at_change[place]);
+            ensure(has.0 + PROMOTION_LAG_MAX >= end.0, "new voters have the log", || {
+                format!("n{id} becomes a voter with {has} of {end}")
             })?;
         }
         Ok(())

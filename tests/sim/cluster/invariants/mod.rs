@@ -147,6 +147,11 @@ impl Invariants {
         self.restarts_with(place, image)
     }
 
+    /// Records that a leader whose log had this end has accepted a membership change.
+    pub fn accepts_change(&mut self, place: Place, end: LogIndex) {
+        self.members.accepts_change(place, end);
+    }
+
     /// Records that a damaged log was truncated.
     pub fn repairs(&mut self, place: Place) {
         self.repairs[place] = true;
