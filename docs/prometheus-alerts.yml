@@ -39,6 +39,15 @@ groups:
             Its last log lines give the cause and the remedy. The cluster stays available while a majority of the voters
             is up.
 
+      - alert: KvorumCondition
+        expr: kvorum_condition == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the condition {{ $labels.condition }}{{ with $labels.group }} (group {{ . }}){{ end }}"
+          description: >-
+            kvorum status and the node's log give the cause and the remedy.
+
       - alert: KvorumLoopStuck
         expr: kvorum_loop_silent_seconds > 5
         labels: { severity: critical }

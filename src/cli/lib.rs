@@ -199,6 +199,10 @@ enum Command {
     /// which is not a failure. A missing leader is reported on standard error, and does not change
     /// the exit code.
     ///
+    /// The column `conditions` shows lasting problems, and standard error has their remedies.
+    /// While there is a leader, the exit code is also 1 if one of --servers is unfit, as with a
+    /// full disk.
+    ///
     /// A running server is also `silent` if authentication or the TLS handshake fails. Standard
     /// error has the cause.
     ///

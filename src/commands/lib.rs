@@ -85,7 +85,7 @@ pub use data::keys::delete_one;
 pub use data::memcached;
 pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
-pub use data::shards::load_command;
+pub use data::shards::{PLACEMENT_RECORD, load_command};
 pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
 pub use dispatch::{describe_node, dispatch, execute};
 pub use effects::{

@@ -124,6 +124,10 @@ pub struct SettingFlags {
     /// The number of members among which a machine divides its buffers.
     #[arg(long, value_name = "N", hide = true)]
     pub machine_members: Option<String>,
+
+    /// Whether the machine has adopted a node of a running cluster.
+    #[arg(long, value_name = "BOOL", hide = true)]
+    pub machine_adopted: Option<String>,
 }
 
 /// Pairs the names of a struct's fields with their values. It does not compile if one is missing.
@@ -154,7 +158,8 @@ impl SettingFlags {
         let own = fields! { self, SettingFlags without base:
             hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
             etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
-            machine_secret_file machine_group machine_members memcached_listen memcached_database
+            machine_secret_file machine_group machine_members machine_adopted
+            memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
             resident_max spill_everything
         };

@@ -14,6 +14,8 @@ pub struct Supervised {
     pub group: u32,
     /// The number of members among which the machine divides its buffers.
     pub members: u32,
+    /// Whether the machine has adopted a node, whose cluster has therefore already formed.
+    pub is_adopted: bool,
     /// The file with the secret of the machines.
     pub secret_file: PathBuf,
 }
@@ -23,9 +25,11 @@ impl Supervised {
         let group = count(raw, "machine_group", GROUPS_MAX as u64)?;
         let secret_file = given(raw, "machine_secret_file", value::file)?;
         let members = count(raw, "machine_members", GROUPS_MAX as u64)?.unwrap_or(1);
+        let is_adopted = given(raw, "machine_adopted", value::boolean)?.unwrap_or(false);
         Ok(group.zip(secret_file).map(|(group, secret_file)| Supervised {
             group,
             members,
+            is_adopted,
             secret_file,
         }))
     }

@@ -21,6 +21,6 @@ mod waits;
 
 pub use action::{Action, Context, Need, Read, Rendering, SLICE_BYTES, Settings, Slice, Write};
 pub use api::Route;
-pub use request::{Request, parse_duration};
+pub use request::{Freshness, Request, parse_duration};
 pub use response::Response;
 pub use waits::{Subject, Waits};

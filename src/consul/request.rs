@@ -112,6 +112,29 @@ impl Request {
         let index = if self.given("index").is_some() { self.number("index")? } else { None };
         Ok(index.filter(|index| *index > 0).map(|index| (index, wait)))
     }
+
+    /// Returns the meaning of `?stale` and `?max_stale`. The latter implies the former.
+    pub(crate) fn freshness(&self) -> Checked<Freshness> {
+        let age_max = parse_duration(self.given("max_stale").unwrap_or("0")).ok_or_else(|| {
+            Response::invalid("Invalid max_stale value: expected a duration such as 5s")
+        })?;
+        Ok(match age_max.is_zero() {
+            false => Freshness::Stale(age_max),
+            true if self.has("stale") => Freshness::Stale(Duration::MAX),
+            true => Freshness::Current,
+        })
+    }
+}
+
+/// The states that a read accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// Any, because the read describes the member itself.
+    Any,
+    /// That of a member with data, if it was current at most this long ago.
+    Stale(Duration),
+    /// Only the current one.
+    Current,
 }
 
 /// Parses a duration in Go's syntax, such as `1m30.5s`. A negative one counts as zero.

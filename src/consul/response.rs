@@ -28,6 +28,8 @@ pub struct Response {
     pub index: Option<u64>,
     /// `X-Consul-KnownLeader`, which is sent with the index.
     pub has_leader: bool,
+    /// `X-Consul-LastContact`, which is sent with the index: the age of a stale result.
+    pub age_ms: u64,
     /// A short body. A long one is in `pieces`, which the clones of a response share.
     body: Vec<u8>,
     pieces: Vec<Bytes>,
@@ -41,6 +43,7 @@ impl Response {
             status,
             index: None,
             has_leader: false,
+            age_ms: 0,
             body: body.into(),
             pieces: Vec::new(),
             is_json: false,
@@ -122,7 +125,8 @@ impl Response {
             digits.format(self.body_len()),
         ]);
         if let Some(index) = self.index {
-            put(&["\r\nX-Consul-Index: ", digits.format(index), "\r\nX-Consul-LastContact: 0"]);
+            put(&["\r\nX-Consul-Index: ", digits.format(index)]);
+            put(&["\r\nX-Consul-LastContact: ", digits.format(self.age_ms)]);
             put(&["\r\nX-Consul-KnownLeader: ", if self.has_leader { "true" } else { "false" }]);
         }
         put(&["\r\nConnection: ", if keeps_alive { "keep-alive" } else { "close" }, "\r\n\r\n"]);

@@ -145,6 +145,7 @@ impl NodeConfig {
             heartbeat: self.heartbeat,
             election_timeout: self.election_timeout,
             resend_timeout: self.resend_timeout,
+            request_timeout: self.quorum_timeout,
             promotion_lag_max: self.promotion_lag_max,
             log_cache_bytes: self.log_cache_bytes,
             seed: self.seed,

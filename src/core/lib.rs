@@ -5,7 +5,8 @@
 //!
 //! # Modules
 //! Each module uses only those listed before it.
-//! - `raft`: [`Raft`], with the log, elections, replication and membership.
+//! - [`conditions`]: the table of a member's lasting problems.
+//! - `raft`: [`Raft`], with the log, elections, replication, membership and [`Health`].
 //! - `machine`: the [`Machine`], which joins Raft with the applied [`state`].
 //! - `duties`: expiry, eviction, compaction and state hash checks.
 //! - [`shards`]: the leader's work in a sharded store, such as moving slots.
@@ -40,6 +41,7 @@
 //! A turn is one iteration of the event loop, whose order `src/replica/turn.rs` defines. The shell
 //! executes the [`Output`] after each call. The core never outputs an action that must still wait.
 
+pub mod conditions;
 mod config;
 mod duties;
 mod legacy;
@@ -67,8 +69,8 @@ pub use options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
     ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
-    Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, Record,
-    SnapshotFetch, SnapshotPart, TransferError, Violation, majority, reached_by,
+    Health, Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole,
+    Record, SnapshotFetch, SnapshotPart, TransferError, Violation, majority, reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;

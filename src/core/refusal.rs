@@ -13,6 +13,8 @@ pub enum Refusal {
         /// The leader.
         leader: NodeId,
     },
+    /// This member is [behind](crate::conditions::Condition::Behind) its leader; not applied.
+    Behind,
     /// Leadership was lost before the write reached its quorum; it may still be applied.
     LeaderChanged,
     /// The write timed out waiting for its quorum; it may still be applied.
@@ -64,7 +66,7 @@ impl Refusal {
     #[must_use]
     pub fn code(self) -> ErrorCode {
         match self {
-            Refusal::NoLeader | Refusal::NotLeader { .. } => ErrorCode::NoLeader,
+            Refusal::NoLeader | Refusal::NotLeader { .. } | Refusal::Behind => ErrorCode::NoLeader,
             Refusal::LeaderChanged => ErrorCode::LeaderChanged,
             Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
@@ -85,6 +87,7 @@ impl Refusal {
         match self {
             Refusal::NoLeader => "no leader is known, not applied; try again soon",
             Refusal::NotLeader { .. } => "this node is not the leader, not applied",
+            Refusal::Behind => "this node is far behind its leader, not applied; use another node",
             Refusal::LeaderChanged => {
                 "the leader changed before the reply; the write may still be applied"
             }
@@ -143,7 +146,7 @@ impl Refusal {
 impl From<Refusal> for kvorum_etcd::Error {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::NoLeader | Refusal::NotLeader { .. } => Self::NoLeader,
+            Refusal::NoLeader | Refusal::NotLeader { .. } | Refusal::Behind => Self::NoLeader,
             Refusal::LeaderChanged => Self::LeaderChanged,
             Refusal::MemoryLimit | Refusal::ResidentLimit | Refusal::DiskFull => Self::NoSpace,
             Refusal::Denied => Self::PermissionDenied,

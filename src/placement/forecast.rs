@@ -90,7 +90,8 @@ impl Report {
     pub fn healthy(members: MemberList) -> Report {
         let all: BTreeSet<_> = members.members().iter().map(|member| member.id).collect();
         let leader = members.voters().next().expect("a member list has a voter").id;
-        let (cluster, (index, stalled, bytes)) = (members.cluster_id().0, Default::default());
+        let (cluster, (index, stalled, conditions, bytes)) =
+            (members.cluster_id().0, Default::default());
         Report {
             cluster,
             leader,
@@ -99,6 +100,7 @@ impl Report {
             responsive: all.clone(),
             current: all,
             stalled,
+            conditions,
             bytes,
         }
     }

@@ -35,7 +35,7 @@ mod space;
 mod survey;
 
 pub use forecast::Forecast;
-pub use health::{listed, needs_machine, warnings};
+pub use health::{listed, needs_machine, obstacle, warnings};
 pub use plan::{Plan, SPARE_IDS_START, Step, plan};
 pub use record::{
     Goal, Group, Machine, Member, Placement, Policy, Stage, State, address_in_range, overlap,

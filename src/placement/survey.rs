@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvorum_core::conditions::Conditions;
 use kvorum_protocol::{LogIndex, MemberList, NodeId, Role};
 
 use crate::record::{Group, Placement};
@@ -11,6 +12,8 @@ use crate::record::{Group, Placement};
 pub struct Survey {
     /// The reports by group. A group without a responsive leader has none.
     pub reports: BTreeMap<u32, Report>,
+    /// The reasons why the other groups have none.
+    pub failures: BTreeMap<u32, String>,
     /// The groups in the root's slot map, including those that the operator runs by hand.
     pub joined: BTreeSet<u32>,
     /// The groups that have left the store.
@@ -34,10 +37,12 @@ pub struct Report {
     pub index: LogIndex,
     /// The members that respond to the leader, including itself.
     pub responsive: BTreeSet<NodeId>,
-    /// Those of them that have caught up.
+    /// Those of them that have caught up, and are fit.
     pub current: BTreeSet<NodeId>,
-    /// The members that have stepped down because of their disk.
+    /// The members that are unfit, or whose disk has recently stalled.
     pub stalled: BTreeSet<NodeId>,
+    /// The conditions of the members that have any.
+    pub conditions: BTreeMap<NodeId, Conditions>,
     /// The size of the data.
     pub bytes: u64,
 }
@@ -60,6 +65,9 @@ pub struct Replication {
     /// [`Report::stalled`].
     #[prost(uint32, repeated, tag = 204)]
     pub stalled: Vec<u32>,
+    /// [`Report::conditions`].
+    #[prost(btree_map = "uint32, uint64", tag = 205)]
+    pub conditions: BTreeMap<u32, u64>,
 }
 
 impl Report {
@@ -76,6 +84,11 @@ impl Report {
             responsive: ids(&more.responsive),
             current: ids(&more.current),
             stalled: ids(&more.stalled),
+            conditions: more
+                .conditions
+                .iter()
+                .filter_map(|(node, bits)| Some((id(node)?, Conditions(*bits))))
+                .collect(),
             // The bound keeps sums from overflowing, whatever a server reports.
             bytes: status.memory_bytes.min(1 << 48),
         })

@@ -197,6 +197,12 @@ impl ValueFiles {
         self.0.has_failed.load(Relaxed)
     }
 
+    /// Whether a block waits for a disk that has not refused it.
+    #[must_use]
+    pub fn is_writing(&self) -> bool {
+        self.0.blocks.first().is_some() && !self.has_failed()
+    }
+
     /// Whether the thread that owns the store waits for the disk.
     #[must_use]
     pub fn is_blocked(&self) -> bool {

@@ -2,6 +2,7 @@
 
 mod blocking;
 mod clients;
+mod conditions;
 mod events;
 mod examples;
 mod failover;

@@ -25,6 +25,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvorumNodeDown", severity="warning"}', value: 1 }
 
+  - name: one node has a full disk
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_condition{job="kvorum", instance="a", condition="log_disk_full"}', values: 0x3 1x76 }
+      - { series: 'kvorum_condition{job="kvorum", instance="a", condition="behind"}', values: 0x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumCondition", severity="warning"}', value: 1 }
+
   - name: all nodes are down
     interval: 15s
     input_series:

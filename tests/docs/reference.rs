@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 
+use kvorum::core::conditions::{Condition, Row, Serves};
 use kvorum_protocol::resp::{self, Shape, Version};
 use kvorum_protocol::{ErrorCode, Response};
 use serde_json::Value;
@@ -43,6 +44,25 @@ fn flag_table(flags: &[Flag]) -> String {
         writeln!(table, "| `{}` | {} |", cell(syntax), cell(meaning)).expect("a String");
     }
     if flags.is_empty() { String::new() } else { table + "\n" }
+}
+
+#[test]
+fn every_condition_is_in_the_manual() {
+    let mut table =
+        String::from("| condition | problem | fit | serves | remedy |\n|---|---|---|---|---|\n");
+    for Row { name, problem, remedy, is_fit, serves } in Condition::ALL.map(Condition::row) {
+        let serves = match serves {
+            Serves::Nothing => "no keys",
+            Serves::LocalReads => "stale reads",
+            Serves::Reads => "reads",
+            Serves::Deletions => "reads, deletions",
+            Serves::Everything => "everything",
+        };
+        let fit = if is_fit { "yes" } else { "no" };
+        writeln!(table, "| `{name}` | {problem} | {fit} | {serves} | {remedy} |")
+            .expect("a String");
+    }
+    check("failures.md", &table);
 }
 
 #[test]

@@ -31,7 +31,7 @@ use std::ops::Range;
 
 use kvorum::crash::injected_bugs::Bug;
 
-use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, USER_SEEDS};
+use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, SICK_SEEDS, USER_SEEDS};
 use crate::world::COLD_SEEDS;
 
 /// The short form.
@@ -67,7 +67,7 @@ fn seeds(text: &str) -> Range<u64> {
 /// The bug that the environment asks for.
 fn bug() -> Option<Bug> {
     let name = variable("KVORUM_SIM_BUG")?;
-    let all = [&Bug::ALL[..], &Bug::OF_SHARDS].concat();
+    let all = [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }
@@ -102,6 +102,11 @@ fn whole_clusters_keep_all_invariants() {
             println!("{total}");
         }
     });
+}
+
+#[test]
+fn a_fit_majority_writes_while_other_disks_are_full_or_stalled() {
+    run(SICK_SEEDS..SICK_SEEDS + 18, |_| {});
 }
 
 #[test]

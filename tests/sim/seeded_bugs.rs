@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
-use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, USER_SEEDS};
+use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, SICK_SEEDS, USER_SEEDS};
 use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -30,12 +30,18 @@ fn every_seeded_bug_of_a_failed_group_is_found() {
     find_all(&Bug::OF_DISASTERS, "sim/shards/disaster_witnesses.txt");
 }
 
+#[test]
+fn every_seeded_bug_of_health_is_found() {
+    find_all(&Bug::OF_HEALTH, "sim/cluster/health_witnesses.txt");
+}
+
 /// Returns the seed at which the searches for a bug begin.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
         Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
         Bug::WakeUpLost => BLOCKING_SEEDS,
+        _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,
         _ => 0,

@@ -36,8 +36,8 @@ pub struct Presence {
 /// One row of a node's table.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Row {
-    /// 0: channel, 1: pattern, 2: shard channel, 3: queue, 4: watchers, 5: memory limit. A receiver
-    /// ignores others.
+    /// 0: channel, 1: pattern, 2: shard channel, 3: queue, 4: watchers, 5: memory limit,
+    /// 6: conditions. A receiver ignores others.
     #[prost(uint32, tag = 1)]
     pub topic: u32,
     /// The name within the topic.

@@ -101,7 +101,10 @@ impl Connection {
             match reply {
                 Ok((report, _)) => _ = survey.reports.insert(group.number, report),
                 // The next connection reads the certificate again, and accepts another cluster.
-                Err(_) => _ = self.groups.remove(&group.number),
+                Err(error) => {
+                    self.groups.remove(&group.number);
+                    survey.failures.insert(group.number, error.to_string());
+                }
             }
         }
         let (report, status) = report(&self.root, placement.root())?;

@@ -45,12 +45,15 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the problems of the machines for `kvorum status`, which reports an outage by itself.
+/// Returns the problems of the machines for `kvorum status`.
 pub(crate) fn warnings(flags: &ClientFlags) -> Vec<String> {
     let Ok(options) = flags.options() else { return Vec::new() };
     let options = Options { timeout: options.timeout.min(GROUP_TIMEOUT), ..options };
     let observed = observe(&ClientFlags::new(flags.servers(), options));
-    observed.map(|(placement, survey)| findings(&placement, &survey)).unwrap_or_default()
+    match observed {
+        Ok((placement, survey)) => findings(&placement, &survey),
+        Err(error) => vec![format!("cannot check the machines: {error}")],
+    }
 }
 
 /// Whether the store responds, and all its groups have their voters and slots.

@@ -36,11 +36,12 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      remaining node, and kvorum restore makes a new cluster from its data directory";
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 15] = [
+const SHOWN: [&str; 16] = [
     "group",
     "id",
     "role",
     "suspended",
+    "conditions",
     "term",
     "leader",
     "keys",
@@ -260,6 +261,8 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let options = flags.client.options()?;
     let mut rows = query(flags.client.servers(), &client, &options);
     let mut problems = Vec::from_iter(leader_problem(&rows, &client));
+    let named = flags.client.servers().len();
+    let has_unfit = conditions::has_unfit(&rows[..named], &rows);
     let groups = query_groups(&rows, &client, &options);
     let is_held = versions::is_held(&rows) || groups.iter().any(|it| versions::is_held(&it.1));
     let own = rows.iter().find_map(|row| row.field("group"));
@@ -277,7 +280,6 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     if rows.iter().any(|row| row.field("machine").is_some()) {
         problems.extend(crate::machine::warnings(&flags.client));
     }
-    let named = flags.client.servers().len();
     let text = match (flags.json, flags.wide) {
         (true, _) => json(&rows),
         (false, true) => table(&rows, None),
@@ -304,7 +306,11 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
         warn(problem);
     }
     let is_silent = |row: &Row| matches!(row.answer, Answer::Silent { .. });
-    if rows[..named].iter().any(is_silent) { Err(Error::Unreachable) } else { Ok(()) }
+    match rows[..named].iter().any(is_silent) {
+        true => Err(Error::Unreachable),
+        false if has_unfit => Err(Error::Exited(1)),
+        false => Ok(()),
+    }
 }
 
 /// Returns the ids of the servers that answered and belong to the same cluster as `line`.

@@ -18,7 +18,7 @@ use crate::spec::{
 };
 
 /// The key of the placement of the machines in the [`SETTINGS`] database.
-const PLACEMENT_RECORD: &[u8] = b"placement";
+pub const PLACEMENT_RECORD: &[u8] = b"placement";
 
 const FAMILY: About = About {
     flags: &[Flag::NoScript],

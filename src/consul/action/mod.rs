@@ -19,7 +19,7 @@ pub(crate) use listing::{Listing, entry};
 pub(crate) use rendering::{Budget, Stage};
 pub use rendering::{Rendering, SLICE_BYTES, Slice};
 
-use crate::request::Request;
+use crate::request::{Freshness, Request};
 use crate::response::{Checked, Response};
 use crate::target::Networks;
 use crate::waits::Subject;
@@ -186,8 +186,8 @@ type Finish = dyn Fn(&Context<'_>, &[u8]) -> Checked;
 pub struct Read {
     /// The permissions that it needs.
     pub needs: Vec<Need>,
-    /// Whether the member's own state suffices.
-    pub is_stale: bool,
+    /// The states that it accepts.
+    pub freshness: Freshness,
     /// The part of the state that its result depends on, if it can block.
     pub subject: Option<Subject>,
     /// The index and the longest wait of a blocking query.
@@ -260,20 +260,20 @@ impl Action {
         subject: Option<Subject>,
         begin: impl Fn(&Context<'_>) -> Checked<Stage> + 'static,
     ) -> Checked<Action> {
-        let (is_stale, blocking) = (request.has("stale"), request.blocking()?);
-        if is_stale && request.has("consistent") {
+        let (freshness, blocking) = (request.freshness()?, request.blocking()?);
+        if freshness != Freshness::Current && request.has("consistent") {
             return Err(Response::invalid(
                 "Cannot specify ?stale with ?consistent, conflicting semantics.",
             ));
         }
-        Ok(Action::Read(Read { needs, is_stale, subject, blocking, begin: Box::new(begin) }))
+        Ok(Action::Read(Read { needs, freshness, subject, blocking, begin: Box::new(begin) }))
     }
 
     /// Returns a read that needs neither a permission nor a leader.
     pub(crate) fn local(run: fn(&Context<'_>) -> Checked) -> Checked<Action> {
         Ok(Action::Read(Read {
             needs: Vec::new(),
-            is_stale: true,
+            freshness: Freshness::Any,
             subject: None,
             blocking: None,
             begin: Box::new(move |context| run(context).map(Stage::Done)),

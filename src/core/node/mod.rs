@@ -3,6 +3,7 @@
 mod applying;
 #[cfg(test)]
 mod clock_tests;
+mod health;
 mod members;
 mod peers;
 mod requests;
@@ -63,6 +64,7 @@ pub struct Node {
     hashes: StateHashes,
     shards: Shards,
     lookahead: values::Lookahead,
+    probe: health::Probe,
 }
 
 impl Node {
@@ -92,6 +94,7 @@ impl Node {
             hashes: StateHashes::new(config.checkpoint_entries, applied),
             shards: Shards::default(),
             lookahead: values::Lookahead::default(),
+            probe: health::Probe::default(),
             machine: Machine::new(config, raft, recovery.state, recovered_version),
         };
         // A log that a repair has emptied is refilled by the leader, not bootstrapped.
@@ -121,6 +124,9 @@ impl Node {
 
     /// Runs the timers. A no-op before [`deadline`](Node::deadline).
     pub fn tick(&mut self, now: &Now) {
+        if self.machine.raft.health().is_due(now.monotonic) {
+            self.probe.run(&mut self.machine, &self.shards);
+        }
         self.machine.raft.tick(now);
         self.follow_raft();
         let refusal = Refusal::QuorumTimeout;
@@ -238,6 +244,7 @@ impl Node {
     /// still be applying the same entry.
     pub fn note_long_command(&mut self, now: &Now, took: Duration) {
         self.requests.suspend_timeouts(now.monotonic.after(took));
+        self.machine.raft.health_mut().excuse_lag();
     }
 
     /// Changes the eviction policy.

@@ -59,6 +59,17 @@ impl Node {
         self.shards.await_store(&mut self.machine);
     }
 
+    /// Makes the requests for keys and users wait for the first machines of a store, or ends that.
+    pub fn set_awaits_machines(&mut self, awaits: bool) {
+        self.shards.set_awaits_machines(&mut self.machine, awaits);
+    }
+
+    /// Whether requests wait for the first machines.
+    #[must_use]
+    pub fn awaits_machines(&self) -> bool {
+        self.shards.awaits_machines()
+    }
+
     /// Reports whether a store expects one of its groups at this node, which is not sharded.
     #[inline]
     pub fn set_lost(&mut self, is_lost: bool) {

@@ -96,6 +96,7 @@ impl Raft {
     fn begin_term(&mut self) {
         self.local.write_vote();
         self.local.outbox.drop_gated();
+        self.local.health.begin_term();
         self.following = Following { matched: self.local.log.committed(), ..Following::default() };
         self.local.transitions.push_back(Transition::NewTerm);
     }

@@ -5,6 +5,8 @@ use std::fmt;
 
 use kvorum_protocol::{LogIndex, NodeId, Role, Term};
 
+use crate::conditions::Condition;
+
 /// An event in the cluster, as one node observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterEvent {
@@ -89,8 +91,8 @@ pub enum EventReason {
     TransferTimeout,
     /// An operator or a shutdown requested the transfer.
     Requested,
-    /// The local disk made no progress.
-    DiskStalled,
+    /// This leader has a condition that makes it unfit.
+    Unfit(Condition),
     /// This node was demoted or removed.
     NotVoter,
     /// Less than a majority of the voters responded within an election timeout.
@@ -202,7 +204,7 @@ impl fmt::Display for EventReason {
             EventReason::TransferTo(id) => write!(f, "leadership transfer to node {id}"),
             EventReason::TransferTimeout => f.write_str("no takeover within the election timeout"),
             EventReason::Requested => f.write_str("requested by a client or by shutdown"),
-            EventReason::DiskStalled => f.write_str("the local disk has stalled"),
+            EventReason::Unfit(condition) => f.write_str(condition.row().problem),
             EventReason::NotVoter => f.write_str("this node is no longer a voter"),
             EventReason::NoQuorum { reachable, voters } => {
                 write!(f, "only {reachable} of {voters} voters reachable")

@@ -14,7 +14,7 @@ use crate::raft::outbox::Fetch;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::{Condition, Needed, majority, reached_by};
 use crate::raft::receive::Violation;
-use crate::raft::transfer::{StallTimer, Transfer};
+use crate::raft::transfer::Transfer;
 use crate::raft::{Raft, Transition};
 use crate::time::{Instant, Now};
 
@@ -40,8 +40,8 @@ pub struct Leading {
     check_quorum_at: Instant,
     /// The commit index in the last message to all.
     pub sent_commit: LogIndex,
-    /// Measures how long the local disk has made no progress.
-    pub stall: StallTimer,
+    /// The earliest time at which this leader tries again to step down because it is unfit.
+    pub step_down_at: Instant,
 }
 
 impl Leading {
@@ -62,17 +62,17 @@ impl Leading {
             commit_notice_at: Instant::NEVER,
             check_quorum_at: now.after(election_timeout),
             sent_commit: LogIndex(0),
-            stall: StallTimer::default(),
+            step_down_at: now,
         }
     }
 
-    /// The next heartbeat, check-quorum, transfer timeout or check of a stalled disk.
+    /// The next heartbeat, check-quorum or transfer timeout.
     pub fn deadline(&self, is_alone: bool) -> Instant {
         if is_alone {
             return Instant::NEVER;
         }
         let transfer = self.transfer.as_ref().map_or(Instant::NEVER, |transfer| transfer.deadline);
-        self.next_heartbeat().min(self.check_quorum_at).min(transfer).min(self.stall.deadline())
+        self.next_heartbeat().min(self.check_quorum_at).min(transfer)
     }
 
     fn next_heartbeat(&self) -> Instant {

@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 
 use crate::raft::clock::Clocks;
 use crate::raft::election_timer::ElectionTimer;
+use crate::raft::health::Health;
 use crate::raft::log::Log;
 use crate::raft::membership::Membership;
 use crate::raft::outbox::{Outbox, Record};
@@ -31,6 +32,7 @@ pub(super) struct Local {
     pub(super) now: Instant,
     pub(super) rng: SmallRng,
     pub(super) events: EventRecorder,
+    pub(super) health: Health,
     /// The highest cluster version that each member has reported since this process started.
     pub(super) versions: BTreeMap<NodeId, u16>,
     pub(super) outbox: Outbox,

@@ -9,6 +9,7 @@
 //! - `membership`: the current member list; `member_changes`: membership changes.
 //! - `clock`: log time; `throttle`: slowing writers down for a lagging voter; `keepalive`: staying
 //!   in the cluster during a long command.
+//! - `health`: the conditions of the members.
 //! - `event`: the cluster events that the shell logs; `recorder`: their detection and queue.
 
 mod capacity;
@@ -17,6 +18,7 @@ mod election;
 mod election_timer;
 mod event;
 mod following;
+mod health;
 #[cfg(feature = "seeded-bugs")]
 mod injected_bugs;
 mod install;
@@ -61,6 +63,7 @@ use crate::time::{Instant, Now};
 pub use capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use clock::ClockJump;
 pub use event::{ClusterEvent, EventKind, EventReason};
+pub use health::Health;
 pub use keepalive::Keepalive;
 pub use log::{EntryId, LogEnd, LogStart};
 pub use member_changes::ChangeRefusal;
@@ -79,6 +82,8 @@ pub(crate) struct RaftConfig {
     pub(crate) heartbeat: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) resend_timeout: Duration,
+    /// The default timeout of a request.
+    pub(crate) request_timeout: Duration,
     pub(crate) promotion_lag_max: u64,
     pub(crate) log_cache_bytes: usize,
     pub(crate) seed: u64,
@@ -150,6 +155,7 @@ impl Raft {
             now: Instant::default(),
             rng: SmallRng::seed_from_u64(config.seed),
             events: EventRecorder::default(),
+            health: Health::default(),
             versions: BTreeMap::new(),
             outbox: Outbox::default(),
             transitions: VecDeque::new(),
@@ -162,6 +168,9 @@ impl Raft {
         if let Some(end) = stored.snapshot {
             local.continue_after_snapshot(end);
         }
+        // The first entry of a new cluster has term 0. A joining member's own entry comes last.
+        let is_listed = local.membership.committed().1.get(local.config.id).is_some();
+        local.health = Health::new(local.log.committed_end().term > Term(0) && is_listed);
         let following = Following { matched: local.log.committed(), ..Following::default() };
         Raft {
             local,
@@ -176,6 +185,9 @@ impl Raft {
     pub(crate) fn tick(&mut self, now: &Now) {
         self.local.now = now.monotonic;
         self.local.check_clock_jump(now);
+        if self.local.health.is_due(now.monotonic) {
+            self.check_health();
+        }
         let Some(leading) = &mut self.leading else { return self.tick_election() };
         if let Err(reason) = leading.tick(&mut self.local) {
             self.step_down(reason);
@@ -184,13 +196,14 @@ impl Raft {
 
     /// Returns when the next [`tick`](Raft::tick) is due.
     pub(crate) fn deadline(&self) -> Instant {
-        match &self.leading {
+        let of_role = match &self.leading {
             Some(leading) => leading
                 .deadline(self.local.membership.is_alone())
                 .min(self.local.throttle.deadline()),
             None if self.local.election.vote_lsn() > self.local.log.durable_lsn() => Instant::NEVER,
             None => self.local.election_timer.deadline().unwrap_or_default(),
-        }
+        };
+        of_role.min(self.local.health.deadline())
     }
 
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.

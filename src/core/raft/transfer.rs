@@ -1,50 +1,22 @@
-//! Leadership transfer (Raft thesis, section 3.10), on request or when the leader's disk stalls.
+//! Leadership transfer (Raft thesis, section 3.10), on request or when the leader is unfit.
 
 use std::time::Duration;
 
+use kvorum_crash::inject_bug;
+use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
-use kvorum_protocol::{Lsn, NodeId};
 
+use crate::conditions::Condition;
 use crate::raft::Raft;
 use crate::raft::event::{EventKind, EventReason};
 use crate::raft::leading::Leading;
 use crate::raft::local::Local;
 use crate::raft::progress::Progress;
+use crate::raft::quorum::majority;
 use crate::time::{Instant, Now};
 
-/// A leader whose disk makes no progress for this long transfers leadership.
-const STALL_MAX: Duration = Duration::from_secs(1);
-
-/// The most time that counts towards a stall between two ticks. A longer gap is a long command or
-/// a paused process, during which the disk may not have received the records yet.
-const TICK_GAP_MAX: Duration = Duration::from_millis(250);
-
-/// Measures how long records have waited for a disk that makes no progress.
-#[derive(Debug, Default)]
-pub struct StallTimer {
-    /// The last durable record at the last tick.
-    durable: Lsn,
-    ticked_at: Instant,
-    elapsed: Duration,
-}
-
-impl StallTimer {
-    /// Returns the duration of the stall.
-    fn tick(&mut self, local: &Local) -> Duration {
-        let gap = local.now.since(std::mem::replace(&mut self.ticked_at, local.now));
-        let durable = std::mem::replace(&mut self.durable, local.log.durable_lsn());
-        let is_stalled = local.log.staged_bytes() > 0 && durable == self.durable;
-        self.elapsed =
-            if is_stalled { self.elapsed + gap.min(TICK_GAP_MAX) } else { Duration::ZERO };
-        self.elapsed
-    }
-
-    /// Returns the latest time for the next tick, so that a long heartbeat interval does not delay
-    /// the transfer.
-    pub fn deadline(&self) -> Instant {
-        if self.elapsed.is_zero() { Instant::NEVER } else { self.ticked_at.after(TICK_GAP_MAX) }
-    }
-}
+/// The pause between the attempts of an unfit leader to step down. Each one pauses the writes.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A leadership transfer in progress. No writes are admitted meanwhile.
 #[derive(Clone, Copy, Debug)]
@@ -130,13 +102,15 @@ impl Raft {
 }
 
 impl Leading {
-    /// Starts a leadership transfer to the most up-to-date voter.
+    /// Starts a leadership transfer to the most up-to-date voter, preferably a fit one.
     pub(super) fn transfer_to_best(
         &mut self,
         local: &mut Local,
         reason: EventReason,
     ) -> Result<(), TransferError> {
-        let best = self.live_voters(local).max_by_key(|member| member.matched);
+        let best = self
+            .live_voters(local)
+            .max_by_key(|it| (local.health.conditions_of(it.id).is_fit(), it.matched));
         let to = best.ok_or(TransferError::AllSilent)?.id;
         self.begin_transfer(local, to, reason);
         Ok(())
@@ -157,8 +131,8 @@ impl Leading {
         self.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
     }
 
-    /// Aborts a transfer that has timed out, and starts one if the local disk has stalled. Fails
-    /// with the reason why the leader must step down.
+    /// Aborts a transfer that has timed out, and starts one if this leader is unfit. Fails with
+    /// the reason why the leader must step down.
     pub(super) fn tick_transfer(&mut self, local: &mut Local) -> Result<(), EventReason> {
         let now = local.now;
         if let Some(late) = self.transfer.filter(|transfer| now >= transfer.deadline) {
@@ -169,18 +143,37 @@ impl Leading {
             }
             self.transfer = None;
         }
-        if self.stall.tick(local) < STALL_MAX || self.transfer.is_some() {
-            return Ok(());
-        }
-        // Another voter is no better if its disk is stuck, too.
-        let own = local.log.durable();
-        let better = self.live_voters(local).filter(|member| member.durable > own);
-        let best = better.max_by_key(|member| member.durable).map(|member| member.id);
-        if let Some(best) = best {
-            // Restart the stall timer to delay the next attempt.
-            self.stall.elapsed = Duration::ZERO;
-            self.begin_transfer(local, best, EventReason::DiskStalled);
+        if !local.health.conditions().is_empty() && self.transfer.is_none() {
+            self.transfer_if_unfit(local);
         }
         Ok(())
+    }
+
+    /// Starts a transfer if this leader is unfit, and the other voters have a fit majority.
+    ///
+    /// Without such a majority, no successor could commit the first entry of its term. It would
+    /// then serve no read, which this leader still does.
+    #[cold]
+    fn transfer_if_unfit(&mut self, local: &mut Local) {
+        inject_bug!(local, UnfitLeaderStays, return);
+        let Some(condition) = local.health.reason_to_step_down(&local.config) else { return };
+        let is_fit = |member: &&Progress| match condition {
+            // A longer durable log proves a working disk, before any report has arrived.
+            Condition::LogDiskStalled => {
+                member.durable > local.log.durable()
+                    && local.health.conditions_of(member.id).is_fit()
+            }
+            _ => local.health.is_known_fit(member.id),
+        };
+        let fit = Vec::from_iter(self.live_voters(local).filter(is_fit));
+        inject_bug!(local, LeadershipCircles, fit = Vec::from_iter(self.live_voters(local)));
+        let best = fit.iter().max_by_key(|member| member.durable).map(|member| member.id);
+        if let Some(best) = best
+            && fit.len() >= majority(local.election.voters().len())
+            && local.now >= self.step_down_at
+        {
+            self.step_down_at = local.now.after(local.config.election_timeout + RETRY_DELAY);
+            self.begin_transfer(local, best, EventReason::Unfit(condition));
+        }
     }
 }

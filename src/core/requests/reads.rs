@@ -5,10 +5,11 @@ use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read, Response};
 
+use crate::conditions;
 use crate::machine::Machine;
 use crate::options::{Options, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Reply, ReplyTo, value_response};
-use crate::raft::{Condition, EntryId, Needed, RaftRole};
+use crate::raft::{Condition, EntryId, Needed, RaftRole, majority};
 use crate::refusal::Refusal;
 use crate::requests::Requests;
 use crate::requests::forwarding::{empty_read, last_entry_up_to};
@@ -39,6 +40,17 @@ impl ReadCounts {
     pub(crate) fn count(&mut self, is_hit: bool) {
         self.hits += u64::from(is_hit);
         self.misses += u64::from(!is_hit);
+    }
+}
+
+/// Returns the quorum of a read. A member without data would deny keys that exist, so it needs at
+/// least a majority.
+#[inline]
+fn sufficient_quorum(machine: &Machine, wanted: Option<Quorum>) -> Quorum {
+    let is_weak = |count| count == 1 || usize::from(count) < majority(machine.raft.voters().len());
+    match wanted.unwrap_or(machine.config.read_quorum) {
+        Quorum::Count(count) if !machine.raft.has_data() && is_weak(count) => Quorum::Majority,
+        quorum => quorum,
     }
 }
 
@@ -132,7 +144,7 @@ impl Requests {
     ) -> bool {
         let expiry = machine.state.store.expiry();
         let is_local = match quorum.unwrap_or(machine.config.read_quorum) {
-            Quorum::Count(1) => !machine.raft.voters().is_empty(),
+            Quorum::Count(1) => !machine.raft.voters().is_empty() && machine.raft.has_data(),
             Quorum::Majority => {
                 machine.raft.election().is_lone_voter()
                     && machine.is_ready()
@@ -153,10 +165,14 @@ impl Requests {
         context: &ReadContext,
         read: &Read<'_>,
     ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
+        let quorum = sufficient_quorum(machine, context.options.quorum);
+        let is_behind = machine.raft.health().conditions().has(conditions::Condition::Behind);
+        if is_behind && quorum != Quorum::Count(1) && !machine.raft.is_leader() {
+            return Some(Err(Refusal::Behind));
+        }
         if machine.is_loading() || !machine.has_order_for(read) {
             return Some(Ok(ReadOutcome::Later));
         }
-        let quorum = context.options.quorum.unwrap_or(machine.config.read_quorum);
         let voters = match machine.quorum_size(quorum) {
             Ok(voters) => voters,
             Err(refusal) => return Some(Err(refusal)),

@@ -9,6 +9,7 @@ use kvorum_commands::is_forwardable;
 use kvorum_protocol::{Command, Copies, LogIndex, Op};
 use kvorum_state::outcome::Outcome;
 
+use crate::conditions::Condition;
 use crate::legacy::forwards::NOBODY;
 use crate::machine::Machine;
 use crate::options::{Options, WriteOutcome};
@@ -110,6 +111,10 @@ impl Requests {
     ) -> WriteOutcome {
         if machine.raft.is_leader() || command.session.is_some() {
             return WriteOutcome::Refused(refusal);
+        }
+        if to.forwards && machine.raft.health().conditions().has(Condition::Behind) {
+            // The reply needs the applied entry, so the write would time out with an open outcome.
+            return WriteOutcome::Refused(Refusal::Behind);
         }
         let is_for_all = || matches!(command.op, Op::Call(call) if is_forwardable(call));
         let has_version =

@@ -83,6 +83,8 @@ pub(super) struct Findings {
     is_lost: bool,
     /// This node was started for a group of a store, so it serves no key while it is not sharded.
     awaits_store: bool,
+    /// This node is the root of new machines, which have not all registered yet.
+    awaits_machines: bool,
     /// The first answers after the start are pending.
     is_asking: bool,
     /// The members that do not respond, by group and client address.
@@ -195,12 +197,24 @@ impl Shards {
         self.note_new_findings(machine);
     }
 
+    /// Makes the requests for keys and users wait for the first machines of a store, or ends that.
+    pub(crate) fn set_awaits_machines(&mut self, machine: &mut Machine, awaits: bool) {
+        self.findings.awaits_machines = awaits;
+        self.note_new_findings(machine);
+    }
+
+    /// Whether requests wait for the first machines.
+    pub(crate) fn awaits_machines(&self) -> bool {
+        self.findings.awaits_machines
+    }
+
     /// Whether requests need the admission of a sharded store.
     #[inline]
     pub(crate) fn checks_slots(&self, machine: &Machine) -> bool {
         machine.state.store.slots.is_sharded()
             || self.findings.is_lost
             || self.findings.awaits_store
+            || self.findings.awaits_machines
     }
 
     /// Whether the store has gone on without this node's data.
@@ -284,6 +298,7 @@ impl Shards {
         let version = machine.state.store.slots.record_version();
         matches!(self.findings.cached, Some((cached, None)) if cached == version)
             && !self.findings.is_asking
+            && !self.findings.awaits_machines
             && !self.lacks_users(machine)
     }
 
@@ -297,7 +312,7 @@ impl Shards {
             return Ok(true);
         }
         match self.update_suspension(machine) {
-            None => Ok(!self.findings.is_asking),
+            None => Ok(!self.findings.is_asking && !self.findings.awaits_machines),
             // Any node but a ready leader may merely be catching up with its own group.
             Some(OUTDATED) if !machine.is_ready() => Ok(false),
             Some(cause) => Err(Refusal::Sharded(cause)),

@@ -168,6 +168,12 @@ pub enum Bug {
     WritesPassUserChange,
     /// An applied change does not wake the commands that are blocked on its key.
     WakeUpLost,
+    /// A member does not notice that the disk of its log is full.
+    FullDiskGoesUnnoticed,
+    /// A leader with a full or stalled disk keeps its leadership.
+    UnfitLeaderStays,
+    /// An unfit leader transfers its leadership to a voter that is unfit too.
+    LeadershipCircles,
     /// The owner of a slot is checked only when a write is admitted.
     OwnershipOnlyAtAdmission,
     /// The source sends `Take` before the move is committed.
@@ -280,6 +286,10 @@ impl Bug {
         Bug::WritesPassUserChange,
         Bug::WakeUpLost,
     ];
+
+    /// The bugs that need lasting faults of disks.
+    pub const OF_HEALTH: [Bug; 3] =
+        [Bug::FullDiskGoesUnnoticed, Bug::UnfitLeaderStays, Bug::LeadershipCircles];
 
     /// The bugs that need a store of several groups.
     pub const OF_SHARDS: [Bug; 7] = [

@@ -5,11 +5,13 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use kvorum_core::Refusal;
+use kvorum_core::conditions::{Condition, Serves};
 use kvorum_core::shards::{FORMING, RESTORED};
 use kvorum_http::Response;
 
 use super::pages::View;
 use super::query::ShutdownReason;
+use super::warnings::describe;
 
 /// A reactor that has not responded for this long counts as stuck.
 pub const STUCK: Duration = Duration::from_secs(5);
@@ -61,7 +63,14 @@ pub fn ready(view: &View) -> Vec<Check> {
         }
         Err(refusal) => Err(refusal.message().to_owned()),
     };
-    vec![("stays", lifecycle), ("leader", leader), ("read", read)]
+    let conditions = report.conditions.iter().map(|condition| {
+        let ((problem, remedy), row) = (describe(condition, report.suspension), condition.row());
+        let passes = row.serves >= Serves::Reads || condition == Condition::NotFormed;
+        let finding = format!("{problem}; {remedy}");
+        (row.name, if passes { Ok(finding) } else { Err(finding) })
+    });
+    let first = [("stays", lifecycle), ("leader", leader)];
+    first.into_iter().chain(conditions).chain([("read", read)]).collect()
 }
 
 /// Returns 200 if all checks pass, else 503 with the reason in the first line. `is_verbose` lists

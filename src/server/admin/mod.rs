@@ -26,3 +26,4 @@ pub use machine::MachineMonitor;
 pub use query::{READ_MAX, ShutdownReason, StatusResponder};
 pub use report::Report;
 pub use server::{MonitorHandle, open};
+pub use warnings::describe;

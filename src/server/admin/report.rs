@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kvorum_commands::{MachineMemory, VersionFacts};
 use kvorum_core::NodeStatus;
+use kvorum_core::conditions::Conditions;
 use kvorum_memcached::Kind;
 use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
@@ -25,6 +26,8 @@ pub struct Report {
     pub id: NodeId,
     /// Its role, term, leader and log indexes.
     pub node: NodeStatus,
+    /// Its conditions.
+    pub conditions: Conditions,
     /// All members, including this node.
     pub members: Vec<MemberReport>,
     /// The cluster version.
@@ -126,6 +129,7 @@ impl Report {
         Report {
             id: node.config().id,
             node: node.status(),
+            conditions: node.raft().health().conditions(),
             members: members(turn),
             versions: node.machine().version_facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),

@@ -1,15 +1,12 @@
-//! The status page's warnings and their remedies. The alerts in `docs/prometheus-alerts.yml` cover
-//! the same conditions.
+//! The status page's warnings and their remedies: the node's conditions, and the early signs of
+//! further problems. The alerts in `docs/prometheus-alerts.yml` cover the same.
 
-use std::time::Duration;
-
+use kvorum_core::conditions::Condition;
 use kvorum_core::shards::without_code;
-use kvorum_state::store::tier::Pressure;
 
 use super::pages::View;
 use crate::admin::query::ReactorStatus;
 use crate::stats::tiering::TieringStats;
-use crate::workers::archive::ArchiveStatus;
 
 /// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
@@ -23,9 +20,6 @@ const LAG_ENTRIES_MAX: u64 = 100_000;
 /// A larger clock skew means that the clocks are not synchronized.
 const CLOCK_SKEW_MAX_MS: u64 = 1000;
 
-/// A log write that takes longer than this delays all client writes noticeably.
-const DISK_BUSY_MAX: Duration = Duration::from_secs(1);
-
 /// Leaves enough time to obtain a new certificate.
 const CERTIFICATE_LEFT_MIN_S: u64 = 14 * 86_400;
 
@@ -35,6 +29,18 @@ pub struct Warning {
     pub what: String,
     /// The remedy.
     pub remedy: String,
+}
+
+/// Returns the problem and the remedy of a condition. The error of a `suspension` has the exact
+/// ones for the conditions of a whole group.
+pub fn describe(
+    condition: Condition,
+    suspension: Option<&'static str>,
+) -> (&'static str, &'static str) {
+    let exact =
+        suspension.filter(|_| [Condition::Outdated, Condition::NotFormed].contains(&condition));
+    let exact = exact.and_then(|error| without_code(error).split_once("; "));
+    exact.unwrap_or((condition.row().problem, condition.row().remedy))
 }
 
 /// Returns all current warnings.
@@ -50,13 +56,6 @@ pub fn warnings(view: &View) -> Vec<Warning> {
             format!("The data disk has only {} free", size(free)),
             "Free some space, or move the data directory to a larger disk. When the disk is \
              nearly full, writes are rejected and reads continue.",
-        );
-    }
-    if view.disk_busy_for > DISK_BUSY_MAX {
-        warn(
-            format!("A log write has been pending for {} s", view.disk_busy_for.as_secs()),
-            "Check the disk with dmesg and iostat -x. To move leadership to another node, run \
-             kvorum transfer.",
         );
     }
     if let Some(expiry_s) = view.certificate_expiry_s {
@@ -78,23 +77,15 @@ pub fn warnings(view: &View) -> Vec<Warning> {
         warn_about_node(status, &mut warn);
         warn_about_members(status, &mut warn);
         status.report.tiering.iter().for_each(|tiering| warn_about_tiering(tiering, &mut warn));
-        status.report.archive.iter().for_each(|archive| warn_about_archive(archive, &mut warn));
     }
     warnings
 }
 
 fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) {
     let report = &status.report;
-    if report.node.leader.is_none() {
-        warn(
-            "No leader: writes and linearizable reads fail".into(),
-            "A majority of the voters must be running and able to reach each other's peer ports. \
-             Run kvorum status with all nodes in --servers to see which ones respond.",
-        );
-    }
-    if let Some((cause, remedy)) = report.suspension.and_then(|error| error.split_once("; ")) {
-        let cause = without_code(cause);
-        warn(format!("No slot is served: {cause}"), &format!("To repair it, {remedy}."));
+    for condition in report.conditions.iter() {
+        let (problem, remedy) = describe(condition, report.suspension);
+        warn(capitalized(problem), &(capitalized(remedy) + "."));
     }
     if report.is_open {
         warn(
@@ -147,25 +138,6 @@ fn warn_about_tiering(tiering: &TieringStats, warn: &mut impl FnMut(String, &str
              --resident-max. At the limit, writes are rejected.",
         );
     }
-    if tiering.pressure == Some(Pressure::DiskFull) {
-        warn(
-            "The value files cannot be written, so the data cannot grow".into(),
-            "See this node's log output for the cause, which is usually a full disk.",
-        );
-    }
-}
-
-fn warn_about_archive(archive: &ArchiveStatus, warn: &mut impl FnMut(String, &str)) {
-    let problem = match (archive.progress.is_failing, archive.is_lagging()) {
-        (true, _) => "Archiving fails".to_owned(),
-        (false, true) => format!("The archive lags by {} s", archive.lag.as_secs()),
-        (false, false) => return,
-    };
-    warn(
-        format!("{problem}: writes after version {} cannot be restored from it", archive.index),
-        "See this node's log output for the cause, and check that the disk of --archive-dir is \
-         mounted, responds and has free space.",
-    );
 }
 
 fn warn_about_members(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) {
@@ -200,6 +172,10 @@ fn warn_about_members(status: &ReactorStatus, warn: &mut impl FnMut(String, &str
             );
         }
     }
+}
+
+fn capitalized(text: &str) -> String {
+    text[..1].to_uppercase() + &text[1..]
 }
 
 /// Formats a size with a binary unit.

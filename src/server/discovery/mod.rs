@@ -23,8 +23,8 @@ use crate::peer::Peers;
 use kvorum_config::{Config, is_wildcard};
 
 pub use records::{
-    Addresses, etcd_address, full_members, has_stalled, request_transfer, runs_consul_checks,
-    store_token_key, token_key,
+    Addresses, Conflicts, etcd_address, find_conflicts, full_members, request_transfer,
+    runs_consul_checks, store_token_key, token_key,
 };
 
 /// The interval at which a node checks the records and the reachability of the other members.
@@ -40,6 +40,8 @@ const AWAITED_ELECTION_TIMEOUTS: u32 = 4;
 pub struct Discovery {
     /// The advertised addresses of this node's additional ports.
     pub own: Addresses,
+    /// The ports that refuse keys, as of the last health check.
+    pub conflicts: Conflicts,
     /// The current leader, or else the last one.
     last_leader: Option<NodeId>,
     /// When this node lost its leader; `None` while it has one.
@@ -199,7 +201,9 @@ pub fn cluster_address<'t>(directory: Directory<'t>, member: NodeId) -> Option<&
 /// request: as the leader, or by forwarding it during an election or to a leader without that port.
 #[inline]
 pub fn cluster_master<'t>(directory: Directory<'t>) -> Option<&'t str> {
-    let leader = directory.node.leader().filter(|leader| *leader != directory.node.config().id)?;
+    // A removed member follows no leader, but knows its successor.
+    let target = directory.node.raft().election().redirect_target();
+    let leader = target.filter(|leader| *leader != directory.node.config().id)?;
     directory.node.members().get(leader).and_then(|_| cluster_address(directory, leader))
 }
 

@@ -39,8 +39,6 @@ pub struct Addresses<S = String> {
     pub check_networks: Option<S>,
     /// The member that runs Consul's checks for this one, a leader without a Consul port.
     pub check_runner: Option<NodeId>,
-    /// Whether the member has stepped down because of its disk since it started.
-    pub has_stalled: bool,
     /// Whether the member has an etcd port, and is at its memory limit.
     pub is_full: bool,
 }
@@ -51,7 +49,7 @@ impl<'a> Addresses<&'a str> {
         if member != directory.node.config().id {
             return Addresses::stored(directory, member);
         }
-        let Addresses { cluster, sentinel, etcd, has_stalled, .. } = &directory.discovery.own;
+        let Addresses { cluster, sentinel, etcd, .. } = &directory.discovery.own;
         Addresses {
             cluster: cluster.as_deref(),
             sentinel: sentinel.as_deref(),
@@ -61,7 +59,6 @@ impl<'a> Addresses<&'a str> {
             datacenter: directory.discovery.own.datacenter.as_deref(),
             check_networks: directory.discovery.own.check_networks.as_deref(),
             check_runner: directory.discovery.own.check_runner,
-            has_stalled: *has_stalled,
             is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
         }
     }
@@ -78,7 +75,6 @@ impl<'a> Addresses<&'a str> {
             datacenter: find("datacenter="),
             check_networks: find("check_networks="),
             check_runner: find("check_runner=").and_then(|it| it.parse().ok()).map(NodeId),
-            has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
         }
     }
@@ -105,7 +101,6 @@ impl<'a> Addresses<&'a str> {
             ("datacenter=", self.datacenter),
             ("check_networks=", self.check_networks),
             ("check_runner=", check_runner.as_deref()),
-            ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),
         ];
         let fields =
@@ -197,9 +192,28 @@ pub fn etcd_address<'t>(directory: Directory<'t>, member: NodeId) -> Option<&'t 
     Addresses::of(directory, member).etcd
 }
 
-/// Whether a member has stepped down because of its disk since it started.
-pub fn has_stalled(directory: Directory<'_>, member: NodeId) -> bool {
-    Addresses::of(directory, member).has_stalled
+/// The ports whose database differs from that of most other members with the same port. They
+/// refuse keys, because they would read and flush another application's database.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Conflicts {
+    /// The Memcached port.
+    pub memcached: bool,
+    /// The Consul port.
+    pub consul: bool,
+}
+
+/// Compares this node's databases with the records of the other members.
+pub fn find_conflicts(directory: Directory<'_>) -> Conflicts {
+    let (node, own) = (directory.node, &directory.discovery.own);
+    let is_outvoted = |own: Option<u8>, of: fn(Addresses<&str>) -> Option<u8>| {
+        let others = node.members().members().iter().filter(|it| it.id != node.config().id);
+        let databases = others.filter_map(|it| of(Addresses::stored(directory, it.id)));
+        own.is_some_and(|own| databases.map(|it| if it == own { 1 } else { -1 }).sum::<i32>() < 0)
+    };
+    Conflicts {
+        memcached: is_outvoted(own.memcached_database, |it| it.memcached_database),
+        consul: is_outvoted(own.consul_database, |it| it.consul_database),
+    }
 }
 
 /// Yields the members that have etcd's NOSPACE alarm. An unreachable member cannot withdraw its

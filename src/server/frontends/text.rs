@@ -87,7 +87,7 @@ impl Protocol for TextFrontend {
 
     fn notify_of_isolation(&mut self, closes: bool, out: &mut Vec<u8>) {
         if closes {
-            let message = "this node cannot reach a leader; watch at another node";
+            let message = "this node cannot follow its cluster; watch at another node";
             self.encode_fatal(&Response::Error { code: ErrorCode::NoLeader, message }, out);
         }
     }

@@ -306,6 +306,11 @@ impl Peers {
         self.dirty = dirty;
     }
 
+    /// Yields the members that are not connected because their secret differs.
+    pub fn with_other_secret(&self) -> impl Iterator<Item = NodeId> {
+        self.routes.values().filter(|it| it.has_other_secret && !it.is_joined).map(|it| it.member)
+    }
+
     /// Replaces the cluster secret for new connections.
     pub fn set_secret(&mut self, secret: Secret) {
         self.secret = Some(secret);
@@ -486,6 +491,10 @@ impl Peers {
         node: &mut Node,
     ) {
         let Some(route) = self.routes.get_mut(&member) else { return };
+        route.has_other_secret = matches!(
+            end,
+            End::Refused { refusal, .. } | End::Refuses(refusal) if refusal.reason == Reason::Secret
+        );
         let dial = route.dial(lane);
         let is_other_version = matches!(
             end,

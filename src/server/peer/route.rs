@@ -43,6 +43,8 @@ pub struct Route {
     pub expected_at: Instant,
     /// The last logged error about the member, to avoid repeating it.
     pub last_error: Option<String>,
+    /// Whether the last dial has failed because the cluster secrets differ.
+    pub has_other_secret: bool,
 }
 
 /// A member's advertised addresses.
@@ -112,6 +114,7 @@ impl Route {
             is_joined: false,
             expected_at: Instant::NEVER,
             last_error: None,
+            has_other_secret: false,
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_core::Instant;
+use kvorum_core::conditions::Conditions;
 use kvorum_protocol::peer::{NamedClient, NamedClients, Presence as Frame, Row};
 
 use super::{Table, Topic};
@@ -20,6 +21,9 @@ const SURPLUS_CHANGES_MAX: usize = 1 << 16;
 
 /// The topic of the memory limit. Its row is in no table, because it goes to only one member.
 const MEMORY_TOPIC: u32 = 5;
+
+/// The topic of the conditions. Its row is in no table, because no client waits for it.
+const CONDITIONS_TOPIC: u32 = 6;
 
 /// The names of the queues whose tickets have changed.
 type ChangedQueues = Vec<Arc<[u8]>>;
@@ -37,6 +41,8 @@ pub(super) struct Member {
     missed: u64,
     /// The memory limit that this node reports to the member, or 0.
     pub(super) own_memory_limit: u64,
+    /// The conditions that this node reports to the member.
+    pub(super) own_conditions: Option<Conditions>,
 }
 
 /// The state that ends with the connection from the member.
@@ -45,6 +51,7 @@ struct Incoming {
     link: Option<u64>,
     table: Table,
     memory_limit: u64,
+    conditions: Option<Conditions>,
     clients: Vec<NamedClient>,
     /// When the last frame arrived; `None` while the member counts as silent.
     received_at: Option<Instant>,
@@ -65,6 +72,7 @@ struct Outgoing {
     has_more: bool,
     sent_round: u64,
     sent_memory_limit: u64,
+    sent_conditions: Option<Conditions>,
     sent_at: Instant,
 }
 
@@ -77,6 +85,11 @@ impl Member {
     /// Returns the member's memory limit, unless the member is silent.
     pub(super) fn memory_limit(&self) -> Option<u64> {
         self.incoming.received_at.map(|_| self.incoming.memory_limit).filter(|limit| *limit > 0)
+    }
+
+    /// Returns the member's last conditions on this connection.
+    pub(super) fn conditions(&self) -> Option<Conditions> {
+        self.incoming.conditions
     }
 
     /// Returns the member's named clients, unless it has failed to list them.
@@ -159,8 +172,10 @@ impl Member {
             incoming.table = Table::default();
         }
         for Row { topic, name, value } in frame.rows {
-            if topic == MEMORY_TOPIC {
-                incoming.memory_limit = value;
+            match topic {
+                MEMORY_TOPIC => incoming.memory_limit = value,
+                CONDITIONS_TOPIC => incoming.conditions = Some(Conditions(value)),
+                _ => {}
             }
             let Some(&topic) = Topic::ALL.get(topic as usize) else { continue };
             let name = Arc::from(name);
@@ -233,6 +248,11 @@ impl Member {
         let limit = self.own_memory_limit;
         if std::mem::replace(&mut outgoing.sent_memory_limit, limit) != limit {
             frame.rows.push(Row { topic: MEMORY_TOPIC, name: Vec::new(), value: limit });
+        }
+        if let Some(own) = self.own_conditions
+            && outgoing.sent_conditions.replace(own) != Some(own)
+        {
+            frame.rows.push(Row { topic: CONDITIONS_TOPIC, name: Vec::new(), value: own.0 });
         }
         let has_rows = own.len() > 0 || limit > 0;
         let needs_keepalive = has_rows && now.since(outgoing.sent_at) >= interval;

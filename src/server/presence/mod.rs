@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_commands::{SubscriptionKind, matches};
+use kvorum_core::conditions::Conditions;
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
@@ -182,6 +183,16 @@ impl Presence {
     /// Returns the memory limits of this node's followers.
     pub fn memory_limits(&self) -> impl Iterator<Item = u64> {
         self.members.values().filter_map(Member::memory_limit)
+    }
+
+    /// Sets the conditions that this node reports.
+    pub fn set_conditions(&mut self, conditions: Conditions) {
+        self.members.values_mut().for_each(|member| member.own_conditions = Some(conditions));
+    }
+
+    /// Returns the conditions that a member reports, unless it reports nothing.
+    pub fn conditions_of(&self, id: NodeId) -> Option<Conditions> {
+        self.members.get(&id)?.conditions()
     }
 
     /// Returns the named clients that the other members have last listed.

@@ -9,6 +9,7 @@
 
 mod clients;
 mod group;
+mod health;
 mod poller;
 mod shutdown;
 mod stored_version;
@@ -17,7 +18,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_core::{Answer, Disagreement, EventReason, Instant, Node, Now, Reply, ReplyTo};
+use kvorum_core::{Answer, Disagreement, Instant, Node, Now, Reply, ReplyTo};
 use kvorum_protocol::peer::Rejection;
 use kvorum_protocol::{LogIndex, Member};
 use kvorum_replica::{Host, LogJob, Origin};
@@ -37,9 +38,11 @@ use crate::{busy_poll, clock, peer};
 
 pub use clients::SURPLUS_MAX;
 pub use group::GroupParts;
+pub use health::has_formed;
 
 use clients::Clients;
 use group::{RaftGroup, Replica};
+use health::HealthMonitor;
 use poller::Poller;
 use stored_version::StoredVersion;
 
@@ -65,6 +68,7 @@ pub struct Reactor {
     signals: ControlReceiver,
     group: RaftGroup,
     admin: Admin,
+    health: HealthMonitor,
     stored_version: StoredVersion,
     is_stopping: bool,
 }
@@ -115,6 +119,7 @@ impl Reactor {
             clients,
             group,
             admin,
+            health: HealthMonitor::default(),
             stored_version,
             is_stopping: false,
         })
@@ -356,15 +361,13 @@ impl Host for Reactor {
     }
 
     fn serve(&mut self, now: &mut Now, writes_max: Option<usize>) -> Result<(), Fatal> {
-        let Reactor { clients, group, admin, .. } = self;
+        let Reactor { clients, group, admin, health, .. } = self;
         clients.resume_paused(now, &group.replica.node);
         if !group.replica.waiters.is_idle() {
             clients.answer_ended(&mut group.replica);
         }
-        if group.isolation.check(now, &group.replica.node) {
-            clients.notify_of_isolation(&group.replica);
-        }
-        clients.accept(now);
+        health.follow(now, clients, group);
+        clients.accept(now, &group.replica.node);
         admin.answer_queries(now, clients, group);
         clients.advance_services(now, group);
         group.run_commands(|group| clients.serve(now, group, writes_max));
@@ -395,7 +398,7 @@ impl Host for Reactor {
         clients.send_presence(now, group);
         group.flush_peers(now);
         self.stored_version.follow(&group.replica.node);
-        admin.report_events(now, &mut group.replica.node, &mut clients.server);
+        admin.report_events(now, &mut group.replica.node);
         clients.follow_cluster(now, group);
         clients.maintain_store(now, group);
         if !group.replica.watchers.is_empty() {
@@ -502,15 +505,12 @@ impl Admin {
 
     /// Logs the core's new cluster events, and keeps them for the status page.
     #[inline]
-    pub fn report_events(&mut self, now: &Now, node: &mut Node, server: &mut ServerContext) {
+    pub fn report_events(&mut self, now: &Now, node: &mut Node) {
         if let Some(jump) = node.take_clock_jump() {
             log::warn!("{jump}");
         }
         while let Some(event) = node.raft_mut().take_event() {
             log_cluster_event(&event);
-            if event.reason == EventReason::DiskStalled && server.shards.is_sharded() {
-                server.discovery.own.has_stalled = true;
-            }
             if let Some(responder) = &mut self.responder {
                 responder.note_event(now.wall_ms, event);
             }

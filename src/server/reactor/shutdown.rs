@@ -32,7 +32,7 @@ impl Reactor {
         let start = now.monotonic;
         self.is_stopping = true;
         // Closing a port resets the connections in its accept queue.
-        self.clients.accept(&now);
+        self.clients.accept(&now, &self.group.replica.node);
         self.clients.acceptor.close();
         self.turn()?;
         self.transfer_leadership(start)?;

@@ -140,6 +140,10 @@ fn line(turn: &Turn<'_>) -> String {
     if turn.node.suspension().is_some() {
         line += " suspended=yes";
     }
+    let conditions = turn.node.raft().health().conditions();
+    if !conditions.is_empty() {
+        line += &format!(" conditions={}", list(conditions.iter().map(|it| it.row().name)));
+    }
     line += concat!(" release=", env!("CARGO_PKG_VERSION"));
     for (name, value) in turn.node.machine().version_facts().fields() {
         line += &format!(" {name}={value}");

@@ -174,12 +174,9 @@ impl<'a> Host<'a> {
         discovery::runs_consul_checks(self.turn.directory())
     }
 
-    /// Returns `--consul-database` of each other member that has a Consul port.
-    pub fn other_consul_databases(&self) -> impl Iterator<Item = u8> {
-        let members =
-            self.node().members().members().iter().filter(|it| it.id != self.node().config().id);
-        members
-            .filter_map(|it| discovery::Addresses::of(self.turn.directory(), it.id).consul_database)
+    /// Whether most other members with a Consul port have another `--consul-database`.
+    pub fn has_other_consul_database(&self) -> bool {
+        self.turn.server.discovery.conflicts.consul
     }
 
     /// See [`discovery::full_members`].

@@ -22,7 +22,6 @@ mod verifier;
 use std::collections::HashSet;
 
 use kvorum_console::PublishedMap;
-use kvorum_core::shards::without_code;
 use kvorum_core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::shards::{Move, Record, Verdict};
@@ -153,7 +152,6 @@ pub fn maintain(shards: &mut Shards, recorder: &mut Recorder<'_>) {
     if recorder.node.wants_secret() {
         recorder.node.propose_secret(new_secret());
     }
-    shards.journal.note_suspension(recorder.node);
     description::update(shards, recorder);
     leaders::spread(&mut shards.spreading, recorder);
 }
@@ -163,8 +161,7 @@ pub fn new_secret() -> String {
     format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
 }
 
-// Logs the start and the outcome of each move, at the leaders of its groups, and the
-// suspension of a group.
+// Logs the start and the outcome of each move, at the leaders of its groups.
 
 /// The numbers of the last moves whose start, end and arrival this node has recorded.
 #[derive(Debug, Default)]
@@ -172,23 +169,9 @@ pub struct Journal {
     started: u64,
     ended: u64,
     taken: u64,
-    /// The last suspension that was logged.
-    suspension: Option<&'static str>,
 }
 
 impl Journal {
-    /// Logs the start and the end of a suspension at the leader.
-    fn note_suspension(&mut self, node: &Node) {
-        let cause = node.suspension();
-        if !node.is_ready() || std::mem::replace(&mut self.suspension, cause) == cause {
-            return;
-        }
-        match cause.map(without_code) {
-            Some(cause) => log::error!("no slot is served: {cause}"),
-            None => log::info!("this group serves its slots again"),
-        }
-    }
-
     /// Logs the changes of the record, unless this node only replays or follows them.
     fn note(&mut self, record: &Record, is_leader: bool) {
         let is_new = |seen: &mut u64, number| std::mem::replace(seen, number) < number && is_leader;

@@ -11,6 +11,9 @@ const UPGRADE: &str =
 
 const TIMED_OUT: &str = "CLUSTERDOWN The cluster is down";
 
+const NOT_FORMED: &str = "CLUSTERDOWN the store has not formed yet, not applied; start all its \
+                          machines, and see `kvorum machine list`";
+
 const OWNER_DOWN: &str = "CLUSTERDOWN Hash slot not served: its group is down; if that has new \
                           addresses, run `kvorum shard add` with them";
 
@@ -94,6 +97,7 @@ pub fn refusal_response<'a>(
         Refusal::Busy if node.is_superseded() => {
             return unavailable(node.suspension().expect("it is superseded"), routing);
         }
+        Refusal::Busy if node.awaits_machines() => return unavailable(NOT_FORMED, routing),
         // The request may have waited for a handover, and TRYAGAIN is reserved for migrating keys.
         Refusal::Busy if routing == Routing::Cluster && node.store().slots.record().is_some() => {
             TIMED_OUT.to_owned()

@@ -31,7 +31,7 @@ use crate::listener::Listener;
 use crate::logging::{AuditFile, AuditLog};
 use crate::memory_pool::PoolMember;
 use crate::peer::{PeersConfig, load_known, read_password, read_secret};
-use crate::reactor::{GroupParts, Parts, Reactor};
+use crate::reactor::{GroupParts, Parts, Reactor, has_formed};
 use crate::request::ServerContext;
 use crate::service::{Service, ServiceHandle};
 use crate::service_manager::Reload;
@@ -97,8 +97,12 @@ impl Prepared {
         let awaited = data.recovery.open_change_of_users();
         let node_config = NodeConfig { held_version, ..node_config(&config, start) };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
-        if settings.supervised.as_ref().is_some_and(|it| it.group != ROOT) {
-            node.await_store();
+        match &settings.supervised {
+            Some(member) if member.group != ROOT => node.await_store(),
+            Some(member) if !member.is_adopted && node.raft().voters().len() > 1 => {
+                node.set_awaits_machines(!has_formed(&node));
+            }
+            _ => {}
         }
         if settings.reduces_history {
             node.state().history.reduce();

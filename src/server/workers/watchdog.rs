@@ -11,7 +11,8 @@
 //! cooperation. Keepalives stop, and a leader is replaced, in three cases:
 //!
 //! - the reactor is stuck outside a marked section;
-//! - it is blocked or stopped, so that its CPU time stands still, unless it waits for a cold value;
+//! - it is blocked or stopped, so that its CPU time stands still, unless it waits for value files
+//!   that have made progress within the quorum timeout;
 //! - it has computed for [`LONG_COMMAND_MAX`], and is taken to be in an endless loop.
 
 use std::io;
@@ -96,6 +97,29 @@ impl Activity {
     }
 }
 
+/// Distinguishes a reactor that waits for slow value files from one that waits for stalled ones.
+struct ValueProbe {
+    files: Arc<ValueFiles>,
+    stall_max: Duration,
+    /// The completed reads and writes, and since when the reactor has waited without more of them.
+    progress: ((u64, u64), Instant),
+}
+
+impl ValueProbe {
+    fn new(files: Arc<ValueFiles>, stall_max: Duration) -> ValueProbe {
+        ValueProbe { files, stall_max, progress: ((0, 0), Instant::now()) }
+    }
+
+    fn awaits_working_disk(&mut self, now: Instant) -> bool {
+        let (is_blocked, totals) = (self.files.is_blocked(), self.files.statistics());
+        let completed = (totals.reads, totals.written_bytes);
+        if !is_blocked || completed != self.progress.0 {
+            self.progress = (completed, now);
+        }
+        is_blocked && now - self.progress.1 < self.stall_max
+    }
+}
+
 /// The watchdog thread. It ends when this is dropped.
 pub struct Watchdog {
     _running: Sender<()>,
@@ -109,10 +133,11 @@ impl Watchdog {
     pub fn start(
         activity: Arc<Activity>,
         links: Option<SharedLinks>,
-        heartbeat: Duration,
+        config: &core::NodeConfig,
         values: Option<Arc<ValueFiles>>,
     ) -> io::Result<Watchdog> {
-        let mut probe = ThreadProbe::current();
+        let (mut probe, heartbeat) = (ThreadProbe::current(), config.heartbeat);
+        let mut values = values.map(|files| ValueProbe::new(files, config.quorum_timeout));
         // Only keepalives need frequent samples, which are most of an idle node's work.
         let interval =
             if links.is_some() { (heartbeat / 2).min(INTERVAL_MAX) } else { INTERVAL_MAX };
@@ -122,9 +147,9 @@ impl Watchdog {
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let (took, now) = (activity.in_commands(clock::monotonic()), Instant::now());
                 pause = if took.is_some() || activity.is_busy() { interval } else { 2 * interval };
+                let awaits_value = values.as_mut().is_some_and(|it| it.awaits_working_disk(now));
                 let Some(took) = took.filter(|took| *took >= interval) else { continue };
                 activity.is_long.store(true, Ordering::Relaxed);
-                let awaits_value = values.as_ref().is_some_and(|files| files.is_blocked());
                 if took < LONG_COMMAND_MAX && (probe.is_running() || awaits_value) {
                     *activity.busy_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
                     links.iter().for_each(SharedLinks::send_keepalives);

@@ -183,7 +183,9 @@ fn a_missing_archive_is_reported_once_and_the_log_is_kept_for_it() {
     until("a retry", || is_above("kvorum_archive_failures_total", 2.0));
     until("a lag", || is_above("kvorum_archive_lag_seconds", 0.0));
     assert_eq!(metric(&http, "kvorum_archive_failing"), Some(1.0));
-    assert!(get(&http, "/status.json").body.contains("Archiving fails"));
+    until("a warning", || {
+        get(&http, "/status.json").body.contains("Archiving fails").then_some(())
+    });
     assert!(succeeds(&["status", "--servers", server.address()]).contains("failing"));
     assert!(!archive.exists(), "it is not created again");
 

@@ -50,8 +50,9 @@ fn a_hung_disk_is_reported_and_fails_no_check() {
     let pending = "kvorum_log_write_pending_seconds";
     until("the write is seen to hang", || http::metric(&http, pending).filter(|busy| *busy > 1.0));
     assert_eq!([get(&http, "/livez").status, get(&http, "/readyz").status], [200, 200]);
-    let status = get(&http, "/status.json").body;
-    assert!(status.contains("A log write has been pending"), "{status}");
+    until("the page has a warning", || {
+        get(&http, "/status.json").body.contains("The disk of the log has stalled").then_some(())
+    });
     delay.detach();
     assert_eq!(text.reply(), "OK");
 }
@@ -61,15 +62,16 @@ fn a_hung_disk_is_reported_and_fails_no_check() {
 fn no_path_exposes_keys_values_or_clients() {
     let (server, http) = start(&["--resp-listen", &Place::free().client]);
     let mut text = server.text();
-    assert_eq!(text.ask("SET secretkey secretvalue"), "OK");
-    assert_eq!(text.ask("GET secretkey"), "VALUE secretvalue");
-    assert!(text.ask("GET secretkey secret").starts_with("ERROR"));
+    assert_eq!(text.ask("SET classifiedkey classifiedvalue"), "OK");
+    assert_eq!(text.ask("GET classifiedkey"), "VALUE classifiedvalue");
+    assert!(text.ask("GET classifiedkey classified").starts_with("ERROR"));
     let own = text.raw().local_port();
-    for path in ["/", "/metrics", "/status.json", "/history.json", "/readyz?verbose", "/secretkey"]
+    for path in
+        ["/", "/metrics", "/status.json", "/history.json", "/readyz?verbose", "/classifiedkey"]
     {
         let answer = get(&http, path);
         let printed = format!("{}{}", answer.head, answer.body);
-        assert!(!printed.contains("secret"), "{path}: {printed}");
+        assert!(!printed.contains("classified"), "{path}: {printed}");
         assert!(!printed.contains(&format!(":{own}")), "{path}: {printed}");
         assert!(answer.head.contains("Cache-Control: no-store"), "{path}: {}", answer.head);
     }

@@ -312,6 +312,7 @@ impl World {
             let is_exact = by_leader
                 && op.elections == self.test.checks.elections()
                 && self.options.faults.full_disk.is_none()
+                && !self.options.has_sick_disks
                 && self.options.faults.disk_error.is_none();
             let time =
                 if is_exact { self.test.leader_times.since(op.called_at) } else { LogTimeMs(0) };

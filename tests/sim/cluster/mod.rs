@@ -1,7 +1,8 @@
 //! The test of an unsharded cluster, with all faults and all invariants of Raft.
 //!
 //! - [`options`]: the configuration of a seed; [`nemesis`]: faults and membership changes.
-//! - [`invariants`]: safety checks; [`ending`]: liveness checks after all faults heal.
+//! - [`invariants`]: safety checks; [`ending`]: liveness checks after all faults heal;
+//!   [`sickness`]: liveness checks while disks are full or stalled.
 //! - [`clients`]: reads and writes, which [`frontend`] passes to the nodes; [`commands`]: expiry,
 //!   counters and transactions; [`locks`]: leases and locks; [`sessions`]: retries; [`forwarding`].
 //! - [`watchers`]: watches; [`etcd`]: the etcd keyspace; [`users`]: revocations; [`blocking`]:
@@ -19,6 +20,7 @@ mod locks;
 mod nemesis;
 mod options;
 mod sessions;
+mod sickness;
 mod users;
 mod watchers;
 
@@ -47,6 +49,7 @@ use watchers::Watchers;
 
 pub use blocking::BLOCKING_SEEDS;
 pub use etcd::ETCD_SEEDS;
+pub use sickness::SICK_SEEDS;
 pub use users::USER_SEEDS;
 
 /// The only group.
@@ -101,7 +104,10 @@ impl Test for Cluster {
 
     fn create(seed: u64, bug: Option<Bug>) -> World {
         let mut chance = Chance::new(seed);
-        let options = Options::draw(&mut chance);
+        let mut options = Options::draw(&mut chance);
+        if seed & SICK_SEEDS != 0 {
+            options.prepare_sickness(&mut chance);
+        }
         let (nodes, setup) = (usize::from(options.machines()), options.setup());
         let cluster = Cluster {
             frontends: (0..nodes).map(|_| Frontend::default()).collect(),
@@ -131,6 +137,9 @@ impl Test for Cluster {
             world.after(0, event);
         }
         world.run_for(world.options.fault_duration)?;
+        if world.options.has_sick_disks {
+            world.check_sickness()?;
+        }
         world.heal();
         world.check_liveness()?;
         world.tally.elections = world.test.checks.elections() as u64;

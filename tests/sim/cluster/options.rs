@@ -26,6 +26,8 @@ pub struct Options {
     pub spares: u16,
     /// Whether a majority of the voters holds the cluster version.
     pub holds_version: bool,
+    /// Whether disks are full or stalled for long, after the other faults.
+    pub has_sick_disks: bool,
     pub heartbeat: Duration,
     pub election_timeout: Duration,
     pub quorum_timeout: Duration,
@@ -114,6 +116,7 @@ impl Options {
         let mut options = Options {
             spares: 0,
             holds_version: false,
+            has_sick_disks: false,
             voters,
             learners,
             heartbeat: Duration::from_millis(heartbeat),

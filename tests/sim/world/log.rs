@@ -157,6 +157,7 @@ impl<T: Test> World<T> {
         if fills_up || self.chance.happens(slow_share) {
             duration += self.chance.between(0, slow_sync);
         }
+        duration += self.machines[place].stalled_until.saturating_sub(self.now);
         self.process(place).log.sync_time = duration;
         self.schedule_for(place, duration, ProcessEvent::Synced);
     }
@@ -227,12 +228,17 @@ impl<T: Test> World<T> {
 
     /// Makes a disk full for a while.
     pub fn fill_disk(&mut self, place: Place) {
+        self.exhaust_disk(place);
+        let until = self.now + self.chance.wait(3 * SECOND);
+        self.queue.push(until, Event::FreeSpace(place));
+    }
+
+    /// Makes a disk full until its space is freed.
+    pub fn exhaust_disk(&mut self, place: Place) {
         self.note_node(place, || "disk is full".to_owned());
         self.machines[place].is_full = true;
         self.machines[place].fills_at_roll = false;
         self.machines[place].disk.set_space(Some(0));
-        let until = self.now + self.chance.wait(3 * SECOND);
-        self.queue.push(until, Event::FreeSpace(place));
     }
 
     pub fn free_space(&mut self, place: Place) {

@@ -38,6 +38,8 @@ pub struct Machine {
     pub(super) turn_at: Time,
     /// Whether the disk is full.
     pub is_full: bool,
+    /// No sync of the log ends before this time.
+    pub stalled_until: Time,
     /// Whether the disk becomes full when the log begins its next segment.
     pub fills_at_roll: bool,
     /// Whether a sector is damaged, so that the log may fail to open.
@@ -90,6 +92,7 @@ impl Machine {
             paused_until: 0,
             turn_at: Time::MAX,
             is_full: false,
+            stalled_until: 0,
             fills_at_roll: false,
             is_damaged: false,
             is_doomed: false,

@@ -95,6 +95,7 @@ impl<T: Test> Host for Turn<'_, T> {
             self.take_input(now, input)?;
             self.observe_clock(now)?;
         }
+        self.receive_conditions();
         let found = self.replica().node.take_disagreement();
         let machine = &self.world.machines[self.place];
         machine.ensure(found.is_none(), "no node detects a divergence", format_args!("{found:?}"))
@@ -176,6 +177,19 @@ impl<T: Test> Host for Turn<'_, T> {
 impl<T: Test> Turn<'_, T> {
     fn observe_clock(&mut self, now: &Now) -> Checked {
         T::observe(self.world, self.place, Observation::Clock(&self.process.replica.node, now))
+    }
+
+    /// Copies the conditions of the reachable peers. Their transport is not a part of the core.
+    fn receive_conditions(&mut self) {
+        let (world, health) = (&mut *self.world, self.process.replica.node.raft_mut().health_mut());
+        for peer in world.peers(self.place) {
+            let conditions = match world.network.connection(self.place, peer) {
+                Some(_) if !world.network.can_connect(self.place, peer) => continue,
+                Some(_) => world.node(peer).map(|node| node.raft().health().conditions()),
+                None => None,
+            };
+            health.set_report(world.machines[peer].id, conditions);
+        }
     }
 
     fn take_input(&mut self, now: &Now, input: Input) -> Checked {

@@ -6,7 +6,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use kvorum_core::shards::is_complete;
-use kvorum_placement::{Group, Placement, Plan, State, Step, Survey, plan};
+use kvorum_placement::{Group, Placement, Plan, State, Step, Survey, obstacle, plan};
 use kvorum_protocol::shards::{MoveState, ROOT, Status};
 
 use crate::Error;
@@ -99,6 +99,7 @@ impl Controller {
         let results = ask_all(steps, |(group, step)| take(connection, *group, step));
         let slots = slots.err().or_else(|| self.repeated_failure.clone().map(Error::Shard));
         let failure = results.into_iter().find_map(|(_, result)| result.err()).or(slots);
+        let failure = failure.or_else(|| obstacle(&placement, &survey).map(Error::Shard));
         self.note_failure(&mut placement, failure);
         let have_responded = survey.covers(&placement);
         connection.replace(&mut stored, placement)?;

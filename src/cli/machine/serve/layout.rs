@@ -163,6 +163,7 @@ impl Layout {
         let mut set = |key, value: String| values.insert(key, vec![value]);
         set("machine_group", group.to_string());
         set("machine_members", self.settings.members.to_string());
+        set("machine_adopted", self.state.is_adopted.to_string());
         set("machine_secret_file", self.secret_file().display().to_string());
         set("id", node.to_string());
         set("data", directory::of_group(&base.data, group).display().to_string());

@@ -286,7 +286,18 @@ impl World {
         let mut current = responsive.clone();
         current.retain(|id| *id == leader || replica(*id).current_at <= self.now);
         let (bytes, stalled) = (*self.store.bytes.get(&key.0).unwrap_or(&0), BTreeSet::new());
-        Some(Report { cluster: key.1, leader, members, index, responsive, current, stalled, bytes })
+        let (cluster, conditions) = (key.1, Default::default());
+        Some(Report {
+            cluster,
+            leader,
+            members,
+            index,
+            responsive,
+            current,
+            stalled,
+            conditions,
+            bytes,
+        })
     }
 
     /// Requests a report at a group's addresses, where an earlier attempt to form it may respond.

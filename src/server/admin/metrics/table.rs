@@ -1,6 +1,8 @@
 //! Every metric's name, type, help text and source. The table in `docs/metrics.md` is generated
 //! from this output.
 
+use kvorum_core::conditions::Condition;
+
 use super::shards::SHARDS;
 use super::tiering::TIERING;
 use super::{Kind, Metric, Samples, Source, seconds};
@@ -121,7 +123,18 @@ const MEMCACHED: [Metric; 2] = [
     ),
 ];
 
-const CLUSTER: [Metric; 20] = [
+const CLUSTER: [Metric; 21] = [
+    gauge(
+        "kvorum_condition",
+        "Whether this node has the condition in the label.",
+        |source, out| {
+            for (report, it) in
+                source.report().flat_map(|report| Condition::ALL.map(|it| (report, it)))
+            {
+                out.labeled("condition", it.row().name, u8::from(report.conditions.has(it)));
+            }
+        },
+    ),
     gauge("kvorum_build_info", "Always 1. The label is the kvorum version.", |_, out| {
         out.labeled("version", env!("CARGO_PKG_VERSION"), 1);
     }),

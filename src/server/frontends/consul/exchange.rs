@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvorum_commands::AuditClass;
-use kvorum_consul::{Action, Read, Response, Write};
+use kvorum_consul::{Action, Freshness, Read, Response, Write};
 use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::{Command, ErrorCode, Op};
 use kvorum_state::store::tier::Waiter;
@@ -23,6 +23,13 @@ fn failure(node: &Node, refusal: Refusal) -> Response {
         }
         _ => Response::text(500, refusal.message()),
     }
+}
+
+/// Returns an upper bound for the age of a node's state. If the node has not caught up since its
+/// start, that is the age of its last entry.
+fn state_age(node: &Node) -> Duration {
+    let of_last_entry = || node.state().read_time.0.saturating_sub(node.store().time().0);
+    node.raft().state_age().unwrap_or_else(|| Duration::from_millis(of_last_entry()))
 }
 
 /// The progress of a write or a barrier.
@@ -49,6 +56,10 @@ struct Progress {
     /// The earliest time of its next barrier. With a numeric read quorum, a barrier can succeed
     /// without a leader.
     next_barrier: Instant,
+    /// Whether a barrier has preceded this attempt to read.
+    is_confirmed: bool,
+    /// The age of the state that is rendered.
+    age: Duration,
     render: Option<Render>,
     /// The time spent on rendering.
     busy: Duration,
@@ -71,7 +82,9 @@ impl Exchange {
         // A higher index comes from a member that is ahead, or from another cluster.
         let is_reached = |(index, _)| index <= scope.host.node().applied().0;
         let submission = match &action {
-            Action::Read(read) if read.is_stale && read.blocking.is_none_or(is_reached) => {
+            Action::Read(read)
+                if read.freshness != Freshness::Current && read.blocking.is_none_or(is_reached) =>
+            {
                 Submission::Answered(Ok(Vec::new()))
             }
             _ => Submission::Unsent,
@@ -80,6 +93,8 @@ impl Exchange {
             submission,
             deadline: scope.quorum_deadline(),
             wait_end: None,
+            is_confirmed: false,
+            age: Duration::ZERO,
             render: None,
             busy: Duration::ZERO,
             next_barrier: scope.host.now(),
@@ -176,7 +191,7 @@ impl Progress {
 
     fn confirm(&mut self, scope: &mut Scope<'_, '_, '_>) -> Step {
         scope.shared.queue.barrier(scope.client.id());
-        self.submission = Submission::Sent;
+        (self.submission, self.is_confirmed) = (Submission::Sent, true);
         Step::Wait(Pause::Replies, Instant::NEVER)
     }
 
@@ -219,16 +234,27 @@ impl Progress {
                 self.render.is_some() || shared.is_draining || scope.client.endpoint.has_hung_up;
             if unchanged.is_some() && !is_ending {
                 // The holder of a lock must learn that its member is cut off.
-                let barrier =
-                    if has_leader || read.is_stale { Instant::NEVER } else { self.next_barrier };
+                let barrier = if has_leader || read.freshness != Freshness::Current {
+                    Instant::NEVER
+                } else {
+                    self.next_barrier
+                };
                 if now >= barrier {
                     self.next_barrier = now.after(node.config().election_timeout);
                     self.deadline = scope.quorum_deadline();
                     return self.confirm(scope);
                 }
                 if now < end {
+                    self.is_confirmed = false;
                     return Step::Wait(Pause::Replies, end.min(barrier));
                 }
+            }
+        }
+        if let (Freshness::Stale(age_max), None) = (read.freshness, &self.render) {
+            self.age = if self.is_confirmed { Duration::ZERO } else { state_age(node) };
+            if !self.is_confirmed && (self.age > age_max || !node.raft().has_data()) {
+                self.deadline = scope.quorum_deadline();
+                return self.confirm(scope);
             }
         }
         let render = self.render.get_or_insert_with(|| Render::new(scope, read));
@@ -244,6 +270,7 @@ impl Progress {
                 Some(scope.shared.waits.index(scope.host.node().state(), subject, unchanged));
         }
         response.has_leader = has_leader;
+        response.age_ms = self.age.as_millis().try_into().unwrap_or(u64::MAX);
         Step::Done(response)
     }
 

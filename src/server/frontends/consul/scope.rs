@@ -9,7 +9,6 @@ use kvorum_commands::AuditClass;
 use kvorum_commands::acl::{Denial, Reason};
 use kvorum_consul::{Action, Context, Request, Response, Route, Settings, Waits};
 use kvorum_core::Instant;
-use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, Op};
 
 use super::cache::Cache;
@@ -35,8 +34,6 @@ pub struct Shared {
     pub responses: BTreeMap<(&'static str, &'static str, u16), u64>,
     /// The statuses of the failures that were logged since the last sweep.
     pub logged_statuses: BTreeSet<u16>,
-    /// The fingerprint of the members' records when they last confirmed this node's database.
-    pub agreed_records: Option<u64>,
     /// Whether the node is shutting down.
     pub is_draining: bool,
 }
@@ -79,19 +76,14 @@ impl Scope<'_, '_, '_> {
 
     /// Requires the database that most Consul ports serve. In two databases, a lock would have two
     /// holders.
-    pub fn check_database(&mut self) -> Result<(), Response> {
-        let records = Some(self.host.node().store().databases.fingerprint(SETTINGS));
-        let own = self.shared.settings.database;
-        let vote = |database| if database == own { 1 } else { -1 };
-        if self.shared.agreed_records != records
-            && self.host.other_consul_databases().map(vote).sum::<i32>() < 0
-        {
+    pub fn check_database(&self) -> Result<(), Response> {
+        if self.host.has_other_consul_database() {
+            let own = self.shared.settings.database;
             let cause = format!(
                 "other nodes do not have --consul-database {own}; use the same value on all nodes"
             );
             return Err(Response::text(500, cause));
         }
-        self.shared.agreed_records = records;
         Ok(())
     }
 

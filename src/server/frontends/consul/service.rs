@@ -56,7 +56,6 @@ impl Consul {
                 blocked: 0,
                 responses: BTreeMap::new(),
                 logged_statuses: BTreeSet::new(),
-                agreed_records: None,
                 is_draining: false,
             },
             checks: Checks::default(),

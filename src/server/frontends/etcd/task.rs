@@ -242,7 +242,8 @@ impl Context<'_, '_> {
 
     /// Like [`after_barrier`](Context::after_barrier), but a serializable read continues at once.
     pub fn read(&mut self, is_serializable: bool, next: Box<dyn Task>) -> Advanced {
-        if is_serializable { Ok(Step::Continue(next)) } else { self.after_barrier(next) }
+        let is_local = is_serializable && self.host.node().raft().has_data();
+        if is_local { Ok(Step::Continue(next)) } else { self.after_barrier(next) }
     }
 
     /// Submits a request with `submit`, which returns whether the core has admitted it. Returns the

@@ -35,6 +35,8 @@ use reads::Barrier;
 const PROTOCOL: &str = "memcached";
 const SPLIT: &str = "the keys are divided among several groups, and Memcached clients cannot \
     follow redirects; give them independent clusters instead";
+const OTHER_DATABASE: &str =
+    "the other nodes have another --memcached-database; use the same value on all nodes";
 
 /// The state that the connections of the port share.
 #[derive(Clone, Debug)]
@@ -239,6 +241,9 @@ impl MemcachedFrontend {
         match action {
             Action::Operate(_) if exchange.turn.server.shards.is_split() => {
                 self.refuse(exchange, ErrorCode::BadRequest, SPLIT)
+            }
+            Action::Operate(_) if exchange.turn.server.discovery.conflicts.memcached => {
+                self.refuse(exchange, ErrorCode::BadRequest, OTHER_DATABASE)
             }
             Action::Operate(operation) if !self.fetch_values(exchange, operation) => {
                 Err(Pause::Backlog)

@@ -13,6 +13,11 @@ use crate::shards::{Routing, owner_address};
 const CLUSTER_DOWN: Response<'_> =
     Response::Reply { version: LogIndex(0), reply: b"-CLUSTERDOWN The cluster is down\r\n" };
 
+const TRY_AGAIN: Response<'_> = Response::Reply {
+    version: LogIndex(0),
+    reply: b"-TRYAGAIN this node is not the leader, not applied\r\n",
+};
+
 impl RespFrontend {
     /// Returns the slot of a command that a cluster port certainly neither rejects nor redirects.
     #[inline]
@@ -79,6 +84,8 @@ pub(super) fn error_in_mode<'r, 'a>(
     match response {
         _ if mode != Mode::Cluster => response,
         Response::Error { code: ErrorCode::NoLeader, .. } => &CLUSTER_DOWN,
+        // The retry is redirected. Cluster clients pass READONLY on to the application.
+        Response::NotLeader { .. } => &TRY_AGAIN,
         Response::Error { code: ErrorCode::QuorumTimeout, .. } if !shape.is_write() => {
             &CLUSTER_DOWN
         }

@@ -1,6 +1,6 @@
 //! Connects [presence](crate::presence) to the peers, the waiters and the connections.
 
-use kvorum_core::Now;
+use kvorum_core::{Node, Now};
 use kvorum_protocol::peer::{NamedClient, PRESENCE_BYTES_MAX};
 
 use super::Clients;
@@ -28,6 +28,16 @@ impl Clients {
             .take_changed_queues(|name, tickets| group.replica.waiters.set_rivals(name, tickets));
         while let Some((id, round)) = presence.end_round(now.monotonic) {
             self.connections.enqueue(id).into_iter().for_each(|it| it.end_round(round));
+        }
+    }
+
+    /// Queues this node's conditions for the other members, and passes theirs to the core.
+    pub fn exchange_conditions(&mut self, node: &mut Node) {
+        let presence = &mut self.pubsub.subscribers.presence;
+        presence.set_conditions(node.raft().health().conditions());
+        for at in 0..node.members().members().len() {
+            let id = node.members().members()[at].id;
+            node.raft_mut().health_mut().set_report(id, presence.conditions_of(id));
         }
     }
 

@@ -24,7 +24,6 @@ pub struct ArchiveDriver {
     order_at: Instant,
     /// Since when the archive has lacked committed entries.
     behind_since: Option<Instant>,
-    was_lagging: bool,
 }
 
 impl ArchiveDriver {
@@ -38,7 +37,6 @@ impl ArchiveDriver {
             thread: ArchiveThread::start(archive, config, local)?,
             order_at: Instant::default(),
             behind_since: None,
-            was_lagging: false,
         })
     }
 
@@ -60,18 +58,7 @@ impl ArchiveDriver {
         // The first bound is tight after an idle period, and the second under constant load.
         let behind_for = self.behind_since.map_or(Duration::ZERO, |at| now.monotonic.since(at));
         let age = Duration::from_millis(now.wall_ms.saturating_sub(restorable.time.0));
-        let status = ArchiveStatus { index: restorable.index, lag: behind_for.min(age), progress };
-        match (self.was_lagging, status.is_lagging()) {
-            (false, true) => log::warn!(
-                "the archive lags by {} s and ends at version {}; check the disk of --archive-dir",
-                status.lag.as_secs(),
-                status.index
-            ),
-            (true, false) => log::info!("the archive has caught up"),
-            _ => {}
-        }
-        self.was_lagging = status.is_lagging();
-        status
+        ArchiveStatus { index: restorable.index, lag: behind_for.min(age), progress }
     }
 
     /// Archives the rest of the log, unless that fails or takes until `deadline`.

@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_core::conditions::Condition;
 use kvorum_core::{
-    Disagreement, Instant, NextSegment, Node, Now, Options, RaftRole, ReadContext, ReadOutcome,
-    Refusal, ReplyTo,
+    Disagreement, Instant, Node, Now, Options, RaftRole, ReadContext, ReadOutcome, Refusal, ReplyTo,
 };
 use kvorum_protocol::limits::RETIREMENT;
 use kvorum_protocol::peer::Reason;
@@ -31,6 +31,7 @@ use crate::connection::Connections;
 use crate::peer::{Peers, PeersConfig};
 use crate::pubsub::PubSub;
 use crate::request::{GroupContext, ServerContext, Turn};
+use crate::workers::archive::ArchiveStatus;
 use crate::workers::wal::{Fetched, LogReader, LogThread};
 use crate::workers::watchdog::{Activity, Watchdog};
 use kvorum_config::Fsync;
@@ -74,8 +75,6 @@ pub struct RaftGroup {
     pub log: LogThread,
     /// How long to busy-poll while writes are in flight, derived from the last sync.
     pub busy_poll_window: Duration,
-    /// Whether the log's next segment could not be created.
-    is_disk_full: bool,
     /// The peer connections; `None` without a peer port.
     pub peers: Option<Peers>,
     /// Reads the log and snapshots for lagging members; `None` without a peer port.
@@ -85,8 +84,6 @@ pub struct RaftGroup {
     archive: Option<ArchiveDriver>,
     /// Tracks whether the cluster has removed this node.
     pub removal: Removal,
-    /// Tracks how long this node has been without a leader.
-    pub isolation: Isolation,
     /// Decides when to defragment the store.
     pub defragmenter: Defragmenter,
     context: GroupContext,
@@ -118,21 +115,18 @@ impl RaftGroup {
         let peers = peers.map(start_peers).transpose()?;
         let links = peers.as_ref().map(Peers::shared_links);
         let values = node.store().tier.as_ref().map(|tier| Arc::clone(&tier.settings.files));
-        let watchdog =
-            Watchdog::start(Arc::clone(&activity), links, node.config().heartbeat, values)?;
+        let watchdog = Watchdog::start(Arc::clone(&activity), links, node.config(), values)?;
         Ok(RaftGroup {
             activity,
             _watchdog: watchdog,
             replica: Replica::new(node, queue, scheduler),
             log,
             busy_poll_window: Duration::ZERO,
-            is_disk_full: false,
             peers,
             reader,
             snapshots,
             archive,
             removal: Removal::default(),
-            isolation: Isolation::default(),
             defragmenter: Defragmenter::new(),
             context,
             scratch: Vec::new(),
@@ -142,6 +136,15 @@ impl RaftGroup {
     /// Whether this node has the leader role.
     pub fn is_leader(&self) -> bool {
         matches!(self.replica.node.status().role, RaftRole::Leader { .. })
+    }
+
+    fn is_disk_full(&self) -> bool {
+        self.replica.node.raft().health().conditions().has(Condition::LogDiskFull)
+    }
+
+    /// Returns the status of the archive; `None` without `--archive-dir`.
+    pub fn archive_status(&self) -> Option<ArchiveStatus> {
+        self.context.archive
     }
 
     /// Whether the next turn has work without an event.
@@ -164,7 +167,6 @@ impl RaftGroup {
     /// Reports the log thread's progress to the core. Returns whether there was any.
     pub fn take_log_progress(&mut self) -> Result<bool, Fatal> {
         let Some(status) = self.log.status().map_err(Fatal::Log)? else { return Ok(false) };
-        self.is_disk_full = status.next_segment == NextSegment::Lacking;
         let durable = self.replica.on_log_status(&status, || {
             let timing = self.log.timing();
             self.busy_poll_window = timing.window;
@@ -257,11 +259,12 @@ impl RaftGroup {
 
     /// Advances the archive, and requests the snapshots that it or a client needs.
     pub fn request_snapshots(&mut self, now: &Now) {
+        let is_disk_full = self.is_disk_full();
         let Replica { node, snapshots, .. } = &mut self.replica;
         if let Some(archive) = self.archive.as_mut().filter(|it| it.deadline() <= now.monotonic) {
             let progress = self.context.archive.insert(archive.step(now, node)).progress;
             // On a full data disk, new writes matter more than a gap in the archive.
-            snapshots.note_archived(Some(progress.copied).filter(|_| !self.is_disk_full));
+            snapshots.note_archived(Some(progress.copied).filter(|_| !is_disk_full));
             let newest = snapshots.facts();
             let is_needed = progress.wants_snapshot_after.is_some_and(|it| newest.index <= it);
             if is_needed && !newest.in_progress {
@@ -273,7 +276,8 @@ impl RaftGroup {
 
     /// Starts the snapshot jobs, and advances the clients' backups and exports.
     pub fn advance_snapshots(&mut self, now: &Now, clients: &mut Clients) {
-        self.snapshots.update_throttle(now, &mut self.replica, self.is_disk_full);
+        let is_disk_full = self.is_disk_full();
+        self.snapshots.update_throttle(now, &mut self.replica, is_disk_full);
         self.snapshots.advance(now, &mut self.replica, &mut self.context, clients);
     }
 
@@ -407,41 +411,5 @@ impl Removal {
     /// Whether the redirect period has elapsed.
     pub fn must_exit(&self) -> bool {
         self.is_removed() && clock::monotonic() >= self.deadline()
-    }
-}
-
-// Detects that this node has lost contact with its cluster.
-//
-// A node without a leader refuses reads, but a subscriber, a watcher or a client-side cache sends
-// no request that could be refused. It would take the silence for an absence of changes. So after
-// a few election timeouts the node closes subscribers and watchers, which reconnect elsewhere, and
-// invalidates all cached keys. Clients that read with R = 1 have accepted stale data, and stay.
-
-/// The number of election timeouts without a leader after which a node counts as isolated. An
-/// ordinary election, even a repeated one, ends long before.
-const ISOLATION_TIMEOUTS: u32 = 8;
-
-/// The timer that runs while this node has no leader.
-#[derive(Default)]
-pub struct Isolation {
-    /// When the node counts as isolated; `None` while it has a leader.
-    deadline: Option<Instant>,
-}
-
-impl Isolation {
-    /// Returns true if clients must be notified now. The election timer wakes the loop meanwhile.
-    #[inline]
-    pub fn check(&mut self, now: &Now, node: &Node) -> bool {
-        if node.leader().is_some() || node.raft().membership().is_alone() {
-            self.deadline = None;
-            return false;
-        }
-        let next = now.monotonic.after(node.config().election_timeout * ISOLATION_TIMEOUTS);
-        let is_isolated = now.monotonic >= *self.deadline.get_or_insert(next);
-        if is_isolated {
-            // Clients that subscribe later are notified in the next round.
-            self.deadline = Some(next);
-        }
-        is_isolated
     }
 }

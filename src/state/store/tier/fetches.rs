@@ -85,6 +85,10 @@ impl Fetches {
         self.queued.extend(former.pins.keys().chain(&former.queued));
     }
 
+    pub(super) fn is_reading(&self) -> bool {
+        !self.reads.is_empty()
+    }
+
     /// Whether the next turn can let a queued waiter start.
     pub(super) fn has_work(&self) -> bool {
         !self.queued.is_empty() && self.reads.is_empty()

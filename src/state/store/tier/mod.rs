@@ -211,6 +211,15 @@ impl Tier {
         self.excess(store) < 4 * STEP_BYTES
     }
 
+    /// Returns counters of the completed reads and writes, each only while more are pending. A
+    /// counter that keeps its value shows a stalled disk.
+    #[must_use]
+    pub fn pending_progress(&self) -> [Option<u64>; 2] {
+        let (files, is_reading) = (&self.settings.files, self.fetches.borrow().is_reading());
+        let totals = files.statistics();
+        [is_reading.then_some(totals.reads), files.is_writing().then_some(totals.written_bytes)]
+    }
+
     /// Whether [`maintain`] has work that waits for no job.
     #[must_use]
     pub fn has_work(&self, store: &Store) -> bool {

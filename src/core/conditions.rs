@@ -1,0 +1,289 @@
+//! The table of the conditions that a member can have.
+//!
+//! A condition is a lasting problem of one member. Its row decides what the member may still do,
+//! and every report takes its text from there. [`Health`](crate::Health) tracks the conditions of
+//! a node and of its peers.
+
+use std::fmt;
+
+/// A lasting problem of a member. The discriminant is its bit in the peer protocol, so a new
+/// condition goes last. [`Condition::row`] describes each one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs)]
+pub enum Condition {
+    LogDiskFull,
+    LogDiskStalled,
+    ValueDiskFull,
+    ValueDiskStalled,
+    ArchiveFailing,
+    ArchiveStalled,
+    MemoryFull,
+    FloorFull,
+    SecretDiffers,
+    SettingsDiffer,
+    NoLeader,
+    NoData,
+    Behind,
+    Outdated,
+    NotFormed,
+    Leaving,
+}
+
+/// The requests for keys that a member serves. Each level includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Serves {
+    /// None.
+    Nothing,
+    /// Reads that accept stale data.
+    LocalReads,
+    /// Linearizable reads.
+    Reads,
+    /// Writes that do not grow the data.
+    Deletions,
+    /// All.
+    Everything,
+}
+
+/// The consequences of a condition.
+#[derive(Clone, Copy, Debug)]
+pub struct Row {
+    /// The name in STATUS, in metrics and in the log.
+    pub name: &'static str,
+    /// The problem, as a clause.
+    pub problem: &'static str,
+    /// The remedy, as an imperative clause.
+    pub remedy: &'static str,
+    /// Whether the member stays the leader although a healthy majority exists without it, and
+    /// whether it counts towards a majority in plans. Raft counts only acknowledgements.
+    pub is_fit: bool,
+    /// The requests that the member certainly still serves.
+    pub serves: Serves,
+}
+
+impl Condition {
+    /// All conditions, in the order of their bits. A cause precedes its effects.
+    pub const ALL: [Condition; 16] = [
+        Condition::LogDiskFull,
+        Condition::LogDiskStalled,
+        Condition::ValueDiskFull,
+        Condition::ValueDiskStalled,
+        Condition::ArchiveFailing,
+        Condition::ArchiveStalled,
+        Condition::MemoryFull,
+        Condition::FloorFull,
+        Condition::SecretDiffers,
+        Condition::SettingsDiffer,
+        Condition::NoLeader,
+        Condition::NoData,
+        Condition::Behind,
+        Condition::Outdated,
+        Condition::NotFormed,
+        Condition::Leaving,
+    ];
+
+    /// Returns the condition's row of the table.
+    #[must_use]
+    pub const fn row(self) -> Row {
+        match self {
+            Condition::LogDiskFull => Row {
+                name: "log_disk_full",
+                problem: "the disk of the log is full",
+                remedy: "free space on the disk of --data, or enlarge it",
+                is_fit: false,
+                serves: Serves::Reads,
+            },
+            Condition::LogDiskStalled => Row {
+                name: "log_disk_stalled",
+                problem: "the disk of the log has stalled",
+                remedy: "check the disk of --data with dmesg and iostat -x",
+                is_fit: false,
+                serves: Serves::Reads,
+            },
+            Condition::ValueDiskFull => Row {
+                name: "value_disk_full",
+                problem: "the value files cannot be written",
+                remedy: "free space on their disk, or raise --resident-max",
+                is_fit: false,
+                serves: Serves::Deletions,
+            },
+            Condition::ValueDiskStalled => Row {
+                name: "value_disk_stalled",
+                problem: "the disk of the value files has stalled",
+                remedy: "check that disk with dmesg and iostat -x",
+                is_fit: false,
+                serves: Serves::Reads,
+            },
+            Condition::ArchiveFailing => Row {
+                name: "archive_failing",
+                problem: "archiving fails, so new writes cannot be restored from the archive",
+                remedy: "check that the disk of --archive-dir is mounted and has free space",
+                is_fit: true,
+                serves: Serves::Everything,
+            },
+            Condition::ArchiveStalled => Row {
+                name: "archive_stalled",
+                problem: "the archive lags by over a minute",
+                remedy: "check that the disk of --archive-dir responds and keeps up",
+                is_fit: true,
+                serves: Serves::Everything,
+            },
+            // Only a leader enforces its memory limits. Another leader would let the data outgrow
+            // this member's memory.
+            Condition::MemoryFull => Row {
+                name: "memory_full",
+                problem: "the data has reached --memory-max",
+                remedy: "delete keys, enable --evict, or raise the limit on all nodes",
+                is_fit: true,
+                serves: Serves::Deletions,
+            },
+            Condition::FloorFull => Row {
+                name: "floor_full",
+                problem: "the data that must stay in memory exceeds --resident-max",
+                remedy: "delete keys, or raise the limit",
+                is_fit: true,
+                serves: Serves::Deletions,
+            },
+            Condition::SecretDiffers => Row {
+                name: "secret_differs",
+                problem: "the cluster secret differs from that of the other voters",
+                remedy: "give all nodes the same --cluster-secret-file",
+                is_fit: false,
+                serves: Serves::LocalReads,
+            },
+            Condition::SettingsDiffer => Row {
+                name: "settings_differ",
+                problem: "--memcached-database or --consul-database differs from that of the \
+                          other nodes, so that port refuses keys",
+                remedy: "use the same value on all nodes",
+                is_fit: true,
+                serves: Serves::Everything,
+            },
+            Condition::NoLeader => Row {
+                name: "no_leader",
+                problem: "no leader is reachable",
+                remedy: "start a majority of the voters, and check the network between their peer \
+                         ports",
+                is_fit: false,
+                serves: Serves::LocalReads,
+            },
+            Condition::NoData => Row {
+                name: "no_data",
+                problem: "the node has not received the cluster's data yet",
+                remedy: "wait until it has caught up; if it should have data, check --data",
+                is_fit: false,
+                serves: Serves::Nothing,
+            },
+            Condition::Behind => Row {
+                name: "behind",
+                problem: "the node does not apply committed entries within --quorum-timeout-ms",
+                remedy: "wait until it has caught up, or check its disks and its network",
+                is_fit: false,
+                serves: Serves::LocalReads,
+            },
+            // These two concern a whole group, which no other member would lead better.
+            Condition::Outdated => Row {
+                name: "outdated",
+                problem: "the store has gone on without this group's data",
+                remedy: "see `kvorum shard list`",
+                is_fit: true,
+                serves: Serves::Nothing,
+            },
+            Condition::NotFormed => Row {
+                name: "not_formed",
+                problem: "the store has not formed yet",
+                remedy: "start all machines or groups, and see `kvorum machine list`",
+                is_fit: true,
+                serves: Serves::Nothing,
+            },
+            Condition::Leaving => Row {
+                name: "leaving",
+                problem: "the cluster has removed the node",
+                remedy: "use the other nodes",
+                is_fit: false,
+                serves: Serves::Nothing,
+            },
+        }
+    }
+}
+
+impl fmt::Display for Condition {
+    /// Prints the problem and the remedy.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.row().problem, self.row().remedy)
+    }
+}
+
+/// A set of conditions. Unknown bits, which a later release may send, are ignored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Conditions(pub u64);
+
+impl Conditions {
+    /// Parses names that are separated by commas, as in STATUS.
+    #[must_use]
+    pub fn parse(names: &str) -> Conditions {
+        let mut set = Conditions::default();
+        for condition in Condition::ALL {
+            set.set(condition, names.split(',').any(|name| name == condition.row().name));
+        }
+        set
+    }
+
+    /// Whether the set has a condition.
+    #[inline]
+    #[must_use]
+    pub fn has(self, condition: Condition) -> bool {
+        self.0 >> condition as u32 & 1 == 1
+    }
+
+    /// Adds or removes a condition.
+    pub fn set(&mut self, condition: Condition, holds: bool) {
+        let bit = 1 << condition as u32;
+        self.0 = if holds { self.0 | bit } else { self.0 & !bit };
+    }
+
+    /// Whether the set has no condition.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Yields the conditions.
+    pub fn iter(self) -> impl Iterator<Item = Condition> {
+        Condition::ALL.into_iter().filter(move |it| self.has(*it))
+    }
+
+    /// Whether a member with these conditions [is fit](Row::is_fit).
+    #[must_use]
+    pub fn is_fit(self) -> bool {
+        self.iter().all(|it| it.row().is_fit)
+    }
+
+    /// Returns the requests that a member with these conditions serves.
+    #[must_use]
+    pub fn serves(self) -> Serves {
+        self.iter().map(|it| it.row().serves).min().unwrap_or(Serves::Everything)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_condition_has_its_own_bit_and_name() {
+        for (bit, condition) in Condition::ALL.into_iter().enumerate() {
+            let set = Conditions::parse(&format!("of_a_later_release,{}", condition.row().name));
+            assert_eq!((set.0, Vec::from_iter(set.iter())), (1 << bit, vec![condition]));
+        }
+    }
+
+    #[test]
+    fn the_worst_condition_decides() {
+        let set = Conditions::parse("memory_full,archive_failing");
+        assert_eq!((set.is_fit(), set.serves()), (true, Serves::Deletions));
+        let set = Conditions::parse("memory_full,behind");
+        assert_eq!((set.is_fit(), set.serves()), (false, Serves::LocalReads));
+        assert!(Conditions(1 << 63).is_fit());
+    }
+}

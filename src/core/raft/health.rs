@@ -1,0 +1,274 @@
+//! Tracks the [conditions](crate::conditions) of this member, and those that its peers report.
+//!
+//! A *cause* is a problem that the last check has found. It becomes a condition once it has lasted
+//! for that condition's [`delay`], and the condition ends with the first check without it. Raft
+//! finds the causes in its log and its role. The node and the shell set the others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::{LogIndex, Lsn, NodeId};
+
+use crate::conditions::{Condition, Conditions};
+use crate::raft::quorum::{majority, reached_by};
+use crate::raft::role::RaftRole;
+use crate::raft::{Raft, RaftConfig};
+use crate::time::Instant;
+
+/// The shortest time between two checks. It is below the default heartbeat interval.
+const CHECK_INTERVAL: Duration = Duration::from_millis(40);
+
+/// The most time that counts between two checks. A longer gap is a long command or a paused
+/// process, during which the disk may not have received its work yet.
+const CHECK_GAP_MAX: Duration = Duration::from_millis(250);
+
+/// An ordinary election, even a repeated one, ends long before this many election timeouts.
+const ISOLATION_TIMEOUTS: u32 = 8;
+
+/// A leader waits this long for the followers' reports before it steps down. Equal disks fill up
+/// at nearly the same time, and then no transfer helps.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+
+/// Leadership is not balanced towards a member for this long after it was unfit, because a disk
+/// that stalls only under a leader's load would make the leadership circle.
+const PROBATION: Duration = Duration::from_secs(10 * 60);
+
+/// Returns how long a cause must last.
+fn delay(condition: Condition, config: &RaftConfig) -> Duration {
+    use Condition::*;
+    match condition {
+        LogDiskFull | ValueDiskFull | ArchiveFailing | ArchiveStalled => Duration::ZERO,
+        SettingsDiffer | Leaving => Duration::ZERO,
+        // A store at its limit would otherwise log a line for each deletion.
+        LogDiskStalled | MemoryFull | FloorFull => Duration::from_secs(1),
+        // By then, the requests that wait for the member have failed anyway.
+        ValueDiskStalled | Behind => config.request_timeout,
+        // These also occur briefly at a start, or while a secret is rotated.
+        NoLeader | NoData | Outdated | NotFormed | SecretDiffers => {
+            config.election_timeout * ISOLATION_TIMEOUTS
+        }
+    }
+}
+
+/// The last report of a peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Report {
+    /// `None` if the peer reports nothing, as under a cluster version below 9.
+    conditions: Option<Conditions>,
+    probation_end: Instant,
+}
+
+/// The conditions of a member and of its peers.
+#[derive(Debug, Default)]
+pub struct Health {
+    conditions: Conditions,
+    causes: Conditions,
+    /// How long each cause has lasted.
+    durations: [Duration; Condition::ALL.len()],
+    checked_at: Instant,
+    reports: BTreeMap<NodeId, Report>,
+    /// The last durable record at the last check.
+    durable: Lsn,
+    /// The commit index that the member has to reach next, and when that was the leader's.
+    target: Option<(LogIndex, Instant)>,
+    /// The time of the last target that the member has reached.
+    current_at: Option<Instant>,
+    /// Whether the member has caught up once, in this process or an earlier one.
+    has_data: bool,
+}
+
+impl Health {
+    pub(super) fn new(has_data: bool) -> Health {
+        Health { has_data, ..Health::default() }
+    }
+
+    /// Returns the conditions of this member.
+    #[inline]
+    #[must_use]
+    pub fn conditions(&self) -> Conditions {
+        self.conditions
+    }
+
+    /// Returns the conditions that a peer has reported. A release before 0.1.4 reports none.
+    #[must_use]
+    pub fn conditions_of(&self, member: NodeId) -> Conditions {
+        self.reports.get(&member).and_then(|report| report.conditions).unwrap_or_default()
+    }
+
+    /// Whether a peer has reported that it is fit.
+    pub(super) fn is_known_fit(&self, member: NodeId) -> bool {
+        self.reports.get(&member).and_then(|it| it.conditions).is_some_and(Conditions::is_fit)
+    }
+
+    /// Whether a peer is unfit, or has recently had a disk that made it so.
+    #[must_use]
+    pub fn is_on_probation(&self, member: NodeId) -> bool {
+        !self.conditions_of(member).is_fit()
+            || self.reports.get(&member).is_some_and(|it| self.checked_at < it.probation_end)
+    }
+
+    /// Records the conditions of a peer, or that it reports none.
+    pub fn set_report(&mut self, member: NodeId, conditions: Option<Conditions>) {
+        let report = self.reports.entry(member).or_default();
+        report.conditions = conditions;
+        let conditions = conditions.unwrap_or_default();
+        if conditions.has(Condition::LogDiskStalled) || conditions.has(Condition::ValueDiskStalled)
+        {
+            report.probation_end = self.checked_at.after(PROBATION);
+        }
+    }
+
+    /// Records whether a problem is present, for the next check.
+    pub fn set_cause(&mut self, condition: Condition, is_present: bool) {
+        self.causes.set(condition, is_present);
+    }
+
+    /// Restarts the timer of [`Condition::Behind`], because a long entry occupies all members.
+    pub(crate) fn excuse_lag(&mut self) {
+        self.durations[Condition::Behind as usize] = Duration::ZERO;
+    }
+
+    /// Drops the target of the last term, which may be an entry that was never committed.
+    pub(super) fn begin_term(&mut self) {
+        self.target = None;
+    }
+
+    /// Returns the time of the last check.
+    #[inline]
+    #[must_use]
+    pub fn checked_at(&self) -> Instant {
+        self.checked_at
+    }
+
+    /// Whether a tick at this time checks the causes.
+    #[inline]
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        now.since(self.checked_at) >= CHECK_INTERVAL
+    }
+
+    /// Returns the latest time for the next check. A healthy member needs no timer.
+    #[inline]
+    pub(super) fn deadline(&self) -> Instant {
+        if self.causes.is_empty() { Instant::NEVER } else { self.checked_at.after(CHECK_GAP_MAX) }
+    }
+
+    /// Returns the condition because of which a leader should step down now, if any.
+    pub(super) fn reason_to_step_down(&self, config: &RaftConfig) -> Option<Condition> {
+        self.conditions.iter().filter(|it| !it.row().is_fit).find(|&condition| {
+            // The acknowledgements show at once whether the other logs have stalled too.
+            condition == Condition::LogDiskStalled
+                || self.durations[condition as usize] >= delay(condition, config) + REPORT_DELAY
+        })
+    }
+
+    /// Advances the timers of the causes.
+    fn update(&mut self, now: Instant, config: &RaftConfig) {
+        let gap = now.since(std::mem::replace(&mut self.checked_at, now)).min(CHECK_GAP_MAX);
+        for (condition, duration) in Condition::ALL.into_iter().zip(&mut self.durations) {
+            let is_present = self.causes.has(condition);
+            *duration = if is_present { *duration + gap } else { Duration::ZERO };
+            self.conditions.set(condition, is_present && *duration >= delay(condition, config));
+        }
+    }
+}
+
+impl Raft {
+    /// Returns the conditions of this member and of its peers.
+    #[inline]
+    #[must_use]
+    pub fn health(&self) -> &Health {
+        &self.local.health
+    }
+
+    /// Returns the health, to set causes and reports.
+    #[inline]
+    pub fn health_mut(&mut self) -> &mut Health {
+        &mut self.local.health
+    }
+
+    /// Whether this member has ever caught up. Until then, its state would deny keys that exist.
+    #[inline]
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.local.health.has_data || self.has_applied_first_commit()
+    }
+
+    /// Returns an upper bound for the time since the state was current, or `None` if it has not
+    /// been since the start.
+    #[must_use]
+    pub fn state_age(&self) -> Option<Duration> {
+        let applied = self.local.log.applied();
+        let latest = self.known_commit().filter(|(index, _)| *index <= applied);
+        Some(self.local.now.since(latest.map(|(_, at)| at).or(self.local.health.current_at)?))
+    }
+
+    /// Whether the entries that were committed at the leader's first message are applied. A new
+    /// leader's commit index can be too low until it has committed an entry of its term.
+    fn has_applied_first_commit(&self) -> bool {
+        let log = &self.local.log;
+        log.terms().term_at(log.applied()) == Some(self.term())
+            && !log.is_loading()
+            && (self.is_leader()
+                || self.following.first_leader_commit.is_some_and(|it| it <= log.applied()))
+    }
+
+    /// Returns the highest index that the current leader is known to need, and when it did.
+    fn known_commit(&self) -> Option<(LogIndex, Instant)> {
+        match self.local.election.role() {
+            RaftRole::Leader { first_index } => {
+                Some((self.local.log.committed().max(first_index), self.quorum_contact()?))
+            }
+            _ => Some((self.following.leader_commit, self.following.last_contact?)),
+        }
+    }
+
+    /// Returns when a majority has last responded to this leader, which may be deposed by now.
+    fn quorum_contact(&self) -> Option<Instant> {
+        let others = self.leading.as_ref()?.members.iter().filter(|member| member.is_voter);
+        let contacts = others.filter_map(|member| member.last_contact).chain([self.local.now]);
+        reached_by(majority(self.voters().len()), contacts)
+    }
+
+    /// Follows the leader's commit index, and returns whether the member is still behind it.
+    fn check_lag(&mut self) -> bool {
+        let (latest, local) = (self.known_commit(), &mut self.local);
+        let health = &mut local.health;
+        let is_lagging = match health.target {
+            Some((index, _)) if local.log.applied() < index => return true,
+            Some((_, at)) => {
+                health.current_at = Some(at);
+                // A member that catches up slowly stays behind from one target to the next.
+                health.conditions.has(Condition::Behind)
+                    && local.now.since(at) >= local.config.request_timeout
+            }
+            None => false,
+        };
+        health.target = latest;
+        is_lagging
+    }
+
+    /// Finds Raft's own causes, and updates the conditions.
+    #[inline(never)]
+    pub(super) fn check_health(&mut self) {
+        let (is_lagging, has_data) = (self.check_lag(), self.has_data());
+        let local = &mut self.local;
+        let (log, health) = (&local.log, &mut local.health);
+        let is_waiting = log.staged_bytes() > 0 || local.election.vote_lsn() > log.durable_lsn();
+        let is_unchanged =
+            std::mem::replace(&mut health.durable, log.durable_lsn()) == log.durable_lsn();
+        let is_full = log.capacity().is_last();
+        inject_bug!(local, FullDiskGoesUnnoticed, is_full = false);
+        // A single node is never without a leader or behind one, except while it starts.
+        let has_peers = !local.membership.is_alone();
+        let has_leader = local.election.leader().is_some();
+        health.has_data = has_data;
+        health.set_cause(Condition::LogDiskFull, is_full);
+        health.set_cause(Condition::LogDiskStalled, is_waiting && is_unchanged);
+        health.set_cause(Condition::NoLeader, has_peers && !has_leader);
+        health.set_cause(Condition::NoData, has_peers && !has_data);
+        health.set_cause(Condition::Behind, has_peers && has_leader && is_lagging);
+        health.set_cause(Condition::Leaving, local.election.is_retired());
+        health.update(local.now, &local.config);
+    }
+}
