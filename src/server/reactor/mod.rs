@@ -195,6 +195,12 @@ impl Reactor {
         if self.group.removal.is_removed() { Err(Fatal::Removed) } else { Ok(()) }
     }
 
+    /// Returns the term, and the last index that the log has ever had.
+    pub fn log_end(&self) -> (u64, u64) {
+        let raft = self.group.replica.node.raft();
+        (raft.term().0, raft.log().end().index.max(raft.log().lost_until()).0)
+    }
+
     fn must_exit(&self) -> bool {
         self.is_stopping || self.group.removal.must_exit() || self.damage().is_some()
     }

@@ -8,6 +8,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 use std::{panic, thread};
 
+use kvorum_protocol::peer::Reason;
 use kvorum_protocol::{Member, NodeId};
 use kvorum_storage::disk::Disk;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -15,7 +16,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use super::addresses::Addresses;
 use super::assembly::{Credentials, Prepared, Shared};
 use super::data::join::AskMembers;
-use super::data::{self, directory, outvoted};
+use super::data::{self, directory, outvoted, rejected};
 use super::error::ServeError;
 use super::ports::EarlyPorts;
 use crate::frontends::{consul, dns};
@@ -129,6 +130,7 @@ fn run(
         relaxed: config.relaxed(members.voters().count()),
         directory: config.data.clone(),
         disk: Arc::clone(&opened.disk),
+        incarnation: opened.data.writer.identity().incarnation,
     };
     log::info!("{}", directory::describe_contents(&config.data, recovery.last_index()));
     let prepared = Prepared { credentials, opened, addresses, ports, connections_max };
@@ -150,6 +152,7 @@ struct Service {
     relaxed: Vec<Relaxed>,
     directory: PathBuf,
     disk: Arc<dyn Disk>,
+    incarnation: u64,
 }
 
 impl Service {
@@ -170,11 +173,19 @@ impl Service {
             }
             reactor.run()
         });
-        if let Err(Fatal::Outvoted(disagreement)) = &served
-            && let Err(error) = outvoted::note(&*self.disk, &disagreement.to_string())
-        {
+        let marked = match &served {
+            Err(Fatal::Outvoted(disagreement)) => {
+                outvoted::note(&*self.disk, &disagreement.to_string())
+            }
+            Err(Fatal::DataLost(refusal)) if refusal.reason == Reason::Amnesia => {
+                let (incarnation, end) = (self.incarnation, reactor.log_end());
+                rejected::note(&*self.disk, rejected::Position { incarnation, end }, refusal)
+            }
+            _ => Ok(()),
+        };
+        if let Err(error) = marked {
             let directory = self.directory.display();
-            log::error!("cannot mark {directory} as diverged: {error}; do not restart this node");
+            log::error!("cannot mark {directory} as unusable: {error}; do not restart this node");
         }
         served.map_err(|fatal| ServeError::new(fatal, self.id, &self.directory))
     }

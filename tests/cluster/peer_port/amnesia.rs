@@ -121,6 +121,33 @@ fn a_voter_with_an_old_directory_of_the_same_term_stops_before_it_counts() {
     }
 }
 
+#[test]
+fn a_rejected_copy_stays_out_without_its_peers_until_its_files_are_replaced() {
+    let mut cluster = Cluster::start_with(3, 0, &["--election-timeout-ms", "1000"]);
+    assert_works(&cluster);
+    let (leader, id) = (cluster.leader(), cluster.followers()[0]);
+    cluster.wait_until_applied(&[id]);
+    let copy = copy_of(&cluster, id);
+    let mut client = cluster.text(leader);
+    assert_eq!(client.ask("QUORUM w=all"), "OK");
+    assert_eq!(client.ask("SET forgotten by-one"), "OK");
+    cluster.kill(id);
+    let latest = cluster.data(id).with_extension("latest");
+    fs::rename(cluster.data(id), &latest).unwrap();
+    fs::rename(copy, cluster.data(id)).unwrap();
+    cluster.start_and_fail(id);
+
+    let others = Vec::from_iter(cluster.running());
+    others.iter().for_each(|other| cluster.kill(*other));
+    let exit = cluster.try_start_node(id).unwrap_err();
+    assert_forgot(&cluster, id, &exit);
+
+    let copied = Command::new("cp").arg("-aT").args([&latest, &cluster.data(id)]).run();
+    assert!(copied.status.success());
+    (1..=3).for_each(|id| cluster.start_node(id));
+    cluster.wait_until_applied(&[id]);
+}
+
 /// A leader sends no acknowledgements, so peers infer its log position from its appends.
 #[test]
 fn a_leader_with_an_old_directory_of_its_own_term_stops_before_it_counts() {

@@ -32,8 +32,17 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 8] =
-    ["archive.json", "hash-secret", "install", JOIN_NAME, "outvoted", "peers", "repair", "spare"];
+const NODE_FILES: [&str; 9] = [
+    "archive.json",
+    "hash-secret",
+    "install",
+    JOIN_NAME,
+    "outvoted",
+    "peers",
+    "rejected",
+    "repair",
+    "spare",
+];
 
 /// The facts that a machine keeps across restarts.
 #[derive(Clone, PartialEq, prost::Message)]

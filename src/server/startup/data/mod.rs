@@ -2,13 +2,14 @@
 //! or on first boot from the flags.
 //!
 //! [`open`] checks, in order, whether the node was [`outvoted`], whether it must [`join`] a
-//! cluster, what the [`directory`] holds, and which are the [`first_members`]. A directory with a
-//! damaged log can be [repaired](mod@repair).
+//! cluster, what the [`directory`] holds, whether that was [`rejected`], and which are the
+//! [`first_members`]. A directory with a damaged log can be [repaired](mod@repair).
 
 pub mod directory;
 pub mod first_members;
 pub mod join;
 pub mod outvoted;
+pub mod rejected;
 pub mod repair;
 mod values;
 
@@ -70,6 +71,15 @@ pub fn open(
     let tiering = values::open(settings, values.clone())?;
     let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
     let recovery = &data.recovery;
+    let position = rejected::Position {
+        incarnation: data.writer.identity().incarnation,
+        end: (recovery.term().0, recovery.claimed_index().0),
+    };
+    if let Some(refusal) = rejected::recorded(&*disk, position)
+        .map_err(ServeError::system("read the file `rejected` in the data directory"))?
+    {
+        return Err(ServeError::Forgot { directory: config.data.clone(), id: config.id, refusal });
+    }
     if let Some(former) = recovery.former_end() {
         log::warn!(
             "the log was repaired and ends at index {} instead of index {} of term {}; until it \
