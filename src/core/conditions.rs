@@ -6,6 +6,10 @@
 
 use std::fmt;
 
+/// While most voters refuse connections, no other node serves either, so a member keeps its
+/// clients. It does so only for this many quorum timeouts, because a firewall can refuse too.
+pub const OUTAGE_TIMEOUTS: u32 = 12;
+
 /// A lasting problem of a member. The discriminant is its bit in the peer protocol, so a new
 /// condition goes last. [`Condition::row`] describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -257,6 +261,12 @@ impl Conditions {
     #[must_use]
     pub fn is_fit(self) -> bool {
         self.iter().all(|it| it.row().is_fit)
+    }
+
+    /// Returns the first condition under which a member serves no key.
+    #[must_use]
+    pub fn blocker(self) -> Option<Condition> {
+        self.iter().find(|it| it.row().serves == Serves::Nothing)
     }
 
     /// Returns the requests that a member with these conditions serves.

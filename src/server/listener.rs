@@ -49,6 +49,8 @@ pub enum Accepted {
 enum Sockets {
     /// At least one listening socket.
     Tcp(Vec<TcpListener>),
+    /// The addresses of TCP sockets that are closed for now.
+    Suspended(Vec<SocketAddr>),
     Unix(UnixSocket),
     Local(LocalQueue),
 }
@@ -60,6 +62,7 @@ impl Sockets {
             Sockets::Tcp(sockets) => {
                 sockets.iter().try_for_each(|socket| action(SourceFd(&socket.as_raw_fd())))
             }
+            Sockets::Suspended(_) => Ok(()),
             Sockets::Unix(socket) => action(SourceFd(&socket.as_raw_fd())),
             Sockets::Local(queue) => action(SourceFd(&queue.as_raw_fd())),
         }
@@ -141,6 +144,7 @@ impl Listener {
     pub fn local_addrs(&self) -> io::Result<Vec<SocketAddr>> {
         match &self.sockets {
             Sockets::Tcp(sockets) => sockets.iter().map(TcpListener::local_addr).collect(),
+            Sockets::Suspended(addresses) => Ok(addresses.clone()),
             Sockets::Unix(_) | Sockets::Local(_) => Ok(Vec::new()),
         }
     }
@@ -154,10 +158,28 @@ impl Listener {
             .for_each(|mut source| registry.register(&mut source, token, Interest::READABLE))
     }
 
+    /// Closes a TCP port, so that the kernel refuses connections, or opens and registers it again.
+    ///
+    /// # Errors
+    /// Another process has taken the port.
+    pub fn set_open(&mut self, is_open: bool, registry: &Registry, token: Token) -> io::Result<()> {
+        match &self.sockets {
+            Sockets::Tcp(_) if !is_open => self.sockets = Sockets::Suspended(self.local_addrs()?),
+            Sockets::Suspended(addresses) if is_open => {
+                let opened = Listener::new(Sockets::Tcp(listen_on_all(addresses)?));
+                opened.register(registry, token)?;
+                *self = opened;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// Accepts from the first socket with a pending connection.
     fn accept_any(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         let sockets = match &self.sockets {
-            Sockets::Tcp(sockets) => sockets,
+            Sockets::Tcp(sockets) => &sockets[..],
+            Sockets::Suspended(_) => &[],
             Sockets::Unix(socket) => return Ok((as_stream(socket.accept()?), UNIX_PEER)),
             Sockets::Local(queue) => return queue.accept().map(|(it, peer)| (as_stream(it), peer)),
         };

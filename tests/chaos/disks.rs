@@ -138,3 +138,18 @@ fn a_frozen_disk_of_the_leader_stops_no_writes() {
         trial.note(&format!("{} ms to the first write, {changes} hand-overs", outage.as_millis()));
     });
 }
+
+#[test]
+fn status_explains_an_outage_of_most_disks() {
+    plan("two disks freeze, and then all three").run(|trial| {
+        for nodes in [trial.cluster.followers(), vec![1, 2, 3]] {
+            let leader = trial.cluster.leader();
+            let frozen = Vec::from_iter(nodes.iter().map(|id| trial.disk(*id).freeze()));
+            let warnings = trial.traffic.explanation();
+            assert_eq!(warnings.matches("has stalled").count(), nodes.len(), "{warnings}");
+            assert_eq!(trial.cluster.leader_of(&[leader]), leader, "it stays, and serves reads");
+            drop(frozen);
+            trial.traffic.writes(50);
+        }
+    });
+}

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kvorum::client::{Connection, ConnectionError, Reply, RequestId};
+use kvorum::core::conditions::Condition;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, ErrorCode, Op, Read, Request};
 use rand::rngs::StdRng;
@@ -14,7 +15,9 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::stop::Stop;
 use crate::support::history::{OperationId, Outcome};
+use crate::support::process::Run as _;
 use crate::support::register::{Action, Answer, Call, StoreHistory};
+use crate::support::server::kvorum;
 use crate::support::{PATIENCE, deadline};
 
 /// Few keys, so that clients contend.
@@ -32,6 +35,9 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// The pause after a failed request.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 
+/// Once writes have failed for this long, `kvorum status` must give a cause.
+const UNEXPLAINED_MAX: Duration = Duration::from_secs(10);
+
 /// The shared history of all clients.
 #[derive(Default)]
 pub struct Recorder {
@@ -45,6 +51,8 @@ struct Seen {
     history: StoreHistory,
     /// Acknowledged writes, in the order of their answers.
     writes: Vec<Write>,
+    /// The warnings of `kvorum status` during the last long outage.
+    explanation: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -60,6 +68,29 @@ impl Recorder {
 
     pub fn with_history<T>(&self, look: impl FnOnce(&StoreHistory) -> T) -> T {
         look(&self.seen().history)
+    }
+
+    /// Runs `kvorum status` during each outage of the writes. Panics if one lasts for
+    /// [`UNEXPLAINED_MAX`] without a warning.
+    fn check_status(&self, servers: &str) {
+        let last_write = || self.seen().writes.last().map(|write| write.returned);
+        while self.stop.stays_unset_for(UNEXPLAINED_MAX / 20) {
+            let Some(since) = last_write().filter(|at| at.elapsed() >= UNEXPLAINED_MAX) else {
+                continue;
+            };
+            let status = kvorum().args(["status", "--timeout-ms=2000", "-u", servers]).run();
+            let warnings = String::from_utf8_lossy(&status.stderr);
+            let unfit = Condition::ALL.map(Condition::row).into_iter().filter(|row| !row.is_fit);
+            let mut causes = unfit.map(|row| row.problem).chain(["no leader"]);
+            let is_silent = String::from_utf8_lossy(&status.stdout).contains("silent");
+            if is_silent || causes.any(|cause| warnings.contains(cause)) {
+                self.seen().explanation = Some(warnings.into());
+                self.changed.notify_all();
+            } else if self.stop.stays_unset_for(UNEXPLAINED_MAX / 4) {
+                // The outage may have been ending.
+                assert_ne!(last_write(), Some(since), "writes fail without a cause: {status:?}");
+            }
+        }
     }
 
     fn call(&self, client: u32, call: &Call) -> OperationId {
@@ -125,7 +156,9 @@ impl Traffic {
             let recorder = Arc::clone(&recorder);
             std::thread::spawn(move || client.ask_on(&recorder))
         };
-        let threads = (1..=CLIENTS).map(begin).collect();
+        let (shared, servers) = (Arc::clone(&recorder), addresses.join(","));
+        let operator = std::thread::spawn(move || shared.check_status(&servers));
+        let threads = (1..=CLIENTS).map(begin).chain([operator]).collect();
         Traffic { recorder, addresses, threads }
     }
 
@@ -150,6 +183,12 @@ impl Traffic {
                 (found == more).then(|| write.returned - now)
             })
         })
+    }
+
+    /// Waits for a long outage, and returns the warnings of `kvorum status` during it.
+    pub fn explanation(&self) -> String {
+        self.recorder.seen().explanation = None;
+        self.recorder.until("no explained outage", |seen| seen.explanation.clone())
     }
 
     /// Lets the clients run for a duration.

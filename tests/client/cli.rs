@@ -11,6 +11,7 @@ use crate::support::cluster::Cluster;
 use crate::support::ports::free_address;
 use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
+use crate::support::until;
 
 fn run(arguments: &[&str]) -> Output {
     kvorum().args(arguments).run()
@@ -159,14 +160,16 @@ fn the_ready_line_has_the_real_port() {
 fn full_memory_is_logged_once_with_the_remedy() {
     let mut server = Server::start(&["--memory-max", "20000"]);
     let mut client = server.text();
-    let value = "v".repeat(20_000);
+    let value = "v".repeat(15_000);
+    assert_eq!(client.ask(&format!("SET first {value}")), "OK");
     for _ in 0..3 {
         let reply = client.ask(&format!("SET k {value}"));
         assert!(reply.starts_with("ERROR MEMORY_LIMIT "), "{reply}");
     }
+    until("the condition begins", || client.ask("STATUS").find("conditions=memory_full"));
     let log = server.terminate().stderr;
-    let lines: Vec<&str> = log.lines().filter(|line| line.contains("--memory-max 20000")).collect();
-    assert!(lines.len() == 1 && lines[0].contains("delete keys, or restart"), "{log}");
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains("reached --memory-max")));
+    assert!(lines.len() == 1 && lines[0].contains("delete keys, "), "{log}");
 }
 
 #[test]

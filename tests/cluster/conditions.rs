@@ -1,20 +1,56 @@
 //! Produces the conditions of a member on one node of three, and checks each report.
 
 use std::fs::{self, Permissions};
+use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::process::Command;
 
 use kvorum::core::conditions::{Condition, Conditions, Serves};
 
 use crate::support::client::Raw;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::disk::{self, SmallDisk};
-use crate::support::http::{get, metric};
+use crate::support::http::{get, metric, try_send};
 use crate::support::machines::Machines;
 use crate::support::ports::free_address;
-use crate::support::process::{Process, Run as _};
+use crate::support::process::{Process, Run as _, succeeds};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
 use crate::support::until;
+
+/// Makes one test for each row of the table, which calls the function of the same name. A row
+/// without a function does not compile.
+macro_rules! rows {
+    ($($condition:ident => $name:ident,)*) => {
+        const _: fn(Condition) = |condition| match condition { $(Condition::$condition => {})* };
+
+        mod row {
+            $(#[test]
+            fn $name() {
+                super::$name(super::Condition::$condition);
+            })*
+        }
+    };
+}
+
+rows! {
+    LogDiskFull => log_disk_full,
+    LogDiskStalled => log_disk_stalled,
+    ValueDiskFull => value_disk_full,
+    ValueDiskStalled => value_disk_stalled,
+    ArchiveFailing => archive_failing,
+    ArchiveStalled => archive_stalled,
+    MemoryFull => memory_full,
+    FloorFull => floor_full,
+    SecretDiffers => secret_differs,
+    SettingsDiffer => settings_differ,
+    NoLeader => no_leader,
+    NoData => no_data,
+    Behind => behind,
+    Outdated => outdated,
+    NotFormed => not_formed,
+    Leaving => leaving,
+}
 
 /// Three nodes with the ports of all protocols. Node 1 is the one that gets a condition.
 struct Ward {
@@ -22,6 +58,7 @@ struct Ward {
     http: String,
     memcached: String,
     consul: String,
+    etcd: String,
 }
 
 impl Ward {
@@ -30,16 +67,16 @@ impl Ward {
         let mut places = Vec::from_iter((0..3).map(|_| Place::free()));
         let mut ports = Vec::new();
         for (place, flags) in places.iter_mut().zip([own, others, others]) {
-            ports.push(["http", "memcached", "consul"].map(|port| {
+            ports.push(["http", "memcached", "consul", "etcd"].map(|port| {
                 let address = free_address();
                 place.arguments.push(format!("--{port}-listen={address}"));
                 address
             }));
             place.arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
         }
-        let [http, memcached, consul] = ports.swap_remove(0);
+        let [http, memcached, consul, etcd] = ports.swap_remove(0);
         let cluster = Cluster::prepare_at(places, 3, &["--quorum-timeout-ms=2000"]);
-        Ward { cluster, http, memcached, consul }
+        Ward { cluster, http, memcached, consul, etcd }
     }
 
     /// Starts the nodes, and makes node 1 the leader.
@@ -73,11 +110,19 @@ impl Ward {
         Resp::connect(self.cluster.address(id))
     }
 
-    /// Returns the first line of a reply, or `None` if the Memcached port closes the connection.
+    /// Returns the first line of a reply, or `None` if the Memcached port refuses the connection.
     fn ask_memcached(&self, line: &str) -> Option<String> {
+        TcpStream::connect(&self.memcached).ok()?;
         let mut client = Raw::connect(&self.memcached);
-        client.send_if_possible(format!("{line}\r\n").as_bytes());
-        client.line()
+        client.send(format!("{line}\r\n").as_bytes());
+        Some(client.line().unwrap())
+    }
+
+    /// Returns the HTTP status of a read at the etcd port.
+    fn ask_etcd(&self, is_serializable: bool) -> u16 {
+        let body = format!(r#"{{"key":"a2V5","serializable":{is_serializable}}}"#);
+        let head = "POST /v3/kv/range HTTP/1.1\r\nHost: etcd\r\n";
+        until("etcd's port responds", || try_send(&self.etcd, head, &body)).status
     }
 
     /// Waits for a condition, and checks that each report and each protocol follows its row.
@@ -87,25 +132,41 @@ impl Ward {
         let gauge = format!("kvorum_condition{{condition=\"{}\"}}", row.name);
         until("the metric", || metric(&self.http, &gauge).filter(|value| *value == 1.0));
         let page = get(&self.http, "/status.json").body;
-        assert!(page.contains(&row.problem[1..]), "{page}");
+        assert!(page.contains(&text_of(condition).split(';').next().unwrap()[1..]), "{page}");
         let ready = get(&self.http, "/readyz?verbose").body;
         let mark = if row.serves < Serves::Reads { '-' } else { '+' };
-        assert!(ready.contains(&format!("[{mark}] {}: {condition}", row.name)), "{ready}");
+        assert!(
+            ready.contains(&format!("[{mark}] {}: {}", row.name, text_of(condition))),
+            "{ready}"
+        );
 
         let status = kvorum().args(["status", "--wide", "-u", self.cluster.address(1)]).run();
         assert!(String::from_utf8_lossy(&status.stdout).contains(row.name), "{status:?}");
-        assert!(!status.stderr.is_empty(), "{status:?}");
+        let warning = match condition {
+            Condition::NoLeader => "no leader".to_owned(),
+            Condition::SettingsDiffer => row.remedy.to_owned(),
+            _ => text_of(condition),
+        };
+        assert!(String::from_utf8_lossy(&status.stderr).contains(&warning), "{status:?}");
 
         if row.serves < Serves::Reads {
             assert_eq!(self.ask_memcached("version"), None);
             assert!(ask(&mut self.resp(1), "GET key").starts_with('-'));
             assert_eq!(get(&self.consul, "/v1/kv/key").status, 500);
+            assert_eq!(self.ask_etcd(false), 503);
+        } else if row.is_fit {
+            assert!(self.ask_memcached("version").is_some());
+            assert_eq!(ask(&mut self.resp(1), "EXISTS absent"), ":0");
+            assert_eq!(get(&self.consul, "/v1/kv/absent").status, 404);
+            assert_eq!(self.ask_etcd(false), 200);
         }
         if row.serves == Serves::Nothing {
             let mut client = self.cluster.text(1);
             assert_eq!(client.ask("QUORUM r=1"), "OK");
             assert!(client.ask("GET key").starts_with("ERROR "));
             assert_eq!(get(&self.consul, "/v1/kv/key?stale").status, 500);
+            assert_eq!(self.ask_etcd(true), 503);
+            assert!(client.ask("LIST key").starts_with("ERROR "));
         }
     }
 
@@ -126,8 +187,16 @@ impl Ward {
         until("it serves", || (ask(&mut self.resp(1), "SET key 2") == "+OK").then_some(()));
         assert!(self.ask_memcached("version").is_some());
         let (log, name) = (self.cluster.terminate(1).stderr, condition.row().name);
-        assert!(log.contains(&format!("condition {name}: {condition}")), "{log}");
+        assert!(log.contains(&format!("condition {name}: {}", text_of(condition))), "{log}");
         assert!(log.contains(&format!("condition {name} has ended")), "{log}");
+    }
+}
+
+/// Returns the text in the reports, which is more exact than the row for an outdated group.
+fn text_of(condition: Condition) -> String {
+    match condition {
+        Condition::Outdated => "this group runs on older data than its store expects".into(),
+        _ => condition.to_string(),
     }
 }
 
@@ -148,96 +217,186 @@ fn with_value_disk() -> Option<(Ward, SmallDisk)> {
     Some((ward.start(), disk))
 }
 
-#[test]
-fn a_leader_with_a_full_log_disk_steps_down_and_then_falls_behind() {
+fn log_disk_full(condition: Condition) {
     let Some((ward, disk)) = with_log_disk() else { return };
     let ballast = disk.fill();
+    ward.write_until(condition);
+    ward.check_handover(condition);
+    drop(ballast);
+    ward.check_end(condition);
+}
+
+fn behind(condition: Condition) {
+    let Some((ward, disk)) = with_log_disk() else { return };
+    let waiting = Waiting::start(&ward);
+    let ballast = disk.fill();
     ward.write_until(Condition::LogDiskFull);
-    ward.check_handover(Condition::LogDiskFull);
-    ward.write_until(Condition::Behind);
-    ward.check(Condition::Behind);
+    // This exceeds the rest of the segment. Unlimited writes could outgrow the whole disk.
+    let line = format!("SET large {}", "v".repeat(1 << 20));
+    for _ in 0..20 {
+        until("the others write", || (ask(&mut ward.resp(2), &line) == "+OK").then_some(()));
+    }
+    ward.check(condition);
     let refusal = ask(&mut ward.resp(1), "SET key 3");
     assert!(refusal.contains("not applied; use another node"), "{refusal}");
+    waiting.check_end();
     drop(ballast);
-    ward.check_end(Condition::LogDiskFull);
+    ward.check_end(condition);
+}
+
+/// Clients of node 1 that send no further request.
+struct Waiting {
+    pooled: Resp,
+    worker: Resp,
+    monitor: Resp,
+    /// Consul's blocking queries: a linearizable one and a stale one.
+    queries: [Raw; 2],
+    watch: Raw,
+}
+
+impl Waiting {
+    fn start(ward: &Ward) -> Waiting {
+        let [mut pooled, mut worker, mut monitor] = [1; 3].map(|id| ward.resp(id));
+        assert_eq!(ask(&mut pooled, "SET watched 1"), "+OK");
+        worker.send(&["BLPOP", "jobs", "0"]);
+        until("it blocks", || ask(&mut monitor, "INFO clients").find("blocked_clients:1"));
+        let head = get(&ward.consul, "/v1/kv/watched").head;
+        let index = head.lines().find_map(|line| line.strip_prefix("X-Consul-Index: ")).unwrap();
+        let send = |address, line: &str, body: &str| {
+            let (mut client, length) = (Raw::connect(address), body.len());
+            let request =
+                format!("{line} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}");
+            client.send(request.as_bytes());
+            client
+        };
+        let queries = ["", "&stale"]
+            .map(|mode| send(&ward.consul, &format!("GET /v1/kv/watched?index={index}{mode}"), ""));
+        let watch = send(&ward.etcd, "POST /v3/watch", r#"{"create_request":{"key":"a2V5"}}"#);
+        Waiting { pooled, worker, monitor, queries, watch }
+    }
+
+    /// Checks that all connections close, except for the one that has used no key.
+    fn check_end(mut self) {
+        assert_eq!((self.pooled.try_next(), self.worker.try_next()), (None, None));
+        let rest = |mut client: Raw| String::from_utf8(client.rest()).unwrap();
+        let [mut current, stale] = self.queries;
+        assert!(current.line().unwrap().starts_with("HTTP/1.1 500"));
+        let stale = rest(stale);
+        assert!(stale.starts_with("HTTP/1.1 200") && !stale.contains("LastContact: 0"), "{stale}");
+        assert!(rest(self.watch).contains("error"));
+        assert_eq!(ask(&mut self.monitor, "PING"), "+PONG");
+    }
 }
 
 #[test]
-fn a_leader_with_a_stalled_log_disk_steps_down() {
+fn a_node_that_is_cut_off_sends_its_clients_away() {
+    let mut ward = Ward::prepare(&[], &[]);
+    let relays = ward.cluster.relay_peers();
+    let ward = ward.start();
+    let waiting = Waiting::start(&ward);
+    relays[0].cut();
+    waiting.check_end();
+    ward.check_handover(Condition::NoLeader);
+    relays[0].heal();
+    ward.check_end(Condition::NoLeader);
+}
+
+fn log_disk_stalled(condition: Condition) {
     let Some((ward, disk)) = with_log_disk() else { return };
     let frozen = disk.freeze();
-    ward.write_until(Condition::LogDiskStalled);
-    ward.check_handover(Condition::LogDiskStalled);
+    ward.write_until(condition);
+    ward.cluster.leader_of(&[2, 3]);
+    // The read must not wait at node 1 for its whole timeout.
+    let mut read = kvorum();
+    read.args(["list", "absent", "--timeout-ms=600000", "-u", ward.cluster.address(1)]);
+    succeeds(&mut read);
+    ward.check_handover(condition);
     drop(frozen);
-    ward.check_end(Condition::LogDiskStalled);
+    ward.check_end(condition);
 }
 
-#[test]
-fn a_leader_with_a_full_value_disk_steps_down() {
+fn value_disk_full(condition: Condition) {
     let Some((ward, disk)) = with_value_disk() else { return };
     let ballast = disk.fill_completely();
-    ward.write_until(Condition::ValueDiskFull);
-    ward.check_handover(Condition::ValueDiskFull);
+    ward.write_until(condition);
+    ward.check_handover(condition);
     drop(ballast);
-    ward.check_end(Condition::ValueDiskFull);
+    ward.check_end(condition);
 }
 
-#[test]
-fn a_leader_with_a_stalled_value_disk_steps_down() {
+fn value_disk_stalled(condition: Condition) {
     let Some((ward, disk)) = with_value_disk() else { return };
     let frozen = disk.freeze();
-    ward.write_until(Condition::ValueDiskStalled);
-    ward.check_handover(Condition::ValueDiskStalled);
+    ward.write_until(condition);
+    ward.check_handover(condition);
     drop(frozen);
-    ward.check_end(Condition::ValueDiskStalled);
+    ward.check_end(condition);
 }
 
-#[test]
-fn a_leader_with_a_failing_archive_stays() {
+fn archive_failing(condition: Condition) {
     let directory = tempfile::tempdir().unwrap();
     let [archive, away] = ["archive", "away"].map(|name| directory.path().join(name));
     fs::create_dir(&archive).unwrap();
     let ward = Ward::prepare(&[&format!("--archive-dir={}", archive.display())], &[]).start();
     ward.cluster.node(1).wait_for_status("archived", |index| index > 0);
     fs::rename(&archive, &away).unwrap();
-    ward.write_until(Condition::ArchiveFailing);
-    ward.check(Condition::ArchiveFailing);
+    ward.write_until(condition);
+    ward.check(condition);
     fs::rename(&away, &archive).unwrap();
-    ward.check_end(Condition::ArchiveFailing);
+    ward.check_end(condition);
 }
 
-#[test]
-fn a_member_at_a_memory_limit_reports_it() {
-    for (flag, condition) in
-        [("--memory-max=4mb", Condition::MemoryFull), ("--resident-max=16mb", Condition::FloorFull)]
-    {
-        let ward = Ward::prepare(&[flag], &[]).start();
-        let (mut client, mut count) = (ward.resp(2), 0);
-        until(condition.row().name, || {
-            count += 1;
-            let script = "for i = 1, 100 do redis.call('set', ARGV[1] .. i, 1) end";
-            client.send(&["EVAL", script, "0", &format!("{count:010000}")]);
-            client.next();
-            ward.conditions().has(condition).then_some(())
-        });
-        ward.check(condition);
-        assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
-        ward.check_end(condition);
-    }
+fn archive_stalled(condition: Condition) {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(160)) else { return };
+    let ward = Ward::prepare(&[&format!("--archive-dir={}", disk.path().display())], &[]).start();
+    ward.cluster.node(1).wait_for_status("archived", |index| index > 0);
+    let frozen = disk.freeze();
+    assert_eq!(ask(&mut ward.resp(1), "SET key 1"), "+OK");
+    // The condition takes longer than one wait may.
+    until("it lags", || metric(&ward.http, "kvorum_archive_lag_seconds").filter(|it| *it > 30.0));
+    ward.check(condition);
+    drop(frozen);
+    ward.check_end(condition);
 }
 
-#[test]
-fn a_node_with_another_memcached_database_refuses_items() {
+fn memory_full(condition: Condition) {
+    fill_with_keys("--memory-max=4mb", condition);
+    // Large values are refused while the data is still below the limit.
+    let ward = Ward::prepare(&["--memory-max=4mb"], &[]).start();
+    ward.write_until(condition);
+    assert_eq!(ask(&mut ward.resp(1), "FLUSHALL"), "+OK");
+    ward.check_end(condition);
+}
+
+fn floor_full(condition: Condition) {
+    fill_with_keys("--resident-max=16mb", condition);
+}
+
+fn fill_with_keys(flag: &str, condition: Condition) {
+    let ward = Ward::prepare(&[flag], &[]).start();
+    let (mut client, mut count) = (ward.resp(2), 0);
+    until(condition.row().name, || {
+        count += 1;
+        let script = "for i = 1, 100 do redis.call('set', ARGV[1] .. i, 1) end";
+        client.send(&["EVAL", script, "0", &format!("{count:010000}")]);
+        client.next();
+        ward.conditions().has(condition).then_some(())
+    });
+    ward.check(condition);
+    assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
+    ward.check_end(condition);
+}
+
+fn settings_differ(condition: Condition) {
     let ward = Ward::prepare(&["--memcached-database=3"], &[]).start();
-    ward.check(Condition::SettingsDiffer);
+    ward.check(condition);
     for line in ["flush_all", "get key"] {
         let reply = ward.ask_memcached(line).unwrap();
         assert!(reply.contains("ERROR") && reply.contains("--memcached-database"), "{reply}");
     }
 }
 
-#[test]
-fn a_node_with_another_secret_has_no_data_and_denies_no_key() {
+fn secret_differs(condition: Condition) {
     let directory = tempfile::tempdir().unwrap();
     let [own, others] = ["one", "two"].map(|name| {
         let path = directory.path().join(name);
@@ -247,18 +406,84 @@ fn a_node_with_another_secret_has_no_data_and_denies_no_key() {
     });
     let mut ward = Ward::prepare(&[&own], &[&others]);
     (1..=3).for_each(|id| ward.cluster.start_node(id));
-    ward.check(Condition::SecretDiffers);
-    ward.check(Condition::NoData);
+    ward.check(condition);
 }
 
-#[test]
-fn a_node_without_a_leader_closes_memcached_clients_and_reports_the_age_of_its_data() {
+fn no_data(condition: Condition) {
+    let mut ward = Ward::prepare(&[], &[]);
+    ward.cluster.start_node(1);
+    ward.check(condition);
+    ward.cluster.start_node(2);
+    ward.check_end(condition);
+}
+
+fn outdated(condition: Condition) {
+    let (mut ward, mut other) = (Ward::prepare(&[], &[]).start(), Cluster::start(1));
+    let servers = ward.cluster.servers();
+    let shard = |words: &[&str]| succeeds(kvorum().arg("shard").args(words).args(["-u", &servers]));
+    // Each copy is from the directory with one extension onto that with another.
+    let restart = |cluster: &mut Cluster, copies: &[[&str; 2]]| {
+        (1..=3).for_each(|id| cluster.kill(id));
+        for id in 1..=3 {
+            for [from, to] in
+                copies.iter().map(|it| it.map(|it| cluster.data(id).with_extension(it)))
+            {
+                succeeds(Command::new("cp").arg("-aT").args([from, to]));
+            }
+        }
+        (1..=3).for_each(|id| cluster.start_node(id));
+    };
+    shard(&["add", other.address(1)]);
+    restart(&mut ward.cluster, &[["", "old"]]);
+    ward.cluster.leader();
+    (0..20).for_each(|_| _ = ask(&mut ward.resp(1), "SET key 1"));
+    assert_eq!(ask(&mut ward.resp(1), "ACL SETUSER ada"), "+OK");
+    let index = ward.cluster.node(1).status_number("applied");
+    restart(&mut ward.cluster, &[["", "latest"], ["old", ""]]);
+    let files = [1, 2, 3].map(|id| ward.cluster.data(id).join("outdated"));
+    until("the nodes have stored it", || files.iter().all(|it| it.exists()).then_some(()));
+    ward.check(condition);
+    // Each attempt opens a session, so that the log passes the index of the change.
+    until("the log has grown", || {
+        assert!(
+            !kvorum()
+                .args(["incr", "key", "--timeout-ms=200", "-u", &servers])
+                .run()
+                .status
+                .success()
+        );
+        (ward.cluster.node(1).status_number("applied") > index).then_some(())
+    });
+    other.kill(1);
+    restart(&mut ward.cluster, &[]);
+    ward.check(condition);
+
+    restart(&mut ward.cluster, &[["latest", ""]]);
+    until("it serves", || (ask(&mut ward.resp(1), "SET key 2") == "+OK").then_some(()));
+    until("the files are gone", || files.iter().all(|it| !it.exists()).then_some(()));
+}
+
+/// The node exits after two seconds, which is too short to query each report on a busy machine.
+fn leaving(condition: Condition) {
+    let mut ward = Ward::prepare(&[], &[]).start();
+    let (mut client, _memcached) = (ward.resp(1), Raw::connect(&ward.memcached));
+    assert_eq!(ask(&mut client, "SET key 1"), "+OK");
+    succeeds(kvorum().args(["member", "remove", "1", "-u", &ward.cluster.servers()]));
+    let log = ward.cluster.wait_for_end(1).stderr;
+    assert!(log.contains(&format!("condition leaving: {condition}")), "{log}");
+    assert!(log.contains("closed 2 connections"), "{log}");
+}
+
+fn no_leader(condition: Condition) {
     let mut ward = Ward::prepare(&[], &[]).start();
     assert_eq!(ask(&mut ward.resp(1), "SET key 1"), "+OK");
     let mut client = Raw::connect(&ward.memcached);
+    let mut pooled = ward.resp(1);
+    assert_eq!(ask(&mut pooled, "EXISTS key"), ":1");
     [2, 3].into_iter().for_each(|id| ward.cluster.kill(id));
-    ward.check(Condition::NoLeader);
     assert_eq!(client.line(), None);
+    assert_eq!(ask(&mut pooled, "PING"), "+PONG", "no other node would serve it");
+    ward.check(condition);
 
     let stale = get(&ward.consul, "/v1/kv/key?stale");
     let age = stale.head.lines().find_map(|line| line.strip_prefix("X-Consul-LastContact: "));
@@ -269,7 +494,7 @@ fn a_node_without_a_leader_closes_memcached_clients_and_reports_the_age_of_its_d
     assert_eq!(get(&ward.consul, "/v1/kv/key?max_stale=soon").status, 400);
 
     ward.cluster.start_node(2);
-    ward.check_end(Condition::NoLeader);
+    ward.check_end(condition);
 }
 
 #[test]
@@ -288,18 +513,28 @@ fn an_empty_cluster_serves_while_machines_adopt_it() {
     serves(machines.address(1, 1));
 }
 
-#[test]
-fn blank_machines_acknowledge_no_write_until_all_have_started() {
+fn not_formed(condition: Condition) {
     let mut machines = Machines::prepare(3, "--groups 1 --quorum-timeout-ms 1000");
-    (1..=2).for_each(|id| machines.run_machine(id, ""));
+    let (http, memcached) = (free_address(), free_address());
+    machines.run_machine(1, &format!("--http-listen {http} --memcached-listen {memcached}"));
+    machines.run_machine(2, "");
+    let sample = format!("condition=\"{}\"}} 1", condition.row().name);
+    until("the metric", || get(&http, "/metrics").body.find(&sample));
+    assert!(TcpStream::connect(&memcached).is_err());
+    let status = machines.command("status").run();
+    assert!(String::from_utf8_lossy(&status.stderr).contains(&condition.to_string()), "{status:?}");
     let ask_at =
         |machines: &Machines, id, line| ask(&mut Resp::connect(&machines.address(id, 1)), line);
-    until("the leader names the cause", || {
+    let leader = until("the leader names the cause", || {
         let replies = [1, 2].map(|id| ask_at(&machines, id, "SET key 1"));
         assert!(replies.iter().all(|reply| reply.starts_with('-')), "{replies:?}");
-        replies.iter().any(|reply| reply.contains("has not formed")).then_some(())
+        Some(1 + replies.iter().position(|reply| reply.contains("has not formed"))?)
     });
     assert!(ask_at(&machines, 1, "GET key").starts_with('-'));
+    for line in ["DBSIZE", "EVAL return(1) 0", "LEASE GRANT 10000", "FUNCTION FLUSH"] {
+        let reply = ask_at(&machines, leader, line);
+        assert!(reply.starts_with("-CLUSTERDOWN"), "{line}: {reply}");
+    }
     machines.run_machine(3, "");
     machines.settle();
     until("a write succeeds", || (ask_at(&machines, 1, "SET key 2") == "+OK").then_some(()));

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::{Kvorum, Unary as _, delete, get, get_from, output, put};
+use crate::support::http::metric;
 use crate::support::ports::free_address;
 use crate::support::process::{Process, Run as _};
 use crate::support::{server, until};
@@ -25,6 +26,32 @@ fn fails(endpoints: &str, words: &str, part: &str) {
     let output = etcdctl(endpoints, words).run();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && error.contains(part), "{words}: {error}");
+}
+
+#[test]
+fn requests_and_watches_leave_a_node_that_is_cut_off() {
+    let mut kvorum = Kvorum::prepare(3, &[]);
+    let relays = kvorum.cluster.relay_peers();
+    kvorum.start_all();
+    put("k", "before").send(&kvorum.client(1));
+    let mut watch = Process::start(&mut etcdctl(&kvorum.urls(), "watch k --rev=1"));
+    watch.stdout.wait_for("before");
+    let has_watch =
+        |id: &usize| metric(kvorum.endpoint(*id), "etcd_debugging_mvcc_watcher_total") == Some(1.0);
+    let id = (1..=3).find(has_watch).unwrap();
+    relays[id - 1].cut();
+    let status = || kvorum.cluster.text(id).ask("STATUS");
+    until("the node has no leader", || status().contains("no_leader").then_some(()));
+    kvorum.cluster.leader_of(&[id % 3 + 1, (id + 1) % 3 + 1]);
+    // Each command starts at a random endpoint.
+    for round in 0..12 {
+        output(&mut etcdctl(&kvorum.urls(), &format!("put k after{round}")));
+        assert!(output(&mut etcdctl(&kvorum.urls(), "get k")).contains(&format!("after{round}")));
+    }
+    watch.stdout.wait_for("after11");
+    assert_eq!(get("k").send(&kvorum.client(id % 3 + 1)).kvs[0].version, 13);
+    let local = output(&mut etcdctl(kvorum.endpoint(id), "get k --consistency=s"));
+    assert!(local.contains("before"), "{local}");
 }
 
 #[test]

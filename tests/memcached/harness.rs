@@ -18,8 +18,12 @@ pub fn node(flags: &[&str]) -> (Server, String) {
 
 /// Starts three voters. Returns them with the addresses of their Memcached ports, in id order.
 pub fn cluster(flags: &[&str]) -> (Cluster, [String; 3]) {
-    let (mut cluster, addresses) =
-        (Cluster::prepare(3, 0, flags), [(); 3].map(|()| free_address()));
+    start(Cluster::prepare(3, 0, flags))
+}
+
+/// Like [`cluster`], for nodes that are prepared.
+pub fn start(mut cluster: Cluster) -> (Cluster, [String; 3]) {
+    let addresses = [(); 3].map(|()| free_address());
     for (id, address) in (1..).zip(&addresses) {
         cluster.start_node_with(id, &["--memcached-listen", address]);
     }

@@ -9,6 +9,7 @@ use kvorum_protocol::{Member, MemberList, Role};
 use super::client::Text;
 use super::ports::free_address;
 use super::process::succeeds;
+use super::relay::Relay;
 use super::server::{Exit, Server, kvorum_at};
 use super::until;
 
@@ -98,6 +99,16 @@ impl Cluster {
         let data = self.directory.path().join(format!("node{id}"));
         self.nodes.push(Node { place: Place::free(), data, server: None, member_flags });
         id
+    }
+
+    /// Puts a relay in front of each node's peer port, before the first start.
+    pub fn relay_peers(&mut self) -> Vec<Relay> {
+        let relays = self.nodes.iter_mut().map(|Node { place, .. }| {
+            let listen = free_address();
+            place.arguments.push(format!("--peer-listen={listen}"));
+            Relay::start(&place.peer, listen)
+        });
+        relays.collect()
     }
 
     /// Omits the membership flags from a node's later starts.

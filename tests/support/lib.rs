@@ -34,6 +34,7 @@ pub mod process;
 pub mod production;
 pub mod redis;
 pub mod register;
+pub mod relay;
 pub mod replica;
 pub mod resources;
 pub mod resp;

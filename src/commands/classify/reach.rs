@@ -1,6 +1,6 @@
 //! The parts of a sharded store that a request touches.
 
-use kvorum_protocol::command::{Call, Op, Transaction};
+use kvorum_protocol::command::{Call, Command, Op, Transaction};
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
@@ -8,9 +8,10 @@ use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 use crate::data::leases;
 pub use crate::keyspace::Target;
 use crate::spec::CommandSpec;
+use crate::spec::flag::Flag;
 use crate::spec::traits::{Reach, Role};
 use crate::table::plain::PlainCommand;
-use crate::table::resolve_in;
+use crate::table::{resolve, resolve_in};
 
 /// Returns the slot of a common request with one key, which is its only [target](each_target).
 #[inline(always)]
@@ -56,6 +57,28 @@ pub fn each_target(
         },
         _ => {}
     }
+}
+
+/// Whether a request that has no [target](each_target) still reads or changes the applications'
+/// data, as `SCAN` and `FUNCTION LOAD` do.
+#[cold]
+#[must_use]
+pub fn uses_data(request: &Request<'_>) -> bool {
+    let call = match *request {
+        Request::Read(Read::Call(call)) | Request::Write(Command { op: Op::Call(call), .. }) => {
+            call
+        }
+        Request::Read(Read::Transaction(_))
+        | Request::Write(Command { op: Op::Transaction(_), .. }) => return true,
+        _ => return false,
+    };
+    resolve(Args::new().load(call)).is_ok_and(|row| {
+        // The other commands lack these flags, so that `+@write` does not grant them.
+        [Flag::Write, Flag::ReadOnly].iter().any(|flag| row.has(*flag))
+            || row.about.role == Role::RunsAsUser
+            || row.about.group == "scripting"
+            || row.name.starts_with("catalog|")
+    })
 }
 
 fn of_transaction(

@@ -13,6 +13,7 @@ use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_state::store::tier::{Pressure, Tier};
 
+use crate::conditions::Condition;
 use crate::config::{Evict, MemoryPool};
 use crate::machine::Machine;
 use crate::refusal::Refusal;
@@ -29,6 +30,9 @@ pub(crate) fn margin(memory_max: u64) -> u64 {
 impl Machine {
     /// Sets the memory limit; see [`NodeConfig::memory_max`](crate::NodeConfig::memory_max).
     pub fn set_memory_max(&mut self, bytes: Option<u64>) {
+        if bytes.is_none() || bytes > self.config.memory_max {
+            self.refused = None;
+        }
         self.config.memory_max = bytes;
         self.state.history.set_bytes_max(self.config.history_bytes_max());
     }
@@ -54,7 +58,7 @@ impl Machine {
 
     /// Returns whether there is memory for a write now. If not, it has to wait or is refused.
     pub(crate) fn has_memory(
-        &self,
+        &mut self,
         max: u64,
         may_wait: bool,
         command: &Command<'_>,
@@ -75,7 +79,13 @@ impl Machine {
             MemoryNeed::None => Ok(true),
             _ if can_evict => Ok(false),
             MemoryNeed::Script if self.records_memory_limit() => Ok(true),
-            MemoryNeed::Script | MemoryNeed::Always => Err(Refusal::MemoryLimit),
+            // No deletion would make such a write fit.
+            _ if command.encoded_len() as u64 > max => Err(Refusal::MemoryLimit),
+            MemoryNeed::Script | MemoryNeed::Always => {
+                self.refused = Some((self.raft.now(), self.state.bytes()));
+                self.raft.health_mut().set_cause(Condition::MemoryFull, true);
+                Err(Refusal::MemoryLimit)
+            }
         }
     }
 

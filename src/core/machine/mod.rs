@@ -39,6 +39,8 @@ pub struct Machine {
     recovered_version: u16,
     /// Set while the memory is over the limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
+    /// When `--memory-max` has last refused a write, and the size of the state at that time.
+    pub(crate) refused: Option<(Instant, usize)>,
     /// The [credentials](credentials_of) at the end of the last poll.
     reported_users: (u64, u64),
     /// The injected bug, if any.
@@ -65,6 +67,7 @@ impl Machine {
             raised_version: 0,
             recovered_version,
             exhausted_until: None,
+            refused: None,
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }

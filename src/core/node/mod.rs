@@ -125,7 +125,8 @@ impl Node {
     /// Runs the timers. A no-op before [`deadline`](Node::deadline).
     pub fn tick(&mut self, now: &Now) {
         if self.machine.raft.health().is_due(now.monotonic) {
-            self.probe.run(&mut self.machine, &self.shards);
+            self.probe.run(&mut self.machine, &mut self.shards);
+            self.requests.refuse_if_behind(&self.machine);
         }
         self.machine.raft.tick(now);
         self.follow_raft();

@@ -5,7 +5,7 @@ use kvorum_protocol::{ClusterId, LogIndex};
 use kvorum_state::store::extension::StatusExtension;
 
 use crate::node::Node;
-use crate::shards::{Rejection, Trust};
+use crate::shards::{Evidence, Rejection, Trust};
 use crate::time::Now;
 
 impl Node {
@@ -35,23 +35,15 @@ impl Node {
         self.shards.shard_status(&self.machine)
     }
 
-    /// Reports the cluster id and the map of the server at the address of a group's member; `None`
-    /// if it is not sharded. Returns whether it is that member.
-    #[inline]
-    pub fn witness(&mut self, group: u32, address: &str, found: Option<(u64, &Map)>) -> Trust {
-        self.shards.witness(&mut self.machine, group, address, found)
+    /// Returns the handle that takes the answers of the other groups.
+    pub fn answers(&mut self) -> Answers<'_> {
+        Answers(self)
     }
 
-    /// Reports the root's index at which a member of another group has received the users.
-    #[inline]
-    pub fn witness_users(&mut self, version: LogIndex) {
-        self.shards.witness_users(&mut self.machine, version)
-    }
-
-    /// Reports that the member at an address rejects a store's secret with some version.
-    #[inline]
-    pub fn note_rejection(&mut self, address: &str, rejection: Rejection, secret: (u64, u64)) {
-        self.shards.note_rejection(&mut self.machine, address, rejection, secret)
+    /// Returns the answers of the other groups, if they suspend this node.
+    #[must_use]
+    pub fn evidence(&self) -> Option<&Evidence> {
+        self.shards.evidence(&self.machine)
     }
 
     /// Makes this node serve no key until it is sharded.
@@ -127,5 +119,31 @@ impl Node {
     #[inline]
     pub fn propose_secret(&mut self, secret: String) {
         self.shards.propose_secret(&self.machine, secret)
+    }
+}
+
+/// Passes the answers of the other groups to a node.
+pub struct Answers<'a>(&'a mut Node);
+
+impl Answers<'_> {
+    /// Reports the cluster id and the map of the server at the address of a group's member; `None`
+    /// if it is not sharded. Returns whether it is that member.
+    pub fn witness(self, group: u32, address: &str, found: Option<(u64, &Map)>) -> Trust {
+        self.0.shards.witness(&mut self.0.machine, group, address, found)
+    }
+
+    /// Reports the root's index at which a member of another group has received the users.
+    pub fn witness_users(self, version: LogIndex) {
+        self.0.shards.witness_users(&mut self.0.machine, version)
+    }
+
+    /// Reports that the member at an address rejects a store's secret with some version.
+    pub fn note_rejection(self, address: &str, rejection: Rejection, secret: (u64, u64)) {
+        self.0.shards.note_rejection(&mut self.0.machine, address, rejection, secret)
+    }
+
+    /// Takes over the answers that an earlier process has received.
+    pub fn restore_evidence(self, evidence: Evidence) {
+        self.0.shards.restore_evidence(&mut self.0.machine, evidence);
     }
 }

@@ -38,6 +38,11 @@ impl Raft {
         }
     }
 
+    /// Sets the time of the first election. The only voter would otherwise start it at once.
+    pub fn schedule_election(&mut self, at: Instant) {
+        self.local.election_timer.expire_at(at);
+    }
+
     pub(super) fn tick_election(&mut self) {
         if self.local.election.is_retired() {
             return self.local.election_timer.stop();

@@ -55,6 +55,11 @@ impl ElectionTimer {
         self.deadline = Some(now.after(rng.random_range(wait)));
     }
 
+    /// Lets the timer expire at a fixed time.
+    pub(crate) fn expire_at(&mut self, deadline: Instant) {
+        self.deadline = Some(deadline);
+    }
+
     /// Stops the timer on a node that no longer campaigns.
     pub(crate) fn stop(&mut self) {
         self.deadline = Some(Instant::NEVER);

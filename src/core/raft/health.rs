@@ -10,7 +10,8 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{LogIndex, Lsn, NodeId};
 
-use crate::conditions::{Condition, Conditions};
+use crate::conditions::{Condition, Conditions, OUTAGE_TIMEOUTS, Serves};
+use crate::raft::local::Local;
 use crate::raft::quorum::{majority, reached_by};
 use crate::raft::role::RaftRole;
 use crate::raft::{Raft, RaftConfig};
@@ -30,8 +31,8 @@ const ISOLATION_TIMEOUTS: u32 = 8;
 /// at nearly the same time, and then no transfer helps.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// Leadership is not balanced towards a member for this long after it was unfit, because a disk
-/// that stalls only under a leader's load would make the leadership circle.
+/// Leadership is not balanced towards a member for this long after its disk stalled while it was
+/// the leader. A disk that stalls only under a leader's load would make the leadership circle.
 const PROBATION: Duration = Duration::from_secs(10 * 60);
 
 /// Returns how long a cause must last.
@@ -51,14 +52,6 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
     }
 }
 
-/// The last report of a peer.
-#[derive(Clone, Copy, Debug, Default)]
-struct Report {
-    /// `None` if the peer reports nothing, as under a cluster version below 9.
-    conditions: Option<Conditions>,
-    probation_end: Instant,
-}
-
 /// The conditions of a member and of its peers.
 #[derive(Debug, Default)]
 pub struct Health {
@@ -67,7 +60,11 @@ pub struct Health {
     /// How long each cause has lasted.
     durations: [Duration; Condition::ALL.len()],
     checked_at: Instant,
-    reports: BTreeMap<NodeId, Report>,
+    /// The conditions of the peers that report them, which none does under a cluster version
+    /// below 9.
+    reports: BTreeMap<NodeId, Conditions>,
+    probation_end: Instant,
+    is_evacuating: bool,
     /// The last durable record at the last check.
     durable: Lsn,
     /// The commit index that the member has to reach next, and when that was the leader's.
@@ -91,32 +88,41 @@ impl Health {
     }
 
     /// Returns the conditions that a peer has reported. A release before 0.1.4 reports none.
-    #[must_use]
-    pub fn conditions_of(&self, member: NodeId) -> Conditions {
-        self.reports.get(&member).and_then(|report| report.conditions).unwrap_or_default()
+    pub(super) fn conditions_of(&self, member: NodeId) -> Conditions {
+        self.reports.get(&member).copied().unwrap_or_default()
     }
 
     /// Whether a peer has reported that it is fit.
     pub(super) fn is_known_fit(&self, member: NodeId) -> bool {
-        self.reports.get(&member).and_then(|it| it.conditions).is_some_and(Conditions::is_fit)
+        self.reports.get(&member).is_some_and(|it| it.is_fit())
     }
 
-    /// Whether a peer is unfit, or has recently had a disk that made it so.
+    /// Whether a disk of this member has recently stalled while it was the leader.
     #[must_use]
-    pub fn is_on_probation(&self, member: NodeId) -> bool {
-        !self.conditions_of(member).is_fit()
-            || self.reports.get(&member).is_some_and(|it| self.checked_at < it.probation_end)
+    pub fn is_on_probation(&self) -> bool {
+        self.checked_at < self.probation_end
+    }
+
+    /// Whether the clients should move to another node, because this member serves no linearizable
+    /// reads, and another one may.
+    #[inline]
+    #[must_use]
+    pub fn is_evacuating(&self) -> bool {
+        self.is_evacuating
+    }
+
+    /// Returns how long the cause of a condition has lasted.
+    #[must_use]
+    pub fn duration(&self, condition: Condition) -> Duration {
+        self.durations[condition as usize]
     }
 
     /// Records the conditions of a peer, or that it reports none.
     pub fn set_report(&mut self, member: NodeId, conditions: Option<Conditions>) {
-        let report = self.reports.entry(member).or_default();
-        report.conditions = conditions;
-        let conditions = conditions.unwrap_or_default();
-        if conditions.has(Condition::LogDiskStalled) || conditions.has(Condition::ValueDiskStalled)
-        {
-            report.probation_end = self.checked_at.after(PROBATION);
-        }
+        _ = match conditions {
+            Some(conditions) => self.reports.insert(member, conditions),
+            None => self.reports.remove(&member),
+        };
     }
 
     /// Records whether a problem is present, for the next check.
@@ -158,7 +164,7 @@ impl Health {
         self.conditions.iter().filter(|it| !it.row().is_fit).find(|&condition| {
             // The acknowledgements show at once whether the other logs have stalled too.
             condition == Condition::LogDiskStalled
-                || self.durations[condition as usize] >= delay(condition, config) + REPORT_DELAY
+                || self.duration(condition) >= delay(condition, config) + REPORT_DELAY
         })
     }
 
@@ -181,6 +187,17 @@ impl Raft {
         &self.local.health
     }
 
+    /// Returns the conditions of any member, including this one.
+    #[must_use]
+    pub fn conditions_of(&self, member: NodeId) -> Conditions {
+        let health = &self.local.health;
+        if member == self.local.config.id {
+            health.conditions
+        } else {
+            health.conditions_of(member)
+        }
+    }
+
     /// Returns the health, to set causes and reports.
     #[inline]
     pub fn health_mut(&mut self) -> &mut Health {
@@ -192,6 +209,14 @@ impl Raft {
     #[must_use]
     pub fn has_data(&self) -> bool {
         self.local.health.has_data || self.has_applied_first_commit()
+    }
+
+    /// Whether this member has a leader, and keeps up with it. If not, a client that waits for a
+    /// change may miss it.
+    #[inline]
+    #[must_use]
+    pub fn receives_changes(&self) -> bool {
+        self.leader().is_some() && !self.local.health.conditions.has(Condition::Behind)
     }
 
     /// Returns an upper bound for the time since the state was current, or `None` if it has not
@@ -270,5 +295,22 @@ impl Raft {
         health.set_cause(Condition::Behind, has_peers && has_leader && is_lagging);
         health.set_cause(Condition::Leaving, local.election.is_retired());
         health.update(local.now, &local.config);
+        let stalls = [Condition::LogDiskStalled, Condition::ValueDiskStalled];
+        if local.election.is_leader() && stalls.into_iter().any(|it| health.conditions.has(it)) {
+            health.probation_end = local.now.after(PROBATION);
+        }
+        local.health.is_evacuating = local.must_evacuate();
+    }
+}
+
+impl Local {
+    fn must_evacuate(&self) -> bool {
+        let Local { health, election, config, .. } = self;
+        let running = election.voters().iter().filter(|it| !election.is_lost(**it)).count();
+        let is_outage = running <= election.voters().len() / 2
+            && health.duration(Condition::NoLeader) < config.request_timeout * OUTAGE_TIMEOUTS;
+        // No node of a store that has not formed would serve them.
+        let mut conditions = health.conditions.iter().filter(|it| *it != Condition::NotFormed);
+        !is_outage && conditions.any(|it| it.row().serves < Serves::Reads)
     }
 }

@@ -301,7 +301,9 @@ impl Election {
         }
     }
 
-    pub(crate) fn is_lone_voter(&self) -> bool {
+    /// Whether this node is the only voter.
+    #[must_use]
+    pub fn is_lone_voter(&self) -> bool {
         self.voters() == [self.id]
     }
 }

@@ -3,6 +3,7 @@
 use kvorum_protocol::{Command, Member, Op, Role, cluster_version};
 
 use super::*;
+use crate::conditions::{Condition, Conditions};
 
 struct Cluster {
     members: Vec<Raft>,
@@ -237,4 +238,32 @@ fn the_sync_of_a_leader_matters_once_a_follower_has_acknowledged() {
     cluster.turn(follower);
     cluster.turn(follower);
     assert!(!cluster.member(leader).awaits_first_ack());
+}
+
+#[test]
+fn an_unfit_leader_hands_over_only_to_a_majority_that_has_reported() {
+    let mut cluster = Cluster::elected();
+    let leader = cluster.leader();
+    cluster.member(leader).health_mut().set_cause(Condition::ValueDiskFull, true);
+    for follower in cluster.followers() {
+        cluster.run();
+        assert_eq!(cluster.leader(), leader);
+        cluster.member(leader).health_mut().set_report(follower, Some(Conditions::default()));
+    }
+    cluster.run();
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn only_the_stall_of_a_leader_starts_a_probation() {
+    let mut cluster = Cluster::elected();
+    let leader = cluster.leader();
+    cluster.stalled = IDS.into();
+    cluster.propose(leader);
+    cluster.run();
+    cluster.stalled.clear();
+    cluster.run();
+    for id in IDS {
+        assert_eq!(cluster.member(id).health().is_on_probation(), id == leader);
+    }
 }

@@ -54,6 +54,12 @@ fn sufficient_quorum(machine: &Machine, wanted: Option<Quorum>) -> Quorum {
     }
 }
 
+#[inline]
+fn is_behind(machine: &Machine) -> bool {
+    machine.raft.health().conditions().has(conditions::Condition::Behind)
+        && !machine.raft.is_leader()
+}
+
 impl Requests {
     /// Starts a linearizable read of nothing.
     pub(crate) fn etcd_barrier(
@@ -157,6 +163,23 @@ impl Requests {
         is_local && is_applied && !machine.is_loading() && self.forwarding.is_idle()
     }
 
+    /// Refuses the pending reads of a follower that has fallen behind. Their clients may have set a
+    /// long timeout, and can use another node.
+    pub(crate) fn refuse_if_behind(&mut self, machine: &Machine) {
+        if is_behind(machine) {
+            let mut refused = Vec::new();
+            let applied = machine.raft.log().applied();
+            // A local read with a long reply only waits for the next poll.
+            if self.reads.first_index().is_none_or(|index| index > applied) {
+                self.retain_reads(|to, _| {
+                    refused.push(to);
+                    false
+                });
+            }
+            refused.into_iter().for_each(|to| self.replies.refuse(to, Refusal::Behind));
+        }
+    }
+
     /// Defers or rejects a read. Returns `None` if it can be answered now.
     pub(super) fn defer(
         &mut self,
@@ -166,8 +189,7 @@ impl Requests {
         read: &Read<'_>,
     ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
         let quorum = sufficient_quorum(machine, context.options.quorum);
-        let is_behind = machine.raft.health().conditions().has(conditions::Condition::Behind);
-        if is_behind && quorum != Quorum::Count(1) && !machine.raft.is_leader() {
+        if is_behind(machine) && quorum != Quorum::Count(1) {
             return Some(Err(Refusal::Behind));
         }
         if machine.is_loading() || !machine.has_order_for(read) {

@@ -1,7 +1,7 @@
 //! Admits requests in a sharded store. This spares the log most requests for foreign slots, and
 //! lets requests wait during a handover. The state machine checks each entry again.
 
-use kvorum_commands::reach::Target;
+use kvorum_commands::reach::{Target, uses_data};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::shards::{Envelope, Message, Step};
@@ -67,8 +67,13 @@ impl Shards {
                 other => other == Target::Flush,
             });
         });
-        if has_keys && !self.check_suspension(machine)?
-            || (has_users || is_etcd) && !self.check_superseded(machine)?
+        if !self.is_serving(machine)
+            && !self.admit_if_suspended(
+                machine,
+                has_keys,
+                has_users || is_etcd,
+                &Request::Write(*command),
+            )?
         {
             return Ok(false);
         }
@@ -93,6 +98,23 @@ impl Shards {
             // The entries of an earlier leader may bring the slot here.
             Route::Moved(_) if !is_ready => Ok(false),
             other => Refusal::of_route(other).map_or(Ok(true), Err),
+        }
+    }
+
+    /// Returns whether a request may go on at a node that may be suspended. The requests that form
+    /// and repair a store always do.
+    #[cold]
+    fn admit_if_suspended(
+        &mut self,
+        machine: &Machine,
+        has_keys: bool,
+        has_root_data: bool,
+        request: &Request<'_>,
+    ) -> Result<bool, Refusal> {
+        match has_keys {
+            true => self.check_suspension(machine),
+            false if has_root_data || uses_data(request) => self.check_superseded(machine),
+            false => Ok(true),
         }
     }
 
@@ -188,7 +210,9 @@ impl Shards {
         self.client_requests += 1;
         let mut has_keys = false;
         let route = machine.state.route_read(read, |target| has_keys |= target != Target::Users);
-        if has_keys && !self.check_suspension(machine)? {
+        if !self.is_serving(machine)
+            && !self.admit_if_suspended(machine, has_keys, false, &Request::Read(*read))?
+        {
             return Ok(false);
         }
         match route {

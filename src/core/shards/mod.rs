@@ -17,6 +17,7 @@
 mod admission;
 mod announcer;
 mod copier;
+mod evidence;
 mod mover;
 mod purger;
 mod reconcile;
@@ -50,13 +51,14 @@ use crate::time::{Instant, Now};
 
 pub use crate::output::{Lane, StepRequest};
 pub(crate) use admission::envelope_of;
+pub use evidence::Evidence;
 pub use kvorum_state::shards::items::encode_backup_item;
 pub use kvorum_state::store::extension::{
     BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
     absent_groups, encode_extended, is_complete,
 };
 pub use reconcile::{Holdings, Reconciliation, reconcile};
-pub use suspension::{FORMING, LOST, RESTORED, Rejection, Trust, without_code};
+pub use suspension::{FORMING, LOST, RESTORED, Rejection, Trust, is_joining, without_code};
 pub(crate) use suspension::{OUTDATED, REMOVED};
 
 /// The delay before a failed step is first sent again. It doubles up to the maximum.

@@ -11,12 +11,14 @@
 use std::collections::BTreeMap;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::shards::{Map, ROOT, Record, SLOTS};
-use kvorum_protocol::{LogIndex, Term};
+use kvorum_protocol::shards::{Group, Map, ROOT, Record, SLOTS};
+use kvorum_protocol::{LogIndex, NodeId, Term};
 use kvorum_state::store::extension::is_complete;
 use kvorum_state::store::{SlotState, Store};
 
+use super::evidence::{Denial, Evidence};
 use super::reconcile::owners;
+use crate::conditions::Condition;
 use crate::machine::Machine;
 use crate::refusal::Refusal;
 use crate::shards::Shards;
@@ -48,6 +50,12 @@ pub fn without_code(error: &str) -> &str {
     error.trim_start_matches("CLUSTERDOWN ")
 }
 
+/// Whether a suspension ends when the group has joined its store.
+#[must_use]
+pub fn is_joining(error: &str) -> bool {
+    [RESTORED, FORMING].contains(&error)
+}
+
 /// The reason why another group will never accept a secret again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
@@ -71,14 +79,10 @@ pub enum Trust {
 /// The answers of the other groups.
 #[derive(Default)]
 pub(super) struct Findings {
-    /// The latest claims and the removed groups in their maps.
-    witnessed: Map,
-    /// At the root: the store, and the highest index at which another group has its users.
-    users_version: (u64, LogIndex),
-    /// The term in which this node was the leader without that index. Its log may pass it later.
+    evidence: Evidence,
+    /// The term in which this node was the root's leader without the users of another group. Its
+    /// log may pass their index later.
     short_in: Option<Term>,
-    /// The last rejection from each address, with the store and the version of the secret.
-    rejections: BTreeMap<String, (Rejection, (u64, u64))>,
     /// This node is not sharded, but a store expects one of its groups here.
     is_lost: bool,
     /// This node was started for a group of a store, so it serves no key while it is not sharded.
@@ -102,9 +106,10 @@ impl Findings {
         if !is_complete(map) {
             return Some(RESTORED);
         }
-        let witnessed = Some(&self.witnessed).filter(|it| it.store == map.store);
+        let witnessed = Some(&self.evidence.claims).filter(|it| it.store == map.store);
         let secret = (map.store, store.slots.extension().secret_version);
-        let is_rejected = |cause| self.rejections.values().any(|it| *it == (cause, secret));
+        let denials = &self.evidence.denials;
+        let is_rejected = |cause| denials.values().any(|it| *it == Denial::new(cause, secret));
         let is_removed = is_rejected(Rejection::Removed)
             || witnessed.into_iter().chain([map]).any(|it| it.removed.contains(&map.own));
         inject_bug!(store, AbandonedGroupServes && is_removed, return None);
@@ -122,6 +127,12 @@ impl Findings {
         inject_bug!(store, OldCopyServes, return None);
         (is_rejected(Rejection::Outdated) || witnessed.is_some_and(is_behind)).then_some(OUTDATED)
     }
+}
+
+/// Whether this node's log has never had a member with this id.
+fn is_new(machine: &Machine, id: u32) -> bool {
+    let list = machine.raft.membership().list();
+    u16::try_from(id).is_ok_and(|id| list.get(NodeId(id)).is_none() && !list.is_retired(NodeId(id)))
 }
 
 impl Shards {
@@ -145,8 +156,14 @@ impl Shards {
             (Some(*id), map.store, map.own) == (cluster, store, group) && map.is_valid()
         };
         let Some((_, map)) = found.filter(is_member) else { return Trust::Foreign };
-        self.findings.rejections.remove(address);
-        let witnessed = &mut self.findings.witnessed;
+        let Evidence { claims: witnessed, denials, new_members, .. } = &mut self.findings.evidence;
+        denials.remove(address);
+        let is_own = |it: &&Group| (it.number, it.cluster) == (own.own, self.description.cluster);
+        // Only a leader proves a committed addition. A group also announces uncommitted members.
+        let leader = map.groups.iter().find(is_own).map(|it| it.leader);
+        new_members.extend(leader.filter(|id| *id != 0));
+        new_members.sort_unstable();
+        new_members.dedup();
         if witnessed.store != map.store {
             // No group has the number 0, so a merge takes all claims.
             *witnessed = Map { store: map.store, ..Map::default() };
@@ -159,8 +176,11 @@ impl Shards {
     /// Reports the root's index at which a member of another group has received the users.
     pub(crate) fn witness_users(&mut self, machine: &mut Machine, version: LogIndex) {
         if let Some(record) = machine.state.store.slots.record().filter(|it| it.map.own == ROOT) {
-            let (store, known) = (record.map.store, &mut self.findings.users_version);
-            *known = (store, if known.0 == store { version.max(known.1) } else { version });
+            let Evidence { users_store, users_version, .. } = &mut self.findings.evidence;
+            if std::mem::replace(users_store, record.map.store) != record.map.store {
+                *users_version = 0;
+            }
+            *users_version = version.0.max(*users_version);
             self.note_new_findings(machine);
         }
     }
@@ -168,8 +188,10 @@ impl Shards {
     /// Whether this node of the root lacks entries whose users another group has.
     #[inline]
     fn lacks_users(&self, machine: &Machine) -> bool {
-        let Findings { users_version: (store, version), short_in, .. } = self.findings;
-        (machine.applied() < version || short_in == Some(machine.raft.term()))
+        let Evidence { users_store: store, users_version, old_users, .. } = self.findings.evidence;
+        (machine.applied().0 < users_version
+            || old_users.is_some_and(|it| it == machine.users_print())
+            || self.findings.short_in == Some(machine.raft.term()))
             && machine.state.store.slots.record().is_some_and(|record| record.map.store == store)
     }
 
@@ -181,7 +203,25 @@ impl Shards {
         rejection: Rejection,
         secret: (u64, u64),
     ) {
-        self.findings.rejections.insert(address.into(), (rejection, secret));
+        self.findings.evidence.denials.insert(address.into(), Denial::new(rejection, secret));
+        self.note_new_findings(machine);
+    }
+
+    /// Records that the users of a root that has stayed outdated are old ones.
+    pub(crate) fn confirm_outdated(&mut self, machine: &Machine) {
+        if self.lacks_users(machine) {
+            self.findings.evidence.old_users = Some(machine.users_print());
+        }
+    }
+
+    /// Returns the answers of the other groups, if they suspend this node.
+    pub(crate) fn evidence(&self, machine: &Machine) -> Option<&Evidence> {
+        matches!(self.suspension(machine)?, OUTDATED | REMOVED).then_some(&self.findings.evidence)
+    }
+
+    /// Takes over the answers that an earlier process has received.
+    pub(crate) fn restore_evidence(&mut self, machine: &mut Machine, evidence: Evidence) {
+        self.findings.evidence = evidence;
         self.note_new_findings(machine);
     }
 
@@ -259,7 +299,9 @@ impl Shards {
 
     /// Returns the error with which this node refuses all slots, if it does.
     pub(crate) fn suspension(&self, machine: &Machine) -> Option<&'static str> {
-        self.suspension_by_record(machine).or_else(|| self.lacks_users(machine).then_some(OUTDATED))
+        let mut new_members = self.findings.evidence.new_members.iter();
+        let lacks_entries = self.lacks_users(machine) || new_members.any(|id| is_new(machine, *id));
+        self.suspension_by_record(machine).or(lacks_entries.then_some(OUTDATED))
     }
 
     fn suspension_by_record(&self, machine: &Machine) -> Option<&'static str> {
@@ -276,6 +318,12 @@ impl Shards {
         let (cause, version) =
             (self.suspension_by_record(machine), machine.state.store.slots.record_version());
         self.findings.cached = Some((version, cause));
+        // The users may return to that state later.
+        self.findings
+            .evidence
+            .old_users
+            .take_if(|it| machine.raft.state_age().is_some() && *it != machine.users_print());
+        self.findings.evidence.new_members.retain(|id| is_new(machine, *id));
         if self.lacks_users(machine) && machine.is_ready() {
             self.findings.short_in = Some(machine.raft.term());
         }
@@ -299,6 +347,7 @@ impl Shards {
         matches!(self.findings.cached, Some((cached, None)) if cached == version)
             && !self.findings.is_asking
             && !self.findings.awaits_machines
+            && self.findings.evidence.new_members.is_empty()
             && !self.lacks_users(machine)
     }
 
@@ -314,7 +363,12 @@ impl Shards {
         match self.update_suspension(machine) {
             None => Ok(!self.findings.is_asking && !self.findings.awaits_machines),
             // Any node but a ready leader may merely be catching up with its own group.
-            Some(OUTDATED) if !machine.is_ready() => Ok(false),
+            Some(OUTDATED)
+                if !machine.is_ready()
+                    && !machine.raft.health().conditions().has(Condition::Outdated) =>
+            {
+                Ok(false)
+            }
             Some(cause) => Err(Refusal::Sharded(cause)),
         }
     }

@@ -76,6 +76,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvorum_commands::each_push;
+use kvorum_core::conditions::OUTAGE_TIMEOUTS;
 use kvorum_core::{
     Answer, Instant, Node, Now, Options, Principal, ReadContext, ReadOutcome, Refusal, Reply,
     ReplyTo, WriteOutcome,
@@ -97,10 +98,6 @@ use queues::{Queues, State};
 
 /// The retry interval of commands that the core cannot take now.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-
-/// A forwarding waiter outlasts this many quorum timeouts without a leader. A worker that
-/// reconnects sends other commands first, which would fail during the outage.
-const LEADERLESS_TIMEOUTS: u32 = 12;
 
 /// The identity under which a waiter submits its writes.
 pub trait Credentials {
@@ -394,15 +391,16 @@ impl<C: Credentials> Waiters<C> {
     }
 
     /// Ends the waits that need a leader once this node has had none for too long. Their clients
-    /// would take the silence for an absence of elements.
+    /// would take the silence for an absence of elements. A forwarding waiter stays longer, because
+    /// a worker that reconnects sends other commands first, which would fail during an outage.
     fn end_if_isolated(&mut self, now: &Now, node: &Node) {
-        if node.leader().is_some() {
+        if node.raft().receives_changes() {
             self.leaderless = None;
             return;
         }
         let (since, timeouts) = self.leaderless.get_or_insert((now.monotonic, 0));
         if now.monotonic.since(*since) >= node.config().quorum_timeout {
-            (*since, *timeouts) = (now.monotonic, (*timeouts + 1) % LEADERLESS_TIMEOUTS);
+            (*since, *timeouts) = (now.monotonic, (*timeouts + 1) % OUTAGE_TIMEOUTS);
             let (default, ends_all) = (node.config().read_quorum, *timeouts == 0);
             let ends = |blocked: &Blocked<C>| ends_all || !blocked.forwards;
             self.queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && ends(blocked));
@@ -486,7 +484,7 @@ impl<C: Credentials> Waiters<C> {
         let mut options = blocked.options;
         if blocked.forwards && node.leader().is_some() {
             // A pop that times out may have taken an element, which no client would get.
-            options.timeout.get_or_insert(node.config().quorum_timeout * LEADERLESS_TIMEOUTS);
+            options.timeout.get_or_insert(node.config().quorum_timeout * OUTAGE_TIMEOUTS);
         }
         match node.write_as(now, to, &blocked.command(), &options, principal) {
             WriteOutcome::Waiting(index) => {

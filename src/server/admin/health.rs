@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvorum_core::Refusal;
 use kvorum_core::conditions::{Condition, Serves};
-use kvorum_core::shards::{FORMING, RESTORED};
+use kvorum_core::shards::is_joining;
 use kvorum_http::Response;
 
 use super::pages::View;
@@ -55,7 +55,7 @@ pub fn ready(view: &View) -> Vec<Check> {
     let leader = report.node.leader.map(|leader| format!("node {leader} is the leader"));
     let leader = leader.ok_or_else(|| "no leader is known".to_owned());
     // A restored or new group must be reachable in order to join its store.
-    let suspension = report.suspension.filter(|cause| ![RESTORED, FORMING].contains(cause));
+    let suspension = report.suspension.filter(|cause| !is_joining(cause));
     let read = match suspension.map_or(view.read, |cause| Err(Refusal::Sharded(cause))) {
         Ok(()) => Ok(format!("served at index {}", report.node.applied.0)),
         Err(Refusal::ReadTimeout) => {

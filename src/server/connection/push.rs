@@ -84,8 +84,7 @@ impl Connection {
     }
 
     /// Invalidates the client's cache, and closes the connection if it subscribes or `watches`.
-    /// Returns whether it is closed.
-    pub fn notify_of_isolation(&mut self, watches: bool, pool: &mut OutboxPool) -> bool {
+    pub fn notify_of_isolation(&mut self, watches: bool, pool: &mut OutboxPool) {
         let modes = self.frontend.modes();
         let closes = watches || modes.is_subscribed;
         if closes || modes.is_tracking {
@@ -94,7 +93,13 @@ impl Connection {
         if closes {
             self.close();
         }
-        closes
+    }
+
+    /// Makes the socket send a reset when it is dropped.
+    pub fn reset_on_drop(&self) {
+        // Without the option, the client still sees the close.
+        _ = socket2::SockRef::from(self.stream.socket())
+            .set_linger(Some(std::time::Duration::ZERO));
     }
 
     /// Whether the client can take more pushes. If `is_over_output_max`, its buffer must be empty.

@@ -14,16 +14,17 @@ use kvorum_commands::{
     MemberFacts, Mode, NEW_REPLICA, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER, Topology,
     host_and_port,
 };
+use kvorum_core::conditions::Condition;
 use kvorum_core::shards::Trust;
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::shards::{Group, Map};
-use kvorum_protocol::{ClusterId, LogIndex, NodeId};
+use kvorum_protocol::{ClusterId, LogIndex, NodeId, Quorum};
 
 use crate::peer::Peers;
 use kvorum_config::{Config, is_wildcard};
 
 pub use records::{
-    Addresses, Conflicts, etcd_address, find_conflicts, full_members, request_transfer,
+    Addresses, Conflicts, etcd_address, find_conflicts, full_members, may_lead, request_transfer,
     runs_consul_checks, store_token_key, token_key,
 };
 
@@ -34,6 +35,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(40);
 /// A query for the leader waits for an election during this many election timeouts. A node that has
 /// no leader for longer is probably cut off, and its clients should ask another node.
 const AWAITED_ELECTION_TIMEOUTS: u32 = 4;
+
+/// The time for which one voter is the [`stand_in`].
+const STAND_IN_SECONDS: u64 = 2;
 
 /// This node's advertised addresses, and its view of the cluster at the last check.
 #[derive(Debug, Default)]
@@ -202,15 +206,35 @@ pub fn cluster_address<'t>(directory: Directory<'t>, member: NodeId) -> Option<&
 #[inline]
 pub fn cluster_master<'t>(directory: Directory<'t>) -> Option<&'t str> {
     // A removed member follows no leader, but knows its successor.
-    let target = directory.node.raft().election().redirect_target();
+    let target = directory.node.raft().election().redirect_target().or_else(|| stand_in(directory));
     let leader = target.filter(|leader| *leader != directory.node.config().id)?;
     directory.node.members().get(leader).and_then(|_| cluster_address(directory, leader))
+}
+
+/// Returns the voter that a node which is cut off presents to cluster clients as their master.
+/// Several libraries look for a new master only after `MOVED`, and ask the same node first. The
+/// voters take turns, because one of them may be cut off too.
+#[cold]
+fn stand_in(directory: Directory<'_>) -> Option<NodeId> {
+    let (raft, config) = (directory.node.raft(), directory.node.config());
+    if !raft.health().is_evacuating()
+        || raft.leader().is_some()
+        || config.read_quorum == Quorum::Count(1)
+    {
+        return None;
+    }
+    let may_serve = |id: &NodeId| *id != config.id && !raft.election().is_lost(*id);
+    let others = raft.voters().iter().copied().filter(may_serve);
+    let others = Vec::from_iter(others.filter(|id| cluster_address(directory, *id).is_some()));
+    let turn = raft.health().duration(Condition::NoLeader).as_secs() / STAND_IN_SECONDS;
+    Some(others[usize::try_from(turn).ok()?.checked_rem(others.len())?])
 }
 
 /// Returns the members that have a port for the data commands of `mode`.
 pub fn topology(directory: Directory<'_>, mode: Mode) -> Topology {
     let config = directory.node.config();
-    let leader = directory.node.leader().or(directory.discovery.last_leader);
+    let stand_in = || stand_in(directory).filter(|_| mode == Mode::Cluster);
+    let leader = directory.node.leader().or_else(stand_in).or(directory.discovery.last_leader);
     let master = leader.and_then(|leader| member(directory, mode, leader));
     let master =
         master.or_else(|| member(directory, mode, config.id)).expect("this node has the port");

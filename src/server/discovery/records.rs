@@ -39,6 +39,8 @@ pub struct Addresses<S = String> {
     pub check_networks: Option<S>,
     /// The member that runs Consul's checks for this one, a leader without a Consul port.
     pub check_runner: Option<NodeId>,
+    /// Whether the member's disk has recently stalled while it was the leader.
+    pub has_stalled: bool,
     /// Whether the member has an etcd port, and is at its memory limit.
     pub is_full: bool,
 }
@@ -59,6 +61,7 @@ impl<'a> Addresses<&'a str> {
             datacenter: directory.discovery.own.datacenter.as_deref(),
             check_networks: directory.discovery.own.check_networks.as_deref(),
             check_runner: directory.discovery.own.check_runner,
+            has_stalled: directory.node.raft().health().is_on_probation(),
             is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
         }
     }
@@ -75,6 +78,7 @@ impl<'a> Addresses<&'a str> {
             datacenter: find("datacenter="),
             check_networks: find("check_networks="),
             check_runner: find("check_runner=").and_then(|it| it.parse().ok()).map(NodeId),
+            has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
         }
     }
@@ -101,6 +105,7 @@ impl<'a> Addresses<&'a str> {
             ("datacenter=", self.datacenter),
             ("check_networks=", self.check_networks),
             ("check_runner=", check_runner.as_deref()),
+            ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),
         ];
         let fields =
@@ -190,6 +195,12 @@ pub(super) fn execute_transfer(recorder: &mut Recorder<'_>) {
 /// Returns the address of a member's etcd port, if it is known to have one.
 pub fn etcd_address<'t>(directory: Directory<'t>, member: NodeId) -> Option<&'t str> {
     Addresses::of(directory, member).etcd
+}
+
+/// Whether balancing may make a member the leader.
+pub fn may_lead(directory: Directory<'_>, member: NodeId) -> bool {
+    directory.node.raft().conditions_of(member).is_fit()
+        && !Addresses::of(directory, member).has_stalled
 }
 
 /// The ports whose database differs from that of most other members with the same port. They

@@ -390,6 +390,7 @@ impl Peers {
             });
             return Err(End::Refuses(refusal));
         }
+        self.check_own_log(&theirs, node)?;
         let has_changed = self.known.learn(self.id, &theirs, self.roster.list());
         // Learners are not persisted. Only this peer's own record must be durable first.
         let is_safe = !self.known.holds(&theirs) || self.known_file.holds(&theirs);

@@ -11,6 +11,7 @@ mod keepalive;
 mod known;
 mod known_file;
 mod link;
+mod lone_voter;
 mod moves;
 mod outbox;
 mod peers;

@@ -115,6 +115,8 @@ pub struct Peers {
     pub(super) known_file: KnownFile,
     /// A fatal rejection: this node has lost data, was removed, or belongs to another cluster.
     fatal_rejection: Option<Rejection>,
+    /// The end of the [delay](Peers::delay_election) of this node's first election.
+    pub(super) election_at: Option<Instant>,
     trace: bool,
     pub(super) registry: Registry,
     pub(super) listener: Listener,
@@ -177,6 +179,7 @@ impl Peers {
             known: config.known,
             known_file: KnownFile::start(config.disk, Arc::clone(&waker))?,
             fatal_rejection: None,
+            election_at: None,
             trace: config.trace,
             registry,
             listener: config.listener,
@@ -256,6 +259,7 @@ impl Peers {
         self.dial_due(now, node);
         self.warn_one_way_members(now);
         self.log_moves(now, node);
+        self.end_election_delay(now, node);
     }
 
     /// Queues a message, or drops it if the member is not connected.

@@ -12,16 +12,17 @@ use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::shards::Message as _;
 
 use super::clients::Clients;
+use super::evidence_file::EvidenceFile;
 use super::group::RaftGroup;
 use crate::admin::describe;
 use crate::discovery;
 
-/// The interval at which a node that cannot serve closes the subscribers that have arrived since.
+/// The interval at which a node that cannot serve closes the clients that have arrived since.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The conditions to which the server has reacted.
-#[derive(Default)]
 pub struct HealthMonitor {
+    pub evidence: EvidenceFile,
     checked_at: Instant,
     logged: Conditions,
     /// When to notify the clients again, while the node cannot serve them.
@@ -29,6 +30,11 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
+    pub fn new(evidence: EvidenceFile) -> HealthMonitor {
+        let (checked_at, logged, notice_at) = Default::default();
+        HealthMonitor { evidence, checked_at, logged, notice_at }
+    }
+
     /// Reacts to the core's last check, unless it has already.
     #[inline]
     pub fn follow(&mut self, now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
@@ -37,6 +43,7 @@ impl HealthMonitor {
             set_causes(now, clients, group);
             clients.exchange_conditions(&mut group.replica.node);
             self.log_changes(&group.replica.node);
+            self.evidence.follow(now.monotonic, &group.replica.node);
             self.notify_clients(now.monotonic, clients, group);
         }
     }
@@ -55,14 +62,13 @@ impl HealthMonitor {
         }
     }
 
-    /// A subscriber, a watcher or a client-side cache sends no request that could be refused, and
-    /// would take the silence for an absence of changes.
-    fn notify_clients(&mut self, now: Instant, clients: &mut Clients, group: &RaftGroup) {
+    fn notify_clients(&mut self, now: Instant, clients: &mut Clients, group: &mut RaftGroup) {
+        clients.update_memcached_port(&group.replica.node);
         if self.logged.serves() >= Serves::Reads {
             self.notice_at = Instant::default();
         } else if now >= self.notice_at {
             self.notice_at = now.after(NOTICE_INTERVAL);
-            clients.notify_of_isolation(&group.replica);
+            clients.evacuate(&mut group.replica);
         }
     }
 }

@@ -8,6 +8,7 @@
 //! next turn does not sleep.
 
 mod clients;
+mod evidence_file;
 mod group;
 mod health;
 mod poller;
@@ -41,6 +42,7 @@ pub use group::GroupParts;
 pub use health::has_formed;
 
 use clients::Clients;
+use evidence_file::EvidenceFile;
 use group::{RaftGroup, Replica};
 use health::HealthMonitor;
 use poller::Poller;
@@ -93,13 +95,14 @@ impl Reactor {
     /// # Errors
     /// A system call fails.
     pub fn new(parts: Parts) -> io::Result<Reactor> {
-        let Parts { listeners, mut server, group, signals, responder } = parts;
+        let Parts { listeners, mut server, mut group, signals, responder } = parts;
         let poller = Poller::new(WAKER)?;
         let (registry, waker) = (poller.registry(), poller.waker());
         registry.register(&mut SourceFd(&signals.descriptor()), SIGNALS, Interest::READABLE)?;
         server.values.waker.get_or_init(|| Arc::clone(waker));
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
+        let health = HealthMonitor::new(EvidenceFile::load(&group.disk, &mut group.node)?);
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         server.sync_times = group.log.times();
         if let Some(tier) = &group.replica.node.store().tier
@@ -119,7 +122,7 @@ impl Reactor {
             clients,
             group,
             admin,
-            health: HealthMonitor::default(),
+            health,
             stored_version,
             is_stopping: false,
         })
@@ -134,11 +137,15 @@ impl Reactor {
     pub fn run_until_ready(&mut self) -> Result<bool, Fatal> {
         self.signals.begin();
         self.clients.acceptor.delay_until(clock::monotonic().after(ACCEPT_DELAY_MAX));
+        if let Some(peers) = &mut self.group.peers {
+            peers.delay_election(clock::monotonic(), &mut self.group.replica.node);
+        }
         loop {
             let node = &self.group.replica.node;
-            if node.is_ready()
-                || !node.raft().membership().is_alone() && node.status().durable > LogIndex(0)
-            {
+            let is_member =
+                !node.raft().membership().is_alone() && node.status().durable > LogIndex(0);
+            let is_delayed = self.group.peers.as_ref().is_some_and(peer::Peers::delays_election);
+            if node.is_ready() || is_member && !is_delayed {
                 if node.machine().is_blank() {
                     let opens_at = clock::monotonic().after(super::shards::CLUSTER_PORT_DELAY);
                     self.clients.acceptor.delay_cluster_port(opens_at);
@@ -373,7 +380,7 @@ impl Host for Reactor {
             clients.answer_ended(&mut group.replica);
         }
         health.follow(now, clients, group);
-        clients.accept(now, &group.replica.node);
+        clients.accept(now);
         admin.answer_queries(now, clients, group);
         clients.advance_services(now, group);
         group.run_commands(|group| clients.serve(now, group, writes_max));

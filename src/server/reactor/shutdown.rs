@@ -32,7 +32,7 @@ impl Reactor {
         let start = now.monotonic;
         self.is_stopping = true;
         // Closing a port resets the connections in its accept queue.
-        self.clients.accept(&now, &self.group.replica.node);
+        self.clients.accept(&now);
         self.clients.acceptor.close();
         self.turn()?;
         self.transfer_leadership(start)?;
@@ -57,6 +57,7 @@ impl Reactor {
         self.group.log.stop().map_err(Fatal::Log)?;
         self.group.finish_archive(start.after(FINISH_MAX));
         self.stored_version.finish();
+        self.health.evidence.finish();
         Ok(())
     }
 

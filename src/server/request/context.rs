@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kvorum_commands::CommandNumber;
-use kvorum_core::{Instant, Node};
+use kvorum_core::Instant;
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
@@ -65,8 +65,6 @@ pub struct ServerContext {
     pub buffers: BufferTotals,
     /// The shared memory limit; `None` unless a machine runs this node.
     pub memory_pool: Option<Box<PoolMember>>,
-    /// The earliest time of the next warning about `--resident-max`.
-    pub(super) resident_warning_at: Instant,
     /// The host of the value files.
     pub values: Arc<ValueHost>,
     /// Users and their permissions.
@@ -111,7 +109,6 @@ impl ServerContext {
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),
             memory_pool: None,
-            resident_warning_at: Instant::default(),
             values: Arc::default(),
             users,
             control: Control::default(),
@@ -197,7 +194,6 @@ pub struct GroupContext {
     pub archive: Option<ArchiveStatus>,
     /// Clients' snapshot requests since the last turn.
     snapshot_requests: Vec<SnapshotRequest>,
-    has_logged_memory_limit: bool,
 }
 
 impl GroupContext {
@@ -209,7 +205,6 @@ impl GroupContext {
             snapshots: SnapshotFacts::default(),
             archive: None,
             snapshot_requests: Vec::new(),
-            has_logged_memory_limit: false,
         }
     }
 
@@ -228,22 +223,5 @@ impl GroupContext {
     /// Takes the queued requests.
     pub fn take_snapshot_requests(&mut self) -> impl Iterator<Item = SnapshotRequest> {
         self.snapshot_requests.drain(..)
-    }
-
-    /// Logs a warning the first time that `--memory-max` refuses a write.
-    #[cold]
-    pub(super) fn warn_about_memory_limit(&mut self, node: &Node) {
-        if std::mem::replace(&mut self.has_logged_memory_limit, true) {
-            return;
-        }
-        let (limit, owner) = match (&node.config().memory_pool, node.config().memory_max) {
-            (None, Some(limit)) => (limit.to_string(), "this node"),
-            _ => ("on a server of this group".into(), "the full server"),
-        };
-        log::warn!(
-            "the data has reached --memory-max {limit}: writes that need more memory are refused \
-             (MEMORY_LIMIT), reads and deletes still work; delete keys, or restart {owner} with a \
-             larger --memory-max"
-        );
     }
 }

@@ -8,7 +8,6 @@ use kvorum_commands::{
 };
 use kvorum_core::{Evict, Instant, Node, Now};
 use kvorum_replica::blocking::End;
-use kvorum_state::store::tier::Pressure;
 use log::LevelFilter;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 
@@ -19,8 +18,6 @@ use crate::logging;
 use crate::memory_pool::Update;
 use crate::pubsub::PubSub;
 use kvorum_config as config;
-
-const RESIDENT_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
@@ -222,8 +219,7 @@ pub fn collect_script_calls(
 }
 
 impl ServerContext {
-    /// Applies the memory limit and the settings that the node shares with its machine, and warns
-    /// while `--resident-max` is exceeded.
+    /// Applies the memory limit and the settings that the node shares with its machine.
     #[inline]
     pub fn refresh_memory_limit(&mut self, now: Instant, node: &mut Node) {
         while let Some(update) = self.memory_pool.as_mut().and_then(|it| it.refresh(now, node)) {
@@ -234,21 +230,6 @@ impl ServerContext {
                     self.control.settings.machine_memory = Some(machine);
                 }
             }
-        }
-        if node.machine().tier_pressure() == Some(Pressure::MemoryFull) {
-            self.warn_about_resident_limit(now);
-        }
-    }
-
-    #[cold]
-    fn warn_about_resident_limit(&mut self, now: Instant) {
-        if now >= self.resident_warning_at {
-            self.resident_warning_at = now.after(RESIDENT_WARNING_INTERVAL);
-            log::warn!(
-                "the keys and the values that must stay in memory exceed --resident-max: a leader \
-                 refuses writes that need more memory (MEMORY_LIMIT, or OOM), and a follower keeps \
-                 growing; delete keys, or restart this server with a larger --resident-max"
-            );
         }
     }
 }

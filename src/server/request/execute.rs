@@ -431,12 +431,7 @@ impl ClientState {
                 Ok(()) => return Ok(Outcome::Later),
                 Err(refusal) => refusal,
             },
-            WriteOutcome::Refused(refusal) => {
-                if refusal == Refusal::MemoryLimit {
-                    turn.group.warn_about_memory_limit(turn.node);
-                }
-                refusal
-            }
+            WriteOutcome::Refused(refusal) => refusal,
         };
         Err(match refusal {
             Refusal::OldMembers => {

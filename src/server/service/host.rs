@@ -119,6 +119,15 @@ impl<'a> Host<'a> {
         }
     }
 
+    /// Whether a stale read may use this node's state, which is then an earlier state of the store.
+    pub fn has_local_data(&self) -> bool {
+        let node = self.node();
+        node.raft().has_data()
+            && !node.is_superseded()
+            && !node.awaits_machines()
+            && !node.is_asking()
+    }
+
     /// Waits until this node has applied all writes that have completed by now.
     pub fn barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
         self.turn.node.etcd_barrier(self.turn.now, self.address(tag, true))

@@ -111,6 +111,10 @@ pub trait Service {
     /// Begins the shutdown: each connection that it has served finishes its requests, and closes.
     fn drain(&mut self) {}
 
+    /// Makes its clients reconnect. It is called every few seconds while the node
+    /// [is evacuating](kvorum_core::Health::is_evacuating).
+    fn evacuate(&mut self) {}
+
     /// Adds its numbers to the node's metrics.
     fn report(&self, node: &Node, report: &mut ServiceReport);
 }

@@ -12,7 +12,9 @@ use kvorum_protocol::shards::{Group, GroupMember, ROOT, Status};
 use kvorum_protocol::{NodeId, Role};
 
 use super::Shards;
-use crate::discovery::{Directory, Recorder, client_address, cluster_address, on_host_of};
+use crate::discovery::{
+    Directory, Recorder, client_address, cluster_address, may_lead, on_host_of,
+};
 use kvorum_config::is_wildcard;
 
 /// The interval at which the members and their reachability are checked.
@@ -129,13 +131,11 @@ pub fn replication(directory: Directory<'_>, now: Instant) -> Replication {
             report.current.extend(is_current.then_some(u32::from(member.id.0)));
         }
     }
-    let health = raft.health();
-    let of = |id| if id == config.id { health.conditions() } else { health.conditions_of(id) };
     for id in list.members().iter().map(|member| member.id) {
-        let number = u32::from(id.0);
-        report.conditions.extend((!of(id).is_empty()).then_some((number, of(id).0)));
-        report.stalled.extend((health.is_on_probation(id) || !of(id).is_fit()).then_some(number));
-        report.current.retain(|it| *it != number || of(id).is_fit());
+        let (number, conditions) = (u32::from(id.0), raft.conditions_of(id));
+        report.conditions.extend((!conditions.is_empty()).then_some((number, conditions.0)));
+        report.stalled.extend((!may_lead(directory, id)).then_some(number));
+        report.current.retain(|it| *it != number || conditions.is_fit());
     }
     report
 }

@@ -13,7 +13,7 @@ use kvorum_core::Instant;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::{Group, GroupMember, Map};
 
-use crate::discovery::{Directory, Recorder};
+use crate::discovery::{Directory, Recorder, may_lead};
 
 /// How long the record must be unchanged before a transfer.
 const STABLE_MIN: Duration = Duration::from_secs(3);
@@ -69,7 +69,7 @@ fn successor(directory: Directory<'_>, wall_ms: u64) -> Option<NodeId> {
         return None;
     }
     let mut voters = voters.into_iter().filter_map(|id| id.try_into().ok().map(NodeId));
-    voters.find(|id| !directory.node.raft().health().is_on_probation(*id))
+    voters.find(|id| may_lead(directory, *id))
 }
 
 /// Returns the group that may transfer leadership in a round, and its reachable voters whose hosts

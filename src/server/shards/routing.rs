@@ -3,6 +3,7 @@
 use kvorum_commands::{SLOT_NOT_SERVED, host_and_port};
 use kvorum_protocol::{ErrorCode, Response};
 
+use kvorum_core::conditions::Condition;
 use kvorum_core::shards::Trust;
 use kvorum_core::{Node, Refusal};
 
@@ -10,9 +11,6 @@ const UPGRADE: &str =
     "(the store is sharded; upgrade the client to a release that routes requests by slot)";
 
 const TIMED_OUT: &str = "CLUSTERDOWN The cluster is down";
-
-const NOT_FORMED: &str = "CLUSTERDOWN the store has not formed yet, not applied; start all its \
-                          machines, and see `kvorum machine list`";
 
 const OWNER_DOWN: &str = "CLUSTERDOWN Hash slot not served: its group is down; if that has new \
                           addresses, run `kvorum shard add` with them";
@@ -97,7 +95,10 @@ pub fn refusal_response<'a>(
         Refusal::Busy if node.is_superseded() => {
             return unavailable(node.suspension().expect("it is superseded"), routing);
         }
-        Refusal::Busy if node.awaits_machines() => return unavailable(NOT_FORMED, routing),
+        Refusal::Busy if node.awaits_machines() => {
+            let text = format!("CLUSTERDOWN {}", Condition::NotFormed);
+            return unavailable(copy_to(buffer, &text), routing);
+        }
         // The request may have waited for a handover, and TRYAGAIN is reserved for migrating keys.
         Refusal::Busy if routing == Routing::Cluster && node.store().slots.record().is_some() => {
             TIMED_OUT.to_owned()
@@ -107,10 +108,13 @@ pub fn refusal_response<'a>(
     if routing == Routing::Binary {
         text = format!("{text} {UPGRADE}");
     }
+    Response::Error { code: ErrorCode::BadRequest, message: copy_to(buffer, &text) }
+}
+
+fn copy_to<'a>(buffer: &'a mut Vec<u8>, text: &str) -> &'a str {
     buffer.clear();
     buffer.extend_from_slice(text.as_bytes());
-    let message = str::from_utf8(buffer).expect("copied from a string");
-    Response::Error { code: ErrorCode::BadRequest, message }
+    str::from_utf8(buffer).expect("copied from a string")
 }
 
 /// Returns a `CLUSTERDOWN` error. kvorum's own client retries it as an outage, until its timeout.

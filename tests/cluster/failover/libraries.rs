@@ -1,10 +1,11 @@
-//! Sentinel clients and cluster clients, unmodified, while the leader is killed.
+//! Sentinel clients and cluster clients, unmodified, while the leader is killed or cut off.
 //! `tests/install --all` installs them.
 
 use std::process::Command;
 
 use super::{Nodes, ask};
 use crate::support::certificates::Certificates;
+use crate::support::cluster::Cluster;
 use crate::support::process::Process;
 use crate::support::resp::Resp;
 use crate::support::until;
@@ -19,13 +20,14 @@ const LIBRARIES: [(&str, &str, &str); 4] = [
     ("valkey-glide", "python3", "writer.py"),
 ];
 
-/// Runs a writer for each library and each of `modes`, and kills the leader. Each writer must
-/// continue, and lose no acknowledged write.
+/// Runs a writer for each library and each of `modes`, and makes the leader `fail`. Each writer
+/// must continue, and lose no acknowledged write.
 fn writers_follow_the_leader(
     nodes: &mut Nodes,
     modes: &[(&str, String)],
     variables: &[(&str, &str)],
     connect: impl Fn(&str) -> Resp,
+    fail: impl FnOnce(&mut Cluster, usize),
 ) {
     let mut writers = Vec::new();
     for (number, (mode, servers)) in modes.iter().enumerate() {
@@ -54,7 +56,7 @@ fn writers_follow_the_leader(
     await_progress(&mut clients[0]);
     let is_leader = |client: &mut Resp| ask(client, "ROLE").contains("master");
     let leader = until("there is a leader", || clients.iter_mut().position(is_leader));
-    nodes.cluster.kill(leader + 1);
+    fail(&mut nodes.cluster, leader + 1);
     await_progress(&mut clients[(leader + 1) % 3]);
     writers.iter_mut().for_each(|(_, writer)| writer.close_stdin());
     for (key, mut writer) in writers {
@@ -72,7 +74,21 @@ fn libraries_follow_the_leader() {
         ("sentinel", nodes.sentinel_ports.join(",")),
         ("cluster", nodes.cluster_ports.join(",")),
     ];
-    writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect);
+    writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, Cluster::kill);
+}
+
+#[test]
+fn libraries_leave_a_leader_that_is_cut_off() {
+    let mut nodes = Nodes::prepare(&[]);
+    let relays = nodes.cluster.relay_peers();
+    (1..=3).for_each(|id| nodes.cluster.start_node(id));
+    nodes.await_addresses(Resp::connect);
+    // The libraries ask their first seed first.
+    let first = nodes.cluster.leader() - 1;
+    let seeds = |ports: &[String]| [&ports[first..], &ports[..first]].concat().join(",");
+    let modes =
+        [("sentinel", seeds(&nodes.sentinel_ports)), ("cluster", seeds(&nodes.cluster_ports))];
+    writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, |_, id| relays[id - 1].cut());
 }
 
 #[test]
@@ -97,5 +113,6 @@ fn libraries_follow_the_leader_with_a_password_and_tls() {
     let modes =
         [("sentinel", nodes.sentinel_ports.join(",")), ("cluster", nodes.cluster_ports.join(","))];
     let ca = certificates.word("ca.crt");
-    writers_follow_the_leader(&mut nodes, &modes, &[("PASSWORD", PASSWORD), ("CA", &ca)], connect);
+    let variables = [("PASSWORD", PASSWORD), ("CA", &ca)];
+    writers_follow_the_leader(&mut nodes, &modes, &variables, connect, Cluster::kill);
 }

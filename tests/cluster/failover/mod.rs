@@ -20,14 +20,19 @@ struct Nodes {
 impl Nodes {
     /// Starts the nodes without waiting for them to agree on anything.
     fn launch(flags: &[&str]) -> Nodes {
+        let mut nodes = Nodes::prepare(flags);
+        (1..=3).for_each(|id| nodes.cluster.start_node(id));
+        nodes
+    }
+
+    fn prepare(flags: &[&str]) -> Nodes {
         let cluster_ports = [(); 3].map(|()| free_address());
         let sentinel_ports = [(); 3].map(|()| free_address());
         let places = cluster_ports.iter().zip(&sentinel_ports).map(|(cluster, sentinel)| {
             let own = ["--cluster-listen", cluster, "--sentinel-listen", sentinel];
             Place { arguments: own.map(str::to_owned).to_vec(), ..Place::free() }
         });
-        let mut cluster = Cluster::prepare_at(places.collect(), 3, flags);
-        (1..=3).for_each(|id| cluster.start_node(id));
+        let cluster = Cluster::prepare_at(places.collect(), 3, flags);
         Nodes { cluster, cluster_ports, sentinel_ports }
     }
 

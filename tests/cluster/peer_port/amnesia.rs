@@ -7,8 +7,8 @@ use std::process::Command;
 use super::caller::term;
 use super::{assert_works, lines};
 use crate::support::cluster::Cluster;
-use crate::support::process::Run as _;
-use crate::support::server::Exit;
+use crate::support::process::{Process, Run as _, succeeds};
+use crate::support::server::{Exit, kvorum};
 use crate::support::until;
 
 /// Asserts that the node has logged the cause, the remedy and the directory once.
@@ -146,6 +146,48 @@ fn a_rejected_copy_stays_out_without_its_peers_until_its_files_are_replaced() {
     assert!(copied.status.success());
     (1..=3).for_each(|id| cluster.start_node(id));
     cluster.wait_until_applied(&[id]);
+}
+
+/// The copy may be older than the other node, which may have become the only voter since.
+#[test]
+fn an_old_copy_of_the_only_voter_never_becomes_ready() {
+    for (predates_other, is_demoted) in [(false, false), (false, true), (true, true)] {
+        let mut cluster = Cluster::start(1);
+        let change = |cluster: &Cluster, line: &str| {
+            succeeds(kvorum().args(line.split(' ')).args(["-u", cluster.address(1)]));
+        };
+        let early = predates_other.then(|| copy_of(&cluster, 1));
+        let id = cluster.add_node();
+        let entry = format!("{id}={}/{}", cluster.address(id), cluster.peer_address(id));
+        let mut add = kvorum();
+        add.args(["member", "add", "--learner", &entry, "-u", cluster.address(1)]);
+        let mut adding = Process::start(&mut add);
+        cluster.start_node(id);
+        assert!(adding.wait().success());
+        let copy = early.unwrap_or_else(|| copy_of(&cluster, 1));
+        cluster.kill(1);
+        cluster.start_node(1);
+        assert_works(&cluster);
+        wait_until_known(&cluster, id, 1, 2);
+        if is_demoted {
+            ["member promote 2", "transfer --to 2", "member demote 1"]
+                .into_iter()
+                .for_each(|it| change(&cluster, it));
+        }
+        cluster.kill(1);
+        bring_back(&cluster, 1, &copy);
+        let exit = cluster.try_start_node(1).unwrap_err();
+        assert_forgot(&cluster, 1, &exit);
+    }
+}
+
+#[test]
+fn the_only_voter_starts_beside_a_frozen_learner() {
+    let mut cluster = Cluster::start_with(1, 1, &[]);
+    cluster.kill(1);
+    cluster.pause(2);
+    cluster.start_node(1);
+    assert_eq!(cluster.leader_of(&[1]), 1);
 }
 
 /// A leader sends no acknowledgements, so peers infer its log position from its appends.

@@ -317,7 +317,11 @@ fn backup_and_export_skip_a_member_address_of_another_cluster() {
     let lines = fill(&store, directory.path());
     let backup = directory.path().join("backup");
     store.group_mut(2).kill(1);
-    let _other = Server::start(&["--listen", store.group(2).address(1)]);
+    // An empty node would report that the store expects a group at its address.
+    let mut other = Server::start(&[]);
+    assert_eq!(other.text().ask("SET foreign 1"), "OK");
+    other.terminate();
+    let _other = Server::start_in(other.data(), &["--listen", store.group(2).address(1)]);
     store.group(2).leader();
     assert_eq!(export(&store, &[]), lines);
 

@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::{env, thread};
 
-use crate::harness::{cluster, node};
+use crate::harness::{node, start};
+use crate::support::cluster::Cluster;
 use crate::support::process::Process;
 use crate::support::production::Production;
 use crate::support::{PATIENCE, SetOnDrop, until};
@@ -83,10 +84,22 @@ impl Client {
     }
 }
 
-/// Checks the features on three nodes, and then kills the leader while each library writes with two
-/// clients. One has a follower's address, and the other shards its keys over all three nodes.
+/// Checks the libraries with a leader that is killed, and with one that is cut off.
 fn check_on_cluster(libraries: &[Library<'_>]) {
-    let (mut cluster, addresses) = cluster(&[]);
+    check_failover(libraries, Cluster::prepare(3, 0, &[]), Cluster::kill);
+    let mut cluster = Cluster::prepare(3, 0, &[]);
+    let relays = cluster.relay_peers();
+    check_failover(libraries, cluster, |_, id| relays[id - 1].cut());
+}
+
+/// Checks the features on three nodes, and then makes the leader `fail` while each library writes
+/// with two clients. One has a follower's address, and the other shards its keys over all nodes.
+fn check_failover(
+    libraries: &[Library<'_>],
+    cluster: Cluster,
+    fail: impl FnOnce(&mut Cluster, usize),
+) {
+    let (mut cluster, addresses) = start(cluster);
     let mut clients: Vec<_> =
         libraries.iter().map(|it| it.start(&addresses.join(","), &[])).collect();
     for client in &mut clients {
@@ -114,7 +127,7 @@ fn check_on_cluster(libraries: &[Library<'_>]) {
         for _ in 0..2 * libraries.len() {
             writers.recv_timeout(PATIENCE).expect("every client writes");
         }
-        cluster.kill(leader);
+        fail(&mut cluster, leader);
     });
 
     let (sharding, direct) = clients.split_at_mut(libraries.len());

@@ -49,6 +49,7 @@ fn a_refusal_names_the_resident_limit() {
     assert!(refusal.contains("MEMORY_LIMIT") && refusal.contains("--resident-max"), "{refusal}");
     until("the page warns", || get(&http, "/status.json").body.find("--resident-max is nearly"));
 
+    until("the condition begins", || server.text().ask("STATUS").find("floor_full"));
     let status = kvorum().args(["--servers", server.address(), "status"]).output().unwrap();
     assert!(String::from_utf8_lossy(&status.stderr).contains("--resident-max"), "{status:?}");
     // As under --memory-max, a script can still release a lock.
@@ -58,7 +59,7 @@ fn a_refusal_names_the_resident_limit() {
     ask(client, "FLUSHALL");
     until("writes resume", || ask(client, "SET key value").find("OK"));
     let log = server.terminate().stderr;
-    assert_eq!(log.matches("exceed --resident-max").count(), 1, "{log}");
+    assert_eq!(log.matches("exceeds --resident-max").count(), 1, "{log}");
     assert!(!log.contains("--memory-max"), "{log}");
 }
 

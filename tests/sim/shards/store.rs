@@ -221,10 +221,13 @@ impl World {
         let core = &mut self.process(life.0).replica.node;
         for (group, cluster, address, answer) in answers {
             let trust = answer.map_or(Trust::Down, |record| {
-                let trust =
-                    core.witness(group, &address, record.as_ref().map(|it| (cluster, &it.map)));
+                let trust = core.answers().witness(
+                    group,
+                    &address,
+                    record.as_ref().map(|it| (cluster, &it.map)),
+                );
                 if let Some(record) = record.filter(|_| trust == Trust::Member) {
-                    core.witness_users(LogIndex(record.users_version));
+                    core.answers().witness_users(LogIndex(record.users_version));
                 }
                 trust
             });

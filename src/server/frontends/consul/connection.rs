@@ -73,7 +73,7 @@ fn respond(
 ) -> Result<(), Pause> {
     let (method, path) = route.map_or(("", ""), |route| (route.method, route.path));
     *shared.responses.entry((method, path, response.status)).or_default() += 1;
-    let keeps_alive = keeps_alive && !shared.is_draining;
+    let keeps_alive = keeps_alive && !shared.is_draining && !shared.is_evacuating;
     shared.pieces = response.encode(keeps_alive, out);
     match keeps_alive {
         true if shared.pieces.is_empty() => Ok(()),

@@ -15,6 +15,9 @@ use crate::service::{ACCEPTED, Pause, monotonic};
 
 /// Go's client retries only the status 500.
 fn failure(node: &Node, refusal: Refusal) -> Response {
+    if let (Refusal::Busy, Some(cause)) = (refusal, node.raft().health().conditions().blocker()) {
+        return Response::text(500, cause.to_string());
+    }
     match refusal.code() {
         ErrorCode::Denied => Response::denied(refusal.message()),
         ErrorCode::TooLarge => Response::text(413, refusal.message()),
@@ -218,12 +221,18 @@ impl Progress {
         let (now, node, shared, mut unchanged) =
             (scope.host.now(), scope.host.node(), &mut *scope.shared, None);
         let has_leader = node.leader().is_some();
+        let misses_changes = !node.raft().receives_changes();
         if let (Some(subject), Some((index, wait))) = (&read.subject, read.blocking) {
-            let end = *self.wait_end.get_or_insert_with(|| {
+            let end = self.wait_end.get_or_insert_with(|| {
                 shared.blocked += 1;
                 // The jitter spreads the next queries of clients that one change has woken.
                 now.after(wait + (wait / 16).mul_f64(rand::random()))
             });
+            if shared.is_evacuating && read.freshness != Freshness::Current {
+                // The response shows the age of the data. An immediate one would make clients spin.
+                *end = now.after(node.config().quorum_timeout).min(*end);
+            }
+            let end = *end;
             unchanged = shared
                 .waits
                 .must_wait(node.state(), subject, index, scope.client.id())
@@ -234,7 +243,7 @@ impl Progress {
                 self.render.is_some() || shared.is_draining || scope.client.endpoint.has_hung_up;
             if unchanged.is_some() && !is_ending {
                 // The holder of a lock must learn that its member is cut off.
-                let barrier = if has_leader || read.freshness != Freshness::Current {
+                let barrier = if !misses_changes || read.freshness != Freshness::Current {
                     Instant::NEVER
                 } else {
                     self.next_barrier
@@ -252,7 +261,7 @@ impl Progress {
         }
         if let (Freshness::Stale(age_max), None) = (read.freshness, &self.render) {
             self.age = if self.is_confirmed { Duration::ZERO } else { state_age(node) };
-            if !self.is_confirmed && (self.age > age_max || !node.raft().has_data()) {
+            if !self.is_confirmed && (self.age > age_max || !scope.host.has_local_data()) {
                 self.deadline = scope.quorum_deadline();
                 return self.confirm(scope);
             }

@@ -36,6 +36,8 @@ pub struct Shared {
     pub logged_statuses: BTreeSet<u16>,
     /// Whether the node is shutting down.
     pub is_draining: bool,
+    /// Whether the node [is evacuating](kvorum_core::Health::is_evacuating).
+    pub is_evacuating: bool,
 }
 
 /// The state of a request after it has advanced.

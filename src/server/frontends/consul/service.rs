@@ -57,6 +57,7 @@ impl Consul {
                 responses: BTreeMap::new(),
                 logged_statuses: BTreeSet::new(),
                 is_draining: false,
+                is_evacuating: false,
             },
             checks: Checks::default(),
             status_log: StatusLog::default(),
@@ -177,7 +178,8 @@ impl Service for Consul {
     }
 
     fn advance(&mut self, host: &mut Host<'_>) {
-        let (now, has_leader) = (host.now(), host.node().leader().is_some());
+        let (now, has_leader) = (host.now(), host.node().raft().receives_changes());
+        self.shared.is_evacuating = host.node().raft().health().is_evacuating();
         self.checks.advance(host, &mut self.shared);
         if host.node().machine().is_readable() {
             self.status_log.follow(host.node(), now, self.checks.is_running);
@@ -216,6 +218,10 @@ impl Service for Consul {
         if !std::mem::replace(&mut self.shared.is_draining, true) {
             self.wake_all();
         }
+    }
+
+    fn evacuate(&mut self) {
+        self.wake_all();
     }
 
     fn report(&self, node: &Node, report: &mut ServiceReport) {

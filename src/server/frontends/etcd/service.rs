@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use http::StatusCode;
+use kvorum_core::conditions::Condition;
 use kvorum_core::{Instant, Node, Refusal};
 use kvorum_etcd::limits::Limits;
 use kvorum_protocol::{ErrorCode, Response};
@@ -28,9 +29,6 @@ const STARTING_MIN: Duration = Duration::from_secs(30);
 /// The interval at which the node looks for the oldest reader, while that is before the compaction.
 const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The interval at which a node logs that it is full.
-const WARNING_INTERVAL: Duration = Duration::from_mins(1);
-
 /// The etcd port of a node.
 pub struct Etcd {
     /// The sessions by connection id.
@@ -42,11 +40,8 @@ pub struct Etcd {
     timer: Instant,
     /// When the timers were last scanned.
     scanned_at: Instant,
-    /// When this node lost its leader; `None` while it has one.
-    leaderless_since: Option<Instant>,
+    was_leaderless: bool,
     was_loading: bool,
-    /// The earliest time at which the node logs again that it is full.
-    next_warning: Instant,
     /// Whether the index of watches has changes left to look at, or history is left to release.
     has_work: bool,
     /// When to look for the oldest reader next, and whether that may release memory.
@@ -62,9 +57,8 @@ impl Etcd {
             woken: Vec::new(),
             timer: Instant::NEVER,
             scanned_at: Instant::default(),
-            leaderless_since: None,
+            was_leaderless: false,
             was_loading: false,
-            next_warning: Instant::default(),
             has_work: false,
             retention_check: Default::default(),
         }
@@ -100,10 +94,9 @@ impl Etcd {
         self.has_work |= host.retain_etcd_history(*retained_from);
     }
 
-    /// The election timer wakes the reactor while there is no leader.
-    fn follow_leader(&mut self, now: Instant, node: &Node) {
+    fn follow_leader(&mut self, node: &Node) {
+        let was_leaderless = std::mem::replace(&mut self.was_leaderless, node.leader().is_none());
         if let Some(leader) = node.leader() {
-            let was_leaderless = self.leaderless_since.take().is_some();
             self.shared.counts.note_leader(leader, was_leaderless);
             self.shared.is_leaderless = false;
             if was_leaderless {
@@ -111,7 +104,7 @@ impl Etcd {
             }
             return;
         }
-        let waited = now.since(*self.leaderless_since.get_or_insert(now));
+        let waited = node.raft().health().duration(Condition::NoLeader);
         let min = if self.shared.counts.has_seen_leader() { LEADERLESS_MIN } else { STARTING_MIN };
         if waited >= min.max(node.config().election_timeout * LEADERLESS_ELECTION_TIMEOUTS)
             && !std::mem::replace(&mut self.shared.is_leaderless, true)
@@ -200,14 +193,7 @@ impl Service for Etcd {
         let now = host.now();
         self.shared.queue.submit(host);
         self.deliver();
-        self.follow_leader(now, host.node());
-        if host.node().machine().is_out_of_memory() && now >= self.next_warning {
-            self.next_warning = now.after(WARNING_INTERVAL);
-            log::warn!(
-                "alarm NOSPACE: the node is at its memory limit; delete keys, compact the etcd \
-                 history, or raise --memory-max"
-            );
-        }
+        self.follow_leader(host.node());
         self.on_applied(host.node());
         self.retain_history(host);
         if now >= self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)) {
@@ -240,6 +226,11 @@ impl Service for Etcd {
         if !std::mem::replace(&mut self.shared.is_draining, true) {
             self.wake_all();
         }
+    }
+
+    fn evacuate(&mut self) {
+        self.sessions.values_mut().for_each(|session| session.is_evacuated = true);
+        self.wake_all();
     }
 
     fn report(&self, node: &Node, report: &mut ServiceReport) {

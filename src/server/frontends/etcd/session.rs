@@ -73,6 +73,8 @@ pub struct Session {
     logins: VecDeque<u64>,
     /// No call has an earlier timer or deadline.
     pub timer: Instant,
+    /// Whether its streams end and the connection closes, as in a shutdown.
+    pub is_evacuated: bool,
     credentials: Credentials,
     wire: Wire,
     pub buffers: Rc<Buffers>,
@@ -90,6 +92,7 @@ impl Session {
             backlog: Vec::new(),
             logins: VecDeque::new(),
             timer: Instant::NEVER,
+            is_evacuated: false,
             credentials: Credentials::new(client.endpoint.certified.clone()),
             wire: Wire::default(),
             buffers: Rc::default(),
@@ -113,7 +116,8 @@ impl Session {
         loop {
             takes_input &= !self.has_unstarted(host.node());
             let offered = if takes_input && !is_over { &input[consumed..] } else { &[] };
-            let polled = self.wire.poll(offered, shared.is_draining, &mut requests, out);
+            let drains = shared.is_draining || self.is_evacuated;
+            let polled = self.wire.poll(offered, drains, &mut requests, out);
             consumed += polled.consumed;
             if polled.is_closed {
                 return Served { consumed: input.len(), pause: Pause::Close };
@@ -281,7 +285,10 @@ impl Session {
                 Ok(Step::Done) => self.finish((number, call), &Ok(()), now, host, shared),
                 Ok(Step::Responded) => {}
                 Ok(step) => self.suspend(number, call, &step),
-                Err(status) => self.finish((number, call), &Err(status), now, host, shared),
+                Err(status) => {
+                    let status = status.with_cause(host.node().raft().health().conditions());
+                    self.finish((number, call), &Err(status), now, host, shared);
+                }
             }
             if self.is_full() || now > end {
                 break;
@@ -305,7 +312,7 @@ impl Session {
             return Err(Status::DEADLINE_EXCEEDED);
         }
         let is_open_ended = call.method.is_some_and(Method::is_long);
-        if is_open_ended && shared.is_draining {
+        if is_open_ended && (shared.is_draining || self.is_evacuated) {
             return Err(Error::Stopped.into());
         }
         if call.requires_leader && host.node().leader().is_none() {

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use kvorum_etcd::{Code, Error};
 
 use kvorum_core::Refusal;
+use kvorum_core::conditions::Conditions;
 
 /// A gRPC status other than OK.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,11 @@ impl Status {
     /// The time in `grpc-timeout` has passed.
     pub const DEADLINE_EXCEEDED: Status =
         Status::fixed(Code::DeadlineExceeded, "context deadline exceeded");
+
+    /// The node has not submitted a write. This is the text after which etcd's clients for Go and
+    /// Java repeat a write at their next endpoint.
+    pub const NOT_SENT: Status =
+        Status::fixed(Code::Unavailable, "there is no connection available");
 
     /// The keyspace does not exist yet.
     pub const OLD_MEMBERS: Status = Status::fixed(
@@ -57,6 +63,12 @@ impl Status {
     /// Returns the status of a request that kvorum refuses for a reason that etcd does not have.
     pub fn refused(reason: impl Display) -> Status {
         Status::new(Code::FailedPrecondition, format!("kvorum: {reason}"))
+    }
+
+    /// Replaces the error of a request that a condition has held back until its timeout.
+    pub fn with_cause(self, conditions: Conditions) -> Status {
+        let cause = conditions.blocker().filter(|_| self == Error::TooManyRequests.into());
+        cause.map_or(self, |cause| Status::new(Code::Unavailable, format!("kvorum: {cause}")))
     }
 
     /// Whether the core refuses a write with this status if its user has changed. Such a write is

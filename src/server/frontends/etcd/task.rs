@@ -18,7 +18,7 @@ use super::metrics::Counts;
 use super::queue::{Queue, Reply};
 use super::status::Status;
 use super::watch::{EventCache, WatchIndex};
-use super::wire::{Channel, Message};
+use super::wire::{Channel, Encoding, Message};
 use crate::service::{Access, Client, Host};
 
 /// The interval at which a call checks a condition that wakes no call.
@@ -232,6 +232,10 @@ impl Context<'_, '_> {
 
     /// Continues with `next` once this node has applied all writes that have completed by now.
     pub fn after_barrier(&mut self, next: Box<dyn Task>) -> Advanced {
+        if self.host.node().raft().health().is_evacuating() {
+            // The client repeats a read at its next endpoint, if its deadline has not passed.
+            return Err(Error::NoLeader.into());
+        }
         self.shared.queue.barrier(self.id);
         let mut next = Some(next);
         Ok(Step::Continue(task(move |context| {
@@ -242,7 +246,7 @@ impl Context<'_, '_> {
 
     /// Like [`after_barrier`](Context::after_barrier), but a serializable read continues at once.
     pub fn read(&mut self, is_serializable: bool, next: Box<dyn Task>) -> Advanced {
-        let is_local = is_serializable && self.host.node().raft().has_data();
+        let is_local = is_serializable && self.host.has_local_data();
         if is_local { Ok(Step::Continue(next)) } else { self.after_barrier(next) }
     }
 
@@ -253,6 +257,10 @@ impl Context<'_, '_> {
         deadline: &mut Option<Instant>,
         submit: impl FnOnce(&mut Queue, &mut Host<'_>, CallId) -> Result<bool, Refusal>,
     ) -> Result<Option<Step>, Status> {
+        if self.host.node().raft().health().is_evacuating() {
+            let is_grpc = self.channel.encoding == Encoding::Grpc;
+            return Err(if is_grpc { Status::NOT_SENT } else { Error::NoLeader.into() });
+        }
         if !self.is_backlogged && submit(&mut self.shared.queue, self.host, self.id)? {
             return Ok(None);
         }

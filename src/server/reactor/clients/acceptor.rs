@@ -25,6 +25,9 @@ const RETRY: Duration = Duration::from_millis(100);
 pub struct Acceptor {
     /// In the order of their priority.
     listeners: Vec<(Port, Listener)>,
+    registry: Registry,
+    /// Whether the last attempt to open the Memcached port again has failed.
+    has_lost_port: bool,
     /// When to accept next; `NEVER` while no connection is known to be pending.
     deadline: Instant,
     /// No connection is accepted before this time.
@@ -43,7 +46,14 @@ impl Acceptor {
             listener.register(registry, CLIENT_LISTENERS)?;
         }
         let (opens_at, cluster_port_opens_at) = (Instant::default(), Instant::default());
-        Ok(Acceptor { listeners, deadline: Instant::NEVER, opens_at, cluster_port_opens_at })
+        Ok(Acceptor {
+            listeners,
+            registry: registry.try_clone()?,
+            has_lost_port: false,
+            deadline: Instant::NEVER,
+            opens_at,
+            cluster_port_opens_at,
+        })
     }
 
     /// Leaves new connections in the kernel's accept queue until `opens_at`.
@@ -66,6 +76,18 @@ impl Acceptor {
     /// Closes the ports, so that a connection attempt fails at once.
     pub fn close(&mut self) {
         self.listeners.clear();
+    }
+
+    /// Closes the Memcached port, or opens it again.
+    pub(super) fn set_memcached_open(&mut self, is_open: bool) {
+        let port = self.listeners.iter_mut().find(|it| matches!(it.0, Port::Memcached(_)));
+        let result =
+            port.map_or(Ok(()), |it| it.1.set_open(is_open, &self.registry, CLIENT_LISTENERS));
+        if let (false, Err(error)) =
+            (std::mem::replace(&mut self.has_lost_port, result.is_err()), result)
+        {
+            log::error!("cannot open --memcached-listen again: {error}; free that port");
+        }
     }
 
     /// Records that a connection is pending.

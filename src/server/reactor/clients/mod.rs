@@ -2,6 +2,7 @@
 
 mod acceptor;
 mod blocked;
+mod evacuation;
 mod eviction;
 mod presence;
 mod read_ahead;
@@ -17,9 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_commands::CLIENT_ID_BITS;
-use kvorum_core::conditions::Serves;
 use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedRequest};
-use kvorum_protocol::{LogIndex, Quorum, Response};
+use kvorum_protocol::{LogIndex, Response};
 use kvorum_replica::{Origin, RETRIED_BYTES_MIN};
 use kvorum_state::store::tier::Waiter;
 use mio::event::Event;
@@ -175,14 +175,12 @@ impl Clients {
     // Accepting
 
     /// Accepts pending connections.
-    pub fn accept(&mut self, now: &Now, node: &Node) {
+    pub fn accept(&mut self, now: &Now) {
         let mut attempts = ACCEPTS_PER_TURN;
         while let Some((stream, peer, port)) =
             self.acceptor.accept(now.monotonic, &mut attempts, &mut self.server.counters)
         {
-            if matches!(port, Port::Memcached(_)) && turns_memcached_away(node) {
-                self.server.counters.rejected_connections += 1;
-            } else if let Err(error) = self.add(stream, peer, port, now.monotonic) {
+            if let Err(error) = self.add(stream, peer, port, now.monotonic) {
                 log::warn!("{peer}: cannot register the connection: {error}");
             }
         }
@@ -513,31 +511,6 @@ impl Clients {
         self.flush(replica);
     }
 
-    /// Closes subscribers, watchers and Memcached clients, and invalidates client-side caches,
-    /// because this node cannot follow its cluster. Clients that read with R = 1 have accepted
-    /// stale data, and stay.
-    #[cold]
-    pub fn notify_of_isolation(&mut self, replica: &Replica) {
-        let (mut closed, closes_memcached) = (0, turns_memcached_away(&replica.node));
-        self.connections.enqueue_if(|connection| {
-            if closes_memcached && matches!(connection.frontend(), Frontend::Memcached(_)) {
-                connection.close_without_replies();
-                closed += 1;
-                return true;
-            }
-            let is_affected = connection.is_open()
-                && !connection.accepts_stale_reads(replica.node.config().read_quorum);
-            if is_affected {
-                let watches = replica.watchers.has(connection.id());
-                closed += usize::from(connection.notify_of_isolation(watches, &mut self.pool));
-            }
-            is_affected
-        });
-        if closed > 0 {
-            log::warn!("closed {closed} subscribers, watchers and Memcached clients");
-        }
-    }
-
     // Closing
 
     /// Drops the connections that cannot take their pushes, and logs each reason.
@@ -591,14 +564,6 @@ impl Clients {
             self.sweep_within(now.monotonic, TIMEOUT_CHECK_INTERVAL);
         }
     }
-}
-
-/// Whether the node closes Memcached connections instead of serving them. Those clients leave a
-/// server only when its connections fail, and take any reply for a sign of health.
-fn turns_memcached_away(node: &Node) -> bool {
-    let is_local = node.config().read_quorum == Quorum::Count(1);
-    node.raft().health().conditions().serves()
-        < if is_local { Serves::LocalReads } else { Serves::Reads }
 }
 
 /// Connections that are served again after an interval, at the latest.

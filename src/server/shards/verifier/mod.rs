@@ -39,6 +39,9 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time for which a node that has started holds requests back for the first answers.
 const ASKING_MAX: Duration = Duration::from_millis(300);
 
+/// That time for the only voter of a group, whose old copy no peer would reject.
+const LONE_ASKING_MAX: Duration = Duration::from_secs(2);
+
 /// The time in which a new voter may still be applying the entry with the store's secret.
 const JOINING_MAX: Duration = Duration::from_secs(5);
 
@@ -145,7 +148,8 @@ impl Verifier {
         former.keys().for_each(|it| node.set_trust(it.group, &it.address, Trust::Member));
         self.publish(node);
         if self.asking_until.is_none() {
-            self.asking_until = Some(now.after(ASKING_MAX));
+            let is_lone = node.raft().election().is_lone_voter();
+            self.asking_until = Some(now.after(if is_lone { LONE_ASKING_MAX } else { ASKING_MAX }));
             node.set_asking(!self.checks.is_empty());
         }
     }
@@ -225,17 +229,20 @@ fn note(
     let mut cause = "another group responds there; check its --data".to_owned();
     let trust = match finding {
         Finding::Answer(found) => {
-            let trust =
-                node.witness(*group, address, found.as_ref().map(|it| (it.cluster, &it.map)));
+            let trust = node.answers().witness(
+                *group,
+                address,
+                found.as_ref().map(|it| (it.cluster, &it.map)),
+            );
             if let Some(member) = found.filter(|_| trust == Trust::Member) {
-                node.witness_users(member.users_version);
+                node.answers().witness_users(member.users_version);
             }
             trust
         }
         Finding::Denial(rejection, version) => {
             rejection
                 .into_iter()
-                .for_each(|it| node.note_rejection(address, it, (*store, version)));
+                .for_each(|it| node.answers().note_rejection(address, it, (*store, version)));
             Trust::Member
         }
         Finding::Foreign(own) => {

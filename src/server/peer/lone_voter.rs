@@ -1,0 +1,68 @@
+//! Keeps an old copy of a cluster's only voter from serving.
+//!
+//! Other voters need a peer's vote, and so pass that peer's check for [lost data](super::known).
+//! The only voter would elect itself before any connection, and its new term would then hide its
+//! old log. So it first gives the other members a moment to reject it.
+
+use std::time::Duration;
+
+use kvorum_core::{Instant, Node, Now};
+use kvorum_protocol::peer::{Introduction, Rejection};
+use kvorum_protocol::shards::ROOT;
+
+use super::link::End;
+use super::peers::Peers;
+use super::route::Route;
+
+/// The longest wait for the other members. A learner that is down must not block the writes.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// The time within which members that were added after the copy was made redial this node.
+const REDIAL_MAX: Duration = Duration::from_millis(800);
+
+impl Peers {
+    /// Delays the first election if this node is the only voter.
+    pub fn delay_election(&mut self, now: Instant, node: &mut Node) {
+        // The root checks the other groups of a store, and a new node has no earlier copy.
+        let is_root = node.store().slots.record().is_none_or(|it| it.map.own == ROOT);
+        let delay = match self.routes.is_empty() {
+            false => Some(ANSWER_MAX),
+            true => (is_root && node.raft().term().0 > 0).then_some(REDIAL_MAX),
+        };
+        if let Some(delay) = delay.filter(|_| node.raft().election().is_lone_voter()) {
+            node.raft_mut().schedule_election(*self.election_at.insert(now.after(delay)));
+        }
+    }
+
+    /// Whether the first election is still delayed.
+    pub fn delays_election(&self) -> bool {
+        self.election_at.is_some()
+    }
+
+    /// Starts the election once each member has accepted this node, or a dial has failed.
+    #[inline]
+    pub(super) fn end_election_delay(&mut self, now: &Now, node: &mut Node) {
+        let Some(deadline) = self.election_at else { return };
+        let has_answered = |route: &Route| route.is_open() || route.last_error.is_some();
+        let have_answered = !self.routes.is_empty() && self.routes.values().all(has_answered);
+        if have_answered || now.monotonic >= deadline {
+            self.election_at = None;
+            node.raft_mut().schedule_election(now.monotonic);
+        }
+    }
+
+    /// Stops this node if a peer has a committed member list that its own log lacks. Nothing is
+    /// committed without the only voter, so its log is then an old copy. The peer cannot detect
+    /// that if it has demoted this node since.
+    pub(super) fn check_own_log(&self, theirs: &Introduction, node: &Node) -> Result<(), End> {
+        let raft = node.raft();
+        // The log of a joining node passes through old lists, which the roster ignores.
+        let is_lone = raft.election().is_lone_voter() && self.roster.is_voter();
+        if is_lone && theirs.members_index > raft.membership().index().max(raft.log().lost_until())
+        {
+            let refusal = Rejection::amnesia(theirs.from, self.id);
+            return Err(End::Refused { refusal, is_authentic: true });
+        }
+        Ok(())
+    }
+}
