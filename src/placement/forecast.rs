@@ -6,7 +6,7 @@ use kvorum_protocol::{MemberList, Role};
 
 use crate::plan::{Plan, Step, plan};
 use crate::record::{Goal, Placement, Stage};
-use crate::survey::{Report, Survey};
+use crate::survey::{Report, Survey, is_fault};
 
 /// The state in which the controller has nothing left that it can do.
 #[derive(Clone, Debug)]
@@ -20,8 +20,8 @@ pub struct Forecast {
 }
 
 impl Forecast {
-    /// Assumes that the unreachable machines stay so, and that the added machines start with the
-    /// settings of the running ones.
+    /// Assumes that the unreachable and the faulty machines stay so, and that the added machines
+    /// start with the settings of the running ones.
     #[must_use]
     pub fn new(placement: &Placement, survey: &Survey) -> Forecast {
         let (mut placement, mut up) = (placement.clone(), survey.reachable(placement));
@@ -60,7 +60,8 @@ impl Forecast {
         forecast
     }
 
-    /// Starts the new members on these machines, and lets all responsive members catch up.
+    /// Starts the new members on these machines, and lets the responsive members without a fault
+    /// catch up.
     fn run_members(&mut self, up: &BTreeSet<u32>) {
         for group in &self.placement.groups {
             let members = group.members.iter().filter(|it| it.goal() != Goal::Leaving);
@@ -79,8 +80,10 @@ impl Forecast {
                 }
             }
         }
-        let lagging = self.survey.reports.values_mut().filter(|it| it.current != it.responsive);
-        lagging.for_each(|it| it.current.clone_from(&it.responsive));
+        for report in self.survey.reports.values_mut().filter(|it| it.current != it.responsive) {
+            let is_sound = |id: &_| !report.conditions_of(*id).iter().any(is_fault);
+            report.current = report.responsive.iter().copied().filter(is_sound).collect();
+        }
     }
 }
 

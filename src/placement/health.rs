@@ -7,7 +7,7 @@ use kvorum_protocol::Role;
 use kvorum_protocol::shards::ROOT;
 
 use crate::plan::is_changing;
-use crate::record::{Goal, Group, Machine, Member, Placement, State};
+use crate::record::{Goal, Group, Machine, Placement, State};
 use crate::space::Space;
 use crate::survey::{Report, Survey};
 
@@ -63,7 +63,7 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
                     "the member on machine {id} does not respond; see that machine's log"
                 ));
             }
-            let conditions = report.conditions.get(&member.id()).copied().unwrap_or_default();
+            let conditions = report.conditions_of(member.id());
             // The placement itself explains why a store has not formed.
             for condition in conditions.iter().filter(|it| *it != Condition::NotFormed) {
                 note(format!("machine {}: {condition}", member.machine));
@@ -96,38 +96,6 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
     }
     lines.extend(placement.problem.clone());
     lines
-}
-
-/// Describes the first change of voters or leaders that waits for a member which is down or unfit.
-/// A member that only catches up is no obstacle.
-#[must_use]
-pub fn obstacle(placement: &Placement, survey: &Survey) -> Option<String> {
-    survey.groups(placement).find_map(|(group, report)| {
-        let trouble = |member: &Member| {
-            let conditions = report.conditions.get(&member.id()).copied().unwrap_or_default();
-            let is_catching_up = |it| matches!(it, Condition::NoData | Condition::Behind);
-            let unfit = conditions.iter().find(|it| !it.row().is_fit && !is_catching_up(*it));
-            let cause = match report.responsive.contains(&member.id()) {
-                true => unfit?.to_string(),
-                false => "it does not respond; start it, or replace it".to_owned(),
-            };
-            Some(format!("group {} waits for machine {}: {cause}", group.number, member.machine))
-        };
-        let other_voter = |id| {
-            let others = group.members.iter().filter(|it| it.id() != id);
-            others.filter(|it| report.is_voter(it.id())).find_map(trouble)
-        };
-        group.members.iter().find_map(|member| {
-            let (id, others) = (member.id(), report.current_voters_without(member.id()));
-            let is_drained = placement.host(member).state() == State::Drained;
-            match (member.goal() == Goal::Voter, report.is_voter(id)) {
-                (true, false) if !group.is_new => trouble(member),
-                (false, true) if 2 * others < report.members.voters().count() => other_voter(id),
-                (true, true) if is_drained && id == report.leader && others == 0 => other_voter(id),
-                _ => None,
-            }
-        })
-    })
 }
 
 fn of_unreachable(machine: &Machine) -> Option<String> {
@@ -180,6 +148,12 @@ fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<St
 }
 
 impl Placement {
+    /// Whether the voters on a machine must move. The leadership of a group with one voter can
+    /// only move together with that voter.
+    pub(crate) fn loses_voters(&self, machine: &Machine) -> bool {
+        machine.is_vacating() || machine.state() == State::Drained && self.voters() == 1
+    }
+
     /// Describes a setting of the policy in which the machines differ.
     #[must_use]
     pub fn disagreement(&self) -> Option<String> {

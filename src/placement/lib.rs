@@ -33,12 +33,14 @@ mod record;
 mod requests;
 mod space;
 mod survey;
+mod waits;
 
 pub use forecast::Forecast;
-pub use health::{listed, needs_machine, obstacle, warnings};
+pub use health::{listed, needs_machine, warnings};
 pub use plan::{Plan, SPARE_IDS_START, Step, plan};
 pub use record::{
     Goal, Group, Machine, Member, Placement, Policy, Stage, State, address_in_range, overlap,
 };
 pub use requests::Request;
 pub use survey::{Replication, Report, Survey};
+pub use waits::{Reason, Wait, waits};

@@ -10,7 +10,7 @@ use crate::forecast::Forecast;
 use crate::health::{listed, needs_machine, warnings};
 use crate::record::{Goal, Machine, Placement, Policy, Stage, State, overlap};
 use crate::space::Space;
-use crate::survey::Survey;
+use crate::survey::{Survey, is_fault};
 
 /// A change of the machines. Of a new machine, only the id, the addresses and the zone are used.
 #[derive(Clone, Debug)]
@@ -83,10 +83,17 @@ impl Request {
             let Forecast { placement, survey, .. } = &forecast;
             let needing = needs_machine(placement, survey, *id);
             if !needing.is_empty() {
+                let others = placement.machines.iter().map(|it| it.id).filter(|it| it != id);
+                let repair = others.into_iter().find_map(|id| {
+                    let fault = survey.conditions(placement, id).iter().find(|it| is_fault(*it))?;
+                    Some(format!("repair machine {id}: {fault}"))
+                });
                 let remedy = match placement.voters() {
                     2 => "raise --voters to 3",
                     voters if placement.machines.len() < voters.max(2) => "add machines",
-                    _ => "start the machines that are down, and resume those that are drained",
+                    _ => repair.as_deref().unwrap_or(
+                        "start the machines that are down, and resume those that are drained",
+                    ),
                 };
                 return Err(format!(
                     "machine {id} is needed for a majority of {}; first {remedy}",

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum_core::conditions::Conditions;
+use kvorum_core::conditions::{Condition, Conditions};
 use kvorum_protocol::{LogIndex, MemberList, NodeId, Role};
 
 use crate::record::{Group, Placement};
@@ -105,6 +105,22 @@ impl Report {
         self.members.voters().filter(|it| it.id != id && self.current.contains(&it.id)).count()
     }
 
+    /// Whether the other voters can commit once a voter has left.
+    pub(crate) fn has_majority_without(&self, id: NodeId) -> bool {
+        // A member whose value files are full still commits, and a larger machine is its way out.
+        let only_lacks_space = |id| {
+            let unfit = self.conditions_of(id).iter().filter(|it| !it.row().is_fit);
+            self.responsive.contains(&id) && unfit.eq([Condition::ValueDiskFull])
+        };
+        let others = || self.members.voters().map(|it| it.id).filter(|it| *it != id);
+        let committing = others().filter(|id| self.current.contains(id) || only_lacks_space(*id));
+        committing.count() > others().count() / 2
+    }
+
+    pub(crate) fn conditions_of(&self, id: NodeId) -> Conditions {
+        self.conditions.get(&id).copied().unwrap_or_default()
+    }
+
     /// Yields the members that no machine runs.
     pub(crate) fn strangers(
         &self,
@@ -112,6 +128,13 @@ impl Report {
     ) -> impl Iterator<Item = &kvorum_protocol::Member> {
         self.members.members().iter().filter(|member| group.member(member.id).is_none())
     }
+}
+
+/// Whether a condition keeps a member unfit until the operator acts.
+pub(crate) fn is_fault(condition: Condition) -> bool {
+    use Condition::{Behind, Leaving, NoData, NoLeader};
+    // A member that responds to a leader is about to withdraw its report that it has none.
+    !condition.row().is_fit && !matches!(condition, NoData | Behind | NoLeader | Leaving)
 }
 
 impl Survey {
@@ -122,6 +145,15 @@ impl Survey {
             group.members.iter().filter(|member| report.responsive.contains(&member.id()))
         });
         members.map(|member| member.machine).collect()
+    }
+
+    /// Returns the conditions of all members on a machine.
+    #[must_use]
+    pub fn conditions(&self, placement: &Placement, machine: u32) -> Conditions {
+        let sets = self.groups(placement).filter(|(_, report)| !report.conditions.is_empty());
+        let sets =
+            sets.filter_map(|(group, report)| Some(report.conditions_of(group.on(machine)?.id())));
+        Conditions(sets.fold(0, |all, set| all | set.0))
     }
 
     /// Yields the groups that have a report.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kvorum_client::Options;
-use kvorum_placement::{Forecast, Placement, Survey, listed, needs_machine};
+use kvorum_placement::{Forecast, Placement, Reason, Survey, Wait, listed, needs_machine, waits};
 use serde_json::{Value as Json, json};
 
 use super::Flags;
@@ -47,9 +47,10 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
 
 /// Returns the problems of the machines for `kvorum status`.
 pub(crate) fn warnings(flags: &ClientFlags) -> Vec<String> {
-    let Ok(options) = flags.options() else { return Vec::new() };
-    let options = Options { timeout: options.timeout.min(GROUP_TIMEOUT), ..options };
-    let observed = observe(&ClientFlags::new(flags.servers(), options));
+    let observed = flags.options().map_err(Error::from).and_then(|options| {
+        let options = Options { timeout: options.timeout.min(GROUP_TIMEOUT), ..options };
+        observe(&ClientFlags::new(flags.servers(), options))
+    });
     match observed {
         Ok((placement, survey)) => findings(&placement, &survey),
         Err(error) => vec![format!("cannot check the machines: {error}")],
@@ -71,7 +72,11 @@ pub(super) fn findings(placement: &Placement, survey: &Survey) -> Vec<String> {
 
 /// Whether all groups have a leader, and the controller has no member or leader left to move.
 pub(super) fn is_settled(placement: &Placement, survey: &Survey, forecast: &Forecast) -> bool {
-    forecast.steps.is_empty() && forecast.placement == *placement && survey.covers(placement)
+    let awaits_repair = |wait: &Wait| matches!(wait.reason, Reason::Unfit(_));
+    !waits(placement, survey).iter().any(awaits_repair)
+        && forecast.steps.is_empty()
+        && forecast.placement == *placement
+        && survey.covers(placement)
 }
 
 /// Returns the differences between the present voters and the forecast ones.
@@ -130,7 +135,9 @@ pub(super) fn machines(placement: &Placement, survey: &Survey) -> (String, Json)
                 false => format!("no: needed by {}", listed("group", &needing)),
             },
         ]);
+        let conditions = survey.conditions(placement, id).iter().map(|it| it.row().name);
         json!({
+            "conditions": Vec::from_iter(conditions),
             "id": id, "client": machine.client, "peer": machine.peer, "zone": machine.zone,
             "state": state, "reachable": reachable.contains(&id), "voters": voters,
             "leaders": leaders, "bytes": bytes, "can_stop": needing.is_empty(),

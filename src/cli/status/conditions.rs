@@ -8,11 +8,26 @@ use super::{Row, has_no_leader};
 const COMMON: [&str; 4] =
     ["memcached_database", "consul_database", "consul_datacenter", "consul_check_networks"];
 
-pub(super) fn warnings(rows: &[Row]) -> impl Iterator<Item = String> {
-    COMMON
-        .into_iter()
-        .filter_map(|name| difference(rows, name))
-        .chain(rows.iter().flat_map(|row| describe(row, rows)))
+/// Returns the warnings that `of_machines` does not have.
+pub(super) fn warnings(rows: &[Row], of_machines: &[String]) -> Vec<String> {
+    let mut lines = Vec::from_iter(COMMON.into_iter().filter_map(|name| difference(rows, name)));
+    let has_difference = !lines.is_empty();
+    for row in rows {
+        // The machines' warnings have only the conditions that reach a leader.
+        let is_listed = |condition: Condition| {
+            !of(row).has(Condition::NoLeader)
+                && of_machines.iter().any(|line| line.ends_with(&condition.to_string()))
+        };
+        let is_covered = |condition: &Condition| match condition {
+            Condition::NoLeader if has_no_leader(rows) => true,
+            Condition::Outdated | Condition::NotFormed if is_suspended(rows) => true,
+            Condition::SettingsDiffer if has_difference => true,
+            _ => is_listed(*condition),
+        };
+        let conditions = of(row).iter().filter(|it| !is_covered(it));
+        lines.extend(conditions.map(|it| format!("{}: {it}", row.server)));
+    }
+    lines
 }
 
 fn difference(rows: &[Row], name: &str) -> Option<String> {
@@ -41,16 +56,6 @@ fn of(row: &Row) -> Conditions {
     Conditions::parse(&[row.field("conditions").unwrap_or_default(), of_tiering].join(","))
 }
 
-/// Yields the conditions of a member that no other warning covers.
-fn describe(row: &Row, rows: &[Row]) -> impl Iterator<Item = String> {
-    let conditions = of(row);
-    // The warnings of the machines have all conditions that reach a leader.
-    let is_listed = row.field("machine").is_some() && !conditions.has(Condition::NoLeader);
-    let is_covered = move |condition: &Condition| match condition {
-        Condition::NoLeader => has_no_leader(rows),
-        Condition::Outdated | Condition::NotFormed => row.field("suspended").is_some(),
-        Condition::SettingsDiffer => true,
-        _ => is_listed,
-    };
-    conditions.iter().filter(move |it| !is_covered(it)).map(|it| format!("{}: {it}", row.server))
+fn is_suspended(rows: &[Row]) -> bool {
+    rows.iter().any(|row| row.field("role") == Some("leader") && row.field("suspended").is_some())
 }

@@ -264,22 +264,24 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let named = flags.client.servers().len();
     let has_unfit = conditions::has_unfit(&rows[..named], &rows);
     let groups = query_groups(&rows, &client, &options);
+    let has_machines = rows.iter().any(|row| row.field("machine").is_some());
+    let of_machines =
+        if has_machines { crate::machine::warnings(&flags.client) } else { Vec::new() };
     let is_held = versions::is_held(&rows) || groups.iter().any(|it| versions::is_held(&it.1));
     let own = rows.iter().find_map(|row| row.field("group"));
     let prefix = own.map(|number| format!("group {number}: ")).unwrap_or_default();
     let notes = suspension(&rows, &client).into_iter().chain(versions::notes(&rows, is_held));
-    let notes = notes.chain(conditions::warnings(&rows));
+    let notes = notes.chain(conditions::warnings(&rows, &of_machines));
     problems.extend(notes.map(|it| format!("{prefix}{it}")));
     for (number, group) in groups {
         let notes = leader_problem(&group, &client).into_iter().chain(suspension(&group, &client));
-        let notes =
-            notes.chain(versions::notes(&group, is_held)).chain(conditions::warnings(&group));
+        let notes = notes
+            .chain(versions::notes(&group, is_held))
+            .chain(conditions::warnings(&group, &of_machines));
         problems.extend(notes.map(|it| format!("group {number}: {it}")));
         rows.extend(group);
     }
-    if rows.iter().any(|row| row.field("machine").is_some()) {
-        problems.extend(crate::machine::warnings(&flags.client));
-    }
+    problems.extend(of_machines);
     let text = match (flags.json, flags.wide) {
         (true, _) => json(&rows),
         (false, true) => table(&rows, None),

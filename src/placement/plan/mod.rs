@@ -14,7 +14,7 @@ use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::ROOT;
 
 use crate::record::{Goal, Group, Machine, Member, Placement, Policy, Stage, State};
-use crate::survey::{Report, Survey};
+use crate::survey::{Report, Survey, is_fault};
 
 pub use steps::Step;
 
@@ -45,7 +45,10 @@ pub fn plan(placement: &Placement, survey: &Survey) -> Plan {
         }
     }
     let (survey, reachable) = (&*current, current.reachable(placement));
-    let mut planner = Planner { placement: placement.clone(), survey, reachable };
+    let has_fault = |id: &u32| survey.conditions(placement, *id).iter().any(is_fault);
+    let is_sound = survey.reports.values().all(|report| report.conditions.is_empty());
+    let faulty = reachable.iter().copied().filter(|id| !is_sound && has_fault(id)).collect();
+    let mut planner = Planner { placement: placement.clone(), survey, reachable, faulty };
     let mut steps = Vec::new();
     if let Some(root) = survey.reports.get(&ROOT) {
         let policy = planner.agreed_policy(root);
@@ -66,6 +69,8 @@ struct Planner<'a> {
     placement: Placement,
     survey: &'a Survey,
     reachable: BTreeSet<u32>,
+    /// The machines on which a member has a [fault](is_fault). They get no further voters.
+    faulty: BTreeSet<u32>,
 }
 
 impl Planner<'_> {

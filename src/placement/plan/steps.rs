@@ -1,6 +1,5 @@
 //! Derives the membership changes from the placement.
 
-use kvorum_core::conditions::Condition;
 use kvorum_protocol::{Change, LogIndex, NodeId, Role};
 
 use super::Planner;
@@ -36,20 +35,9 @@ impl Planner<'_> {
     /// Returns the next membership change of a group.
     fn change(&self, group: &Group, report: &Report) -> Option<Change> {
         let is_replaced = || group.voters().all(|it| report.is_voter(it.id()));
-        // A member whose value files are full still commits, and a larger machine is its way out.
-        let only_lacks_space = |id: &NodeId| {
-            let unfit = report.conditions.get(id).into_iter().flat_map(|set| set.iter());
-            report.responsive.contains(id)
-                && unfit.filter(|it| !it.row().is_fit).eq([Condition::ValueDiskFull])
-        };
-        let others = |id: NodeId| {
-            let voters = report.members.voters().filter(|it| it.id != id);
-            report.current_voters_without(id) + voters.filter(|it| only_lacks_space(&it.id)).count()
-        };
         let can_spare = |id: NodeId| {
-            let remaining = report.members.voters().count() - 1;
             id != report.leader
-                && others(id) > remaining / 2
+                && report.has_majority_without(id)
                 && (is_replaced() || !report.responsive.contains(&id))
         };
         let change = |member: &Member| {

@@ -107,7 +107,8 @@ impl<'a> Chooser<'a> {
         let Planner { placement, survey, .. } = planner;
         let mut zones: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for (at, machine) in placement.machines.iter().enumerate() {
-            if machine.state() == State::Active && planner.is_expected(machine) {
+            let is_sound = planner.is_expected(machine) && !planner.faulty.contains(&machine.id);
+            if machine.state() == State::Active && is_sound {
                 zones.entry(&machine.zone).or_default().push(at);
             }
         }
@@ -219,16 +220,15 @@ impl<'a> Chooser<'a> {
         if hosts.len() > placement.voters() {
             let worst = hosts.iter().max_by_key(|it| {
                 let fit = self.misfit(group, Some(it.id))(it);
-                (it.is_vacating(), !self.planner.is_up(it), fit, self.load(it.id).weight)
+                let health = (!self.planner.is_up(it), self.planner.faulty.contains(&it.id));
+                (it.is_vacating(), health, fit, self.load(it.id).weight)
             });
             return Some(Move { from: worst.map(|it| it.id), to: None });
         }
         let can_vacate = |machine: &&&Machine| {
             let successor = machine.successor.and_then(|id| placement.machine(id));
             let is_awaited = |it: &Machine| !it.is_vacating() && !self.is_ready(it);
-            // The leadership of a group with one voter can only move together with that voter.
-            let is_drained = machine.state() == State::Drained && placement.voters() == 1;
-            is_drained || machine.is_vacating() && !successor.is_some_and(is_awaited)
+            placement.loses_voters(machine) && !successor.is_some_and(is_awaited)
         };
         let from = hosts.iter().filter(can_vacate).min_by_key(|it| self.planner.is_up(it));
         let from = from.map(|it| it.id);

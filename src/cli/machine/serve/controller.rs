@@ -2,13 +2,15 @@
 //! them their slots. A failed step is simply planned again.
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use kvorum_core::shards::is_complete;
-use kvorum_placement::{Group, Placement, Plan, State, Step, Survey, obstacle, plan};
+use kvorum_placement::{Group, Placement, Plan, State, Step, Survey, Wait, plan, waits};
 use kvorum_protocol::shards::{MoveState, ROOT, Status};
+use kvorum_server::MachineMonitor;
 
+use super::failures::Failures;
 use crate::Error;
 use crate::machine::connection::Connection;
 use crate::servers::{ClientFlags, ask_all};
@@ -45,29 +47,34 @@ struct Controller {
     /// The failure of a later attempt, which stays reported while the next one runs.
     repeated_failure: Option<String>,
     failing_since: Option<Instant>,
+    /// The changes that could not go on in the last round.
+    waits: Vec<Wait>,
     /// The version of the placement and the time at which a round has last found nothing to do.
     idle: Option<(u64, Instant)>,
 }
 
 /// Runs a round for each message.
-pub(super) fn run(rounds: &Receiver<ClientFlags>) {
+pub(super) fn run(rounds: &Receiver<ClientFlags>, monitor: &MachineMonitor) {
     let (mut controller, mut connection) = (Controller::default(), None);
-    let mut ended_at = Instant::now();
-    for flags in rounds {
-        if ended_at.elapsed() >= HANDOVER {
-            controller = Controller::default();
-        }
+    let mut failures = Failures::default();
+    loop {
+        monitor.set_waits(controller.waits.clone());
+        let flags = match rounds.recv_timeout(HANDOVER) {
+            Ok(flags) => flags,
+            Err(RecvTimeoutError::Timeout) => {
+                controller = Controller::default();
+                continue;
+            }
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
         let connect = || Connection::new(flags.servers(), flags.options()?);
         let opened = connection.take().map_or_else(connect, Ok);
-        match opened.and_then(|mut it| controller.round(&mut it).map(|is_sound| (it, is_sound))) {
+        let round = opened.and_then(|mut it| Ok((controller.round(&mut it)?, it)));
+        match failures.check("plan for the store", round) {
             // A new connection has the current credentials.
-            Ok((opened, is_sound)) => connection = is_sound.then_some(opened),
-            Err(error) => {
-                log::debug!("cannot plan: {error}");
-                controller.down_since.clear();
-            }
+            Some((is_sound, opened)) => connection = is_sound.then_some(opened),
+            None => controller.down_since.clear(),
         }
-        ended_at = Instant::now();
     }
 }
 
@@ -98,8 +105,13 @@ impl Controller {
         let slots = self.divide_slots(connection, &mut placement, &survey, &root);
         let results = ask_all(steps, |(group, step)| take(connection, *group, step));
         let slots = slots.err().or_else(|| self.repeated_failure.clone().map(Error::Shard));
-        let failure = results.into_iter().find_map(|(_, result)| result.err()).or(slots);
-        let failure = failure.or_else(|| obstacle(&placement, &survey).map(Error::Shard));
+        self.waits = waits(&placement, &survey);
+        for ((group, step), result) in results {
+            let failed = |error| Wait::of_step(&placement, group, &step, &error);
+            self.waits.extend(result.err().and_then(failed));
+        }
+        let blocked = self.waits.iter().find(|wait| wait.needs_operator());
+        let failure = slots.or_else(|| blocked.map(|wait| Error::Shard(wait.to_string())));
         self.note_failure(&mut placement, failure);
         let have_responded = survey.covers(&placement);
         connection.replace(&mut stored, placement)?;

@@ -28,18 +28,20 @@ const STATE_NAME: &str = "state";
 const SECRET_NAME: &str = "secret";
 const RESTORING_NAME: &str = "restoring";
 const JOIN_NAME: &str = "join";
+const REJECTED_NAME: &str = "rejected";
 const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 9] = [
+const NODE_FILES: [&str; 10] = [
     "archive.json",
     "hash-secret",
     "install",
     JOIN_NAME,
+    "outdated",
     "outvoted",
     "peers",
-    "rejected",
+    REJECTED_NAME,
     "repair",
     "spare",
 ];
@@ -179,6 +181,11 @@ pub(crate) fn groups(data: &Path) -> Vec<u32> {
 pub(super) fn identity(data: &Path, group: u32) -> Result<Option<Identity>, Error> {
     let disk = FileDisk::open_read_only(&of_group(data, group));
     Ok(wal::read_identity(&disk).map_err(ServeError::Log)?)
+}
+
+/// Whether a peer has rejected the data of the root's member as an old copy.
+pub(super) fn is_old_copy(data: &Path) -> bool {
+    data.join(REJECTED_NAME).exists()
 }
 
 /// Deletes the files of a group's member, and no others. The identity goes last, so that an

@@ -15,6 +15,7 @@
 mod agent;
 mod controller;
 pub(crate) mod directory;
+mod failures;
 mod layout;
 mod processes;
 
@@ -77,7 +78,8 @@ pub(crate) fn serve(settings: MachineSettings) -> Result<(), Error> {
         signals.forever().for_each(|signal| _ = to_main.send(Event::Signal(signal)));
     })?;
     let (to_controller, rounds) = sync_channel(1);
-    spawn("kvorum-control", move || controller::run(&rounds))?;
+    let monitor = processes.monitor.clone();
+    spawn("kvorum-control", move || controller::run(&rounds, &monitor))?;
     let (members, for_agent) = (Arc::clone(&processes), manager.clone());
     spawn("kvorum-agent", move || {
         _ = sender.send(Event::End(agent::run(settings, members, for_agent, to_controller)));

@@ -78,6 +78,10 @@ pub(super) enum Startup {
 }
 
 impl Process {
+    fn is_starting(&self) -> bool {
+        self.is_running && !self.has_started && self.exit.is_none()
+    }
+
     fn signal(&self, signal: Signal) {
         // The process may be exiting.
         self.pid.inspect(|pid| _ = kill_process(*pid, signal));
@@ -106,6 +110,11 @@ impl Processes {
         self.lock().by_group.get(&group).is_some_and(|process| process.listen.is_some())
     }
 
+    /// Whether a group's member runs for the first time, and is not ready yet.
+    pub fn is_starting(&self, group: u32) -> bool {
+        self.lock().by_group.get(&group).is_some_and(Process::is_starting)
+    }
+
     /// Whether a group's member has failed several times in a row.
     pub fn keeps_failing(&self, group: u32) -> bool {
         self.lock().by_group.get(&group).is_some_and(|process| {
@@ -116,7 +125,7 @@ impl Processes {
     pub fn startup(&self) -> Startup {
         let table = self.lock();
         let mut all = table.by_group.values();
-        if all.clone().any(|it| it.is_running && !it.has_started && it.exit.is_none()) {
+        if all.clone().any(Process::is_starting) {
             return Startup::Pending;
         }
         let ready = all.clone().find_map(|it| it.listen.clone()).map(Startup::Ready);

@@ -1,5 +1,7 @@
 //! The metrics of a machine: those of its members with a `group` label, and its own.
 
+use std::collections::BTreeSet;
+
 use super::Machine;
 use super::fetch::Replies;
 use crate::stats::prometheus::Kind::{Counter, Gauge};
@@ -37,6 +39,16 @@ pub fn print(machine: &Machine, replies: &Replies) -> String {
     let help = "Whether a step of the placement keeps failing, or the machines' settings differ.";
     let is_blocked = machine.blocked_by().is_some();
     Samples::begin(out, "kvorum_machine_placement_blocked", Gauge, help).one(u8::from(is_blocked));
+
+    let help = "Always 1, on the machine that leads group 1. The labels are a group whose move, \
+                removal or repair waits, the machine for which it waits, and the reason: a \
+                condition, unreachable, no_memory or step_failed.";
+    let mut waits = Samples::begin(out, "kvorum_machine_placement_wait", Gauge, help);
+    let labels = machine.waits.iter().map(|it| (it.group, it.machine, it.reason.name()));
+    for (group, id, reason) in BTreeSet::from_iter(labels) {
+        waits
+            .with_labels(format_args!("group=\"{group}\",machine=\"{id}\",reason=\"{reason}\""), 1);
+    }
     text
 }
 

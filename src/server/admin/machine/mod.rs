@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kvorum_placement::{Goal, Group, Member, Placement, Stage};
+use kvorum_placement::{Goal, Group, Member, Placement, Stage, Wait};
 use kvorum_protocol::shards::ROOT;
 
 /// The state that a machine shares with its monitoring endpoint.
@@ -29,6 +29,8 @@ struct Machine {
     placement: Option<Arc<Placement>>,
     /// The problem for which it waits for the operator.
     waits_for: Option<String>,
+    /// The changes that cannot go on, while this machine is the controller.
+    waits: Vec<Wait>,
     is_stopping: bool,
     /// The members that it has started, by group.
     processes: BTreeMap<u32, Process>,
@@ -60,6 +62,11 @@ impl MachineMonitor {
     /// Records the problem for which the machine waits for the operator, or its end.
     pub fn set_waiting(&self, problem: Option<String>) {
         self.lock().waits_for = problem;
+    }
+
+    /// Records the changes that the controller's last round could not advance.
+    pub fn set_waits(&self, waits: Vec<Wait>) {
+        self.lock().waits = waits;
     }
 
     /// Records the start of the shutdown.

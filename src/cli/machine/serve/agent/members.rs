@@ -64,6 +64,7 @@ fn decide(
 
 impl Agent {
     pub(super) fn update_members(&mut self, connection: Option<&Connection>) {
+        self.has_deferred = false;
         let mut groups = BTreeSet::from_iter(directory::groups(self.data()));
         groups.extend(self.started.keys().chain(&[ROOT]));
         if let Some(placement) = self.layout.placement() {
@@ -77,6 +78,7 @@ impl Agent {
     fn update_member(&mut self, connection: Option<&Connection>, number: u32) -> Result<(), Error> {
         let (id, found) = (self.layout.state.id, directory::identity(self.data(), number)?);
         let group = self.layout.group(number);
+        let has_left = group.is_some_and(|it| it.members.is_empty());
         let action = match decide(id, group, found, self.layout.state.forming.get(&number).copied())
         {
             Action::Stop if number == ROOT && group.is_none() && self.is_founding => {
@@ -88,8 +90,10 @@ impl Agent {
             action => action,
         };
         let path = directory::of_group(self.data(), number).display().to_string();
-        let has_left = group.is_some_and(|it| it.members.is_empty());
         match action {
+            Action::Run(..) | Action::Unassigned(_) if self.awaits_root(number) => {
+                self.has_deferred = true
+            }
             Action::Run(node, origin) => self.start(number, node, origin)?,
             Action::Unassigned(node) => self.start(number, node, Origin::Data)?,
             Action::Stop => {
@@ -122,12 +126,22 @@ impl Agent {
         self.layout.record().is_some_and(|record| record.state() == State::Leaving)
     }
 
-    fn is_removed(&self, connection: Option<&Connection>, number: u32, node: NodeId) -> bool {
+    fn is_removed(&mut self, connection: Option<&Connection>, number: u32, node: NodeId) -> bool {
         let Some((connection, group)) = connection.zip(self.layout.group(number)) else {
             return false;
         };
         let report = connection.report_at(group, &self.layout.servers(number));
-        report.is_ok_and(|(report, _)| report.members.is_retired(node))
+        let action = format!("check whether group {number} has removed node {node}");
+        self.failures.check(&action, report).is_some_and(|it| it.0.members.is_retired(node))
+    }
+
+    /// Whether the only voter of a group must wait for the root's member. It relies on the other
+    /// groups to detect an old copy, but a copy of a single machine knows only its own root.
+    fn awaits_root(&self, number: u32) -> bool {
+        number != ROOT
+            && self.layout.first("peer_listen").is_some()
+            && self.layout.group(number).is_some_and(|group| group.voters().count() == 1)
+            && (self.processes.is_starting(ROOT) || directory::is_old_copy(self.data()))
     }
 
     fn start(&mut self, number: u32, node: NodeId, origin: Origin) -> Result<(), Error> {
@@ -177,6 +191,18 @@ impl Agent {
                 format!("rebuild it with `kvorum member remove {node} --servers {}`", all.join(","))
             }
         }
+    }
+
+    /// Describes a data directory that the root's peers have rejected.
+    pub(super) fn old_copy(&self) -> Option<String> {
+        (!self.processes.is_starting(ROOT) && directory::is_old_copy(self.data())).then(|| {
+            format!(
+                "{} is an old copy of this machine's data; start the machine on its latest data, \
+                 or on an empty directory and run `kvorum machine replace {}`",
+                self.data().display(),
+                self.layout.state.id
+            )
+        })
     }
 
     pub(super) fn foreign(&self, number: u32) -> Error {

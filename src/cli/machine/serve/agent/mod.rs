@@ -23,6 +23,7 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_server::ServiceManager;
 
 use super::directory::{self, OwnFiles, State};
+use super::failures::{Failures, OUTAGE_DELAY};
 use super::layout::Layout;
 use super::processes::{Processes, Startup};
 use crate::Error;
@@ -38,9 +39,6 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 const BUSY_FOR: Duration = Duration::from_secs(3);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The root may be unreachable for this long without a warning, as in an election.
-const OUTAGE_DELAY: Duration = Duration::from_secs(5);
-
 struct Agent {
     layout: Layout,
     files: OwnFiles,
@@ -54,6 +52,9 @@ struct Agent {
     is_adopting: bool,
     /// The node that was last started for each group; `None` while it is being stopped.
     started: BTreeMap<u32, Option<NodeId>>,
+    /// Whether the last round has left a member for after the root's start.
+    has_deferred: bool,
+    failures: Failures,
     changed_at: Instant,
 }
 
@@ -78,6 +79,8 @@ pub(super) fn run(
         is_founding,
         is_adopting,
         started,
+        has_deferred: false,
+        failures: Failures::default(),
         changed_at,
     }
     .run()
@@ -92,7 +95,13 @@ impl Agent {
             if !self.processes.wait(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }) {
                 return Ok(());
             }
-            self.readiness.announce(&self.layout, connection.as_ref())?;
+            if self.has_deferred {
+                // The ready line must wait for those members too.
+                self.update_members(connection.as_ref());
+            }
+            if !self.has_deferred {
+                self.readiness.announce(&self.layout, connection.as_ref())?;
+            }
             if is_busy && self.readiness.is_starting() {
                 // A request to a root without a leader would delay the ready line.
                 continue;
@@ -134,10 +143,12 @@ impl Agent {
                 self.readiness.wait_for_operator(cause);
                 return Ok(false);
             }
-            Admission::Follow => match self.forgotten_member(connection) {
-                Some(problem) => self.readiness.wait_for_operator(problem),
-                None => self.readiness.end_wait(),
-            },
+            Admission::Follow => {
+                match self.old_copy().or_else(|| self.forgotten_member(connection)) {
+                    Some(problem) => self.readiness.wait_for_operator(problem),
+                    None => self.readiness.end_wait(),
+                }
+            }
         }
         let root = root.filter(|_| self.processes.is_ready(ROOT));
         if let Err(error) = self.register(connection, &mut stored, root) {
@@ -148,7 +159,7 @@ impl Agent {
             return Ok(false);
         }
         if root.is_some_and(|it| stored.members.leader == Some(it.node))
-            && let Ok(options) = self.layout.access()
+            && let Some(options) = self.failures.check("plan for the store", self.layout.access())
         {
             // The channel is full while the controller is busy.
             _ = self.controller.try_send(ClientFlags::new(self.layout.seeds(), options));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kvorum_core::shards::is_complete;
 use kvorum_protocol::shards::Status;
@@ -11,12 +11,10 @@ use kvorum_server::ServiceManager;
 
 use crate::Error;
 use crate::machine::connection::Connection;
+use crate::machine::serve::failures::REMINDER;
 use crate::machine::serve::layout::Layout;
 use crate::machine::serve::processes::{Processes, Startup};
 use crate::machine::serve::spawn;
-
-/// The interval at which a lasting problem is logged again.
-const REMINDER: Duration = Duration::from_secs(60);
 
 pub(super) struct Readiness {
     manager: ServiceManager,

@@ -81,8 +81,9 @@ impl Agent {
     /// Describes a member that has run on this host before its adoption, and now runs nowhere.
     pub(super) fn forgotten_member(&mut self, connection: &Connection) -> Option<String> {
         let own = self.layout.first("advertise").filter(|_| self.is_adopting)?;
-        let (map, present) =
-            (connection.root.report_of(own).ok()?.status.map, directory::groups(self.data()));
+        let root =
+            self.failures.check("list this host's members", connection.root.report_of(own))?;
+        let (map, present) = (root.status.map, directory::groups(self.data()));
         let is_stopped = |address: &str| {
             let is_closed =
                 |it: kvorum_client::Error| matches!(it.cause(), Cause::NoServer(Failure::Io(_)));
@@ -124,11 +125,13 @@ impl Agent {
         let Identity { node, cluster, .. } = directory::identity(self.data(), number).ok()??;
         let first = &placement.machine(id)?.client;
         let [root, own] = [ROOT, number].map(|group| address_in_range(first, group));
-        let store =
-            connection.root.report_of(&root).ok()?.status.map.map(|map| (map.store, number));
+        let action = format!("adopt the member of group {number}");
         let mut group =
             known.unwrap_or(Group { number, cluster: Some(cluster.0), ..Group::default() });
-        let (report, status) = connection.report_at(&group, &[own]).ok()?;
+        let root = connection.root.report_of(&root).map_err(|it| connection.root.error(it));
+        let reports = root.and_then(|root| Ok((root, connection.report_at(&group, &[own])?)));
+        let (root, (report, status)) = self.failures.check(&action, reports)?;
+        let store = root.status.map.map(|map| (map.store, number));
         report.members.get(node)?;
         if status.map.is_some_and(|it| store == Some((it.store, it.own)))
             && group.member(node).is_none()
