@@ -227,7 +227,13 @@ impl Peers {
         }
     }
 
-    fn disconnect(&mut self, member: NodeId, end: fn() -> End, now: &Now, node: &mut Node) {
+    pub(super) fn disconnect(
+        &mut self,
+        member: NodeId,
+        end: fn() -> End,
+        now: &Now,
+        node: &mut Node,
+    ) {
         let is_to_member = |link: &Link| match link.origin {
             Origin::Dialed { member: called, .. } => called == member,
             Origin::Accepted(Some(caller)) => caller.member == member,

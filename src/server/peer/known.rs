@@ -37,12 +37,20 @@ struct Voter {
     /// The boot id last admitted by this process. A running process loses nothing, but its reports
     /// on two connections may arrive out of order.
     boot: Option<u64>,
+    /// The boot id of a process whose log has contradicted this node's.
+    forked: Option<u64>,
 }
 
 impl Voter {
     /// Creates a record with only the incarnation.
     fn new(incarnation: u64) -> Voter {
-        Voter { incarnation, term: Term(0), durable: (Term(0), LogIndex(0)), boot: None }
+        Voter {
+            incarnation,
+            term: Term(0),
+            durable: (Term(0), LogIndex(0)),
+            boot: None,
+            forked: None,
+        }
     }
 }
 
@@ -61,7 +69,8 @@ impl Known {
         let is_same = voter.incarnation == theirs.incarnation;
         let remembers_all =
             theirs.term >= voter.term && (theirs.term, theirs.durable) >= voter.durable;
-        let is_fresh = voter.boot == Some(theirs.boot) || remembers_all;
+        let is_fresh =
+            (voter.boot == Some(theirs.boot) || remembers_all) && voter.forked != Some(theirs.boot);
         // Learners are exempt.
         if is_same && is_fresh || !is_voter(members, theirs.from) {
             return Ok(());
@@ -101,6 +110,15 @@ impl Known {
             self.voters.insert(member, learner);
         }
         self.text() != before
+    }
+
+    /// Rejects the running process of a voter from now on. Its reports no longer count against the
+    /// voter's real data, which has reached `term`.
+    pub fn reject_process(&mut self, member: NodeId, term: Term) {
+        if let Some(voter) = self.voters.get_mut(&member).filter(|it| it.boot.is_some()) {
+            let term = term.min(voter.term);
+            *voter = Voter { term, forked: voter.boot, ..Voter::new(voter.incarnation) };
+        }
     }
 
     /// Removes a member. Returns whether the table must be persisted.

@@ -100,6 +100,8 @@ pub enum End {
     Replaced,
     /// The peer is no longer a member.
     Left,
+    /// The peer's log contradicts this node's.
+    Forked,
     /// The peer does not accept the cluster version that has taken effect.
     OldClusterVersion,
     /// Too many handshakes are pending, and this one is the oldest of the least advanced.
@@ -155,6 +157,7 @@ impl fmt::Display for End {
                 f.write_str("the send queue is full because the peer is not reading")
             }
             End::Replaced => f.write_str("replaced by a newer connection"),
+            End::Forked => f.write_str("the peer runs on an old copy of its data"),
             End::Left => f.write_str("the peer is no longer a member"),
             End::OldClusterVersion => f.write_str("the peer does not accept the cluster version"),
             End::TooManyHandshakes => f.write_str("too many pending handshakes"),

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use kvorum_core::{Instant, Node, Now};
+use kvorum_core::{Instant, Node, Now, RaftRole};
+use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::{Introduction, Rejection};
 use kvorum_protocol::shards::ROOT;
 
@@ -34,9 +35,11 @@ impl Peers {
         }
     }
 
-    /// Whether the first election is still delayed.
-    pub fn delays_election(&self) -> bool {
+    /// Whether the only voter's first election is still delayed, or waits for its durable vote.
+    pub fn awaits_election(&self, node: &Node) -> bool {
+        let election = node.raft().election();
         self.election_at.is_some()
+            || election.is_lone_voter() && election.role() == RaftRole::Candidate
     }
 
     /// Starts the election once each member has accepted this node, or a dial has failed.
@@ -48,6 +51,17 @@ impl Peers {
         if have_answered || now.monotonic >= deadline {
             self.election_at = None;
             node.raft_mut().schedule_election(now.monotonic);
+        }
+    }
+
+    /// Rejects a leader whose log contradicts this node's, if it is the only voter. It has then
+    /// started on an old copy while no member could be reached.
+    #[cold]
+    pub(super) fn reject_if_lone(&mut self, leader: NodeId, now: &Now, node: &mut Node) {
+        if node.raft().voters() == [leader] {
+            self.known.reject_process(leader, node.raft().log().committed_end().term);
+            self.known_file.submit(&self.known);
+            self.disconnect(leader, || End::Forked, now, node);
         }
     }
 

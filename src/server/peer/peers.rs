@@ -406,7 +406,13 @@ impl Peers {
                     Message::Ack { term, durable, .. } => Some((term, durable)),
                     _ => None,
                 };
-                node.receive(now, from, message)?;
+                let is_log = matches!(message, Message::Append(_) | Message::SnapshotChunk(_));
+                if let Err(violation) = node.receive(now, from, message) {
+                    if is_log {
+                        self.reject_if_lone(from, now, node);
+                    }
+                    return Err(violation.into());
+                }
                 if let Some((term, durable)) = acknowledged {
                     self.known.learn_durable(from, term, durable);
                 }

@@ -63,6 +63,8 @@ pub struct Dial {
     pub state: DialState,
     /// Consecutive failures.
     pub failures: usize,
+    /// The earliest time of a redial after the next break.
+    redial_at: Instant,
     /// The address dialed last; empty before the first dial.
     pub address: String,
     /// The peer protocol version in use, or to be offered.
@@ -70,6 +72,9 @@ pub struct Dial {
     /// Dial in plaintext, because the member did not answer in TLS.
     pub is_plain: bool,
 }
+
+/// The shortest time between two redials of connections that have been open.
+const BREAK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// The progress of a dial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +101,7 @@ impl Route {
         let dial = || Dial {
             state,
             failures: 0,
+            redial_at: Instant::default(),
             address: String::new(),
             version: VERSION,
             is_plain: false,
@@ -239,12 +245,13 @@ impl Dial {
         self.state = DialState::Waiting(now.after(Duration::from_micros(pause * jitter)));
     }
 
-    /// Redials at once after an open connection broke.
+    /// Redials at once after an open connection broke, unless the member keeps closing them.
     pub fn broke(&mut self, now: Instant) {
         self.failures = 0;
         // The member may have restarted with another release or with TLS.
         (self.version, self.is_plain) = (VERSION, false);
-        self.state = DialState::Waiting(now);
+        let at = now.max(self.redial_at);
+        (self.state, self.redial_at) = (DialState::Waiting(at), at.after(BREAK_INTERVAL_MIN));
     }
 }
 

@@ -144,7 +144,7 @@ impl Reactor {
             let node = &self.group.replica.node;
             let is_member =
                 !node.raft().membership().is_alone() && node.status().durable > LogIndex(0);
-            let is_delayed = self.group.peers.as_ref().is_some_and(peer::Peers::delays_election);
+            let is_delayed = self.group.peers.as_ref().is_some_and(|it| it.awaits_election(node));
             if node.is_ready() || is_member && !is_delayed {
                 if node.machine().is_blank() {
                     let opens_at = clock::monotonic().after(super::shards::CLUSTER_PORT_DELAY);

@@ -182,6 +182,35 @@ fn an_old_copy_of_the_only_voter_never_becomes_ready() {
 }
 
 #[test]
+fn an_old_copy_of_the_only_voter_stops_when_its_learner_returns() {
+    for starts in 1..=2 {
+        let mut cluster = Cluster::start_with(1, 1, &[]);
+        let old = cluster.data(1).with_extension("older");
+        fs::rename(copy_of(&cluster, 1), &old).unwrap();
+        cluster.kill(1);
+        cluster.start_node(1);
+        assert_eq!(cluster.text(cluster.leader()).ask("SET key new"), "OK");
+        assert_works(&cluster);
+        cluster.wait_until_applied(&[2]);
+        let new = copy_of(&cluster, 1);
+        [2, 1].into_iter().for_each(|id| _ = cluster.terminate(id));
+        bring_back(&cluster, 1, &old);
+        cluster.start_node(1);
+        for _ in 1..starts {
+            cluster.kill(1);
+            cluster.start_node(1);
+        }
+        (0..40).for_each(|_| assert_eq!(cluster.text(1).ask("SET key old"), "OK"));
+        cluster.start_node(2);
+        let exit = cluster.wait_for_end(1);
+        assert_forgot(&cluster, 1, &exit);
+        bring_back(&cluster, 1, &new);
+        cluster.start_node(1);
+        until("the learner has the newer write", || cluster.text(2).ask("GET key").find("new"));
+    }
+}
+
+#[test]
 fn the_only_voter_starts_beside_a_frozen_learner() {
     let mut cluster = Cluster::start_with(1, 1, &[]);
     cluster.kill(1);
