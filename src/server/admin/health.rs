@@ -65,7 +65,8 @@ pub fn ready(view: &View) -> Vec<Check> {
     };
     let conditions = report.conditions.iter().map(|condition| {
         let ((problem, remedy), row) = (describe(condition, report.suspension), condition.row());
-        let passes = row.serves >= Serves::Reads || condition == Condition::NotFormed;
+        let passes = row.serves >= Serves::Reads
+            || condition == Condition::NotFormed && report.suspension.is_some();
         let finding = format!("{problem}; {remedy}");
         (row.name, if passes { Ok(finding) } else { Err(finding) })
     });

@@ -1,5 +1,6 @@
 //! The liveness and the readiness of a machine.
 
+use kvorum_core::conditions::Conditions;
 use kvorum_protocol::shards::ROOT;
 
 use super::Machine;
@@ -19,7 +20,7 @@ pub fn live(replies: &Replies) -> Vec<Check> {
 /// member. A restarted member gets no such exception, because its log may lack its promotion.
 pub fn ready_path(machine: &Machine, group: u32) -> &'static str {
     let is_new = group != ROOT && machine.process(group).is_new;
-    if is_new { "/readyz?unless-learner" } else { "/readyz" }
+    if is_new { "/readyz?verbose&unless-learner" } else { "/readyz?verbose" }
 }
 
 /// Checks that the machine is in service, and that all its established members are ready.
@@ -36,12 +37,24 @@ pub fn ready(machine: &Machine, replies: &Replies) -> Vec<Check> {
     };
     let members =
         replies.iter().map(|(group, it)| check(*group, it, !machine.is_in_transit(*group)));
-    [("machine", own)].into_iter().chain(members).collect()
+    let conditions = replies.iter().flat_map(|(group, reply)| conditions(*group, reply));
+    [("machine", own)].into_iter().chain(members).chain(conditions).collect()
+}
+
+/// Lists the conditions in a member's reply. The member's own check decides on the readiness.
+fn conditions(group: u32, reply: &Reply) -> Vec<Check> {
+    let (Reply::Ok(body) | Reply::Failed(body)) = reply else { return Vec::new() };
+    let checks = body.lines().filter_map(|line| {
+        let (name, finding) = line.split_once("] ")?.1.split_once(": ")?;
+        let condition = Conditions::parse(name).iter().next()?;
+        Some((condition.row().name, Ok(format!("group {group}: {finding}"))))
+    });
+    checks.collect()
 }
 
 fn check(group: u32, reply: &Reply, is_required: bool) -> Check {
     let finding = match reply {
-        Reply::Ok(body) | Reply::Failed(body) => body.trim_end(),
+        Reply::Ok(body) | Reply::Failed(body) => body.lines().next().unwrap_or_default(),
         Reply::Silent(_) => "the member does not respond",
         Reply::Down => "the member is not running; see the machine's log",
     };
