@@ -168,8 +168,18 @@ groups:
         annotations:
           summary: "Data that cannot be cold uses {{ $value | humanizePercentage }} of --resident-max on {{ $labels.instance }}"
           description: >-
-            Keys, small values and large collections stay in memory. Writes are rejected at the limit, even with
-            --evict: delete keys, or raise --resident-max.
+            Keys, small values and large collections stay in memory. Writes are rejected at the limit: delete keys,
+            or raise --resident-max. With --evict this is expected, and you can remove the alert.
+
+      - alert: KvorumDiskLimitAlmostReached
+        expr: max without (group, resource) (kvorum_limit_used_bytes{resource="disk"} / kvorum_limit_bytes{resource="disk"}) > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The data uses {{ $value | humanizePercentage }} of the disk limit on {{ $labels.instance }}"
+          description: >-
+            The rest of the disk is needed for the next snapshot. Writes are rejected at the limit: delete keys, or
+            enlarge the disk. With --evict this is expected, and you can remove the alert.
 
       - alert: KvorumValueFilesFailing
         expr: max without (group, state) (kvorum_resident_state{state="disk_full"}) == 1

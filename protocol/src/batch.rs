@@ -356,6 +356,27 @@ const MEMORY_LIMIT_OFFSET: usize = 44;
 
 const MANTISSA_BITS: u32 = 24;
 
+/// A short limit is a floating-point number of 256-byte units, with five bits for its exponent.
+const SHORT_BITS: u32 = 14;
+const SHORT_MAX: u32 = (1 << SHORT_BITS) - 1;
+const SHORT_FRACTION_BITS: u32 = 9;
+const SHORT_UNIT_BYTES: u64 = 256;
+
+/// Rounds down to a short limit.
+fn to_short(bytes: u64) -> u32 {
+    let units = bytes / SHORT_UNIT_BYTES;
+    let shift = (units | 1).ilog2().saturating_sub(SHORT_FRACTION_BITS);
+    let mantissa = u32::try_from(units >> shift).expect("it has 10 bits");
+    // The leading bit of the mantissa carries into the exponent.
+    SHORT_MAX.min((shift << SHORT_FRACTION_BITS) + mantissa)
+}
+
+#[inline]
+fn from_short(short: u32) -> u64 {
+    let shift = (short >> SHORT_FRACTION_BITS).saturating_sub(1);
+    (u64::from(short - (shift << SHORT_FRACTION_BITS)) << shift) * SHORT_UNIT_BYTES
+}
+
 /// The policy for a command that needs memory when the data has reached the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhenFull {
@@ -372,6 +393,12 @@ pub enum WhenFull {
 /// ```text
 /// bits 0..2: action, 0 for no limit    bits 2..8: exponent    bits 8..32: mantissa
 /// ```
+///
+/// From cluster version 10 on, it can also limit the floor: the data that cannot be cold.
+///
+/// ```text
+/// bits 0..2: 0    bits 2..4: action    bits 4..18: all data    bits 18..32: the floor
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryLimit(u32);
 
@@ -382,6 +409,27 @@ impl MemoryLimit {
         let exponent = (u64::BITS - bytes.leading_zeros()).saturating_sub(MANTISSA_BITS);
         let mantissa = u32::try_from(bytes >> exponent).expect("it has 24 bits");
         MemoryLimit(mantissa << 8 | exponent << 2 | when_full as u32)
+    }
+
+    /// Limits for all data and for its floor, each rounded down by less than its
+    /// [`rounding_error`](Self::rounding_error), and to less than 256 TiB.
+    #[must_use]
+    pub fn with_floor(bytes: u64, floor_bytes: u64, when_full: WhenFull) -> MemoryLimit {
+        let limits = to_short(floor_bytes) << SHORT_BITS | to_short(bytes);
+        MemoryLimit(limits << 4 | (when_full as u32) << 2)
+    }
+
+    /// Returns the precision of [`with_floor`](Self::with_floor).
+    #[must_use]
+    pub fn rounding_error(bytes: u64) -> u64 {
+        SHORT_UNIT_BYTES.max(bytes >> SHORT_FRACTION_BITS)
+    }
+
+    /// Returns the limit of the floor in bytes, if there is one.
+    #[inline]
+    #[must_use]
+    pub fn floor(self) -> Option<u64> {
+        matches!(self.0.trailing_zeros(), 2 | 3).then(|| from_short(self.0 >> (4 + SHORT_BITS)))
     }
 
     /// Reads the field from an encoded batch.
@@ -396,13 +444,17 @@ impl MemoryLimit {
     #[inline]
     #[must_use]
     pub fn get(self) -> Option<(WhenFull, u64)> {
-        let when_full = match self.0 & 3 {
+        let (action, bytes) = match self.0 & 15 {
             0 => return None,
+            4 | 8 | 12 => (self.0 >> 2, from_short(self.0 >> 4 & SHORT_MAX)),
+            _ => (self.0, u64::from(self.0 >> 8).saturating_mul(1 << (self.0 >> 2 & 63))),
+        };
+        let when_full = match action & 3 {
             1 => WhenFull::Refuse,
             2 => WhenFull::EvictVolatile,
             _ => WhenFull::EvictAny,
         };
-        Some((when_full, u64::from(self.0 >> 8).saturating_mul(1 << (self.0 >> 2 & 63))))
+        Some((when_full, bytes))
     }
 }
 
@@ -470,5 +522,20 @@ mod tests {
             }
         }
         assert_eq!(MemoryLimit(u32::MAX).get(), Some((WhenFull::EvictAny, u64::MAX)));
+        assert_eq!([0, u32::MAX].map(|it| MemoryLimit(it).floor()), [None, None]);
+    }
+
+    #[test]
+    fn two_limits_are_rounded_down_within_their_error() {
+        for bytes in (0..47).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (5 << bits) / 3]) {
+            let limit = MemoryLimit::with_floor(bytes, bytes / 3, WhenFull::EvictVolatile);
+            let ((action, data), floor) = (limit.get().unwrap(), limit.floor().unwrap());
+            assert_eq!(action, WhenFull::EvictVolatile);
+            for (kept, exact) in [(data, bytes), (floor, bytes / 3)] {
+                assert!(exact - kept < MemoryLimit::rounding_error(exact), "{kept} for {exact}");
+            }
+        }
+        let limit = MemoryLimit::with_floor(u64::MAX, 0, WhenFull::Refuse);
+        assert_eq!((limit.get().unwrap().1 >> 40, limit.floor()), (255, Some(0)));
     }
 }

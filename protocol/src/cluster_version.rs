@@ -201,6 +201,12 @@ rules! {
         /// The data directory has a file that stops older releases from opening it.
         guards_data_directory,
     }
+    RELEASE_0_1_4 {
+        /// An entry carries the limit of the floor, which is checked when it is applied.
+        checks_floor_on_apply,
+        /// A command that replaces values by shorter ones runs although the memory is full.
+        accepts_shorter_values,
+    }
 }
 
 impl Rules {
@@ -228,7 +234,7 @@ pub fn first_release(version: u16) -> Option<&'static str> {
 /// Lists the features that need a version above `held`, or returns "no feature".
 #[must_use]
 pub fn features_above(held: u16) -> String {
-    const FEATURES: [(u16, &str); 8] = [
+    const FEATURES: [(u16, &str); 9] = [
         (COMMANDS, "all writes but SET, MSET and DEL"),
         (COUNTED_LOOPS, "permission checks in scripts"),
         (HARDENED, "lease owners, replicated settings"),
@@ -245,6 +251,7 @@ pub fn features_above(held: u16) -> String {
              across nodes, etcd's administration of users and members, higher limits of etcd \
              requests",
         ),
+        (RELEASE_0_1_4, "the check of --resident-max within pipelines, shorter values at a limit"),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
     let names: Vec<&str> = above.map(|(_, names)| *names).collect();

@@ -614,6 +614,11 @@ pub trait KeyspaceMut: Keyspace {
         false
     }
 
+    /// Returns by how much this entry may still grow the floor: the data that cannot be cold.
+    fn floor_headroom(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns whether an import follows a Redis, and this entry is not from that import.
     fn is_read_only(&self) -> bool {
         false
@@ -813,3 +818,16 @@ pub trait LeaseDirectory {
     /// Returns the length of a lock's queue, and its first `count` leases with their values.
     fn waiters(&self, key: &[u8], count: usize) -> (usize, Vec<(LogIndex, &[u8])>);
 }
+
+// The outcome of log entries depends on these two sizes, so they can only change with a cluster
+// version.
+
+/// The size of a key, and that of its TTL, beyond the name and the value.
+pub const KEY_OVERHEAD_BYTES: usize = 32;
+
+/// A shorter value saves too little memory to be worth a read from the disk.
+pub const COLD_VALUE_BYTES_MIN: usize = 128;
+
+/// The error of a script or a command that exceeds [`KeyspaceMut::floor_headroom`].
+pub const FLOOR_EXCEEDED: &str = "OOM the data would far exceed --resident-max or another \
+    limit, not applied; delete keys, or write less at once";

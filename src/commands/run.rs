@@ -10,10 +10,11 @@ use kvorum_protocol::resp::{Version, convert_neutral};
 use kvorum_protocol::types::LogIndex;
 
 use crate::admin::config::sets_valid_settings;
+use crate::classify::memory::MemoryNeed;
 use crate::command_error::CommandError;
 use crate::data::import::Advance;
 use crate::data::transactions::watch_stamp;
-use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::keyspace::{FLOOR_EXCEEDED, Keyspace, KeyspaceMut};
 use crate::spec::traits::Role;
 use crate::spec::{Handler, StateHandler};
 use crate::table::plain::PlainCommand;
@@ -195,14 +196,23 @@ pub fn run_transaction(
     }
     // A pop fails if its reply does not fit, so the capacity left to it must be the same on all
     // nodes. The pages of SCAN are not, and therefore have a limit of their own.
-    let mut scan_capacity = REPLY_BYTES_MAX;
+    let (mut scan_capacity, mut is_exhausted) = (REPLY_BYTES_MAX, false);
     for call in calls {
         keys.select(call.database());
         let (arguments, start) = (args.load(call), out.len());
         let row = resolve_in(arguments, keys.cluster_version());
         let role = row.as_ref().map_or_else(|_| role_of(arguments.get(0)), |row| row.about.role);
         let limit = if role == Role::Scans { start + scan_capacity } else { end };
-        answer(out, limit, |reply| run_handler(row?.run.state(), keys, arguments, reply));
+        answer(out, limit, |reply| {
+            let row = row?;
+            // All later commands fail too, or one could delete the source of a failed copy.
+            is_exhausted |=
+                keys.floor_headroom() == Some(0) && MemoryNeed::of_row(row) > MemoryNeed::None;
+            if is_exhausted {
+                return Err(CommandError::Words(FLOOR_EXCEEDED));
+            }
+            run_handler(row.run.state(), keys, arguments, reply)
+        });
         if role == Role::Scans {
             scan_capacity = scan_capacity.saturating_sub(out.len() - start);
             end += out.len() - start;

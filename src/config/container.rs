@@ -40,7 +40,18 @@ pub struct Footprint {
 
 const SINGLE: Footprint = Footprint { members: 1, resident_max: None };
 
+fn host_bytes() -> u64 {
+    let system = rustix::system::sysinfo();
+    (u128::from(system.totalram) * u128::from(system.mem_unit)).try_into().unwrap_or(u64::MAX)
+}
+
 impl Config {
+    /// Returns the memory of the container or the host, whichever is less.
+    #[doc(hidden)]
+    pub fn physical_bytes(&self) -> u64 {
+        host_bytes().min(self.container_bytes.unwrap_or(u64::MAX))
+    }
+
     /// Lowers the defaults that do not fit into these limits. Settings that `raw` gives are kept.
     #[must_use]
     pub fn within(self, raw: &RawConfig, limits: CgroupLimits) -> Config {
@@ -128,9 +139,8 @@ impl Config {
                  the values on the disk; raise or remove --memory-max"
             );
         }
-        let system = rustix::system::sysinfo();
-        let host_bytes = u128::from(system.totalram) * u128::from(system.mem_unit);
-        if footprint.resident_max.is_some_and(|it| it as u128 > host_bytes) {
+        let host_bytes = host_bytes();
+        if footprint.resident_max.is_some_and(|it| it as u64 > host_bytes) {
             log::warn!(
                 "--resident-max exceeds this host's memory of {} MiB, so the kernel may kill the \
                  node before any value is cold; lower it",

@@ -139,7 +139,7 @@ pub enum Conflict {
     )]
     JoinWithMembers,
     /// An eviction policy is set without a memory limit.
-    #[error("eviction requires a memory limit; set --memory-max")]
+    #[error("eviction requires a memory limit; set --memory-max or --resident-max")]
     EvictWithoutMax,
     /// Auditing of reads is enabled without an audit log file.
     #[error("auditing reads requires an audit log; set --audit-log-file")]

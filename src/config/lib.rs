@@ -427,7 +427,10 @@ impl Config {
             let origin = raw.origin(&["tls_require_client_cert"]);
             return Err(Conflict::ClientCertWithoutAuthority.at(origin));
         }
-        if self.evict != Evict::None && self.memory_bytes_max.is_none() {
+        if self.evict != Evict::None
+            && self.memory_bytes_max.is_none()
+            && resident_max_of(raw)?.is_none()
+        {
             return Err(Conflict::EvictWithoutMax.at(raw.origin(&["evict"])));
         }
         if self.audit_reads && self.audit_log_file.is_none() {

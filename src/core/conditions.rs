@@ -23,6 +23,8 @@ pub enum Condition {
     ArchiveStalled,
     MemoryFull,
     FloorFull,
+    DiskLimit,
+    DiskTooSmall,
     SecretDiffers,
     SettingsDiffer,
     NoLeader,
@@ -66,7 +68,7 @@ pub struct Row {
 
 impl Condition {
     /// All conditions, in the order of their bits. A cause precedes its effects.
-    pub const ALL: [Condition; 16] = [
+    pub const ALL: [Condition; 18] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
         Condition::ValueDiskFull,
@@ -75,6 +77,8 @@ impl Condition {
         Condition::ArchiveStalled,
         Condition::MemoryFull,
         Condition::FloorFull,
+        Condition::DiskLimit,
+        Condition::DiskTooSmall,
         Condition::SecretDiffers,
         Condition::SettingsDiffer,
         Condition::NoLeader,
@@ -92,7 +96,7 @@ impl Condition {
             Condition::LogDiskFull => Row {
                 name: "log_disk_full",
                 problem: "the disk of the log is full",
-                remedy: "free space on the disk of --data, or enlarge it",
+                remedy: "free space on the disk of --data, enlarge it, or delete keys",
                 is_fit: false,
                 serves: Serves::Reads,
             },
@@ -143,9 +147,23 @@ impl Condition {
             Condition::FloorFull => Row {
                 name: "floor_full",
                 problem: "the data that must stay in memory exceeds --resident-max",
-                remedy: "delete keys, or raise the limit",
+                remedy: "delete keys or scripts, enable --evict, or raise the limit",
                 is_fit: true,
                 serves: Serves::Deletions,
+            },
+            Condition::DiskLimit => Row {
+                name: "disk_limit",
+                problem: "the disks are full, except for the space that the next snapshot needs",
+                remedy: "delete keys, enable --evict, or free space on the disks",
+                is_fit: true,
+                serves: Serves::Deletions,
+            },
+            Condition::DiskTooSmall => Row {
+                name: "disk_too_small",
+                problem: "the disk has too little space for the data, so replication has stopped",
+                remedy: "free space on this node's disk, enlarge it, or delete keys",
+                is_fit: false,
+                serves: Serves::Reads,
             },
             Condition::SecretDiffers => Row {
                 name: "secret_differs",
@@ -261,6 +279,13 @@ impl Conditions {
     #[must_use]
     pub fn is_fit(self) -> bool {
         self.iter().all(|it| it.row().is_fit)
+    }
+
+    /// Whether a member with these conditions lacks disk space.
+    #[must_use]
+    pub fn lack_space(self) -> bool {
+        use Condition::{DiskTooSmall, LogDiskFull, ValueDiskFull};
+        self.has(LogDiskFull) || self.has(ValueDiskFull) || self.has(DiskTooSmall)
     }
 
     /// Returns the first condition under which a member serves no key.

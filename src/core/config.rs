@@ -164,10 +164,16 @@ impl NodeConfig {
         self.memory_pool.as_ref().map(|pool| pool.total).or(self.memory_max)
     }
 
+    /// Whether the eviction policy may remove any key.
+    #[must_use]
+    pub fn evicts_any(&self) -> bool {
+        matches!(self.evict, Evict::Lru | Evict::Lfu)
+    }
+
     /// Returns the limit within which slots from the group `source` must fit. In a pool, that group
     /// or eviction may free the memory for them.
     pub(crate) fn memory_for_move(&self, source: u32) -> Option<u64> {
-        let is_freed = matches!(self.evict, Evict::Lru | Evict::Lfu)
+        let is_freed = self.evicts_any()
             || self.memory_pool.as_ref().is_some_and(|pool| pool.groups.contains(&source));
         if is_freed { self.memory_total() } else { self.memory_max }
     }

@@ -7,7 +7,7 @@
 //! Each module uses only those listed before it.
 //! - [`conditions`]: the table of a member's lasting problems.
 //! - `raft`: [`Raft`], with the log, elections, replication, membership and [`Health`].
-//! - `machine`: the [`Machine`], which joins Raft with the applied [`state`].
+//! - `machine`: the [`Machine`], which joins Raft with the applied [`state`], and its [`limits`].
 //! - `duties`: expiry, eviction, compaction and state hash checks.
 //! - [`shards`]: the leader's work in a sharded store, such as moving slots.
 //! - `legacy`: code that serves only older releases.
@@ -41,6 +41,7 @@
 //! A turn is one iteration of the event loop, whose order `src/replica/turn.rs` defines. The shell
 //! executes the [`Output`] after each call. The core never outputs an action that must still wait.
 
+mod capacity;
 pub mod conditions;
 mod config;
 mod duties;
@@ -63,14 +64,15 @@ pub use config::{Evict, MemoryPool, NodeConfig};
 pub use duties::hash_check::Disagreement;
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;
-pub use machine::Machine;
+pub use machine::{Machine, limits};
 pub use node::{Node, NodeStatus, Writers};
 pub use options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
     ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
-    Health, Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole,
-    Record, SnapshotFetch, SnapshotPart, TransferError, Violation, majority, reached_by,
+    Health, HealthReport, Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES,
+    Raft, RaftRole, Record, SnapshotFetch, SnapshotPart, TransferError, Violation, majority,
+    reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;

@@ -159,9 +159,15 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Returns the answer for the client. A command's `reply` is appended to `values`.
-    #[must_use]
-    pub fn of(outcome: Outcome, reply: &[u8], values: &mut Vec<u8>) -> Answer {
+    /// Returns the answer for the client. A command's `reply` is appended to `values`, and
+    /// `limit` returns the limit that has refused it.
+    #[inline]
+    pub(crate) fn of(
+        outcome: Outcome,
+        reply: &[u8],
+        values: &mut Vec<u8>,
+        limit: impl FnOnce() -> Refusal,
+    ) -> Answer {
         let version = outcome.version;
         match outcome.applied {
             Applied::RepliedOk
@@ -175,7 +181,7 @@ impl Answer {
             Applied::Written | Applied::Nothing => Answer::Written { version },
             Applied::Deleted(count) => Answer::Deleted { version, count },
             Applied::SessionExpired => Answer::Refused(Refusal::SessionExpired),
-            Applied::MemoryFull => Answer::Refused(Refusal::MemoryLimit),
+            Applied::MemoryFull => Answer::Refused(limit()),
             Applied::Fenced => Answer::Refused(Refusal::Busy),
             Applied::ReadOnly => Answer::Refused(Refusal::ReadOnly),
             Applied::Moved(slot) => Answer::Refused(Refusal::Moved { slot }),

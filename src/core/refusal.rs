@@ -100,11 +100,12 @@ impl Refusal {
                 "the memory limit (--memory-max) is reached, not applied; delete keys or raise it"
             }
             Refusal::ResidentLimit => {
-                "the data that must stay in memory exceeds the leader's --resident-max, not \
-                 applied; delete keys, or restart with a higher limit"
+                "the data that must stay in memory exceeds --resident-max, not applied; \
+                 delete keys, or restart with a higher limit"
             }
             Refusal::DiskFull => {
-                "the disk is full, not applied; reads still work; free space and try again"
+                "the disk is full, not applied; reads still work; delete keys or free space \
+                 (see kvorum status)"
             }
             Refusal::Busy => "too many writes are pending, not applied; try again later",
             Refusal::SessionExpired => {

@@ -93,7 +93,7 @@ impl Report {
     pub fn healthy(members: MemberList) -> Report {
         let all: BTreeSet<_> = members.members().iter().map(|member| member.id).collect();
         let leader = members.voters().next().expect("a member list has a voter").id;
-        let (cluster, (index, stalled, conditions, bytes)) =
+        let (cluster, (index, stalled, conditions, bytes, space)) =
             (members.cluster_id().0, Default::default());
         Report {
             cluster,
@@ -105,6 +105,7 @@ impl Report {
             stalled,
             conditions,
             bytes,
+            space,
         }
     }
 

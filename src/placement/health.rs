@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use kvorum_core::conditions::Condition;
+use kvorum_core::limits::Resource;
 use kvorum_protocol::Role;
 use kvorum_protocol::shards::ROOT;
 
+use crate::limits::{FULL_PERCENT, Limits};
 use crate::plan::is_changing;
 use crate::record::{Goal, Group, Machine, Placement, State};
 use crate::space::Space;
@@ -13,9 +15,6 @@ use crate::survey::{Report, Survey};
 
 /// The most numbers that a message lists.
 const LISTED_MAX: usize = 12;
-
-/// A machine that does not evict keys is reported from this use of its memory limit on.
-const FULL_PERCENT: u64 = 90;
 
 /// Returns the groups that are not known to keep a majority if a machine stops now. A drained
 /// machine may stop at any time, so it does not count.
@@ -60,7 +59,8 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
             {
                 let id = member.machine;
                 note(format!(
-                    "the member on machine {id} does not respond; see that machine's log"
+                    "the member on machine {id} does not respond to its leader; see that machine's \
+                     log, and check its disk"
                 ));
             }
             let conditions = report.conditions_of(member.id());
@@ -78,7 +78,8 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
         lines.push(format!("no machine is in zone {zone}; correct --leader-zone or --zone"));
     }
     let machines = placement.machines.iter().filter(|it| reachable.contains(&it.id));
-    lines.extend(machines.filter_map(|machine| of_memory(placement, survey, machine)));
+    let limits = Limits::new(placement, survey);
+    lines.extend(machines.filter_map(|machine| of_limit(&limits, machine)));
     let space = Space::new(placement, survey);
     for machine in placement.machines.iter().filter(|it| it.is_vacating()) {
         let (id, stalled) = (machine.id, space.stalled(machine.id));
@@ -88,8 +89,8 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
                 _ => format!("start machine {id}"),
             };
             lines.push(format!(
-                "{} cannot leave machine {id}, because the other machines have too little memory; \
-                 add one, raise --memory-max, delete keys, or {undo}",
+                "{} cannot leave machine {id}, because the other machines have too little memory \
+                 or disk space; add one, raise their limits, delete keys, or {undo}",
                 listed("group", &stalled)
             ));
         }
@@ -106,16 +107,17 @@ fn of_unreachable(machine: &Machine) -> Option<String> {
         State::Lost => "is unreachable, and self-repair has assigned its members to others",
         State::Active | State::Drained => "is unreachable",
     };
-    Some(format!("machine {id} {finding}; start it and read its log, or replace or remove it"))
+    Some(format!("machine {id} {finding}; start it, or read its log if it runs; or replace it"))
 }
 
-fn of_memory(placement: &Placement, survey: &Survey, machine: &Machine) -> Option<String> {
-    let used: u64 = placement.members_on(machine.id).map(|(group, _)| survey.bytes(group)).sum();
-    let percent = used.saturating_mul(100).checked_div(machine.capacity?)?;
+fn of_limit(limits: &Limits<'_>, machine: &Machine) -> Option<String> {
+    let gauge = limits.nearest(machine).filter(|_| !limits.evicts())?;
+    let (percent, limit) = (gauge.percent(), gauge.resource.limit());
+    let remedy = if gauge.resource == Resource::Disk { "enlarge the disk" } else { "raise it" };
     (percent >= FULL_PERCENT).then(|| {
         format!(
-            "machine {} uses {percent} % of its --memory-max, at which its groups refuse writes; \
-             raise it, add a machine, or delete keys",
+            "machine {} uses {percent} % of its {limit}, at which its groups refuse writes; \
+             {remedy}, add a machine, or delete keys",
             machine.id
         )
     })
@@ -126,7 +128,8 @@ fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<St
     if let Some(stranger) = strangers.find(|it| it.role == Role::Voter || group.number == ROOT) {
         return Some(format!(
             "node {} has not registered as a machine, which blocks the placement; start it with \
-             --groups, or run `kvorum member remove` if it is lost for good",
+             --groups, and check --data if the others should have data, or run `kvorum member \
+             remove` if it is lost for good",
             stranger.id
         ));
     }

@@ -28,6 +28,7 @@
 
 mod forecast;
 mod health;
+mod limits;
 mod plan;
 mod record;
 mod requests;
@@ -37,10 +38,11 @@ mod waits;
 
 pub use forecast::Forecast;
 pub use health::{listed, needs_machine, warnings};
+pub use limits::Limits;
 pub use plan::{Plan, SPARE_IDS_START, Step, plan};
 pub use record::{
     Goal, Group, Machine, Member, Placement, Policy, Stage, State, address_in_range, overlap,
 };
 pub use requests::Request;
-pub use survey::{Replication, Report, Survey};
+pub use survey::{Replication, Report, SpaceReport, Survey};
 pub use waits::{Reason, Wait, waits};

@@ -1,5 +1,6 @@
-//! Checks whether the other machines have the memory for the members of a vacating machine.
+//! Checks whether the other machines have the space for the members of a vacating machine.
 
+use crate::limits::Limits;
 use crate::record::{Group, Machine, Placement, State};
 use crate::survey::Survey;
 
@@ -12,14 +13,14 @@ pub(crate) struct Space<'a> {
 
 impl<'a> Space<'a> {
     pub(crate) fn new(placement: &'a Placement, survey: &'a Survey) -> Space<'a> {
-        let reachable = survey.reachable(placement);
+        let (reachable, limits) = (survey.reachable(placement), Limits::new(placement, survey));
         let can_receive = |it: &&Machine| {
             it.state() == State::Active && (reachable.contains(&it.id) || it.directory.is_none())
         };
         let free = placement.machines.iter().filter(can_receive).map(|machine| {
             let held = placement.groups[1..].iter().filter(|it| has_voter(it, machine.id));
             let used = held.chain([placement.root()]).map(|it| survey.bytes(it)).sum();
-            (machine.id, machine.capacity.unwrap_or(u64::MAX).saturating_sub(used))
+            (machine.id, limits.capacity(machine).saturating_sub(used))
         });
         Space { placement, survey, free: free.collect() }
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_core::conditions::{Condition, Conditions};
+use kvorum_core::limits::HostLimits;
 use kvorum_protocol::{LogIndex, MemberList, NodeId, Role};
 
 use crate::record::{Group, Placement};
@@ -45,6 +46,25 @@ pub struct Report {
     pub conditions: BTreeMap<NodeId, Conditions>,
     /// The size of the data.
     pub bytes: u64,
+    /// The figures for the other limits.
+    pub space: SpaceReport,
+}
+
+/// The figures of a group for the limits of the disks and the floor. Release 0.1.3 sends none.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SpaceReport {
+    /// The size of the data, as the disk limit counts it.
+    #[prost(uint64, tag = 1)]
+    pub data_bytes: u64,
+    /// The floor.
+    #[prost(uint64, tag = 2)]
+    pub floor_bytes: u64,
+    /// Whether the leader has an eviction policy.
+    #[prost(bool, tag = 3)]
+    pub evicts: bool,
+    /// The limits of each member's machine, by node.
+    #[prost(btree_map = "uint32, message", tag = 4)]
+    pub hosts: BTreeMap<u32, HostLimits>,
 }
 
 /// The fields of a [`Report`] that a leader appends to its reply to `SHARD STATUS`.
@@ -68,6 +88,9 @@ pub struct Replication {
     /// [`Report::conditions`].
     #[prost(btree_map = "uint32, uint64", tag = 205)]
     pub conditions: BTreeMap<u32, u64>,
+    /// [`Report::space`].
+    #[prost(message, required, tag = 206)]
+    pub space: SpaceReport,
 }
 
 impl Report {
@@ -91,6 +114,7 @@ impl Report {
                 .collect(),
             // The bound keeps sums from overflowing, whatever a server reports.
             bytes: status.memory_bytes.min(1 << 48),
+            space: more.space.clone(),
         })
     }
 

@@ -28,7 +28,7 @@ pub enum Reason {
     Unreachable,
     /// One of its members has this condition.
     Unfit(Condition),
-    /// No other machine has the memory for its member.
+    /// No other machine has the memory or the disk space for its member.
     NoMemory,
     /// A step for its member has failed with this error.
     StepFailed(String),
@@ -80,7 +80,7 @@ impl Display for Wait {
                 f.write_str("its member is unreachable; start it and read its log, or replace it")
             }
             Reason::Unfit(condition) => condition.fmt(f),
-            Reason::NoMemory => f.write_str("its member fits on no other machine; add memory"),
+            Reason::NoMemory => f.write_str("its member fits on no other machine; add a machine"),
             Reason::StepFailed(error) => f.write_str(error),
         }
     }
@@ -148,7 +148,12 @@ fn awaited_members<'a>(
         Goal::Learner | Goal::Leaving => !report.has_majority_without(member.id()),
     };
     let blocked = group.members.iter().find(awaits_others);
+    // Without a majority, the group cannot commit the addition of a new member.
+    let voters = || report.members.voters();
+    let is_stuck = is_changing(group, report)
+        && voters().filter(|it| report.current.contains(&it.id)).count() <= voters().count() / 2;
     group.members.iter().filter(move |member| match report.is_voter(member.id()) {
+        is_voter if is_stuck => is_voter,
         true => blocked.is_some_and(|it| it != *member),
         false => member.goal() == Goal::Voter,
     })

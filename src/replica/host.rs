@@ -3,6 +3,8 @@
 use kvorum_core::{Instant, Now};
 use kvorum_protocol::LogIndex;
 use kvorum_storage::Group;
+use kvorum_storage::budget::Volumes;
+use kvorum_storage::wal::LogBudget;
 
 use crate::Replica;
 use crate::blocking::Credentials;
@@ -16,6 +18,8 @@ pub enum LogJob {
     Append(Group),
     /// Drops the segments up to an index that a snapshot covers.
     Release(LogIndex),
+    /// Limits the space that the log takes beyond its records.
+    Budget(LogBudget),
 }
 
 /// The owner of a [`Replica`], which does its I/O when [`Replica::turn`] calls for it.
@@ -37,6 +41,9 @@ pub trait Host {
 
     /// Passes a job to the log writer.
     fn write_log(&mut self, job: LogJob);
+
+    /// Returns the last measurement of the file systems, if there is one.
+    fn volumes(&mut self) -> Option<Volumes>;
 
     /// Passes peer messages and completed disk reads to the node, and completed snapshot jobs to
     /// [`Replica::on_snapshot_done`].

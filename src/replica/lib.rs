@@ -6,6 +6,7 @@
 //! supplies the disk, the network, the clients and the clock. `turn.rs` has the order of a turn.
 
 pub mod blocking;
+mod disk;
 mod host;
 mod origin;
 mod replica;
@@ -13,6 +14,7 @@ pub mod slots;
 mod turn;
 pub mod watch;
 
+pub use disk::DiskBudget;
 pub use host::{Host, LogJob};
 pub use origin::{Origin, barrier_read};
 pub use replica::Replica;

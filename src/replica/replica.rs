@@ -6,6 +6,7 @@ use kvorum_core::{Instant, Node, Now, Output};
 use kvorum_storage::{GroupCommit, LogQueue, LogStatus, LogTail, SnapshotDone, Snapshots};
 
 use crate::blocking::{Credentials, Waiters};
+use crate::disk::DiskBudget;
 use crate::watch::Watchers;
 
 /// One member of a Raft group: the core, and the queues between it and the disk and the clients.
@@ -32,6 +33,8 @@ pub struct Replica<C = ()> {
     pub group_commit: GroupCommit,
     /// Takes and installs snapshots.
     pub snapshots: Snapshots,
+    /// Divides the disk.
+    pub disk: DiskBudget,
     /// The clients' key watches.
     pub watchers: Watchers,
     /// The clients' blocked commands.
@@ -47,6 +50,7 @@ impl<C: Credentials> Replica<C> {
             log,
             group_commit: GroupCommit::default(),
             snapshots,
+            disk: DiskBudget::default(),
             watchers: Watchers::default(),
             waiters: Waiters::default(),
         }
@@ -58,6 +62,7 @@ impl<C: Credentials> Replica<C> {
             .deadline()
             .min(self.group_commit.deadline().unwrap_or(self.log.growth_ends(&self.node)))
             .min(self.snapshots.deadline())
+            .min(self.disk.deadline())
             .min(self.watchers.deadline())
             .min(self.waiters.deadline())
     }
@@ -86,6 +91,7 @@ impl<C: Credentials> Replica<C> {
         sync_time: impl FnOnce() -> Duration,
     ) -> Option<LogTail> {
         self.snapshots.note_log(status.appended_bytes, status.log_bytes);
+        self.disk.open_segment_bytes = status.open_bytes;
         let durable = self.log.on_status(status, &mut self.node)?;
         self.group_commit.note_sync(sync_time());
         Some(durable)

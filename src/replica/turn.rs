@@ -64,13 +64,14 @@ impl<H: Host> Turn<'_, H> {
     /// Step 2. Receives peer messages, runs the timers, applies committed entries, and replies.
     fn apply_committed(&mut self) -> Result<(), H::Error> {
         self.host.receive(&self.now)?;
-        let was_spilling = self.node().is_spilling();
+        let has_waited = self.node().awaits_disk();
+        self.divide_disk();
         if self.node().has_queued_writes() {
             self.host.run_commands(|replica| replica.node.tick(&self.now));
         } else {
             self.host.replica().node.tick(&self.now);
         }
-        if was_spilling && !self.node().is_spilling() {
+        if has_waited && !self.node().awaits_disk() {
             self.retry_writes();
         }
         if !self.node().leads() && !self.host.replica().log.is_busy() {
@@ -124,6 +125,21 @@ impl<H: Host> Turn<'_, H> {
             out.clear();
         }
         Ok(())
+    }
+
+    /// Updates the budget of the disk if that is due, and keeps the log within it.
+    #[inline]
+    fn divide_disk(&mut self) {
+        let now = self.now.monotonic;
+        if self.host.replica().disk.is_due(now) {
+            let volumes = self.host.volumes();
+            let Replica { node, snapshots, disk, .. } = self.host.replica();
+            if let Some(budget) = disk.update(now, volumes, node, snapshots) {
+                self.host.write_log(LogJob::Budget(budget));
+            }
+        }
+        let Replica { node, snapshots, .. } = self.host.replica();
+        node.raft_mut().log_mut().set_paused(snapshots.pauses_log(now));
     }
 
     /// Reports durable records to the core, and delivers its output.
@@ -202,7 +218,7 @@ impl<H: Host> Turn<'_, H> {
             self.host.retry_backlog(RETRIED_BYTES_MIN);
         }
         // Applied entries may have freed memory for the writers that wait for it.
-        if self.node().config().memory_max.is_some() && self.node().applied() > applied_before {
+        if self.node().machine().gauges().are_checked() && self.node().applied() > applied_before {
             self.retry_writes();
         }
         Ok(())

@@ -16,7 +16,7 @@ mod shebang;
 
 use std::cell::{Cell, RefCell};
 
-use kvorum_commands::keyspace::{Keyspace, KeyspaceMut, Library, Script};
+use kvorum_commands::keyspace::{FLOOR_EXCEEDED, Keyspace, KeyspaceMut, Library, Script};
 use kvorum_commands::{ScriptKeys, ScriptTrace, Writes};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::Rules;
@@ -220,8 +220,14 @@ impl Scripts {
             let seed = self.seed(version.0);
             let mut overlay = WriteOverlay::new(state, &mut buffers, version, seed, &effort);
             let keys = ScriptKeys::Write(&mut overlay, writes);
+            let reply_start = out.len();
             let ended = self.run(script, source, Some(keys), version.0, &effort, out);
-            overlay.end(ended == Ended::Answered);
+            let is_refused = ended == Ended::Answered && overlay.exceeds_floor();
+            if is_refused {
+                out.truncate(reply_start);
+                lua::put_error(out, &[FLOOR_EXCEEDED.as_bytes()]);
+            }
+            overlay.end(ended == Ended::Answered && !is_refused);
             ended
         };
         self.overlay.set(Some(buffers));

@@ -24,6 +24,7 @@
 //! - `peer`: connections to the other cluster members;
 //! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
 //! - `memory_pool`: the memory limit that the members of a machine share;
+//! - `disk_meter` and `disks`: measure the file systems;
 //! - `busy_poll`: keeps the reactor and the log thread awake between writes;
 //! - `logging`, `listener`, `threads`, `clock` and `allocator`.
 //!
@@ -40,6 +41,8 @@ mod clock;
 mod connection;
 mod console;
 mod discovery;
+mod disk_meter;
+pub mod disks;
 mod frontends;
 mod listener;
 mod logging;

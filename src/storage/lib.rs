@@ -11,15 +11,18 @@
 //! - [`GroupCommit`]: group commit, with [`Backoff`] when waiting for writers does not pay.
 //! - [`Snapshots`]: schedules snapshots and log compaction.
 //! - [`SnapshotWork`]: the disk I/O for snapshots.
+//! - [`budget`]: divides the disk among all these files.
 //! - [`archive`]: copies snapshots and the log for point-in-time recovery, and restores from them.
 //! - [`hash_secret`]: persists the secret that determines the key order.
 
 pub mod archive;
+pub mod budget;
 pub mod disk;
 mod group_commit;
 mod group_writer;
 pub mod hash_secret;
 mod log_queue;
+mod reserve;
 pub mod snapshot;
 mod snapshot_jobs;
 mod snapshots;
@@ -28,7 +31,9 @@ pub mod wal;
 pub use group_commit::{Backoff, GroupCommit};
 pub use group_writer::{Fsync, Group, GroupWriter, LogStatus};
 pub use log_queue::{GROUP_BYTES_MAX, LogQueue, LogTail};
+pub use reserve::RESERVE_NAME;
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
 pub use snapshots::{
     SnapshotCounts, SnapshotSizes, Snapshots, SnapshotsConfig, Trigger, log_bytes_min,
+    session_bytes,
 };

@@ -12,12 +12,9 @@ use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 
-use super::hash_secret;
+use super::{hash_secret, reserve};
 use crate::disk::{Disk, Throttle};
 use crate::snapshot::{self, SnapshotError, SnapshotInfo, SnapshotReceiver, SnapshotWriter};
-
-/// Disk space to leave free for the log. Small, because only a snapshot lets the log shrink.
-const LOG_SPACE_BYTES: u64 = 16 << 20;
 
 /// Threads that load the leader's snapshot. Only one, because the node keeps serving.
 const THREADS: usize = 1;
@@ -49,6 +46,8 @@ pub enum SnapshotJob {
     Load(SnapshotInfo, HashSecret, Option<Tiering>),
     /// Delete an obsolete snapshot.
     Remove(SnapshotInfo),
+    /// Give the reserve this size.
+    Reserve(u64),
     /// Drop a large value off the reactor thread.
     Drop(Box<dyn Send>),
 }
@@ -56,7 +55,19 @@ pub enum SnapshotJob {
 /// The result of a job.
 pub enum SnapshotDone {
     /// Sessions or items are written.
-    Took,
+    Took {
+        /// The size of the file so far.
+        offset: u64,
+    },
+    /// Like `Failed`, for a snapshot that has not begun because it would not fit.
+    NoSpace {
+        /// The last entry that it was to cover.
+        index: LogIndex,
+        /// The free space and the reserve.
+        available: u64,
+        /// The cause.
+        error: SnapshotError,
+    },
     /// The node's own snapshot is durable.
     Written(SnapshotInfo),
     /// The local snapshot has failed. Its remaining jobs are ignored.
@@ -118,20 +129,7 @@ impl SnapshotWork {
     pub fn handle(&mut self, job: SnapshotJob, send: &mut dyn FnMut(SnapshotDone)) {
         match job {
             SnapshotJob::Begin { head, bytes, secret } => {
-                // Compaction after this snapshot may drop the log entry that holds the secret.
-                if let Err(error) = hash_secret::keep(&*self.disk, secret) {
-                    log::warn!(
-                        "cannot save the hash secret, so SCAN cursors may not survive a restart: \
-                         {error}"
-                    );
-                }
-                // Drop the old writer first: both use the same file name.
-                self.writer = None;
-                let index = head.end.index;
-                match self.begin(&head, bytes) {
-                    Ok(writer) => self.writer = Some((index, writer)),
-                    Err(error) => send(SnapshotDone::Failed { index, error }),
-                }
+                self.begin(&head, bytes, secret).unwrap_or_else(send);
             }
             SnapshotJob::Sessions(count, body) => {
                 self.write(send, |writer| writer.sessions(count, &body));
@@ -179,31 +177,49 @@ impl SnapshotWork {
                     log::warn!("{error}");
                 }
             }
+            SnapshotJob::Reserve(bytes) => {
+                if let Err(error) = reserve::resize(&*self.disk, bytes) {
+                    log::debug!("cannot allocate the reserve: {error}");
+                }
+            }
             SnapshotJob::Drop(surplus) => drop(surplus),
         }
     }
 
     // The node's own snapshot
 
-    fn begin(&self, head: &SnapshotHead, bytes: u64) -> Result<SnapshotWriter, SnapshotError> {
-        self.check_space(bytes)?;
-        let writer = SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head)?;
-        Ok(writer.with_throttle(self.throttle()))
+    fn begin(
+        &mut self,
+        head: &SnapshotHead,
+        bytes: u64,
+        secret: HashSecret,
+    ) -> Result<(), SnapshotDone> {
+        // Drop the old writer first: both use the same file name.
+        self.writer = None;
+        let index = head.end.index;
+        self.receiver.abort_up_to(index);
+        let is_scarce = reserve::claim(&*self.disk, bytes).map_err(|available| {
+            SnapshotDone::NoSpace { index, available, error: self.shortage(available, bytes) }
+        })?;
+        // Compaction after this snapshot may drop the log entry that holds the secret.
+        if let Err(error) = hash_secret::keep(&*self.disk, secret) {
+            log::warn!(
+                "cannot save the hash secret, so SCAN cursors may not survive a restart: {error}"
+            );
+        }
+        let mut writer = SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head)
+            .map_err(|error| SnapshotDone::Failed { index, error })?;
+        if is_scarce {
+            writer.allocate(bytes);
+        }
+        self.writer = Some((index, writer.with_throttle(self.throttle())));
+        Ok(())
     }
 
-    /// Checks for free space. A snapshot that fills the disk would block writes before it fails,
-    /// since the log needs its next segment. Best effort: the file system may not report its space,
-    /// and other processes may take it.
-    fn check_space(&self, bytes: u64) -> Result<(), SnapshotError> {
-        let needed = bytes + LOG_SPACE_BYTES;
-        match self.disk.free_bytes() {
-            Ok(free) if free < needed => {
-                let text = format!("{free} bytes are free, {needed} are needed");
-                let source = io::Error::new(io::ErrorKind::StorageFull, text);
-                Err(SnapshotError::Io { action: "write", path: self.disk.path(""), source })
-            }
-            _ => Ok(()),
-        }
+    fn shortage(&self, available: u64, needed: u64) -> SnapshotError {
+        let text = format!("{available} bytes are free, {needed} are needed");
+        let source = io::Error::new(io::ErrorKind::StorageFull, text);
+        SnapshotError::Io { action: "write", path: self.disk.path(""), source }
     }
 
     fn write(
@@ -219,7 +235,7 @@ impl SnapshotWork {
             self.writer = None;
             send(SnapshotDone::Failed { index, error });
         }
-        send(SnapshotDone::Took);
+        send(SnapshotDone::Took { offset: self.writer.as_ref().map_or(0, |it| it.1.offset()) });
     }
 
     // The leader's snapshot
@@ -238,7 +254,8 @@ impl SnapshotWork {
             );
             // Free the space of any partly received snapshot.
             self.receiver.abort();
-            self.check_space(part.total_bytes)?;
+            reserve::claim(&*self.disk, part.total_bytes)
+                .map_err(|available| self.shortage(available, part.total_bytes))?;
         }
         let Some(offset) = self.receiver.take(part)? else { return Ok(()) };
         send(SnapshotDone::Kept { index: part.index, file: part.file, offset });

@@ -9,14 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use memmap2::{Advice, Mmap, MmapOptions, UncheckedAdvice};
-use rustix::fs::{OFlags, fcntl_setfl, fstatvfs};
+use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::volume::{ALIGNMENT, SegmentFile, Volume};
 
 const EXTENSION: &str = "values";
-
-/// The free space that stays for the log, without which no key could be deleted.
-const RESERVED_BYTES: u64 = 64 << 20;
 
 /// A thread keeps a buffer of at most this size.
 const KEPT_BYTES_MAX: usize = 64 << 10;
@@ -29,6 +26,12 @@ pub struct Directory {
 }
 
 impl Directory {
+    /// Whether a path is that of a value file.
+    #[must_use]
+    pub fn owns(path: &Path) -> bool {
+        path.extension().is_some_and(|it| it == EXTENSION)
+    }
+
     /// Deletes the value files in a directory, which need not exist.
     ///
     /// # Errors
@@ -43,7 +46,7 @@ impl Directory {
             }
             for entry in fs::read_dir(path)? {
                 let file = entry?.path();
-                if file.extension().is_some_and(|it| it == EXTENSION) {
+                if Directory::owns(&file) {
                     fs::remove_file(&file).map_err(|error| {
                         let message = format!("cannot delete {}: {error}", file.display());
                         io::Error::new(error.kind(), message)
@@ -95,11 +98,6 @@ impl SegmentFile for DirectFile {
 
     fn write(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let file = self.file()?;
-        if fstatvfs(file).is_ok_and(|it| {
-            it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < RESERVED_BYTES
-        }) {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
-        }
         with_aligned(bytes.len(), |buffer| {
             buffer[..bytes.len()].copy_from_slice(bytes);
             file.write_all_at(buffer, offset as u64)

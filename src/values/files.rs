@@ -1,8 +1,8 @@
 //! The set of segments: appends to the newest one, and runs the jobs that write, read and move
 //! values.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
@@ -18,6 +18,7 @@ use crate::volume::{ALIGNMENT, Damage, Host, Volume};
 const READERS: usize = 16;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const JOB_PAUSE: Duration = Duration::from_millis(1);
 
 /// The number of blocks that may wait for the disk.
 const UNWRITTEN_BLOCKS_MAX: usize = 8;
@@ -25,6 +26,9 @@ const UNWRITTEN_BLOCKS_MAX: usize = 8;
 /// A new segment takes this fraction of the live values, so that few files are open.
 const SEGMENT_PART: usize = 32;
 const SEGMENT_BYTES_MAX: usize = 3 << 30;
+
+/// The quota is at least this many blocks.
+const QUOTA_BLOCKS_MIN: usize = 8;
 
 /// The units of writing. The default is for servers.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +81,7 @@ struct Files {
     /// Held during a write, which keeps the blocks in order.
     writing: Mutex<()>,
     has_failed: AtomicBool,
+    quota_bytes: AtomicUsize,
     completed: Mutex<Vec<Completed>>,
     ring: OnceLock<Ring>,
 }
@@ -112,6 +117,7 @@ impl ValueFiles {
             blocks: Queue::new(),
             writing,
             has_failed,
+            quota_bytes: AtomicUsize::new(usize::MAX),
             completed,
             ring: OnceLock::new(),
         }))
@@ -187,8 +193,7 @@ impl ValueFiles {
     #[inline]
     #[must_use]
     pub fn has_capacity(&self) -> bool {
-        self.counters().unwritten_bytes.load(Relaxed)
-            < UNWRITTEN_BLOCKS_MAX * self.0.sizes.block_bytes
+        self.unwritten_bytes() < UNWRITTEN_BLOCKS_MAX * self.0.sizes.block_bytes
     }
 
     /// Whether the last write has failed.
@@ -286,28 +291,70 @@ impl ValueFiles {
         self.0.sizes
     }
 
-    /// Once less than half of all bytes is live, marks the segments of which that is true as
-    /// sparse. Returns whether they are worth a pass over the keys. They are not if only a snapshot
-    /// keeps the garbage from being deleted.
+    /// Sets the size within which compaction keeps the files.
+    pub fn set_quota(&self, bytes: usize) {
+        self.0.quota_bytes.store(bytes, Relaxed);
+    }
+
+    /// Returns that size. Compaction could not keep up with one that is close to the live values.
     #[must_use]
-    pub fn mark_sparse(&self) -> bool {
-        let total = self.statistics();
-        if total.file_bytes <= 2 * (total.live_bytes + self.0.sizes.segment_bytes_min) {
+    pub fn quota(&self) -> usize {
+        let live_bytes = self.counters().live_bytes.load(Relaxed);
+        let least = live_bytes / 4 * 7 + QUOTA_BLOCKS_MIN * self.0.sizes.block_bytes;
+        self.0.quota_bytes.load(Relaxed).max(least)
+    }
+
+    /// Marks segments as sparse, once less than half of all bytes is live or the space is scarce.
+    /// Returns whether they are worth a pass over the keys. They are not if only a snapshot keeps
+    /// the garbage from being deleted.
+    ///
+    /// A pass frees its segments only at its end, so it takes the sparsest ones whose values fit
+    /// beside them. On a full disk, these values wait in up to `memory_bytes` of blocks.
+    #[must_use]
+    pub fn mark_sparse(&self, memory_bytes: usize) -> bool {
+        let (total, quota, has_failed) = (self.statistics(), self.quota(), self.has_failed());
+        let is_scarce = has_failed || total.file_bytes > quota / 4 * 3;
+        if !is_scarce && total.file_bytes <= 2 * (total.live_bytes + self.0.sizes.segment_bytes_min)
+        {
             return false;
         }
+        let mut space = match has_failed {
+            true => memory_bytes.saturating_sub(self.unwritten_bytes()),
+            false => (quota.saturating_sub(total.file_bytes) / 2).max(quota / 16),
+        };
         let (mut tail, mut garbage_bytes) = (lock(&self.0.tail), 0);
-        for segment in tail.segments.iter().filter_map(Weak::upgrade) {
-            let (live_bytes, len) = (segment.live_bytes.load(Relaxed), segment.len.load(Relaxed));
-            if live_bytes < len / 2 {
-                segment.is_sparse.store(true, Relaxed);
-                garbage_bytes += if live_bytes > 0 { len - live_bytes } else { 0 };
+        let segments = tail.segments.iter().filter_map(Weak::upgrade);
+        let mut segments = Vec::from_iter(
+            segments.map(|it| (it.live_bytes.load(Relaxed), it.len.load(Relaxed).max(1), it)),
+        );
+        segments.sort_by_key(|(live_bytes, len, _)| live_bytes * 100 / len);
+        for (live_bytes, len, segment) in segments {
+            let is_sparse = live_bytes < if is_scarce { len / 4 * 3 } else { len / 2 }
+                && (live_bytes <= space || garbage_bytes == 0 && !has_failed);
+            segment.is_sparse.store(is_sparse, Relaxed);
+            if is_sparse && live_bytes > 0 {
+                space = space.saturating_sub(live_bytes);
+                garbage_bytes += len - live_bytes;
             }
         }
         if tail.open.as_ref().is_some_and(|(segment, _)| segment.is_sparse.load(Relaxed)) {
             self.0.end_block(&mut tail);
             tail.open = None;
         }
-        garbage_bytes > total.live_bytes / SEGMENT_PART
+        garbage_bytes > if is_scarce { 0 } else { total.live_bytes / SEGMENT_PART }
+    }
+
+    /// Returns the size of the blocks that wait for the disk.
+    #[must_use]
+    pub fn unwritten_bytes(&self) -> usize {
+        self.counters().unwritten_bytes.load(Relaxed)
+    }
+
+    /// Advances the jobs or the writes on this thread, or else waits briefly for the other threads.
+    pub fn help(&self) {
+        if !self.run_job(0) && !self.0.write_block() {
+            thread::park_timeout(if self.has_failed() { RETRY_PAUSE / 16 } else { JOB_PAUSE });
+        }
     }
 
     /// Returns the totals of [`Record::account`].
@@ -404,7 +451,9 @@ impl Files {
         tail.open.take_if(|(segment, capacity)| next(segment) + len > *capacity);
         let (segment, _) = tail.open.get_or_insert_with(|| {
             let part = self.shared.counters.live_bytes.load(Relaxed) / SEGMENT_PART;
-            let capacity = part.clamp(self.sizes.segment_bytes_min, SEGMENT_BYTES_MAX).max(len);
+            let least = self.quota_bytes.load(Relaxed) / SEGMENT_PART;
+            let least = least.min(self.sizes.segment_bytes_min);
+            let capacity = part.clamp(least, SEGMENT_BYTES_MAX).max(len);
             tail.last_number += 1;
             let file = self.volume.segment(tail.last_number, capacity);
             let segment = Arc::new(Segment::new(Arc::clone(&self.shared), tail.last_number, file));
@@ -434,8 +483,8 @@ impl Files {
         let written = segment.write_block().map(|()| self.blocks.take(0));
         match (self.has_failed.swap(written.is_err(), Relaxed), &written) {
             (false, Err(error)) => log::error!(
-                "cannot write the value file {}: {error}; the data cannot grow until you free \
-                 disk space or raise --resident-max",
+                "cannot write the value file {}: {error}; the data cannot grow until you delete \
+                 keys, free disk space or raise --resident-max",
                 segment.file().path().display()
             ),
             (true, Ok(_)) => log::info!("the value files can be written again"),

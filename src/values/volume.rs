@@ -61,6 +61,11 @@ pub trait Host: Send + Sync {
         0
     }
 
+    /// Returns the memory that values may take at a start, if their disk is full.
+    fn emergency_bytes(&self) -> usize {
+        0
+    }
+
     /// Ends the process, because a running command needs a damaged value.
     fn abort(&self, damage: &Damage) -> !;
 }

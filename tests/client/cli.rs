@@ -366,9 +366,10 @@ fn status_shows_all_members_and_tolerates_removed_ones() {
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    // One address is enough to list all three nodes, and the table fits a terminal.
+    // One address is enough to list all three nodes, and the table has only the main columns.
     let table = status(cluster.address(leader), &[]);
-    assert!(table.lines().count() == 4 && table.lines().all(|line| line.len() <= 100), "{table}");
+    assert!(table.lines().count() == 4 && table.lines().all(|line| line.len() <= 124), "{table}");
+    assert!(table.contains(" disk_free ") && table.contains(" disk:0%"), "{table}");
     assert!(table.contains(" leader ") && !table.contains("quorum_timeout_ms"), "{table}");
     let wide = status(cluster.address(leader), &["--wide"]);
     assert!(wide.lines().count() == 4 && wide.contains("quorum_timeout_ms"), "{wide}");

@@ -16,7 +16,7 @@ use crate::support::ports::free_address;
 use crate::support::process::{Process, Run as _, succeeds};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
-use crate::support::until;
+use crate::support::{tool, until};
 
 /// Makes one test for each row of the table, which calls the function of the same name. A row
 /// without a function does not compile.
@@ -42,6 +42,8 @@ rows! {
     ArchiveStalled => archive_stalled,
     MemoryFull => memory_full,
     FloorFull => floor_full,
+    DiskLimit => disk_limit,
+    DiskTooSmall => disk_too_small,
     SecretDiffers => secret_differs,
     SettingsDiffer => settings_differ,
     NoLeader => no_leader,
@@ -99,9 +101,11 @@ impl Ward {
     /// Writes large values through node 2 until node 1 has a condition.
     fn write_until(&self, condition: Condition) {
         let (mut client, value, mut count) = (self.resp(2), "v".repeat(500_000), 0);
+        // With more data, the node would stop before its log is full.
+        let keys = if condition == Condition::LogDiskFull { 1 } else { 100 };
         until(condition.row().name, || {
             count += 1;
-            ask(&mut client, &format!("SET large{} {value}", count % 100));
+            ask(&mut client, &format!("SET large{} {value}", count % keys));
             self.conditions().has(condition).then_some(())
         });
     }
@@ -179,6 +183,10 @@ impl Ward {
         let warning = format!("{}: {condition}", self.cluster.address(1));
         assert!(String::from_utf8_lossy(&status.stderr).contains(&warning), "{status:?}");
         assert_eq!(status.status.code(), Some(1));
+        if condition.row().serves >= Serves::Reads {
+            let refusal = self.cluster.text(self.cluster.leader_of(&[2, 3])).ask("TRANSFER 1");
+            assert!(refusal.contains("cannot lead: the "), "{refusal}");
+        }
     }
 
     /// Waits until the condition has ended, and checks the node's log.
@@ -223,6 +231,28 @@ fn log_disk_full(condition: Condition) {
     ward.write_until(condition);
     ward.check_handover(condition);
     drop(ballast);
+    ward.check_end(condition);
+}
+
+fn disk_limit(condition: Condition) {
+    let Some(disks) = disk::is_allowed().then(|| [100; 2].map(SmallDisk::new)) else { return };
+    let mut ward = Ward::prepare(&[], &[]);
+    (2..).zip(&disks).for_each(|(id, it)| ward.cluster.keep_data_in(id, it.path().join("data")));
+    let ward = ward.start();
+    ward.write_until(condition);
+    ward.check(condition);
+    assert_eq!(ask(&mut ward.resp(1), "FLUSHALL"), "+OK");
+    ward.check_end(condition);
+}
+
+fn disk_too_small(condition: Condition) {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(100)) else { return };
+    let mut ward = Ward::prepare(&[], &[]);
+    ward.cluster.keep_data_in(1, disk.path().join("data"));
+    let ward = ward.start();
+    ward.write_until(condition);
+    ward.check_handover(condition);
+    assert_eq!(ask(&mut ward.resp(2), "FLUSHALL"), "+OK");
     ward.check_end(condition);
 }
 
@@ -317,10 +347,12 @@ fn log_disk_stalled(condition: Condition) {
 
 fn value_disk_full(condition: Condition) {
     let Some((ward, disk)) = with_value_disk() else { return };
-    let ballast = disk.fill_completely();
+    // Like a quota, this does not show in the free space, which would stop the node earlier.
+    let set_immutable = |flag| tool("chattr", &[flag, disk.path().to_str().unwrap()]);
+    set_immutable("+i");
     ward.write_until(condition);
     ward.check_handover(condition);
-    drop(ballast);
+    set_immutable("-i");
     ward.check_end(condition);
 }
 
@@ -525,15 +557,17 @@ fn not_formed(condition: Condition) {
     assert!(String::from_utf8_lossy(&status.stderr).contains(&condition.to_string()), "{status:?}");
     let ask_at =
         |machines: &Machines, id, line| ask(&mut Resp::connect(&machines.address(id, 1)), line);
-    let leader = until("the leader names the cause", || {
+    assert_eq!(get(&http, "/readyz").status, 503);
+    until("both name the cause", || {
         let replies = [1, 2].map(|id| ask_at(&machines, id, "SET key 1"));
         assert!(replies.iter().all(|reply| reply.starts_with('-')), "{replies:?}");
-        Some(1 + replies.iter().position(|reply| reply.contains("has not formed"))?)
+        replies.iter().all(|reply| reply.contains("has not formed")).then_some(())
     });
     assert!(ask_at(&machines, 1, "GET key").starts_with('-'));
-    for line in ["DBSIZE", "EVAL return(1) 0", "LEASE GRANT 10000", "FUNCTION FLUSH"] {
-        let reply = ask_at(&machines, leader, line);
-        assert!(reply.starts_with("-CLUSTERDOWN"), "{line}: {reply}");
+    let setting = "CONFIG SET notify-keyspace-events KEA";
+    for line in ["DBSIZE", "EVAL return(1) 0", "LEASE GRANT 10000", "FUNCTION FLUSH", setting] {
+        let replies = [1, 2].map(|id| ask_at(&machines, id, line));
+        assert!(replies.iter().all(|it| it.starts_with("-CLUSTERDOWN")), "{line}: {replies:?}");
     }
     machines.run_machine(3, "");
     machines.settle();

@@ -12,6 +12,7 @@ mod job_queues;
 mod kills;
 mod large_values;
 mod libraries;
+mod limits;
 mod listeners;
 mod long_commands;
 mod machines;

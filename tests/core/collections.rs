@@ -36,8 +36,8 @@ fn a_command_needs_no_memory_under_a_version_that_lacks_it() {
     let mut bytes = Vec::new();
     Call::encode(0, ["HSET", "h", "f", "v"].map(str::as_bytes).into_iter(), &mut bytes);
     let op = Op::Call(Call::written(&bytes));
-    assert_eq!(MemoryNeed::of(&op, HARDENED), MemoryNeed::None);
-    assert_eq!(MemoryNeed::of(&op, COLLECTIONS), MemoryNeed::Always);
+    assert_eq!(MemoryNeed::of(&op, HARDENED, None), MemoryNeed::None);
+    assert_eq!(MemoryNeed::of(&op, COLLECTIONS, None), MemoryNeed::Always);
 }
 
 /// A page of SCAN differs between nodes, so it must not decide whether a later pop fits.

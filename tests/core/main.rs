@@ -4,6 +4,7 @@
 mod collections;
 mod etcd;
 mod features;
+mod floor;
 mod golden;
 mod leases;
 mod linearizability;

@@ -300,7 +300,7 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     assert!(refusal.starts_with("ERROR DISK_FULL "), "{refusal}");
     assert_eq!(client.ask("GET first"), "VALUE v");
     assert_eq!(client.ask(&format!("GET k{stored}")), "NOT_FOUND");
-    assert_eq!(server.text().ask("PING"), "PONG");
+    until("the node reports it", || server.text().ask("STATUS").find("disk_limit"));
     drop(ballast);
     let deadline = deadline();
     loop {
@@ -312,7 +312,7 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
         assert!(Instant::now() < deadline, "space came back, writes did not");
     }
     let log = server.kill().stderr;
-    assert!(log.contains("; free disk space; retrying"), "{log}");
+    assert!(log.contains("or free space on the disks"), "{log}");
     server.start_again();
     let mut client = server.text();
     assert_eq!(client.ask("GET first"), "VALUE v");
@@ -336,6 +336,7 @@ fn a_command_whose_segment_does_not_fit_on_the_disk_is_refused() {
     let mut server = Server::start_in(&data, &["--value-bytes-max", "1000"]);
     let mut client = Resp::connect(server.address());
     until("the next segment is made", || data.join("segment-0000000000000002.log").metadata().ok());
+    until("the reserve is made", || data.join("reserve").metadata().ok().filter(|it| it.len() > 0));
     let ballast = disk.fill();
     let keys: Vec<String> = (0..500_000).map(|number| format!("user:{number:022}")).collect();
     let pairs = keys.iter().flat_map(|key| [key, "v"]);

@@ -6,6 +6,7 @@
 //! - [`world`]: the machines, their processes, the network and the event loop.
 //! - [`cluster`]: the clients, faults and invariants of a store of one group.
 //! - [`shards`]: those of several groups that move slots.
+//! - [`limits`]: those of a group that fills its disks.
 //!
 //! # Running it
 //! `cargo test --test sim` runs a short version. Environment variables:
@@ -20,6 +21,7 @@
 //! `KVORUM_SIM_BUG=VotesTwice` enables that bug in any of the runs above.
 
 mod cluster;
+mod limits;
 mod runner;
 mod seeded_bugs;
 mod shards;
@@ -67,7 +69,7 @@ fn seeds(text: &str) -> Range<u64> {
 /// The bug that the environment asks for.
 fn bug() -> Option<Bug> {
     let name = variable("KVORUM_SIM_BUG")?;
-    let all = [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH].concat();
+    let all = [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }

@@ -11,6 +11,7 @@ use std::thread;
 use kvorum::crash::injected_bugs::Bug;
 
 use crate::cluster::Cluster;
+use crate::limits::{self, Limits};
 use crate::shards::{self, Store};
 use crate::world::time::SECOND;
 use crate::world::trace::Trace;
@@ -48,8 +49,11 @@ fn catch_panics() {
 const WORLDS: &str = "worlds";
 
 fn simulate(seed: u64, bug: Option<Bug>, trace: Trace) -> Report {
-    let run =
-        if shards::has_seed(seed & !COLD_SEEDS) { run_test::<Store> } else { run_test::<Cluster> };
+    let run = match seed & !COLD_SEEDS {
+        seed if shards::has_seed(seed) => run_test::<Store>,
+        seed if limits::SEEDS.contains(&seed) => run_test::<Limits>,
+        _ => run_test::<Cluster>,
+    };
     run(seed, bug, trace)
 }
 

@@ -35,6 +35,11 @@ fn every_seeded_bug_of_health_is_found() {
     find_all(&Bug::OF_HEALTH, "sim/cluster/health_witnesses.txt");
 }
 
+#[test]
+fn every_seeded_bug_of_limits_is_found() {
+    find_all(&Bug::OF_LIMITS, "sim/limit_witnesses.txt");
+}
+
 /// Returns the seed at which the searches for a bug begin.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
@@ -42,6 +47,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
         Bug::WakeUpLost => BLOCKING_SEEDS,
         _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
+        _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,
         _ => 0,

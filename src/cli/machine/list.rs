@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use kvorum_client::Options;
-use kvorum_placement::{Forecast, Placement, Reason, Survey, Wait, listed, needs_machine, waits};
+use kvorum_placement::{
+    Forecast, Limits, Placement, Reason, Survey, Wait, listed, needs_machine, waits,
+};
 use serde_json::{Value as Json, json};
 
 use super::Flags;
@@ -105,8 +107,20 @@ pub(super) fn table(changes: &[Change]) -> (String, Json) {
 }
 
 pub(super) fn machines(placement: &Placement, survey: &Survey) -> (String, Json) {
-    let head =
-        ["id", "address", "zone", "state", "reachable", "voters", "leaders", "bytes", "can stop"];
+    let head = [
+        "id",
+        "address",
+        "zone",
+        "state",
+        "reachable",
+        "voters",
+        "leaders",
+        "bytes",
+        "can stop",
+        "disk free",
+        "limit",
+    ];
+    let limits = Limits::new(placement, survey);
     let (mut rows, reachable) = (vec![head.map(str::to_owned)], survey.reachable(placement));
     let json = placement.machines.iter().map(|machine| {
         let id = machine.id;
@@ -121,6 +135,7 @@ pub(super) fn machines(placement: &Placement, survey: &Survey) -> (String, Json)
             bytes += survey.bytes(group);
         }
         let (needing, state) = (needs_machine(placement, survey, id), machine.state().to_string());
+        let (disk_free, nearest) = (limits.of_host(machine).disk_free, limits.nearest(machine));
         rows.push([
             id.to_string(),
             printable(&machine.client),
@@ -134,10 +149,14 @@ pub(super) fn machines(placement: &Placement, survey: &Survey) -> (String, Json)
                 true => "yes".to_owned(),
                 false => format!("no: needed by {}", listed("group", &needing)),
             },
+            disk_free.map_or_else(|| "-".to_owned(), size),
+            nearest.map_or_else(|| "-".to_owned(), |gauge| gauge.to_string()),
         ]);
+        let limit =
+            nearest.map(|it| json!({ "name": it.resource.name(), "used": it.used, "max": it.max }));
         let conditions = survey.conditions(placement, id).iter().map(|it| it.row().name);
         json!({
-            "conditions": Vec::from_iter(conditions),
+            "conditions": Vec::from_iter(conditions), "disk_free": disk_free, "limit": limit,
             "id": id, "client": machine.client, "peer": machine.peer, "zone": machine.zone,
             "state": state, "reachable": reachable.contains(&id), "voters": voters,
             "leaders": leaders, "bytes": bytes, "can_stop": needing.is_empty(),

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use crate::Error;
 use crate::output::{GAP, Stdout, align, number_or_string, warn};
 use crate::servers::{ClientError, ClientFlags, ask_all, pairs};
-use crate::shard::{addresses, running_move, status_of, suspension_of};
+use crate::shard::{addresses, running_move, size, status_of, suspension_of};
 
 /// The timeout for the member list of a server that has reported its status.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 const TERMINAL_COLUMNS_MAX: usize = 80;
 
 /// The table's maximum width in a pipe or a file.
-const COLUMNS_MAX: usize = 100;
+const COLUMNS_MAX: usize = 124;
 
 /// A node that started less than this many seconds ago may still be waiting for the others.
 const STARTUP_SECONDS: u64 = 60;
@@ -36,7 +36,7 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      remaining node, and kvorum restore makes a new cluster from its data directory";
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 16] = [
+const SHOWN: [&str; 18] = [
     "group",
     "id",
     "role",
@@ -49,6 +49,8 @@ const SHOWN: [&str; 16] = [
     "relaxed",
     "archive",
     "applied",
+    "limit",
+    "disk_free",
     "memory_bytes",
     "commit",
     "durable",
@@ -114,7 +116,12 @@ impl Row {
         let own = |(name, value): (&'static str, &str)| (name, value.to_owned());
         match &self.answer {
             Answer::Status(line) => {
-                pairs(line).into_iter().map(|(name, value)| (name, value.to_owned())).collect()
+                let shown = |(name, value): (_, &str)| match value.parse() {
+                    // Scripts split the table at spaces.
+                    Ok(bytes) if name == "disk_free" => (name, size(bytes).replace(' ', "")),
+                    _ => (name, value.to_owned()),
+                };
+                pairs(line).into_iter().map(shown).collect()
             }
             Answer::Silent { id: Some(id), .. } => {
                 vec![("id", id.to_string()), own(("role", "silent"))]

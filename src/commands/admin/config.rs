@@ -21,7 +21,7 @@ use crate::effects::{
 use crate::glob;
 use crate::keyspace::{KeyspaceMut, within};
 use crate::spec::flag::Flag;
-use crate::spec::traits::{Role, Targets};
+use crate::spec::traits::{Growth, Role, Targets};
 use crate::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets, argument, help,
     many, row,
@@ -67,6 +67,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .complexity("O(N) where N is the number of settings")
         .arguments(PAIRS),
     row("config|replicate", -4, Handler::Alone(replicate), ADMIN)
+        .growth(Growth::Never)
         .summary("Changes replicated settings; the log entry that CONFIG SET makes for them.")
         .role(Role::ReplicatesSettings)
         .cluster_version(HARDENED)

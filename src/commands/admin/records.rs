@@ -13,12 +13,14 @@ use super::lifecycle::ADMIN;
 use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{KeyspaceMut, within};
 use crate::spec::flag::Flag::{Admin, Loading, NoScript, Stale};
+use crate::spec::traits::Growth;
 use crate::spec::{CommandSpec, Handler, Kind, Secrets, argument, row};
 
 /// The longest value of a record.
 const VALUE_BYTES_MAX: usize = 1024;
 
 pub(super) const CONFIG_RECORD: CommandSpec = row("config|record", 4, Handler::Alone(store), ADMIN)
+    .growth(Growth::Never)
     .summary("Stores a node's addresses or failover request; nodes make this entry themselves.")
     .flags(&[Admin, NoScript, Loading, Stale])
     .arguments(&[argument("name", Kind::String), argument("value", Kind::String)])

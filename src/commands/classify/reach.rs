@@ -59,8 +59,8 @@ pub fn each_target(
     }
 }
 
-/// Whether a request that has no [target](each_target) still reads or changes the applications'
-/// data, as `SCAN` and `FUNCTION LOAD` do.
+/// Whether a write, or a read without a [target](each_target), concerns the applications' data, as
+/// `SCAN` and `FUNCTION LOAD` do.
 #[cold]
 #[must_use]
 pub fn uses_data(request: &Request<'_>) -> bool {
@@ -68,14 +68,14 @@ pub fn uses_data(request: &Request<'_>) -> bool {
         Request::Read(Read::Call(call)) | Request::Write(Command { op: Op::Call(call), .. }) => {
             call
         }
-        Request::Read(Read::Transaction(_))
-        | Request::Write(Command { op: Op::Transaction(_), .. }) => return true,
+        Request::Read(Read::Transaction(_)) => return true,
+        Request::Write(Command { op, .. }) => return !matches!(op, Op::OpenSession { .. }),
         _ => return false,
     };
     resolve(Args::new().load(call)).is_ok_and(|row| {
         // The other commands lack these flags, so that `+@write` does not grant them.
         [Flag::Write, Flag::ReadOnly].iter().any(|flag| row.has(*flag))
-            || row.about.role == Role::RunsAsUser
+            || matches!(row.about.role, Role::RunsAsUser | Role::ReplicatesSettings)
             || row.about.group == "scripting"
             || row.name.starts_with("catalog|")
     })

@@ -19,7 +19,7 @@ use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Syntax, Words};
 use crate::keyspace::{ChangesRequest, Keyspace, KeyspaceMut, RoundEnd, Target, within};
 use crate::spec::flag::Flag;
-use crate::spec::traits::Reach;
+use crate::spec::traits::{Growth, Reach};
 use crate::spec::{ABOUT, About, CommandSpec, Handler, Kind, argument, help, optional, row};
 use crate::words::{database, integer};
 
@@ -51,6 +51,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[row("changes", -2, Handler::Subcommand
 
 const SUBCOMMANDS: &[CommandSpec] = &[
     row("changes|keep", 5, Handler::Write(keep), FAMILY)
+        .growth(Growth::Never)
         .summary("Changes the position of the export, and keeps the changes after a log index.")
         .flags(&[Flag::Write, Flag::Admin, Flag::NoScript, Flag::NoMulti])
         .categories(&["@write", "@admin", "@slow", "@dangerous"])

@@ -8,10 +8,11 @@ use super::string::VALUE;
 use crate::command_error::Checked;
 use crate::command_error::CommandError::Words;
 use crate::consul::{Operation, Write};
+use crate::data::shrinking::shortens_keys;
 use crate::keyspace::{Keyspace, KeyspaceMut, Target};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::traits::{Reach, Role, Targets};
+use crate::spec::traits::{Growth, Reach, Role, Targets};
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, Secrets, argument, help, many, row,
 };
@@ -72,17 +73,26 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 const CONSUL_ROWS: &[CommandSpec] = &[
     row("consul|txn", -8, Handler::Alone(transact), KEYS)
         .summary("Executes all operations, or none.")
+        .growth(Growth::Unless(|args, keys| {
+            operations(args).is_ok_and(|all| {
+                let stores = all.iter().filter(|it| it.needs_memory());
+                shortens_keys(keys, stores.map(|it| (it.key.as_bytes(), &*it.value)))
+            })
+        }))
         .flags(&[Flag::Write, Flag::DenyOom, Flag::NoScript]),
     row("consul|remove", -8, Handler::Alone(remove), KEYS)
-        .summary("Like TXN, for operations that remove keys or locks and need no free memory."),
+        .summary("Like TXN, for operations that remove keys or locks and need no free memory.")
+        .growth(Growth::Never),
     row("consul|create", 4, Handler::Alone(create), SESSION)
         .summary("Creates a session.")
         .flags(&[Flag::Write, Flag::DenyOom, Flag::NoScript])
         .arguments(&[argument("message", Kind::String), argument("address", Kind::String)]),
     row("consul|renew", 3, Handler::Alone(renew), SESSION)
+        .growth(Growth::Never)
         .summary("Restarts the TTL of a session.")
         .arguments(&[ID]),
     row("consul|destroy", 4, Handler::Alone(destroy), SESSION)
+        .growth(Growth::Never)
         .summary("Ends a session, if the user may write its keys.")
         .complexity(KEYS.complexity)
         .arguments(&[ID, argument("user", Kind::String)]),
@@ -96,6 +106,7 @@ const CATALOG_ROWS: &[CommandSpec] = &[
         .summary("Stores a node, a service and checks.")
         .flags(&[Flag::DenyOom, Flag::NoScript]),
     row("catalog|update", 3, Handler::Alone(update), CATALOG)
+        .growth(Growth::Never)
         .summary("Sets the status of a check, or removes a node, a service or a check."),
     row("catalog|list", 2, Handler::Read(list), FAMILY)
         .summary("Returns the encoded nodes, services and checks.")

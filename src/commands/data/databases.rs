@@ -11,7 +11,7 @@ use crate::glob;
 use crate::keyspace::{Keyspace, KeyspaceMut, Target};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::traits::{Reach, Role, ScriptWork};
+use crate::spec::traits::{Growth, Reach, Role, ScriptWork};
 use crate::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
     word,
@@ -26,6 +26,7 @@ pub(crate) const READ_SLOW: About = About {
 };
 
 pub(super) const FLUSH: About = About {
+    growth: Growth::Flush,
     reach: Reach::Also(Target::Flush),
     flags: &[Flag::Write],
     categories: &["@keyspace", "@write", "@slow", "@dangerous"],
@@ -72,6 +73,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .group("server"),
     row("flushdb", -1, Handler::Write(flushdb), FLUSH).summary("Removes all keys of the database."),
     row("flushall", -1, Handler::Write(flushall), FLUSH)
+        .growth(Growth::FlushAll)
         .summary("Removes all keys of all databases."),
     row("move", 3, Handler::Write(move_key), READ_SLOW)
         .summary("Moves a key to another database, where it must not exist.")

@@ -9,6 +9,7 @@ use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Growth;
 use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row,
     token,
@@ -42,11 +43,17 @@ const CONDITION: Argument = optional(argument(
     ]),
 ));
 
+/// A TTL of zero or less deletes the key.
+const UNLESS_EXPIRED: Growth =
+    Growth::Unless(|args, _| integer(args.get(2)).is_ok_and(|it| it <= 0));
+
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("expire", -3, Handler::Write(expire), WRITE)
+        .growth(UNLESS_EXPIRED)
         .summary("Sets a key's TTL in seconds.")
         .arguments(&[KEY, argument("seconds", Kind::Integer), CONDITION]),
     row("pexpire", -3, Handler::Write(pexpire), WRITE)
+        .growth(UNLESS_EXPIRED)
         .summary("Sets a key's TTL in milliseconds.")
         .since("2.6.0")
         .arguments(&[KEY, argument("milliseconds", Kind::Integer), CONDITION]),
@@ -59,6 +66,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .since("2.6.0")
         .arguments(&[KEY, argument("unix-time-milliseconds", Kind::Integer), CONDITION]),
     row("persist", 2, Handler::Write(persist), WRITE)
+        .growth(Growth::Never)
         .summary("Removes a key's TTL.")
         .since("2.2.0"),
     row("ttl", 2, Handler::Read(ttl), READ)

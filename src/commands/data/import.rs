@@ -24,7 +24,7 @@ use crate::command_error::Checked;
 use crate::command_error::CommandError::{Syntax, Words};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut, Target, within};
 use crate::spec::flag::Flag;
-use crate::spec::traits::Reach;
+use crate::spec::traits::{Growth, Reach};
 use crate::spec::{ABOUT, About, Argument, CommandSpec, Handler, Kind, argument, help, many, row};
 use crate::words::{integer, is};
 
@@ -72,6 +72,7 @@ const READS: About = About {
 
 const SUBCOMMANDS: &[CommandSpec] = &[
     row("import|advance", 6, Handler::Write(advance), FAMILY)
+        .growth(Growth::Never)
         .summary("Changes a position. A transaction that starts with it runs as on a replica.")
         .reach(Reach::Position(4))
         .arguments(&[
@@ -81,13 +82,16 @@ const SUBCOMMANDS: &[CommandSpec] = &[
             argument("hold-milliseconds", Kind::Integer),
         ]),
     row("import|end", 2, Handler::Write(end), FAMILY)
+        .growth(Growth::Never)
         .summary("Removes all positions, which stops the imports and frees the expired keys."),
     row("import|flushslots", -4, Handler::Write(flush_slots), FAMILY)
+        .growth(Growth::Never)
         .summary("Removes the keys in ranges of hash slots from the selected database.")
         .reach(Reach::Also(Target::Flush))
         .complexity("O(N) where N is the number of keys")
         .arguments(&[RANGES]),
     row("import|prune", -5, Handler::Write(prune), FAMILY)
+        .growth(Growth::Never)
         .summary("Like IMPORT FLUSHSLOTS, but only for keys that were not written after a version.")
         .reach(Reach::Also(Target::Flush))
         .complexity("O(N) where N is the number of keys")

@@ -28,6 +28,7 @@ pub(crate) mod sample;
 pub(crate) mod scripts;
 pub(crate) mod set;
 pub(crate) mod shards;
+pub(crate) mod shrinking;
 mod simd;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;

@@ -23,7 +23,7 @@ use crate::command_error::{Checked, CommandError, OOM};
 use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, Script, SharedString, within};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::traits::Role;
+use crate::spec::traits::{Growth, Role};
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, optional, row,
     word,
@@ -33,7 +33,7 @@ use crate::words::{hexadecimal, integer, is};
 const FAMILY: About =
     About { categories: &["@slow", "@scripting"], since: "2.6.0", group: "scripting", ..ABOUT };
 
-/// A script may need memory. [`MemoryNeed`](crate::classify::MemoryNeed) says when it is refused.
+/// A script may need memory. [`MemoryNeed`](crate::MemoryNeed) says when it is refused.
 pub(crate) const EVAL: About = About {
     flags: &[
         Flag::DenyOom,
@@ -106,6 +106,7 @@ const SCRIPT: &[CommandSpec] = &[
         .complexity("O(N) where N is the number of names")
         .arguments(&[many(argument("sha1", Kind::String))]),
     row("script|flush", -2, Handler::Write(flush), ABOUT_SCRIPTS)
+        .growth(Growth::Never)
         .summary("Clears the script cache.")
         .arguments(&[optional(argument(
             "flush-type",

@@ -11,7 +11,7 @@ use crate::command_error::CommandError::Words;
 use crate::effects::After;
 use crate::keyspace::{Keyspace, KeyspaceMut, within};
 use crate::spec::flag::Flag;
-use crate::spec::traits::Targets;
+use crate::spec::traits::{Growth, Targets};
 use crate::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
     argument, help, row,
@@ -63,8 +63,10 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("Marks the connection as one that routes requests by slot.")
         .complexity("O(1)"),
     row("shard|step", 3, Handler::Alone(step), STEP)
+        .growth(Growth::Never)
         .summary("Applies a change of the store, such as a step of a move."),
     row("shard|piece", 4, Handler::Alone(step), STEP)
+        .growth(Growth::Never)
         .summary("Stores keys of the slots that are moving to this group.")
         .flags(&[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
         .complexity("O(N) where N is the number of items")
@@ -75,6 +77,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .complexity("O(N) where N is the number of members")
         .cluster_version(RELEASE_0_1_3),
     row("shard|place", 4, Handler::Alone(place), STEP)
+        .growth(Growth::Never)
         .summary("Replaces the placement if it is the expected one, and returns 1 if it was.")
         .complexity("O(N) where N is the number of members")
         .arguments(&[argument("expected", Kind::String), argument("new", Kind::String)])

@@ -60,6 +60,12 @@ impl KeyUse {
         }
     }
 
+    /// Whether a write that uses a key in this way can grow the data. `XREADGROUP` only declares a
+    /// read.
+    pub(crate) fn may_grow(self) -> bool {
+        !matches!(self, KeyUse::Delete | KeyUse::ReadDelete | KeyUse::Remove | KeyUse::NotKey)
+    }
+
     /// Whether the user needs read permission (`%R~`).
     pub(crate) fn reads(self) -> bool {
         self.flags().contains(&"access")

@@ -17,7 +17,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::stats::facts::Facts;
 use flag::Flag;
 use key_spec::{KeySpec, KeyUse};
-use traits::{Blocking, Reach, Role, ScriptWork, Targets};
+use traits::{Blocking, Growth, Reach, Role, ScriptWork, Targets};
 
 /// One command or subcommand. `about` holds the fields that have defaults.
 #[derive(Clone, Copy, Debug)]
@@ -166,6 +166,7 @@ pub(crate) struct About {
     pub(crate) subcommands: &'static [CommandSpec],
     pub(crate) role: Role,
     pub(crate) reach: Reach,
+    pub(crate) growth: Growth,
     pub(crate) script_work: ScriptWork,
     pub(crate) targets: Targets,
     /// Validates the arguments of a blocking command, and returns what it waits for.
@@ -387,6 +388,7 @@ setters! {
     parent_of(&'static [CommandSpec]) => about.subcommands;
     role(Role) => about.role;
     reach(Reach) => about.reach;
+    growth(Growth) => about.growth;
     script_work(ScriptWork) => about.script_work;
     targets(Targets) => about.targets;
     blocking(fn(Arguments<'_>) -> Checked<Blocking<'_>>) => about.blocking as Some;
@@ -407,6 +409,7 @@ pub(crate) const ABOUT: About = About {
     subcommands: &[],
     role: Role::Plain,
     reach: Reach::Keys,
+    growth: Growth::ByKeys,
     script_work: ScriptWork::None,
     targets: Targets::Keys,
     blocking: None,

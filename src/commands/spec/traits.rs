@@ -4,7 +4,24 @@
 use kvorum_collections::Kind;
 use kvorum_protocol::resp::Arguments;
 
-use crate::keyspace::Target;
+use crate::keyspace::{Keyspace, Target};
+
+/// Whether a write can grow the data, where the flag `denyoom` does not decide that.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Growth {
+    /// It can, unless it has keys and only deletes from them. This default is always safe.
+    ByKeys,
+    /// It can, although Redis declares that it only deletes.
+    Possible,
+    /// It cannot, or only within a small bound of its own.
+    Never,
+    /// It empties a database.
+    Flush,
+    /// It empties all databases.
+    FlushAll,
+    /// It can, unless the function finds that it makes the data smaller.
+    Unless(fn(Arguments<'_>, &dyn Keyspace) -> bool),
+}
 
 /// A command whose purpose matters outside its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

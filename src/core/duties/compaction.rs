@@ -11,7 +11,7 @@ use kvorum_etcd::messages::{CompactionRequest, PurgeRequest};
 use kvorum_protocol::LogIndex;
 
 use crate::machine::Machine;
-use crate::machine::memory::margin;
+use crate::machine::limits::Gauge;
 use crate::time::Instant;
 
 /// The history outlives its retention by at most this fraction of it.
@@ -98,7 +98,7 @@ fn next_purge(machine: &Machine) -> Option<PurgeRequest> {
     let (etcd, count) =
         (&machine.state.store.etcd, machine.config.slice_steps.div_ceil(PURGE_STEPS));
     let advances =
-        !etcd.needs_purge() && etcd.retains_only_last_revision() && machine.is_out_of_memory();
+        !etcd.needs_purge() && etcd.retains_only_last_revision() && machine.gauges().is_full();
     (etcd.needs_purge() || advances).then_some(PurgeRequest { count, advances })
 }
 
@@ -115,13 +115,12 @@ fn revision_for_pressure(machine: &Machine) -> Option<i64> {
     let etcd = machine.state.etcd();
     let (stats, compacted, revision) = (etcd.stats(), etcd.compacted(), etcd.revision());
     let history_bytes = stats.bytes - stats.live_bytes;
-    let relieves = |max: u64| {
-        let history_bytes_min = if machine.is_out_of_memory() { 0 } else { margin(max) };
-        machine.state.bytes() as u64 > max - max / PRESSURE_PART
-            && history_bytes > history_bytes_min
+    let relieves = |gauge: Gauge| {
+        let history_bytes_min = if machine.gauges().refuses(gauge) { 0 } else { gauge.margin() };
+        gauge.used > gauge.max - gauge.max / PRESSURE_PART && history_bytes > history_bytes_min
     };
     let is_too_large =
         retention(machine).is_none() && history_bytes > machine.config.etcd_history_bytes_max;
-    let helps = is_too_large || machine.config.memory_max.is_some_and(relieves);
+    let helps = is_too_large || machine.gauges().checked().any(relieves);
     (helps && compacted < revision).then(|| revision - (revision - compacted) / 2)
 }

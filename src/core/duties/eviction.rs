@@ -15,7 +15,7 @@ use kvorum_state::store::{Item, Measure, Store};
 
 use crate::config::Evict;
 use crate::machine::Machine;
-use crate::machine::memory::margin;
+use crate::machine::limits::Gauge;
 use crate::time::Instant;
 
 /// The most keys that one entry evicts, and the most when writers are about to wait for it.
@@ -41,6 +41,8 @@ pub struct Evictor {
     searched_at: LogIndex,
     /// When a follower next reports its reads, however few they are.
     report_at: Instant,
+    /// The memory for which key usage is tracked without `--memory-max`.
+    tracked_bytes: u64,
 }
 
 impl Evictor {
@@ -58,10 +60,14 @@ impl Evictor {
         }
     }
 
-    /// Returns the memory limit if it is exceeded and this node may append an eviction now.
-    fn exceeded_limit(&self, machine: &Machine) -> Option<u64> {
-        let max = machine.config.memory_max.filter(|_| machine.config.evict != Evict::None)?;
-        (machine.may_remove(self.last_entry) && machine.projected_memory() > max).then_some(max)
+    /// Returns an exceeded limit, if this node may append an eviction now.
+    #[inline]
+    fn exceeded_limit(&self, machine: &Machine) -> Option<Gauge> {
+        if machine.config.evict == Evict::None || !machine.may_remove(self.last_entry) {
+            return None;
+        }
+        let (gauges, pending) = (machine.gauges(), machine.gauges().pending_bytes());
+        gauges.checked().find(|it| it.projected(pending) > it.max && !it.has_no_space())
     }
 
     /// Returns whether the next tick has keys to evict, so that it is due at once.
@@ -74,20 +80,20 @@ impl Evictor {
     /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
     pub(crate) fn evict(&mut self, machine: &mut Machine) {
         self.track_usage(machine);
-        if machine.exhausted_until.is_some() && machine.can_evict() {
+        if machine.exhausted_until.is_some() && !is_over_limit(machine) {
             machine.exhausted_until = None;
         }
-        let Some(max) = self.exceeded_limit(machine) else { return };
+        let Some(gauge) = self.exceeded_limit(machine) else { return };
         let is_early = machine.exhausted_until.is_some_and(|until| machine.raft.now() < until);
         if is_early || machine.state.store.eviction().is_reclaiming() {
             return;
         }
         self.searched_at = machine.raft.log().applied();
         let mut list = Vec::new();
-        let removal = choose_victims(machine, max, &mut list);
+        let removal = choose_victims(machine, gauge, &mut list);
         let may_evict =
             removal.iter().next().is_some() && machine.need_version(|| COMMANDS).is_ok();
-        let is_exhausted = !may_evict && machine.state.bytes() as u64 > max;
+        let is_exhausted = !may_evict && is_over_limit(machine);
         machine.exhausted_until =
             is_exhausted.then(|| machine.raft.now().after(machine.config.heartbeat));
         if may_evict && let Some(index) = machine.push_own(&Command::new(Op::Remove(removal))) {
@@ -107,7 +113,8 @@ impl Evictor {
             *leader != machine.config.id
                 && machine.raft.version_of(*leader).is_some_and(|it| Rules::of(it).shares_key_usage)
         });
-        let tracking = machine.config.memory_share().map(|max| (measure, max));
+        let max = machine.config.memory_share().or_else(|| self.estimate_memory(machine));
+        let tracking = max.map(|max| (measure, max));
         machine.state.store.usage.track(tracking, leader.is_some());
         machine.state.store.usage.set_time(machine.state.read_time);
         let count_min =
@@ -122,6 +129,20 @@ impl Evictor {
             );
         }
     }
+
+    /// Returns the memory that the keys can reach under the other limits. It only grows, and in
+    /// large steps, because a change resets the tracked usage.
+    fn estimate_memory(&mut self, machine: &Machine) -> Option<u64> {
+        let max = machine.gauges().checked().map(|it| it.max).min().unwrap_or(0);
+        if max / 4 > self.tracked_bytes {
+            self.tracked_bytes = max;
+        }
+        Some(self.tracked_bytes).filter(|bytes| *bytes > 0)
+    }
+}
+
+fn is_over_limit(machine: &Machine) -> bool {
+    machine.gauges().checked().any(|it| it.used > it.max)
 }
 
 /// Returns the idlest evictable items of consecutive samples, starting at a random position.
@@ -142,10 +163,11 @@ fn idle_items(store: &Store, random: u64) -> impl Iterator<Item = &Item> {
     samples.flatten()
 }
 
-/// Encodes the keys that bring the memory below `max`, as far as one entry holds them.
-fn choose_victims<'a>(machine: &mut Machine, max: u64, list: &'a mut Vec<u8>) -> Removal<'a> {
-    let excess = machine.projected_memory() - max;
-    let victims_max = if excess > margin(max) / 2 { URGENT_VICTIMS_MAX } else { VICTIMS_MAX };
+/// Encodes the keys that bring a gauge below its limit, as far as one entry holds them.
+fn choose_victims<'a>(machine: &mut Machine, gauge: Gauge, list: &'a mut Vec<u8>) -> Removal<'a> {
+    let max = gauge.max;
+    let excess = gauge.projected(machine.gauges().pending_bytes()) - max;
+    let victims_max = if excess > gauge.margin() / 2 { URGENT_VICTIMS_MAX } else { VICTIMS_MAX };
     let store = &machine.state.store;
     let candidates: Box<dyn Iterator<Item = &Item>> = match machine.config.evict {
         Evict::Ttl => {
@@ -156,7 +178,7 @@ fn choose_victims<'a>(machine: &mut Machine, max: u64, list: &'a mut Vec<u8>) ->
     let (mut bytes, mut key_bytes) = (0, 0);
     let victims = candidates.take(victims_max).take_while(|item| {
         let is_needed = bytes < excess + max / FREED_PART && key_bytes < VICTIM_KEY_BYTES_SOFT;
-        bytes += item.bytes() as u64;
+        bytes += gauge.resource.bytes_of(item);
         key_bytes += item.key().len();
         is_needed
     });

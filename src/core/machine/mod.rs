@@ -3,7 +3,7 @@
 pub(crate) mod applying;
 #[cfg(feature = "seeded-bugs")]
 mod injected_bugs;
-pub(crate) mod memory;
+pub mod limits;
 mod snapshots;
 mod versions;
 
@@ -13,16 +13,21 @@ use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
-use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Notices, Op, Quorum, Read};
+use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, NodeId, Notices, Op, Quorum, Read};
 use kvorum_state::history::{Notification, Position, Step};
+use kvorum_state::outcome::Outcome;
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
 use kvorum_state::store::Store;
+use kvorum_state::store::tier::{Pressure, Tier};
 use kvorum_state::{State, settings};
 
-use crate::config::NodeConfig;
+use crate::config::{MemoryPool, NodeConfig};
 use crate::machine::applying::Applying;
-use crate::raft::{Raft, RaftRole};
+use crate::machine::limits::admission::batch_limit;
+use crate::machine::limits::{Capacity, Gauges, GroupLimits, HostLimits, Refused};
+use crate::output::Answer;
+use crate::raft::{HealthReport, Raft, RaftRole};
 use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
 
@@ -37,10 +42,10 @@ pub struct Machine {
     raised_version: u16,
     /// The highest cluster version among the entries that recovery did not apply, or 0.
     recovered_version: u16,
-    /// Set while the memory is over the limit and no key may be evicted: when to search again.
+    pub(crate) limits: GroupLimits,
+    /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
-    /// When `--memory-max` has last refused a write, and the size of the state at that time.
-    pub(crate) refused: Option<(Instant, usize)>,
+    pub(crate) refused: Option<Refused>,
     /// The [credentials](credentials_of) at the end of the last poll.
     reported_users: (u64, u64),
     /// The injected bug, if any.
@@ -58,7 +63,8 @@ impl Machine {
     ) -> Machine {
         state.history.set_bytes_max(config.history_bytes_max());
         state.history.set_ms_max(config.history_ms);
-        Machine {
+        let mut machine = Machine {
+            limits: GroupLimits::default(),
             reported_users: credentials_of(&state.store),
             config,
             raft,
@@ -70,7 +76,68 @@ impl Machine {
             refused: None,
             #[cfg(feature = "seeded-bugs")]
             bug: None,
+        };
+        limits::update(&mut machine);
+        machine
+    }
+
+    /// Sets the memory limit; see [`NodeConfig::memory_max`].
+    pub fn set_memory_max(&mut self, bytes: Option<u64>) {
+        self.config.memory_max = bytes;
+        self.state.history.set_bytes_max(self.config.history_bytes_max());
+    }
+
+    /// Sets a shared memory limit, and the part of it that this node may use now.
+    pub fn set_memory_pool(&mut self, pool: Option<MemoryPool>, bytes: Option<u64>) {
+        self.config.memory_pool = pool;
+        self.set_memory_max(bytes);
+    }
+
+    /// Sets the size of the data for which this member's disks have space.
+    pub fn set_disk_limit(&mut self, bytes: Option<u64>) {
+        if std::mem::replace(&mut self.limits.own_disk, bytes) != bytes {
+            limits::update(self);
         }
+    }
+
+    /// Sets the limits that this member reports for its machine.
+    pub fn set_host_limits(&mut self, host: HostLimits) {
+        self.limits.host = host;
+    }
+
+    /// Returns the limits of the group, and their use.
+    #[inline(always)]
+    #[must_use]
+    pub fn gauges(&self) -> Gauges<'_> {
+        Gauges(self)
+    }
+
+    /// Returns the conditions and the limits of any member, including this one.
+    #[must_use]
+    pub fn report_of(&self, member: NodeId) -> HealthReport {
+        let conditions = match member == self.config.id {
+            true => self.raft.health().conditions(),
+            false => self.raft.health().conditions_of(member),
+        };
+        HealthReport { conditions, capacity: Capacity::of(self, member) }
+    }
+
+    /// Returns the answer to the entry that was applied last. Its reply is appended to `values`.
+    #[inline]
+    pub(crate) fn answer(&self, outcome: Outcome, values: &mut Vec<u8>) -> Answer {
+        Answer::of(outcome, &self.state.reply, values, || self.gauges().refusal())
+    }
+
+    /// Returns the state of tiering, for a change of its limits.
+    pub fn tier_mut(&mut self) -> Option<&mut Tier> {
+        self.state.store.tier.as_deref_mut()
+    }
+
+    /// Returns the pressure on the value files, as of the last tick.
+    #[inline]
+    #[must_use]
+    pub fn tier_pressure(&self) -> Option<Pressure> {
+        self.state.store.tier.as_ref()?.pressure
     }
 
     /// Starts to move the items closer together in memory, in the following ticks.
@@ -83,7 +150,7 @@ impl Machine {
         if self.raft.log().open_bytes() == 0 {
             return;
         }
-        let limit = self.batch_memory_limit();
+        let limit = batch_limit(self);
         self.raft.seal(now, self.cluster_version(), limit);
     }
 
@@ -123,7 +190,9 @@ impl Machine {
     /// Adds a leader-generated entry to the open batch, unless the log has no capacity.
     pub(crate) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
         let bytes = self.raft.log().open_bytes() + command.encoded_len();
-        self.raft.log().capacity().holds(bytes).then(|| self.raft.log_mut().push(command))
+        let fits =
+            self.raft.log().capacity().holds(bytes) && !limits::full_log::refuses(self, command);
+        fits.then(|| self.raft.log_mut().push(command))
     }
 
     /// Appends an expiry entry that names at most one thing, unless the log is full.

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use kvorum_state::store::tier::Pressure;
-
 use crate::conditions::Condition;
 use crate::machine::Machine;
+use crate::machine::limits::{self, Refused, Resource};
 use crate::shards::{Shards, is_joining};
 
-/// The memory counts as full for this long after a refused write, unless the data shrinks.
+/// A limit counts as reached for this long after a refused write, unless there is space again.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(30);
 
 /// The progress of the value files at the last check.
@@ -24,6 +23,11 @@ impl Probe {
         if machine.raft.health().conditions().has(Condition::Outdated) {
             shards.confirm_outdated(machine);
         }
+        limits::update(machine);
+        for resource in Resource::ALL {
+            let is_full = is_full(machine, resource);
+            machine.raft.health_mut().set_cause(resource.condition(), is_full);
+        }
         let tier = machine.state.store.tier.as_ref();
         let progress = tier.map(|tier| tier.pending_progress()).unwrap_or_default();
         let before = std::mem::replace(&mut self.value_progress, progress);
@@ -35,15 +39,9 @@ impl Probe {
         let is_current = || {
             machine.raft.state_age().is_some_and(|age| age < 2 * machine.config.election_timeout)
         };
-        // With large values, the data never quite reaches the limit.
-        let is_refusing = machine.refused.is_some_and(|(at, bytes)| {
-            machine.raft.now().since(at) < REFUSAL_PERIOD && machine.state.bytes() >= bytes
-        });
         let causes = [
             (Condition::ValueDiskFull, has_failed),
             (Condition::ValueDiskStalled, is_stalled),
-            (Condition::MemoryFull, machine.is_out_of_memory() || is_refusing),
-            (Condition::FloorFull, machine.tier_pressure() == Some(Pressure::MemoryFull)),
             (Condition::Outdated, suspension.is_some() && !is_joining && is_current()),
             (Condition::NotFormed, is_joining || shards.awaits_machines()),
         ];
@@ -54,4 +52,22 @@ impl Probe {
             health.excuse_lag();
         }
     }
+}
+
+/// Whether the data has reached a limit, and eviction does not help.
+fn is_full(machine: &Machine, resource: Resource) -> bool {
+    if resource == Resource::Floor
+        && machine.gauges().own().any(|it| it.resource == resource && it.is_exhausted())
+    {
+        return true;
+    }
+    let Some(gauge) = machine.gauges().get(resource) else { return false };
+    // With large values, the data never quite reaches the limit. That of the disks also varies.
+    let is_refusing = machine.refused.is_some_and(|Refused { at, gauge: then }| {
+        then.resource == resource
+            && machine.raft.now().since(at) < REFUSAL_PERIOD
+            && gauge.used >= then.used
+            && gauge.max.saturating_sub(then.max) <= then.max / 64
+    });
+    is_refusing || machine.gauges().refuses(gauge)
 }

@@ -84,7 +84,7 @@ impl Node {
     /// Seals the open batch, and appends a member list after it.
     fn append_members(&mut self, now: &Now, list: MemberList) -> LogIndex {
         self.machine.seal_open(now);
-        let limit = self.machine.batch_memory_limit();
+        let limit = crate::machine::limits::admission::batch_limit(&self.machine);
         let index =
             self.machine.raft.append_members(now, self.machine.cluster_version(), limit, list);
         self.follow_raft();

@@ -126,7 +126,7 @@ impl Node {
     pub fn tick(&mut self, now: &Now) {
         if self.machine.raft.health().is_due(now.monotonic) {
             self.probe.run(&mut self.machine, &mut self.shards);
-            self.requests.refuse_if_behind(&self.machine);
+            self.requests.refuse_stalled_reads(&self.machine);
         }
         self.machine.raft.tick(now);
         self.follow_raft();
@@ -139,7 +139,7 @@ impl Node {
         self.evictor.evict(&mut self.machine);
         self.compactor.compact_etcd(&mut self.machine);
         if self.store().tier.is_some() {
-            self.maintain_values(now);
+            self.maintain_values();
         }
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);

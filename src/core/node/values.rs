@@ -10,7 +10,7 @@ use kvorum_state::store::needed_items;
 use kvorum_state::store::tier::{self, Pressure, Waiter};
 
 use super::Node;
-use crate::time::Now;
+use crate::machine::limits::admission::needs_no_memory;
 
 /// The values that are fetched ahead of the applied index. More could be spilled before their use.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
@@ -28,21 +28,16 @@ pub(super) struct Lookahead {
 }
 
 impl Node {
-    /// Whether new writes wait until tiering has caught up. Only a tick changes the result.
+    /// Whether new writes wait until tiering or a snapshot has caught up.
     #[inline]
     #[must_use]
-    pub fn is_spilling(&self) -> bool {
-        self.machine.tier_pressure() == Some(Pressure::Lag)
+    pub fn awaits_disk(&self) -> bool {
+        self.machine.tier_pressure() == Some(Pressure::Lag) || self.raft().log().is_paused()
     }
 
     /// Does the tiering work of a tick.
     #[inline(never)]
-    pub(super) fn maintain_values(&mut self, now: &Now) {
-        let is_full = self.store().tier.as_ref().is_some_and(|tier| tier.is_full(self.store()));
-        if self.leads() && is_full != (self.machine.tier_pressure() == Some(Pressure::MemoryFull)) {
-            // The batch must record the limit under which its writes were admitted.
-            self.machine.seal_open(now);
-        }
+    pub(super) fn maintain_values(&mut self) {
         let State { store, metadata, .. } = &mut self.machine.state;
         tier::maintain(store, |store| {
             let (mut keys, mut args) = (Vec::new(), Args::new());
@@ -97,9 +92,11 @@ impl Node {
     pub(super) fn awaits_values(&mut self, entry: &Entry<'_>) -> bool {
         let (machine, state) = (&self.machine, &self.machine.state);
         // On a full disk, deletions are the way out, and a leader admits no other writes.
-        let must_apply = || machine.raft.is_leader() || machine.needs_no_memory(&entry.command);
+        let must_apply = || machine.raft.is_leader() || needs_no_memory(machine, &entry.command);
         let lacks_memory = state.store.tier.as_ref().is_some_and(|tier| {
-            tier.holds_entries(&state.store) && !(tier.settings.files.has_failed() && must_apply())
+            tier.holds_entries(&state.store)
+                && !(tier.settings.files.has_failed()
+                    && (tier.can_overflow(&state.store) || must_apply()))
         });
         let waits = !machine.is_midway()
             && (lacks_memory || !state.fetch(Waiter::Entry, &Request::Write(entry.command)));

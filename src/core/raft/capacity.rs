@@ -71,6 +71,12 @@ impl LogCapacity {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
+    /// Returns the capacity, if no further one can be expected.
+    #[inline]
+    pub fn last_bytes(&self) -> Option<u64> {
+        self.is_last().then_some(self.bytes)
+    }
+
     /// Whether no further capacity can be expected.
     #[inline]
     pub fn is_last(&self) -> bool {

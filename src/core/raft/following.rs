@@ -6,6 +6,7 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
+use crate::conditions::Condition;
 use crate::raft::Raft;
 use crate::raft::local::Local;
 use crate::raft::membership::list_in;
@@ -159,6 +160,8 @@ impl Following {
                 // The batch is invalid. The leader resends it, and the violation is reported then.
                 self.parked = Parked::default();
             }
+            // A snapshot frees only the committed part of the log.
+            self.commit_up_to(local, self.leader_commit);
         }
     }
 
@@ -242,7 +245,10 @@ impl Local {
     /// count: if its creation failed, vote records would be stuck after the batch.
     fn has_capacity_for(&mut self, batch_bytes: usize) -> bool {
         inject_bug!(self, TakesBeyondRoom && !self.log.capacity.is_last(), return true);
-        self.log.request_capacity(batch_bytes) && !self.log.is_backlogged()
+        self.log.request_capacity(batch_bytes)
+            && !self.log.is_backlogged()
+            && !self.health.conditions().has(Condition::DiskTooSmall)
+            && self.health.space.accept_batch(batch_bytes)
     }
 }
 

@@ -10,10 +10,12 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{LogIndex, Lsn, NodeId};
 
+use crate::capacity::Capacity;
 use crate::conditions::{Condition, Conditions, OUTAGE_TIMEOUTS, Serves};
 use crate::raft::local::Local;
 use crate::raft::quorum::{majority, reached_by};
 use crate::raft::role::RaftRole;
+use crate::raft::space::SpaceCheck;
 use crate::raft::{Raft, RaftConfig};
 use crate::time::Instant;
 
@@ -40,9 +42,9 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
     use Condition::*;
     match condition {
         LogDiskFull | ValueDiskFull | ArchiveFailing | ArchiveStalled => Duration::ZERO,
-        SettingsDiffer | Leaving => Duration::ZERO,
+        DiskTooSmall | SettingsDiffer | Leaving => Duration::ZERO,
         // A store at its limit would otherwise log a line for each deletion.
-        LogDiskStalled | MemoryFull | FloorFull => Duration::from_secs(1),
+        LogDiskStalled | MemoryFull | FloorFull | DiskLimit => Duration::from_secs(1),
         // By then, the requests that wait for the member have failed anyway.
         ValueDiskStalled | Behind => config.request_timeout,
         // These also occur briefly at a start, or while a secret is rotated.
@@ -50,6 +52,15 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
             config.election_timeout * ISOLATION_TIMEOUTS
         }
     }
+}
+
+/// The state that a member reports to the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HealthReport {
+    /// Its conditions.
+    pub conditions: Conditions,
+    /// Its limits.
+    pub capacity: Capacity,
 }
 
 /// The conditions of a member and of its peers.
@@ -60,9 +71,11 @@ pub struct Health {
     /// How long each cause has lasted.
     durations: [Duration; Condition::ALL.len()],
     checked_at: Instant,
-    /// The conditions of the peers that report them, which none does under a cluster version
-    /// below 9.
+    /// The reports of the peers. There are none under a cluster version below 9.
     reports: BTreeMap<NodeId, Conditions>,
+    /// Their limits, which outlast a connection. A voter that is down must not count as unlimited.
+    capacities: BTreeMap<NodeId, Capacity>,
+    pub(crate) space: SpaceCheck,
     probation_end: Instant,
     is_evacuating: bool,
     /// The last durable record at the last check.
@@ -88,8 +101,13 @@ impl Health {
     }
 
     /// Returns the conditions that a peer has reported. A release before 0.1.4 reports none.
-    pub(super) fn conditions_of(&self, member: NodeId) -> Conditions {
+    pub(crate) fn conditions_of(&self, member: NodeId) -> Conditions {
         self.reports.get(&member).copied().unwrap_or_default()
+    }
+
+    /// Returns the limits that a peer has reported.
+    pub(crate) fn capacity_of(&self, member: NodeId) -> Capacity {
+        self.capacities.get(&member).copied().unwrap_or_default()
     }
 
     /// Whether a peer has reported that it is fit.
@@ -117,10 +135,11 @@ impl Health {
         self.durations[condition as usize]
     }
 
-    /// Records the conditions of a peer, or that it reports none.
-    pub fn set_report(&mut self, member: NodeId, conditions: Option<Conditions>) {
-        _ = match conditions {
-            Some(conditions) => self.reports.insert(member, conditions),
+    /// Records the report of a peer, or that it sends none.
+    pub fn set_report(&mut self, member: NodeId, report: Option<HealthReport>) {
+        self.capacities.extend(report.map(|report| (member, report.capacity)));
+        _ = match report {
+            Some(report) => self.reports.insert(member, report.conditions),
             None => self.reports.remove(&member),
         };
     }
@@ -138,6 +157,7 @@ impl Health {
     /// Drops the target of the last term, which may be an entry that was never committed.
     pub(super) fn begin_term(&mut self) {
         self.target = None;
+        self.space.begin_term();
     }
 
     /// Returns the time of the last check.
@@ -162,8 +182,9 @@ impl Health {
     /// Returns the condition because of which a leader should step down now, if any.
     pub(super) fn reason_to_step_down(&self, config: &RaftConfig) -> Option<Condition> {
         self.conditions.iter().filter(|it| !it.row().is_fit).find(|&condition| {
-            // The acknowledgements show at once whether the other logs have stalled too.
-            condition == Condition::LogDiskStalled
+            // The acknowledgements show at once whether the other logs have stalled too, and a disk
+            // is only too small if the others have reported more space.
+            matches!(condition, Condition::LogDiskStalled | Condition::DiskTooSmall)
                 || self.duration(condition) >= delay(condition, config) + REPORT_DELAY
         })
     }
@@ -185,17 +206,6 @@ impl Raft {
     #[must_use]
     pub fn health(&self) -> &Health {
         &self.local.health
-    }
-
-    /// Returns the conditions of any member, including this one.
-    #[must_use]
-    pub fn conditions_of(&self, member: NodeId) -> Conditions {
-        let health = &self.local.health;
-        if member == self.local.config.id {
-            health.conditions
-        } else {
-            health.conditions_of(member)
-        }
     }
 
     /// Returns the health, to set causes and reports.
@@ -276,7 +286,8 @@ impl Raft {
     /// Finds Raft's own causes, and updates the conditions.
     #[inline(never)]
     pub(super) fn check_health(&mut self) {
-        let (is_lagging, has_data) = (self.check_lag(), self.has_data());
+        let (is_lagging, has_data, commit) =
+            (self.check_lag(), self.has_data(), self.known_commit());
         let local = &mut self.local;
         let (log, health) = (&local.log, &mut local.health);
         let is_waiting = log.staged_bytes() > 0 || local.election.vote_lsn() > log.durable_lsn();
@@ -288,6 +299,8 @@ impl Raft {
         let has_peers = !local.membership.is_alone();
         let has_leader = local.election.leader().is_some();
         health.has_data = has_data;
+        let is_too_small = health.space.check(commit.is_some_and(|it| it.0 <= log.end().index));
+        health.set_cause(Condition::DiskTooSmall, is_too_small);
         health.set_cause(Condition::LogDiskFull, is_full);
         health.set_cause(Condition::LogDiskStalled, is_waiting && is_unchanged);
         health.set_cause(Condition::NoLeader, has_peers && !has_leader);

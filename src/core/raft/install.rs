@@ -44,6 +44,14 @@ impl Raft {
         self.local.log.floor()
     }
 
+    /// Sends a member the newest snapshot, in place of entries for which it has no space.
+    pub fn send_snapshot(&mut self, member: NodeId) {
+        inject_bug!(self.local, StoppedMemberGetsNoSnapshot, return);
+        if let Some(progress) = self.leading.as_mut().and_then(|it| it.member_mut(member)) {
+            progress.install_newest(self.local.now);
+        }
+    }
+
     /// Delivers the result of a [`SnapshotFetch`]; `None` if the read failed.
     pub fn snapshot_fetched(&mut self, now: &Now, member: NodeId, part: Option<SnapshotPart>) {
         self.local.now = now.monotonic;
@@ -107,7 +115,9 @@ impl Leading {
     pub(super) fn fetch_snapshot_for(&mut self, local: &mut Local, at: usize) {
         let member = &mut self.members[at];
         let id = member.id;
-        if local.outbox.snapshot_fetches.contains(&id) {
+        // A transfer keeps its file open, and so takes this node's disk space.
+        let is_futile = local.health.conditions_of(id).lack_space() && !member.installs_fitting();
+        if is_futile || local.outbox.snapshot_fetches.contains(&id) {
             return;
         }
         if let Some((index, offset)) = member.snapshot_part_due() {
@@ -148,7 +158,9 @@ impl Following {
         if index <= local.log.committed() {
             return Err(Violation("its snapshot contradicts committed entries"));
         }
-        local.outbox.ready.snapshot_chunks.push((from, chunk));
+        if local.health.space.accept_snapshot(chunk.total_bytes) {
+            local.outbox.ready.snapshot_chunks.push((from, chunk));
+        }
         Ok(())
     }
 

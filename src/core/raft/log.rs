@@ -148,6 +148,8 @@ pub struct Log {
     pub(super) capacity: LogCapacity,
     /// A snapshot is due, and can only start once all committed entries are applied.
     is_snapshot_waiting: bool,
+    /// The log has used up its share of the disk until the current snapshot advances.
+    is_paused: bool,
     /// The log continues after a snapshot whose keys are not [loaded](crate::Machine::loaded) yet.
     is_loading: bool,
     /// The injected bug, if any.
@@ -183,6 +185,7 @@ impl Log {
             regained_by: None,
             capacity: LogCapacity::new(0),
             is_snapshot_waiting: false,
+            is_paused: false,
             is_loading: false,
             #[cfg(feature = "seeded-bugs")]
             bug: None,
@@ -431,7 +434,7 @@ impl Log {
 
     /// Returns the guaranteed free space on disk.
     #[inline]
-    pub(crate) fn capacity(&self) -> &LogCapacity {
+    pub fn capacity(&self) -> &LogCapacity {
         &self.capacity
     }
 
@@ -453,10 +456,24 @@ impl Log {
         self.capacity.set(bytes, unseen_bytes, next);
     }
 
-    /// Whether the state has to catch up before the log takes further entries.
+    /// Sets whether new entries wait, so that the log leaves the disk to the current snapshot.
+    #[inline]
+    pub fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
+    /// Whether the log waits for the current snapshot.
+    #[inline]
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Whether the state or a snapshot has to catch up before the log takes further entries.
     #[inline]
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.unapplied_bytes() > if self.is_snapshot_waiting { 0 } else { UNAPPLIED_BYTES_MAX }
+        self.is_paused
+            || self.unapplied_bytes()
+                > if self.is_snapshot_waiting { 0 } else { UNAPPLIED_BYTES_MAX }
     }
 
     // Lookups

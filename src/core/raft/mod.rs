@@ -34,6 +34,7 @@ mod quorum;
 mod receive;
 mod recorder;
 mod role;
+mod space;
 mod terms;
 mod throttle;
 mod transfer;
@@ -63,7 +64,7 @@ use crate::time::{Instant, Now};
 pub use capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use clock::ClockJump;
 pub use event::{ClusterEvent, EventKind, EventReason};
-pub use health::Health;
+pub use health::{Health, HealthReport};
 pub use keepalive::Keepalive;
 pub use log::{EntryId, LogEnd, LogStart};
 pub use member_changes::ChangeRefusal;
@@ -73,6 +74,7 @@ pub use progress::MemberProgress;
 pub use quorum::{Condition, Needed, majority, reached_by};
 pub use receive::Violation;
 pub use role::{Election, RaftRole};
+pub(crate) use space::Excessive;
 pub use terms::Terms;
 pub use transfer::TransferError;
 
@@ -279,7 +281,7 @@ impl Raft {
 
     /// Returns the log, to push and apply entries. Only Raft can commit or truncate it.
     #[inline]
-    pub(crate) fn log_mut(&mut self) -> &mut Log {
+    pub fn log_mut(&mut self) -> &mut Log {
         &mut self.local.log
     }
 
@@ -364,6 +366,7 @@ impl Raft {
                 matched: member.matched,
                 durable: member.durable,
                 heard_at: member.last_contact,
+                acked_at: member.acked_at,
             }
         })
     }

@@ -63,6 +63,8 @@ struct Sending {
     acked: u64,
     /// The part at `sent` is being read.
     reads: bool,
+    /// It was chosen to fit a member that lacks space.
+    fits: bool,
 }
 
 /// The leader's view of one member's replication progress.
@@ -208,6 +210,17 @@ impl Progress {
     pub fn install(&mut self) {
         let index = self.begun.filter(|index| *index >= self.next);
         self.mode = Mode::Install(Sending { index, ..Sending::default() });
+    }
+
+    /// Switches to sending the newest snapshot, from any mode.
+    pub fn install_newest(&mut self, now: Instant) {
+        self.probe(now);
+        self.mode = Mode::Install(Sending { fits: true, ..Sending::default() });
+    }
+
+    /// Whether a snapshot is on its way because of [`install_newest`](Self::install_newest).
+    pub fn installs_fitting(&self) -> bool {
+        matches!(self.mode, Mode::Install(Sending { fits: true, .. }))
     }
 
     /// Backs off because the snapshot being sent can no longer be read.
@@ -359,6 +372,8 @@ pub struct MemberProgress {
     pub durable: LogIndex,
     /// When its last message arrived.
     pub heard_at: Option<Instant>,
+    /// When it last acknowledged new entries or a part of a snapshot.
+    pub acked_at: Option<Instant>,
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use kvorum_protocol::{Command, Member, Op, Role, cluster_version};
 
 use super::*;
-use crate::conditions::{Condition, Conditions};
+use crate::conditions::Condition;
 
 struct Cluster {
     members: Vec<Raft>,
@@ -248,7 +248,7 @@ fn an_unfit_leader_hands_over_only_to_a_majority_that_has_reported() {
     for follower in cluster.followers() {
         cluster.run();
         assert_eq!(cluster.leader(), leader);
-        cluster.member(leader).health_mut().set_report(follower, Some(Conditions::default()));
+        cluster.member(leader).health_mut().set_report(follower, Some(HealthReport::default()));
     }
     cluster.run();
     assert_ne!(cluster.leader(), leader);

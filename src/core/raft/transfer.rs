@@ -38,6 +38,8 @@ pub enum TransferError {
     Alone,
     /// The target has not responded within an election timeout.
     Silent(NodeId),
+    /// The target has this condition, and would hand the leadership back.
+    Unfit(Condition),
     /// No other voter has responded within an election timeout.
     AllSilent,
     /// The target is not a voter.
@@ -56,6 +58,14 @@ impl Raft {
         let Some(leading) = &mut self.leading else {
             return Err(TransferError::NotLeader(self.local.election.leader()));
         };
+        let (health, is_fit) = (&self.local.health, self.local.health.conditions().is_fit());
+        let mut conditions = to.into_iter().flat_map(|to| health.conditions_of(to).iter());
+        // A member that has just connected may not have withdrawn these two yet.
+        let is_lasting = |it: &Condition| !matches!(it, Condition::NoLeader | Condition::NoData);
+        if let Some(condition) = conditions.find(|it| is_fit && !it.row().is_fit && is_lasting(it))
+        {
+            return Err(TransferError::Unfit(condition));
+        }
         let to = match to {
             Some(to) if !self.local.election.voters().contains(&to) => {
                 return Err(TransferError::NotVoter(to));

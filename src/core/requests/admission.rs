@@ -8,6 +8,8 @@ use kvorum_protocol::{Command, LogIndex, Quorum, SessionSequence};
 use kvorum_state::import::is_following;
 
 use crate::machine::Machine;
+use crate::machine::limits::admission::admits;
+use crate::machine::limits::full_log;
 use crate::options::Options;
 use crate::raft::{Needed, majority};
 use crate::refusal::Refusal;
@@ -104,7 +106,7 @@ impl Admission {
         }
         let open_bytes = machine.raft.log().open_bytes();
         if !machine.raft.log_mut().request_capacity(open_bytes + command.encoded_len()) {
-            return if machine.raft.log().capacity().is_last() {
+            return if full_log::is_lasting(machine, command) {
                 Err(Refusal::DiskFull)
             } else {
                 Ok(None)
@@ -124,12 +126,7 @@ impl Admission {
             return if machine.is_ready() { Err(refusal) } else { Ok(None) };
         }
         // After the version is raised, which changes the rule for scripts.
-        if let Some(max) = machine.config.memory_max
-            && !machine.has_memory(max, may_wait, command)?
-        {
-            return Ok(None);
-        }
-        if machine.tier_pressure().is_some() && !machine.has_resident_memory(may_wait, command)? {
+        if machine.gauges().are_checked() && !admits(machine, may_wait, command)? {
             return Ok(None);
         }
         let index = machine.raft.log_mut().push(command);
@@ -213,7 +210,7 @@ pub(crate) fn write_capacity_bytes(machine: &Machine) -> usize {
         (machine.raft.log().staged_bytes(), machine.raft.log().uncommitted_bytes());
     let capacity = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
     let capacity = capacity.min(UNCOMMITTED_BYTES_MAX.saturating_sub(uncommitted));
-    let memory = machine.config.memory_max.map_or(u64::MAX, |max| machine.memory_headroom(max));
+    let memory = machine.gauges().window_bytes();
     capacity
         .saturating_sub(machine.raft.log().open_bytes())
         .min(memory.try_into().unwrap_or(usize::MAX))

@@ -54,10 +54,16 @@ fn sufficient_quorum(machine: &Machine, wanted: Option<Quorum>) -> Quorum {
     }
 }
 
+/// Returns the reason why a follower's requests would only wait for their timeout.
 #[inline]
-fn is_behind(machine: &Machine) -> bool {
-    machine.raft.health().conditions().has(conditions::Condition::Behind)
-        && !machine.raft.is_leader()
+pub(super) fn lasting_refusal(machine: &Machine) -> Option<Refusal> {
+    let health = machine.raft.health();
+    match machine.raft.leader() {
+        _ if health.conditions().is_empty() || machine.raft.is_leader() => None,
+        _ if health.conditions().has(conditions::Condition::Behind) => Some(Refusal::Behind),
+        None if health.is_evacuating() => Some(Refusal::NoLeader),
+        _ => None,
+    }
 }
 
 impl Requests {
@@ -163,10 +169,10 @@ impl Requests {
         is_local && is_applied && !machine.is_loading() && self.forwarding.is_idle()
     }
 
-    /// Refuses the pending reads of a follower that has fallen behind. Their clients may have set a
-    /// long timeout, and can use another node.
-    pub(crate) fn refuse_if_behind(&mut self, machine: &Machine) {
-        if is_behind(machine) {
+    /// Refuses the pending reads of a follower that is behind or cut off. Their clients may have
+    /// set a long timeout, and can use another node.
+    pub(crate) fn refuse_stalled_reads(&mut self, machine: &Machine) {
+        if let Some(refusal) = lasting_refusal(machine) {
             let mut refused = Vec::new();
             let applied = machine.raft.log().applied();
             // A local read with a long reply only waits for the next poll.
@@ -176,7 +182,7 @@ impl Requests {
                     false
                 });
             }
-            refused.into_iter().for_each(|to| self.replies.refuse(to, Refusal::Behind));
+            refused.into_iter().for_each(|to| self.replies.refuse(to, refusal));
         }
     }
 
@@ -189,8 +195,8 @@ impl Requests {
         read: &Read<'_>,
     ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
         let quorum = sufficient_quorum(machine, context.options.quorum);
-        if is_behind(machine) && quorum != Quorum::Count(1) {
-            return Some(Err(Refusal::Behind));
+        if let Some(refusal) = lasting_refusal(machine).filter(|_| quorum != Quorum::Count(1)) {
+            return Some(Err(refusal));
         }
         if machine.is_loading() || !machine.has_order_for(read) {
             return Some(Ok(ReadOutcome::Later));

@@ -6,10 +6,10 @@
 //! least a majority, and so does one that an import may cause to be refused.
 
 use kvorum_commands::is_forwardable;
-use kvorum_protocol::{Command, Copies, LogIndex, Op};
+use kvorum_commands::reach::uses_data;
+use kvorum_protocol::{Command, Copies, LogIndex, Op, Request};
 use kvorum_state::outcome::Outcome;
 
-use crate::conditions::Condition;
 use crate::legacy::forwards::NOBODY;
 use crate::machine::Machine;
 use crate::options::{Options, WriteOutcome};
@@ -18,6 +18,7 @@ use crate::refusal::Refusal;
 use crate::requests::Requests;
 use crate::requests::authorization::{Principal, changes_users};
 use crate::requests::forwarding::last_entry_up_to;
+use crate::requests::reads::lasting_refusal;
 use crate::requests::replica_wait::Wait;
 use crate::requests::write_queue::ALL_VOTERS;
 use crate::shards::Shards;
@@ -35,9 +36,8 @@ impl Requests {
         outcome: Outcome,
         out: &mut Output,
     ) {
-        let (reply, values, kept) =
-            (&machine.state.reply, &mut out.values.bytes, &mut self.kept_replies);
-        let answer = |is_due: bool| match Answer::of(outcome, reply, values) {
+        let (values, kept) = (&mut out.values.bytes, &mut self.kept_replies);
+        let answer = |is_due: bool| match machine.answer(outcome, values) {
             Answer::Reply { version, start, .. } if !is_due => {
                 kept.keep(index, version, values.split_off(start))
             }
@@ -61,6 +61,14 @@ impl Requests {
     ) -> WriteOutcome {
         let needed = match self.admission.admit(machine, command, options) {
             Ok(needed) => needed,
+            // The leader would hold a forwarded write, which would then have an open outcome.
+            Err(_)
+                if to.forwards
+                    && shards.awaits_machines()
+                    && uses_data(&Request::Write(*command)) =>
+            {
+                return WriteOutcome::Later;
+            }
             Err(refusal) => {
                 return self.forward_or_refuse(
                     machine,
@@ -112,9 +120,9 @@ impl Requests {
         if machine.raft.is_leader() || command.session.is_some() {
             return WriteOutcome::Refused(refusal);
         }
-        if to.forwards && machine.raft.health().conditions().has(Condition::Behind) {
+        if let Some(refusal) = lasting_refusal(machine).filter(|_| to.forwards) {
             // The reply needs the applied entry, so the write would time out with an open outcome.
-            return WriteOutcome::Refused(Refusal::Behind);
+            return WriteOutcome::Refused(refusal);
         }
         let is_for_all = || matches!(command.op, Op::Call(call) if is_forwardable(call));
         let has_version =

@@ -12,6 +12,7 @@ use kvorum_state::store::extension::{ExtraEnvelope, ExtraStep};
 
 use super::throttle::Gate;
 use crate::machine::Machine;
+use crate::machine::limits::Resource;
 use crate::refusal::Refusal;
 use crate::shards::Shards;
 use crate::time::Now;
@@ -161,13 +162,23 @@ impl Shards {
         }
         // An offer does not show how much of its data can be cold. The move fails before the
         // group's own writes would.
-        let store = &machine.state.store;
-        if matches!(envelope.step, Some(Piece(_)))
-            && store.tier.as_ref().is_some_and(|tier| tier.is_nearly_full(store))
-        {
-            return Err(Refusal::Sharded(
-                "the slots do not fit into its --resident-max; raise it, or move fewer slots",
-            ));
+        let is_nearly_full = |resource| {
+            machine.gauges().get(resource).is_some_and(|gauge| {
+                gauge.percent() >= 90 && !machine.config.evicts_any() || gauge.is_exhausted()
+            })
+        };
+        match envelope.step {
+            Some(Piece(_)) if is_nearly_full(Resource::Floor) => {
+                return Err(Refusal::Sharded(
+                    "the slots do not fit into its --resident-max; raise it, or move fewer slots",
+                ));
+            }
+            Some(Piece(_)) if is_nearly_full(Resource::Disk) => {
+                return Err(Refusal::Sharded(
+                    "the slots do not fit on its disks; enlarge them, or move fewer slots",
+                ));
+            }
+            _ => {}
         }
         inject_bug!(machine, VersionsNotRaised, return Ok(true));
         if envelope.index >= VERSION_END.0 / 2 {

@@ -32,8 +32,9 @@ pub(crate) const REMOVED: &str = "CLUSTERDOWN the store has abandoned this group
     serve its slots; stop its nodes";
 
 pub(crate) const OUTDATED: &str = "CLUSTERDOWN this group runs on older data than its store \
-    expects; start it on its latest data directories. If they are lost, restore group 1, or run \
-    `kvorum shard abandon` for another group";
+    expects; start it on its latest data directories. If they are lost, and `kvorum shard list` at \
+    other nodes shows no leader for it, restore group 1, or run `kvorum shard abandon` for another \
+    group";
 
 /// The error of an empty node at the address of a group.
 pub const LOST: &str = "CLUSTERDOWN this node is empty, but a sharded store expects one of its \

@@ -174,6 +174,10 @@ pub enum Bug {
     UnfitLeaderStays,
     /// An unfit leader transfers its leadership to a voter that is unfit too.
     LeadershipCircles,
+    /// The leader admits as much data as its own disk holds.
+    AdmitsByOwnDisk,
+    /// A member that has stopped for lack of space is left to replay the log.
+    StoppedMemberGetsNoSnapshot,
     /// The owner of a slot is checked only when a write is admitted.
     OwnershipOnlyAtAdmission,
     /// The source sends `Take` before the move is committed.
@@ -290,6 +294,9 @@ impl Bug {
     /// The bugs that need lasting faults of disks.
     pub const OF_HEALTH: [Bug; 3] =
         [Bug::FullDiskGoesUnnoticed, Bug::UnfitLeaderStays, Bug::LeadershipCircles];
+
+    /// The bugs that need small, unequal disks.
+    pub const OF_LIMITS: [Bug; 2] = [Bug::AdmitsByOwnDisk, Bug::StoppedMemberGetsNoSnapshot];
 
     /// The bugs that need a store of several groups.
     pub const OF_SHARDS: [Bug; 7] = [

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use kvorum_protocol::shards::ROOT;
 
 use super::{Planner, assign, is_changing};
+use crate::limits::Limits;
 use crate::record::{Goal, Group, Machine, Placement, Policy, State};
 use crate::survey::Report;
 
@@ -32,6 +33,7 @@ struct Load {
     weight: u64,
     /// The bytes of its members, including those that are leaving.
     bytes: u64,
+    capacity: u64,
     arrivals: usize,
 }
 
@@ -112,7 +114,9 @@ impl<'a> Chooser<'a> {
                 zones.entry(&machine.zone).or_default().push(at);
             }
         }
-        let loads = vec![Load::default(); placement.machines.len()];
+        let limits = Limits::new(placement, survey);
+        let empty = |machine| Load { capacity: limits.capacity(machine), ..Load::default() };
+        let loads = placement.machines.iter().map(empty).collect();
         let mut chooser = Chooser { planner, policy, loads, zones: zones.into_values().collect() };
         for group in &placement.groups {
             let (weight, report) = (chooser.weight(group), survey.reports.get(&group.number));
@@ -281,7 +285,7 @@ impl<'a> Chooser<'a> {
                 if best.is_some_and(|(rank, _, _)| rank < (misfit, false, load.weight)) {
                     break;
                 }
-                let has_space = machine.capacity.is_none_or(|max| load.bytes + bytes <= max);
+                let has_space = load.bytes + bytes <= load.capacity;
                 let must_wait = match group.on(machine.id).map(|it| (it.goal(), it.id())) {
                     Some((Goal::Learner, _)) => !self.is_ready(machine),
                     Some((Goal::Leaving, id)) if report.is_some_and(|it| !it.is_voter(id)) => true,

@@ -4,6 +4,7 @@
 //! within its limits ([`WriteOverlay::end`]), and dropped otherwise.
 
 mod draft;
+mod floor;
 mod layer;
 mod pending;
 

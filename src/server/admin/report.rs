@@ -6,6 +6,7 @@ use std::time::Duration;
 use kvorum_commands::{MachineMemory, VersionFacts};
 use kvorum_core::NodeStatus;
 use kvorum_core::conditions::Conditions;
+use kvorum_core::limits::Gauge;
 use kvorum_memcached::Kind;
 use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
@@ -42,6 +43,10 @@ pub struct Report {
     pub memory: [(&'static str, u64); 6],
     /// `--memory-max`, or the part of it that a machine's member can use.
     pub memory_max: Option<u64>,
+    /// The limits of the data, and their use.
+    pub limits: Vec<Gauge>,
+    /// The free space and the size of the data disk.
+    pub disk_space: Option<(u64, u64)>,
     /// The memory of the whole machine; `None` without `--groups`.
     pub machine: Option<MachineMemory>,
     /// `None` without `--resident-max`.
@@ -137,6 +142,8 @@ impl Report {
             latencies: server.latencies.clone(),
             memory: bytes.map(|(kind, bytes)| (kind, bytes as u64)),
             memory_max: server.config.memory_bytes_max,
+            limits: node.machine().gauges().own().collect(),
+            disk_space: turn.group.disk.map(|disk| (disk.free, disk.size)),
             machine: server.control.settings.machine_memory,
             tiering: tiering_stats(turn),
             http_listen: server.config.http_listen.clone(),

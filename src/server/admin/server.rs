@@ -2,7 +2,6 @@
 //! other.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -18,7 +17,6 @@ use super::query::{Querier, StatusResponder, Topic, query_channel};
 use crate::listener::Listener;
 use crate::threads;
 use crate::workers::wal::SyncTimes;
-use kvorum_config::Config;
 
 /// Delay before retrying a sample that could not be taken.
 const SAMPLE_RETRY: Duration = Duration::from_millis(100);
@@ -60,7 +58,6 @@ struct Monitor {
     waiting: Vec<Exchange>,
     querier: Querier,
     history: History,
-    disk: DiskMonitor,
     /// When the certificate that is being served expires, in seconds since 1970.
     certificate_expiry_s: Option<Arc<AtomicU64>>,
     start: Instant,
@@ -75,7 +72,6 @@ struct Monitor {
 /// A system call fails.
 pub fn open(
     listener: Option<Listener>,
-    config: &Config,
     certificate_expiry_s: Option<Arc<AtomicU64>>,
 ) -> io::Result<(StatusResponder, MonitorHandle)> {
     let http = HttpServer::new(listener, Arc::new(ReadOnly))?;
@@ -88,7 +84,6 @@ pub fn open(
         waiting: Vec::new(),
         querier,
         history: History::default(),
-        disk: DiskMonitor::start(config)?,
         certificate_expiry_s,
         start: Instant::now(),
         start_unix_s: unix_s(),
@@ -155,7 +150,7 @@ impl Monitor {
                 None => self.querier.read,
             },
             disk_busy_for: self.querier.times().map(SyncTimes::busy_for).unwrap_or_default(),
-            disk_space: self.disk.disk_space(),
+            disk_space: self.querier.status.as_ref().and_then(|(_, it)| it.report.disk_space),
             certificate_expiry_s: self.certificate_expiry_s.as_ref().map(|it| it.load(Relaxed)),
             uptime: now - self.start,
             start_unix_s: self.start_unix_s,
@@ -176,69 +171,8 @@ impl Monitor {
         }
         let current = self.reading().filter(|reading| due.is_none_or(|due| reading.at >= due));
         match current {
-            Some(reading) => {
-                self.history.add(reading);
-                self.disk.refresh();
-            }
+            Some(reading) => self.history.add(reading),
             None => self.querier.query(Topic::Report, now),
-        }
-    }
-}
-
-// The free space on the disk of the data directory. A failed disk may never respond, so a separate
-// thread queries it.
-
-/// The cached disk usage of the data directory.
-pub struct DiskMonitor {
-    usage: Arc<Usage>,
-    requests: SyncSender<()>,
-}
-
-/// The last measurement; 0 if unknown.
-#[derive(Default)]
-struct Usage {
-    free_bytes: AtomicU64,
-    total_bytes: AtomicU64,
-}
-
-impl DiskMonitor {
-    /// Starts the thread, and requests the first measurement.
-    ///
-    /// # Errors
-    /// The thread cannot be started.
-    pub fn start(config: &Config) -> io::Result<DiskMonitor> {
-        let usage = Arc::new(Usage::default());
-        // Requests coalesce: one pending measurement serves them all.
-        let (requests, receiver) = sync_channel(1);
-        let shared = Arc::clone(&usage);
-        let directory = config.data.clone();
-        let run = move || receiver.iter().for_each(|()| shared.measure(&directory));
-        threads::spawn("kvorum-files", run)?;
-        let monitor = DiskMonitor { usage, requests };
-        monitor.refresh();
-        Ok(monitor)
-    }
-
-    /// Requests a new measurement.
-    pub fn refresh(&self) {
-        // A full channel means that a request is already pending.
-        let _ = self.requests.try_send(());
-    }
-
-    /// Returns the disk's free and total bytes.
-    pub fn disk_space(&self) -> Option<(u64, u64)> {
-        let total = self.usage.total_bytes.load(Relaxed);
-        (total > 0).then(|| (self.usage.free_bytes.load(Relaxed), total))
-    }
-}
-
-impl Usage {
-    fn measure(&self, directory: &Path) {
-        // The directory may not exist yet.
-        if let Ok(found) = rustix::fs::statvfs(directory) {
-            // `f_bavail` excludes the blocks reserved for root.
-            self.free_bytes.store(found.f_bavail.saturating_mul(found.f_frsize), Relaxed);
-            self.total_bytes.store(found.f_blocks.saturating_mul(found.f_frsize), Relaxed);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The status page's data, as JSON. Times are in seconds, sizes in bytes.
 
+use kvorum_core::limits::Gauge;
 use kvorum_protocol::facts::NodeRole;
 use kvorum_protocol::shards::{Map, Move, MoveState, Status};
 use serde_json::{Value, json};
@@ -68,6 +69,9 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         "log": status.snapshots.log_bytes,
         "snapshot_at": report.stats.snapshots.saved_at_s,
     });
+    if let Some(Gauge { resource, used, max }) = Gauge::nearest(report.limits.iter().copied()) {
+        node["limit"] = json!({ "name": resource.name(), "used": used, "max": max });
+    }
     if let Some(machine) = report.machine {
         let (used, max, http) = (machine.used, machine.max, &report.http_listen);
         node["machine"] = json!({ "memory": used, "memory_max": max, "http": http });

@@ -2,6 +2,7 @@
 //! further problems. The alerts in `docs/prometheus-alerts.yml` cover the same.
 
 use kvorum_core::conditions::Condition;
+use kvorum_core::limits::Resource;
 use kvorum_core::shards::without_code;
 
 use super::pages::View;
@@ -110,6 +111,15 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
             format!("Memory use is near the --memory-max limit of {}", size(max)),
             "Delete keys, set TTLs, enable --evict, or raise --memory-max on all nodes. At the \
              limit, writes are rejected.",
+        );
+    }
+    if let Some(disk) = report.limits.iter().find(|it| it.resource == Resource::Disk)
+        && !report.evicts
+        && disk.percent() > USAGE_PERCENT_MAX
+    {
+        warn(
+            format!("The data is near the {} for which the disks have space", size(disk.max)),
+            "Delete keys, enable --evict, or enlarge the disks. At the limit, writes are rejected.",
         );
     }
     if report.stats.connected_clients * 100 > report.connections_max * USAGE_PERCENT_MAX {

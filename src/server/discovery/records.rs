@@ -62,7 +62,7 @@ impl<'a> Addresses<&'a str> {
             check_networks: directory.discovery.own.check_networks.as_deref(),
             check_runner: directory.discovery.own.check_runner,
             has_stalled: directory.node.raft().health().is_on_probation(),
-            is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
+            is_full: etcd.is_some() && directory.node.machine().gauges().is_full(),
         }
     }
 
@@ -199,7 +199,7 @@ pub fn etcd_address<'t>(directory: Directory<'t>, member: NodeId) -> Option<&'t 
 
 /// Whether balancing may make a member the leader.
 pub fn may_lead(directory: Directory<'_>, member: NodeId) -> bool {
-    directory.node.raft().conditions_of(member).is_fit()
+    directory.node.machine().report_of(member).conditions.is_fit()
         && !Addresses::of(directory, member).has_stalled
 }
 

@@ -54,7 +54,9 @@ pub(super) fn apply(
     let others = members.iter().filter(|it| it.0 != group).map(|it| it.1.counted_floor).sum();
     let bytes = node.state().bytes().max(1) as u128;
     let counted = bytes.saturating_sub(uncounted.into()).max(1);
-    let floor_max = u128::from(total.saturating_sub(others)) * bytes / counted;
+    // A small member of a cache grows at the expense of the large ones.
+    let least = if node.config().evicts_any() { total / members.len() as u64 } else { 0 };
+    let floor_max = u128::from(total.saturating_sub(others).max(least)) * bytes / counted;
     let tier = node.machine_mut().tier_mut()?;
     tier.settings.resident_max = allowance.limit.try_into().unwrap_or(usize::MAX);
     tier.floor_max = Some(floor_max.try_into().unwrap_or(usize::MAX));

@@ -1,8 +1,8 @@
-//! The in-memory file through which a machine and its members exchange their memory figures.
+//! The in-memory file through which a machine and its members exchange the use of memory and disks.
 //!
-//! It is an array of records: the limit, the settings, and the sizes and the residency of each
-//! group. A record has three numbers and their XOR, because a read is not atomic with respect to a
-//! write.
+//! It is an array of records: the limit, the settings, and for each group its sizes, its residency,
+//! its needs of disk space and its file systems. A record has three numbers and their XOR, because
+//! a read is not atomic with respect to a write.
 
 use std::fs::File;
 use std::io;
@@ -10,16 +10,17 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 
 use kvorum_core::Evict;
-use kvorum_protocol::shards::{GROUPS_MAX, ROOT};
+use kvorum_protocol::shards::ROOT;
 use rustix::fs::{MemfdFlags, fcntl_get_seals, memfd_create};
 
 use super::division::{Figures, Residency, Sizes, Usage};
 use super::settings::{self, Values};
+use crate::disk_meter::{FileSystem, Measurement};
 
 const LIMIT: usize = 0;
 const FIRST_SETTING: usize = 1;
 const FIRST_GROUP: usize = FIRST_SETTING + settings::COUNT;
-const GROUP_RECORDS: usize = 2;
+const GROUP_RECORDS: usize = 6;
 const RECORD_BYTES: usize = 32;
 
 pub(super) struct Contents {
@@ -52,7 +53,7 @@ impl MemoryTable {
         self.0.try_clone()
     }
 
-    pub(super) fn inherit() -> io::Result<MemoryTable> {
+    pub(crate) fn inherit() -> io::Result<MemoryTable> {
         // This fails for a terminal, a pipe and a file on disk.
         fcntl_get_seals(io::stdin())?;
         Ok(MemoryTable(io::stdin().as_fd().try_clone_to_owned()?.into()))
@@ -76,6 +77,20 @@ impl MemoryTable {
     pub fn release(&self, group: u32) {
         self.publish(group, Sizes::default());
         self.publish_residency(group, Residency::default());
+        self.publish_disk_needs(group, [0; 2]);
+        self.publish_disks(group, Measurement::default());
+    }
+
+    /// Passes the figures of its file systems to a member.
+    pub fn publish_disks(&self, group: u32, [data, values]: Measurement) {
+        // A reader ignores the measurement until the last of these records is written.
+        self.write(first_record(group) + 5, [data.size, values.size, data.unfreed]);
+        self.write(first_record(group) + 4, [values.device, values.free, values.capacity]);
+        self.write(first_record(group) + 3, [data.device, data.free, data.capacity]);
+    }
+
+    pub(crate) fn publish_disk_needs(&self, group: u32, [data, values]: [u64; 2]) {
+        self.write(first_record(group) + 2, [data, values, 0]);
     }
 
     pub(super) fn publish(&self, group: u32, sizes: Sizes) {
@@ -96,24 +111,48 @@ impl MemoryTable {
     }
 
     /// Returns `None` if the read has failed or has overlapped a write.
-    pub(super) fn read(&self, policy: Evict) -> Option<Contents> {
-        let mut buffer = [0; (FIRST_GROUP + GROUPS_MAX * GROUP_RECORDS) * RECORD_BYTES];
-        let length = self.0.read_at(&mut buffer, 0).ok()?;
-        let (words, _) = buffer[..length].as_chunks::<8>();
-        let mut records = words.as_chunks::<4>().0.iter().map(|record| {
-            let [first, second, third, check] = record.map(u64::from_ne_bytes);
-            (first ^ second ^ third == check).then_some([first, second, third])
+    fn records(&self) -> Option<Vec<[u64; 3]>> {
+        let (mut records, mut buffer) = (Vec::new(), [0; 128 * RECORD_BYTES]);
+        loop {
+            let length = self.0.read_at(&mut buffer, (records.len() * RECORD_BYTES) as u64).ok()?;
+            for record in buffer[..length].as_chunks::<8>().0.as_chunks::<4>().0 {
+                let [first, second, third, check] = record.map(u64::from_ne_bytes);
+                records.push((first ^ second ^ third == check).then_some([first, second, third])?);
+            }
+            if length < buffer.len() {
+                let groups = records.len().saturating_sub(FIRST_GROUP).div_ceil(GROUP_RECORDS);
+                records.resize(FIRST_GROUP + groups * GROUP_RECORDS, [0; 3]);
+                return Some(records);
+            }
+        }
+    }
+
+    /// Returns the group, the file systems and the needs of each member.
+    pub(crate) fn read_disks(&self) -> Option<Vec<(u32, Measurement, [u64; 2])>> {
+        let system = |[device, free, capacity]: [u64; 3], size, unfreed| FileSystem {
+            device,
+            size,
+            free,
+            capacity,
+            unfreed,
+        };
+        let records = self.records()?;
+        let members = groups(&records).filter_map(|(group, [_, _, needs, data, values, sizes])| {
+            let systems = [system(data, sizes[0], sizes[2]), system(values, sizes[1], 0)];
+            (data != [0; 3]).then_some((group, systems, [needs[0], needs[1]]))
         });
-        let limit = Some(records.next()??[0]).filter(|limit| *limit > 0);
+        Some(members.collect())
+    }
+
+    pub(super) fn read(&self, policy: Evict) -> Option<Contents> {
+        let records = self.records()?;
+        let limit = Some(records[LIMIT][0]).filter(|limit| *limit > 0);
         let (mut settings, mut members) = (Values::default(), Vec::new());
-        for (setting, record) in settings.iter_mut().zip(&mut records) {
-            let [is_set, value, _] = record?;
-            *setting = (is_set > 0).then_some(value);
+        for (setting, [is_set, value, _]) in settings.iter_mut().zip(&records[FIRST_SETTING..]) {
+            *setting = (*is_set > 0).then_some(*value);
         }
         let mut residencies = Vec::new();
-        for group in (ROOT..).take(records.len().div_ceil(GROUP_RECORDS)) {
-            let sizes = records.next()??;
-            let [demand, floor, counted_floor] = records.next().unwrap_or(Some([0; 3]))?;
+        for (group, [sizes, [demand, floor, counted_floor], ..]) in groups(&records) {
             residencies.extend(
                 (demand > 0).then_some((group, Residency { demand, floor, counted_floor })),
             );
@@ -121,6 +160,10 @@ impl MemoryTable {
         }
         Some(Contents { figures: Figures { limit, members }, settings, residencies })
     }
+}
+
+fn groups(records: &[[u64; 3]]) -> impl Iterator<Item = (u32, [[u64; 3]; GROUP_RECORDS])> {
+    (ROOT..).zip(records[FIRST_GROUP..].as_chunks().0.iter().copied())
 }
 
 fn first_record(group: u32) -> usize {

@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_core::Instant;
 use kvorum_core::conditions::Conditions;
+use kvorum_core::limits::Capacity;
+use kvorum_core::{HealthReport, Instant};
 use kvorum_protocol::peer::{NamedClient, NamedClients, Presence as Frame, Row};
+use kvorum_protocol::shards::Message as _;
 
 use super::{Table, Topic};
 
@@ -22,8 +24,9 @@ const SURPLUS_CHANGES_MAX: usize = 1 << 16;
 /// The topic of the memory limit. Its row is in no table, because it goes to only one member.
 const MEMORY_TOPIC: u32 = 5;
 
-/// The topic of the conditions. Its row is in no table, because no client waits for it.
-const CONDITIONS_TOPIC: u32 = 6;
+/// The topic of the health report: its value has the conditions, and its name the limits. Its row
+/// is in no table, because no client waits for it.
+const HEALTH_TOPIC: u32 = 6;
 
 /// The names of the queues whose tickets have changed.
 type ChangedQueues = Vec<Arc<[u8]>>;
@@ -41,8 +44,8 @@ pub(super) struct Member {
     missed: u64,
     /// The memory limit that this node reports to the member, or 0.
     pub(super) own_memory_limit: u64,
-    /// The conditions that this node reports to the member.
-    pub(super) own_conditions: Option<Conditions>,
+    /// The report of this node.
+    own_health: Option<HealthReport>,
 }
 
 /// The state that ends with the connection from the member.
@@ -51,7 +54,7 @@ struct Incoming {
     link: Option<u64>,
     table: Table,
     memory_limit: u64,
-    conditions: Option<Conditions>,
+    health: Option<HealthReport>,
     clients: Vec<NamedClient>,
     /// When the last frame arrived; `None` while the member counts as silent.
     received_at: Option<Instant>,
@@ -72,7 +75,7 @@ struct Outgoing {
     has_more: bool,
     sent_round: u64,
     sent_memory_limit: u64,
-    sent_conditions: Option<Conditions>,
+    has_sent_health: bool,
     sent_at: Instant,
 }
 
@@ -87,9 +90,13 @@ impl Member {
         self.incoming.received_at.map(|_| self.incoming.memory_limit).filter(|limit| *limit > 0)
     }
 
-    /// Returns the member's last conditions on this connection.
-    pub(super) fn conditions(&self) -> Option<Conditions> {
-        self.incoming.conditions
+    /// Returns the member's last report on this connection.
+    pub(super) fn health(&self) -> Option<HealthReport> {
+        self.incoming.health
+    }
+
+    pub(super) fn set_health(&mut self, own: HealthReport) {
+        self.outgoing.has_sent_health &= self.own_health.replace(own) == Some(own);
     }
 
     /// Returns the member's named clients, unless it has failed to list them.
@@ -174,7 +181,11 @@ impl Member {
         for Row { topic, name, value } in frame.rows {
             match topic {
                 MEMORY_TOPIC => incoming.memory_limit = value,
-                CONDITIONS_TOPIC => incoming.conditions = Some(Conditions(value)),
+                HEALTH_TOPIC => {
+                    let capacity = Capacity::decode(&*name).unwrap_or_default();
+                    incoming.health =
+                        Some(HealthReport { conditions: Conditions(value), capacity });
+                }
                 _ => {}
             }
             let Some(&topic) = Topic::ALL.get(topic as usize) else { continue };
@@ -249,10 +260,11 @@ impl Member {
         if std::mem::replace(&mut outgoing.sent_memory_limit, limit) != limit {
             frame.rows.push(Row { topic: MEMORY_TOPIC, name: Vec::new(), value: limit });
         }
-        if let Some(own) = self.own_conditions
-            && outgoing.sent_conditions.replace(own) != Some(own)
+        if let Some(own) = &self.own_health
+            && !std::mem::replace(&mut outgoing.has_sent_health, true)
         {
-            frame.rows.push(Row { topic: CONDITIONS_TOPIC, name: Vec::new(), value: own.0 });
+            let (name, value) = (own.capacity.encode_to_vec(), own.conditions.0);
+            frame.rows.push(Row { topic: HEALTH_TOPIC, name, value });
         }
         let has_rows = own.len() > 0 || limit > 0;
         let needs_keepalive = has_rows && now.since(outgoing.sent_at) >= interval;

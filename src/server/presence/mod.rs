@@ -17,8 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_commands::{SubscriptionKind, matches};
-use kvorum_core::conditions::Conditions;
-use kvorum_core::{Instant, Node};
+use kvorum_core::{HealthReport, Instant, Node};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::peer::NamedClient;
@@ -185,14 +184,14 @@ impl Presence {
         self.members.values().filter_map(Member::memory_limit)
     }
 
-    /// Sets the conditions that this node reports.
-    pub fn set_conditions(&mut self, conditions: Conditions) {
-        self.members.values_mut().for_each(|member| member.own_conditions = Some(conditions));
+    /// Sets the conditions and the limits that this node reports.
+    pub fn set_health(&mut self, report: HealthReport) {
+        self.members.values_mut().for_each(|member| member.set_health(report));
     }
 
-    /// Returns the conditions that a member reports, unless it reports nothing.
-    pub fn conditions_of(&self, id: NodeId) -> Option<Conditions> {
-        self.members.get(&id)?.conditions()
+    /// Returns the report of a member, unless it sends none.
+    pub fn health_of(&self, id: NodeId) -> Option<HealthReport> {
+        self.members.get(&id)?.health()
     }
 
     /// Returns the named clients that the other members have last listed.

@@ -363,7 +363,12 @@ impl Host for Reactor {
             LogJob::Reserve(batch_bytes) => self.group.log.make_space(batch_bytes),
             LogJob::Append(group) => self.group.log.submit(group),
             LogJob::Release(upto) => self.group.log.release(upto),
+            LogJob::Budget(budget) => self.group.log.set_budget(budget),
         }
+    }
+
+    fn volumes(&mut self) -> Option<kvorum_storage::budget::Volumes> {
+        self.group.measure_disks()
     }
 
     fn receive(&mut self, now: &Now) -> Result<(), Fatal> {

@@ -84,6 +84,10 @@ pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Respon
         Err(TransferError::Alone) => refuse("there is no other voter"),
         Err(TransferError::NotVoter(_)) => refuse("the target node is not a voter; choose a voter"),
         Err(TransferError::Silent(_)) => busy("the target voter is unreachable; try again later"),
+        Err(TransferError::Unfit(condition)) => {
+            *turn.scratch = format!("the target voter cannot lead: {condition}").into_bytes();
+            refuse(str::from_utf8(turn.scratch).expect("it was a string"))
+        }
         Err(TransferError::AllSilent) => busy("no other voter is reachable; try again later"),
     }
 }

@@ -192,6 +192,8 @@ pub struct GroupContext {
     pub snapshots: SnapshotFacts,
     /// The archive's status; `None` without `--archive-dir`.
     pub archive: Option<ArchiveStatus>,
+    /// The file system of the data directory.
+    pub disk: Option<crate::disks::FileSystem>,
     /// Clients' snapshot requests since the last turn.
     snapshot_requests: Vec<SnapshotRequest>,
 }
@@ -204,6 +206,7 @@ impl GroupContext {
             incarnations: BTreeMap::from([(identity.node, identity.incarnation)]),
             snapshots: SnapshotFacts::default(),
             archive: None,
+            disk: None,
             snapshot_requests: Vec::new(),
         }
     }

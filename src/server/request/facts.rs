@@ -276,5 +276,5 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
 
 /// Returns the statistics of tiering, or `None` without `--resident-max`.
 pub fn tiering_stats(turn: &Turn<'_>) -> Option<TieringStats> {
-    TieringStats::new(turn.node.store(), &turn.server.values.read_times)
+    TieringStats::new(turn.node, &turn.server.values.read_times)
 }

@@ -3,6 +3,7 @@
 use std::fmt::{self, Display, Write as _};
 
 use kvorum_commands::{CommandNumber, Mode, describe_node};
+use kvorum_core::limits::Gauge;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response, shards};
 
@@ -134,8 +135,8 @@ fn line(turn: &Turn<'_>) -> String {
     for (flag, value) in Addresses::of(turn.directory(), turn.node.config().id).common_flags() {
         line.extend(value.map(|value| format!(" {}={value}", flag[2..].replace('-', "_"))));
     }
-    if let Some(tier) = &turn.node.store().tier {
-        line.extend([" tiering=", tiering::state(tier.pressure)]);
+    if turn.node.store().tier.is_some() {
+        line.extend([" tiering=", tiering::state(turn.node)]);
     }
     if turn.node.suspension().is_some() {
         line += " suspended=yes";
@@ -148,6 +149,9 @@ fn line(turn: &Turn<'_>) -> String {
     for (name, value) in turn.node.machine().version_facts().fields() {
         line += &format!(" {name}={value}");
     }
+    let (machine, id) = (turn.node.machine(), turn.node.config().id);
+    line.extend(machine.report_of(id).capacity.host.disk_free.map(|it| format!(" disk_free={it}")));
+    line.extend(Gauge::nearest(machine.gauges().own()).map(|gauge| format!(" limit={gauge}")));
     line
 }
 

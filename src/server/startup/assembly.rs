@@ -24,6 +24,7 @@ use super::ports::Ports;
 use crate::admission::ClientTls;
 use crate::auth::{Users, sha256};
 use crate::clock;
+use crate::disks::Disks;
 use crate::frontends::Port;
 use crate::frontends::etcd::Etcd;
 use crate::frontends::memcached::MemcachedPort;
@@ -74,6 +75,7 @@ impl Prepared {
     /// # Errors
     /// A system call fails.
     pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
+        let disks = Disks::open(&settings).map_err(ServeError::system("measure the disk"))?;
         let Settings { base: config, hold_cluster_version: held_version, redis, etcd, .. } =
             settings;
         // memcached's `-m 64` means megabytes.
@@ -192,7 +194,7 @@ impl Prepared {
         let local = ports.unix.into_iter().chain(console.map(|console| console.clients));
         listeners.extend(local.map(|listener| (Port::Local, listener)));
         let group =
-            GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, archive };
+            GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, disks, archive };
         Reactor::new(Parts { listeners, server, group, signals: shared.controls, responder })
             .map_err(ServeError::system("set up the event loop"))
     }

@@ -97,7 +97,8 @@ pub enum ServeError {
     /// The data directory has lost votes or entries that the other members count on.
     #[error(
         "{directory}: {refusal}; restore this node's most recent data directory, or replace the \
-         node with a new id (kvorum member remove {id}, then kvorum member add)"
+         node with a new id (kvorum member remove {id}, then kvorum member add); with --groups, \
+         run kvorum machine replace instead"
     )]
     Forgot {
         /// The data directory.

@@ -279,7 +279,7 @@ impl HttpPorts {
         let (listener, monitoring) = config.http_listen.as_deref().map(bind).transpose()?.unzip();
         let expiry_s = certificates.map(|it| it.expiry_s.clone());
         let (responder, monitor) =
-            admin::open(listener, config, expiry_s).map_err(ServeError::system("serve HTTP"))?;
+            admin::open(listener, expiry_s).map_err(ServeError::system("serve HTTP"))?;
         let console = config.console_listen.as_deref();
         let console = console.map(|address| open_console(address, settings, certificates, monitor));
         Ok(Some(HttpPorts { responder, monitoring, console: console.transpose()? }))

@@ -1,6 +1,7 @@
 //! The statistics of `--resident-max`, for `INFO`, the metrics and the status page.
 
-use kvorum_state::store::Store;
+use kvorum_core::Node;
+use kvorum_core::limits::Resource;
 use kvorum_state::store::tier::Pressure;
 use kvorum_values::Statistics;
 
@@ -16,7 +17,7 @@ pub struct TieringStats {
     pub floor_bytes: usize,
     /// The memory that the values which are only on the disk would take.
     pub cold_bytes: usize,
-    pub pressure: Option<Pressure>,
+    pub state: &'static str,
     /// The uses of values that are large enough to be cold.
     pub uses: u64,
     pub files: Statistics,
@@ -24,7 +25,8 @@ pub struct TieringStats {
 }
 
 impl TieringStats {
-    pub fn new(store: &Store, read_times: &SharedHistogram) -> Option<TieringStats> {
+    pub fn new(node: &Node, read_times: &SharedHistogram) -> Option<TieringStats> {
+        let store = node.store();
         let tier = store.tier.as_ref()?;
         let (saved, loaded) = tier.settings.files.accounted();
         let files = tier.settings.files.statistics();
@@ -33,7 +35,7 @@ impl TieringStats {
             resident_bytes: tier.resident_bytes(store),
             floor_bytes: tier.floor_bytes(store),
             cold_bytes: usize::try_from(saved - loaded).unwrap_or(0),
-            pressure: tier.pressure,
+            state: state(node),
             // The store counts a use only if the value has arrived before the command.
             uses: tier.uses.get() + files.blocking_reads,
             files,
@@ -53,7 +55,7 @@ impl TieringStats {
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let quantile = |part| format!("{:.0}", self.read_times.quantile_us(part).unwrap_or(0.0));
         vec![
-            ("tiering_state", state(self.pressure).to_owned()),
+            ("tiering_state", self.state.to_owned()),
             ("resident_max", self.resident_max.to_string()),
             ("resident_bytes", self.resident_bytes.to_string()),
             ("resident_floor_bytes", self.floor_bytes.to_string()),
@@ -72,11 +74,13 @@ impl TieringStats {
 }
 
 /// Returns the value of `tiering_state`.
-pub fn state(pressure: Option<Pressure>) -> &'static str {
-    match pressure {
+pub fn state(node: &Node) -> &'static str {
+    let gauges = node.machine().gauges();
+    let is_full = |resource| gauges.get(resource).is_some_and(|gauge| gauges.refuses(gauge));
+    match node.machine().tier_pressure() {
+        _ if is_full(Resource::Floor) => "memory_full",
         None => "ok",
         Some(Pressure::Lag) => "throttled",
         Some(Pressure::DiskFull) => "disk_full",
-        Some(Pressure::MemoryFull) => "memory_full",
     }
 }

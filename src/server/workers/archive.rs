@@ -2,6 +2,7 @@
 //! one mutex, which the thread never holds during I/O, so a hung disk blocks only this thread.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -62,6 +63,8 @@ struct Shared {
 struct Mailbox {
     /// The newest order, until the thread takes it.
     order: Option<Order>,
+    /// The device of the data directory, and the space that the archive may still take on it.
+    budget: Option<(u64, u64)>,
     progress: Progress,
     /// Whether the thread has done all that it can for its last order.
     is_idle: bool,
@@ -123,6 +126,11 @@ impl ArchiveThread {
         Ok(handle)
     }
 
+    /// Limits the growth of the archive, if it is on this device.
+    pub fn set_budget(&self, device: u64, bytes: u64) {
+        self.0.lock().budget = Some((device, bytes));
+    }
+
     /// Replaces the thread's order, and returns its progress.
     pub fn submit(&self, order: Order) -> Progress {
         self.0.update(|mailbox| (mailbox.order, mailbox.is_idle) = (Some(order), false));
@@ -162,6 +170,16 @@ impl Feed for Link<'_> {
 
     fn locate(&mut self) -> Result<Located, ArchiveError> {
         self.location.locate()
+    }
+
+    fn claim_space(&mut self, bytes: u64) -> Result<(), ArchiveError> {
+        let own = self.location.directory().metadata().map(|it| it.dev()).ok();
+        if let Some((_, left)) = self.shared.lock().budget.as_mut().filter(|it| Some(it.0) == own) {
+            // The log uses that space too, and shrinks only after the next measurement.
+            *left =
+                left.checked_sub(bytes).ok_or(ArchiveError::SharedDisk)?.saturating_sub(2 * bytes);
+        }
+        Ok(())
     }
 
     fn report(&mut self, progress: &Progress) {

@@ -24,11 +24,19 @@ pub struct ValueHost {
     pub read_times: SharedHistogram,
     /// Whether a machine restarts this process when it exits.
     is_supervised: bool,
+    /// Half of this process's share of the physical memory.
+    emergency_bytes: usize,
 }
 
 impl ValueHost {
     pub fn new(settings: &Settings) -> Arc<ValueHost> {
-        Arc::new(ValueHost { is_supervised: settings.supervised.is_some(), ..ValueHost::default() })
+        let members = settings.supervised.as_ref().map_or(1, |it| it.members.max(1));
+        let share = settings.base.physical_bytes() / u64::from(members);
+        Arc::new(ValueHost {
+            is_supervised: settings.supervised.is_some(),
+            emergency_bytes: (share / 2).try_into().unwrap_or(usize::MAX),
+            ..ValueHost::default()
+        })
     }
 }
 
@@ -41,6 +49,10 @@ impl Host for ValueHost {
 
     fn process_bytes(&self, purges: bool) -> usize {
         crate::allocator::anonymous_bytes(purges)
+    }
+
+    fn emergency_bytes(&self) -> usize {
+        self.emergency_bytes
     }
 
     fn on_read(&self, took: Duration) {

@@ -29,7 +29,7 @@ use crate::history::History;
 use crate::import::{is_holding, is_read_only};
 use crate::metadata::StateMetadata;
 use crate::settings;
-use crate::store::{Buffer, Fields, Item, KeyHash, PackedAttributes, Store, registry};
+use crate::store::{Buffer, Fields, Item, KeyHash, PackedAttributes, Size, Store, registry};
 
 pub use reader::KeyspaceReader;
 use reader::{Announced, announced_hash, found, next_random, shared};
@@ -594,7 +594,13 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn is_memory_full(&self) -> bool {
-        self.store.is_full
+        self.store.fullness.is_full
+    }
+
+    fn floor_headroom(&self) -> Option<u64> {
+        let (fullness, databases) = (&self.store.fullness, &self.store.databases);
+        let headroom = fullness.floor_end?.saturating_sub(databases.size(Size::Floor));
+        Some(if databases.data_bytes() < fullness.data_end { headroom } else { 0 })
     }
 
     fn is_read_only(&self) -> bool {

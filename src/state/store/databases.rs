@@ -2,6 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
+use kvorum_commands::keyspace::KEY_OVERHEAD_BYTES;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS, LEASES};
 
@@ -10,16 +11,43 @@ use super::item::Item;
 use super::{Fields, Store};
 use crate::digest::{KeyPrint, Sum};
 
-/// What a key and its TTL each count in [`Databases::data_bytes`] beyond the name and the value.
-/// The outcome of log entries depends on it, so it can only change with a cluster version.
-const OVERHEAD_BYTES: usize = 32;
-
 /// Returns an item's part of [`Databases::data_bytes`].
 #[inline(always)]
 pub(super) fn data_bytes_of(item: &Item) -> u64 {
-    let overhead = OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
+    let overhead = KEY_OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
     let value = item.large().map_or(item.value_len() as u64, |large| large.summary().bytes);
     (item.key().len() + overhead) as u64 + value
+}
+
+/// A measure of the data that follows from the applied entries alone.
+#[derive(Clone, Copy, Debug)]
+pub enum Size {
+    /// [`Databases::data_bytes`].
+    Data,
+    /// The same without the values that can be cold.
+    Floor,
+}
+
+impl Size {
+    /// Returns the size of an item.
+    #[must_use]
+    pub fn of(self, item: &Item) -> u64 {
+        match self {
+            Size::Data => data_bytes_of(item),
+            Size::Floor => data_bytes_of(item) - item.spillable_len(),
+        }
+    }
+}
+
+/// The limits of the entry that is being applied.
+#[derive(Default)]
+pub(crate) struct Fullness {
+    /// The memory was full when it began.
+    pub(crate) is_full: bool,
+    /// The [`Size::Floor`] from which its commands fail.
+    pub(crate) floor_end: Option<u64>,
+    /// With a `floor_end`, the same for [`Size::Data`]. Values stay in memory on a full disk.
+    pub(crate) data_end: u64,
 }
 
 /// One database.
@@ -31,6 +59,8 @@ pub struct Database {
     pub(super) deadlines: usize,
     /// Their part of [`Databases::data_bytes`].
     data_bytes: u64,
+    /// The length of their values that can be cold.
+    pub(super) spillable_bytes: u64,
     /// Their part in the state hash.
     pub(super) digest: Sum,
     /// Items with an earlier version have been flushed and are waiting to be swept.
@@ -42,6 +72,7 @@ impl Database {
     pub(super) fn add(&mut self, item: &Item) {
         self.keys += 1;
         self.data_bytes += data_bytes_of(item);
+        self.spillable_bytes += item.spillable_len();
         self.deadlines += usize::from(item.deadline().is_some());
         self.digest.add(item.term());
     }
@@ -50,6 +81,7 @@ impl Database {
     pub(super) fn subtract(&mut self, item: &Item) {
         self.keys -= 1;
         self.data_bytes -= data_bytes_of(item);
+        self.spillable_bytes -= item.spillable_len();
         self.deadlines -= usize::from(item.deadline().is_some());
         self.digest.subtract(item.term());
     }
@@ -79,6 +111,7 @@ impl Database {
     pub(super) fn take_in(&mut self, other: &Database) {
         self.keys += other.keys;
         self.data_bytes += other.data_bytes;
+        self.spillable_bytes += other.spillable_bytes;
         self.deadlines += other.deadlines;
         self.digest = self.digest.and(other.digest);
     }
@@ -111,6 +144,16 @@ impl Databases {
     #[must_use]
     pub fn data_bytes(&self) -> u64 {
         self.0.iter().map(|database| database.data_bytes).sum()
+    }
+
+    /// Returns a size of the data.
+    #[inline]
+    #[must_use]
+    pub fn size(&self, size: Size) -> u64 {
+        match size {
+            Size::Data => self.data_bytes(),
+            Size::Floor => self.0.iter().map(|it| it.data_bytes - it.spillable_bytes).sum(),
+        }
     }
 
     /// Returns the part of [`data_bytes`](Databases::data_bytes) that the keys of clients take.

@@ -18,7 +18,8 @@ use crate::digest::Sum;
 
 pub use attributes::PackedAttributes;
 pub(crate) use buffer::Buffer;
-pub use databases::Databases;
+pub(crate) use databases::Fullness;
+pub use databases::{Databases, Size};
 pub use deadlines::{Clock, Deadlines, Expiry};
 pub use encoded::EncodedItem;
 pub use field_expiry::FieldExpiry;
@@ -122,8 +123,7 @@ pub struct Store {
     pub usage: Usage,
     /// Moves values between the memory and the disk, if the node has `--resident-max`.
     pub tier: Option<Box<tier::Tier>>,
-    /// The memory was full when the command that is being applied began.
-    pub(super) is_full: bool,
+    pub(super) fullness: Fullness,
     /// The slots, if the cluster is a group of a sharded store.
     pub slots: Slots,
     /// The changes during a move, at the leader of its source.
@@ -163,7 +163,7 @@ impl Store {
             has_lapsed: false,
             usage: Usage::default(),
             tier: None,
-            is_full: false,
+            fullness: Fullness::default(),
             slots: Slots::default(),
             tracking: Tracking::default(),
             journal: Journal::default(),
@@ -244,6 +244,11 @@ impl Store {
             item.own_deadline().into_iter().for_each(|deadline| deadlines.insert(deadline, hash));
             leases.insert(hash, item);
         }
+        let live = self.table.items().filter(|item| !self.databases.is_flushed(item));
+        assert_eq!(
+            self.databases.size(Size::Floor),
+            live.map(|item| Size::Floor.of(item)).sum::<u64>()
+        );
         if let Some(tier) = &self.tier {
             let spillable = self.table.items().map(|item| tier.settings.spillable_bytes(item));
             assert_eq!(spillable.sum::<isize>(), tier.spillable_bytes);

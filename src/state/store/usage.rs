@@ -10,7 +10,7 @@ use kvorum_commands::keyspace::KeyUsage;
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::limits::{DATABASES, REPORTED_READS_MAX};
 
-use super::databases::data_bytes_of;
+use super::databases::Size;
 use super::{Item, KeyHash, Store};
 
 /// The LRU clock ticks after as many uses as this fraction of all keys, so its resolution does not
@@ -174,12 +174,13 @@ impl<'a> Eviction<'a> {
             && self.store.walk.is_none()
     }
 
-    /// Returns the evictable items of the lowest `rank` that together hold `goal_bytes` of
-    /// [data](super::Databases::data_bytes), or all that have a rank. The result is the same on
-    /// every node, whatever the order of its table, at the cost of a pass over all items.
+    /// Returns the evictable items of the lowest `rank` that together hold `goal_bytes` of a
+    /// `size`, or all that have a rank. The result is the same on every node, whatever the order
+    /// of its table, at the cost of a pass over all items.
     #[must_use]
     pub fn lowest_ranked(
         self,
+        size: Size,
         goal_bytes: u64,
         rank: impl Fn(&Item) -> Option<u64>,
     ) -> Vec<&'a Item> {
@@ -188,11 +189,11 @@ impl<'a> Eviction<'a> {
         for item in items.filter(|item| self.is_evictable(item)) {
             let Some(rank) = rank(item) else { continue };
             chosen.insert((rank, item.database(), item.key()), item);
-            bytes += data_bytes_of(item);
+            bytes += size.of(item);
             while let Some(last) = chosen.last_entry()
-                && bytes - data_bytes_of(last.get()) >= goal_bytes
+                && bytes - size.of(last.get()) >= goal_bytes
             {
-                bytes -= data_bytes_of(last.remove());
+                bytes -= size.of(last.remove());
             }
         }
         chosen.into_values().collect()

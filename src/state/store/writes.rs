@@ -166,6 +166,7 @@ impl Store {
         totals.replace_fields(print, (former_version, &former), (version, &fields));
         if !item.rewrite(version, &fields, value) {
             let count = Count::of(item);
+            totals.spillable_bytes -= item.spillable_len();
             self.item_bytes -= item.bytes();
             self.tier.iter_mut().for_each(|tier| tier.count(-1, item));
             match buffer {
@@ -176,6 +177,7 @@ impl Store {
             self.item_bytes += item.bytes();
             self.tier.iter_mut().for_each(|tier| tier.count(1, item));
             totals.resize(count, Count::of(item));
+            totals.spillable_bytes += item.spillable_len();
             self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, count));
         }
         self.deadlines.replace(hash, former_deadline, deadline);
@@ -206,6 +208,7 @@ impl Store {
         }
         let print = digest::key(key);
         let (term, count, bytes) = (item.value_term(print), Count::of(item), item.bytes());
+        totals.spillable_bytes -= item.spillable_len();
         let field_deadline = first_deadline(item);
         let created = if self.keeps_creation { former.created } else { version };
         let mut fields = Fields { created, ..former };
@@ -222,6 +225,7 @@ impl Store {
         self.tier.iter_mut().for_each(|tier| tier.count(1, item));
 
         let after = (item.value_term(print), Count::of(item), item.bytes());
+        totals.spillable_bytes += item.spillable_len();
         totals.digest.add(after.0.wrapping_sub(term));
         totals.replace_fields(print, (former_version, &former), (version, &fields));
         totals.resize(count, after.1);

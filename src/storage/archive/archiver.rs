@@ -137,6 +137,14 @@ pub trait Feed {
         Ok(Located::Same)
     }
 
+    /// Checks that the archive may grow by `bytes`.
+    ///
+    /// # Errors
+    /// It shares the data's disk, and the data needs the space.
+    fn claim_space(&mut self, _bytes: u64) -> Result<(), ArchiveError> {
+        Ok(())
+    }
+
     /// Returns the newest order.
     fn order(&mut self) -> Order;
 
@@ -277,6 +285,7 @@ impl Archiver {
         {
             let batches = self.fetch(&end, order)?;
             if !batches.is_empty() {
+                feed.claim_space(batches.iter().map(|it| it.bytes().len() as u64).sum())?;
                 directory.append(&batches, self.config.sizes.segment_bytes)?;
             }
             has_more = directory.end().is_some_and(|end| end.index < order.last());
@@ -412,6 +421,7 @@ impl Archiver {
             let (name, full) = (snapshot_name(base.info.index), ErrorKind::StorageFull.into());
             return Err(ArchiveError::io("write", &*archive, &name)(full));
         }
+        feed.claim_space(base.info.bytes)?;
         let copied = self.transfer(&base, archive, feed);
         if let Err(SnapshotError::Corrupt { .. }) = copied {
             self.rejected = Some(base.info.index);

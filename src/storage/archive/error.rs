@@ -17,6 +17,8 @@ const RANGES_SHOWN_MAX: usize = 6;
 /// An error writing or reading an archive.
 #[derive(Debug)]
 pub enum ArchiveError {
+    /// The archive shares the disk of the data, which needs the remaining space.
+    SharedDisk,
     /// An I/O operation failed.
     Io {
         /// The failed operation, such as `"write"`.
@@ -98,6 +100,10 @@ fn shell_word(path: &Path) -> String {
 impl fmt::Display for ArchiveError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            ArchiveError::SharedDisk => f.write_str(
+                "the archive is on the disk of --data, and leaves the remaining space to the data; \
+                 move --archive-dir to another disk, or shorten --archive-retention",
+            ),
             ArchiveError::Io { action, path, source } => {
                 write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
             }

@@ -273,6 +273,14 @@ impl DiskFile for File {
         Ok(fallocate(self, FallocateFlags::empty(), 0, bytes)?)
     }
 
+    fn allocate(&self, bytes: u64) {
+        _ = fallocate(self, FallocateFlags::KEEP_SIZE, 0, bytes);
+    }
+
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
+        self.set_len(bytes)
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }

@@ -138,6 +138,17 @@ pub trait DiskFile: Send {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Allocates blocks for the first `bytes` without extending the file, if that is possible.
+    fn allocate(&self, _bytes: u64) {}
+
+    /// Frees the blocks after the first `bytes`, including those that are only allocated.
+    ///
+    /// # Errors
+    /// Any I/O error, including lack of support.
+    fn truncate(&self, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Makes all previous writes durable (`fdatasync(2)`).
     ///
     /// # Errors

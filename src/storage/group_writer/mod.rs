@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use kvorum_core::{NextSegment, Record};
 use kvorum_protocol::{LogIndex, Lsn};
 
-use crate::wal::{WalError, Writer};
+use crate::wal::{LogBudget, WalError, Writer};
 
 /// Records that are written together.
 #[derive(Debug)]
@@ -36,6 +36,8 @@ pub struct LogStatus {
     pub appended_bytes: u64,
     /// Bytes of all segments that hold records.
     pub log_bytes: u64,
+    /// The length of the active segment and of the next one.
+    pub open_bytes: u64,
 }
 
 /// Writes one group at a time.
@@ -141,6 +143,11 @@ impl GroupWriter {
         self.writer.release(index);
     }
 
+    /// See [`Writer::set_budget`].
+    pub fn set_budget(&mut self, budget: LogBudget) {
+        self.writer.set_budget(budget);
+    }
+
     /// Tries to make space for a waiting batch of `batch_bytes`.
     pub fn make_space(&mut self, now: Instant, batch_bytes: usize) {
         self.writer.make_space(now, batch_bytes);
@@ -166,6 +173,7 @@ impl GroupWriter {
             next_segment: self.writer.next_segment(),
             appended_bytes: self.writer.appended_bytes(),
             log_bytes: self.writer.log_bytes(),
+            open_bytes: self.writer.open_bytes(),
         }
     }
 

@@ -118,6 +118,11 @@ pub fn set_aside(disk: &dyn Disk, info: &SnapshotInfo) -> Result<(), SnapshotErr
     renamed.map_err(|source| io_error(disk, "rename", &name, source))
 }
 
+/// Whether a name is that of a snapshot, including one that is being written.
+pub(crate) fn is_snapshot_file(name: &str) -> bool {
+    [SNAPSHOT_TMP_NAME, INSTALL_TMP_NAME].contains(&name) || layout::snapshot_index(name).is_some()
+}
+
 /// Removes temporary snapshot files left by a crash, and syncs the directory, because the crash may
 /// have left a rename that is not yet durable. Call this at startup, before any other function of
 /// this module.

@@ -32,6 +32,8 @@ struct Open {
     /// A fingerprint that distinguishes files with the same index and length.
     number: u64,
     file: Box<dyn ReadFile>,
+    /// The transfers that have read its first part, but not its last.
+    readers: u32,
 }
 
 impl PartReader {
@@ -63,7 +65,7 @@ impl PartReader {
             self.open.remove(0);
         }
         self.open.push(open);
-        let Open { info, term, number, file } = self.open.last().expect("just opened");
+        let Open { info, term, number, file, readers } = self.open.last_mut().expect("just opened");
         let fail = |source| io_error(&*self.disk, "read", &snapshot_name(info.index), source);
         let block = BLOCK_BYTES as u64;
         let (start, skipped) = (offset / block * block, offset % block);
@@ -75,14 +77,20 @@ impl PartReader {
         if bytes.is_empty() {
             return Err(fail(io::ErrorKind::UnexpectedEof.into()));
         }
-        Ok(SnapshotPart {
+        *readers += u32::from(offset == 0);
+        let is_last = offset + bytes.len() as u64 == info.bytes;
+        let part = SnapshotPart {
             index: info.index,
             index_term: *term,
             total_bytes: info.bytes,
             file: *number,
             offset,
             bytes: Bytes::copy_from_slice(bytes),
-        })
+        };
+        // The budget of the disk has no space for a third snapshot.
+        *readers = readers.saturating_sub(is_last.into());
+        self.open.pop_if(|open| is_last && open.readers == 0);
+        Ok(part)
     }
 
     /// Closes all files, to free the disk space of removed snapshots. Called after an idle period.
@@ -103,7 +111,7 @@ impl PartReader {
         let fail = |source| io_error(disk, "read", &name, source);
         let file = file.map_err(fail)?;
         let number = number(&*file, info.bytes).map_err(fail)?;
-        Ok(Open { info, term, number, file })
+        Ok(Open { info, term, number, file, readers: 0 })
     }
 }
 

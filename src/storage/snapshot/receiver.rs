@@ -58,6 +58,11 @@ impl SnapshotReceiver {
         self.arriving = None;
     }
 
+    /// Aborts a transfer that the log has overtaken by reaching `index`.
+    pub(crate) fn abort_up_to(&mut self, index: LogIndex) {
+        self.arriving.take_if(|(_, incoming)| incoming.index <= index);
+    }
+
     fn take_next(&mut self, part: &SnapshotChunk) -> Result<Option<u64>, SnapshotError> {
         if !self.has(name(part)) {
             if part.offset > 0 {
@@ -65,7 +70,8 @@ impl SnapshotReceiver {
             }
             // All transfers share one temporary file name, so abort the previous one.
             self.abort();
-            let incoming = Incoming::create(Arc::clone(&self.disk), part.index)?;
+            let mut incoming = Incoming::create(Arc::clone(&self.disk), part.index)?;
+            incoming.file.allocate(part.total_bytes);
             self.arriving = Some((name(part), incoming));
         }
         let (_, incoming) = self.arriving.as_mut().expect("created above");

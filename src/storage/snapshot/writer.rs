@@ -77,6 +77,16 @@ impl SnapshotWriter {
         SnapshotWriter { throttle, ..self }
     }
 
+    /// Claims disk space for a file of up to `bytes`, before other files take it.
+    pub(crate) fn allocate(&mut self, bytes: u64) {
+        self.file.allocate(bytes);
+    }
+
+    /// Returns the size of the file so far.
+    pub(crate) fn offset(&self) -> u64 {
+        self.file.offset
+    }
+
     /// Adds `count` sessions, encoded by `Sessions::walk`: at most 4 MiB plus one session.
     ///
     /// # Errors
@@ -254,6 +264,7 @@ pub(super) struct TemporaryFile {
     file: Box<dyn DiskFile>,
     /// How many bytes were written.
     pub offset: u64,
+    allocated: u64,
     is_published: bool,
 }
 
@@ -267,7 +278,12 @@ impl TemporaryFile {
                 return Err(SnapshotError::Io { action: "create", path: disk.path(name), source });
             }
         };
-        Ok(TemporaryFile { disk, name, file, offset: 0, is_published: false })
+        Ok(TemporaryFile { disk, name, file, offset: 0, allocated: 0, is_published: false })
+    }
+
+    pub fn allocate(&mut self, bytes: u64) {
+        self.allocated = bytes;
+        self.file.allocate(bytes);
     }
 
     /// Appends whole blocks.
@@ -284,6 +300,10 @@ impl TemporaryFile {
 
     /// Syncs the file and durably renames it to the snapshot name for `index`.
     pub fn publish(mut self, index: LogIndex) -> Result<SnapshotInfo, SnapshotError> {
+        if self.allocated > self.offset {
+            // The file is complete even if it keeps these blocks.
+            _ = self.file.truncate(self.offset);
+        }
         self.sync()?;
         let name = snapshot_name(index);
         let renamed = self.disk.rename(self.name, &name);

@@ -4,13 +4,18 @@
 //! A snapshot begins on request, or when the log has grown by the size of the data set. Each turn
 //! then copies a slice, first of the sessions and then of the key table, for
 //! [`SnapshotWork`](super::SnapshotWork) to write. Copying takes a fixed share of the time under
-//! load, and all of it when the node is idle.
+//! load, and all of it when the node is idle. A small disk needs earlier snapshots (`space`).
 
+mod loading;
+mod space;
+mod stopped;
+mod walking;
+
+use std::fmt::Display;
 use std::time::Duration;
 
-use kvorum_core::state::State;
-use kvorum_core::state::store::ColdItems;
 use kvorum_core::state::store::tier::STEP_BYTES;
+use kvorum_core::state::store::{ColdItems, Size};
 use kvorum_core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{
@@ -21,7 +26,13 @@ use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 
 use super::{SnapshotDone, SnapshotJob};
+use crate::budget::Budget;
 use crate::snapshot::{SnapshotError, SnapshotInfo};
+use crate::wal::{LogBudget, is_out_of_space};
+use loading::Loading;
+use space::{Figures, Space};
+use stopped::StoppedMembers;
+use walking::Walking;
 
 /// The most chunks in flight to the disk.
 const CHUNKS_MAX: usize = 4;
@@ -43,6 +54,17 @@ const THROTTLED_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Delay before retrying a failed snapshot.
 const RETRY_PAUSE: Duration = Duration::from_secs(20);
+
+/// The delay if it has not fitted on the disk. That check is cheap.
+const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// A snapshot's head and end take less than this, and the headers and the padding of its chunks
+/// less than this fraction of it.
+const FRAME_BYTES: u64 = 64 << 10;
+const FRAME_PART: u64 = 128;
+
+/// The size of the entry that deletes a key with a fairly long name.
+const DELETION_BYTES_MAX: u64 = 96;
 
 /// Interval of the check whether members have caught up enough to compact the log.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -119,28 +141,6 @@ enum Phase {
     Finishing(LogIndex),
 }
 
-/// A walk of the state.
-struct Walking {
-    /// The snapshot's log index.
-    index: LogIndex,
-    /// Bytes not yet submitted.
-    body: Vec<u8>,
-    part: Part,
-    /// Under load, the next slice waits until this time.
-    slice_at: Instant,
-}
-
-/// The part being walked, with the count of its records not yet submitted.
-#[derive(Clone, Copy)]
-enum Part {
-    /// The sessions, and their number.
-    Sessions(u32),
-    /// The table, and the number of its items.
-    Table(u32),
-    /// The walk is complete.
-    Nothing,
-}
-
 /// Statistics on local snapshots and the log, since the process started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SnapshotCounts {
@@ -166,6 +166,13 @@ pub struct Snapshots {
     sizes: SnapshotSizes,
     phase: Phase,
     loading: Loading,
+    space: Space,
+    stopped: StoppedMembers,
+    /// A snapshot is due, but the state is not ready for it.
+    is_delayed: bool,
+    /// The estimated size of the current snapshot, and the part that is written.
+    expected_bytes: u64,
+    written_bytes: u64,
     /// Snapshots on disk, newest first.
     kept: Vec<SnapshotInfo>,
     /// Chunks that are not written yet.
@@ -211,6 +218,11 @@ impl Snapshots {
             trigger,
             phase: Phase::Idle,
             loading: Loading::default(),
+            space: Space::new(kept.iter().map(|it| it.bytes).fold(log_bytes, u64::max)),
+            stopped: StoppedMembers::default(),
+            is_delayed: false,
+            expected_bytes: 0,
+            written_bytes: 0,
             kept,
             chunks: 0,
             waiting: Vec::new(),
@@ -236,6 +248,91 @@ impl Snapshots {
 
     fn newest(&self) -> LogIndex {
         self.kept.first().map_or(LogIndex(0), |newest| newest.index)
+    }
+
+    /// Returns the size of the log that the newest snapshot does not cover.
+    fn uncovered_bytes(&self) -> u64 {
+        self.recovered_bytes + self.appended_bytes - self.covered_bytes
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.log_bytes + self.kept.iter().map(|it| it.bytes).sum::<u64>()
+    }
+
+    fn log_allowance(&self) -> u64 {
+        self.space.allowance(self.kept.first().map_or(0, |newest| newest.bytes))
+    }
+
+    /// Takes the budget of the disk, and the present length of a `segment`. Returns the log's part.
+    pub fn set_budget(
+        &mut self,
+        now: Instant,
+        node: &mut Node,
+        budget: &Budget,
+        segment: u64,
+    ) -> LogBudget {
+        let (share, store) = (budget.history, node.store());
+        let deletions =
+            store.databases.size(Size::Floor).min(store.len() as u64 * DELETION_BYTES_MAX);
+        let is_over_limit =
+            store.databases.data_bytes() > budget.data_max.min(self.data_bytes_max(node));
+        let (snapshot, files) = (estimated_bytes(node), self.file_bytes());
+        let (is_log_full, has_archive) =
+            (node.raft().log().capacity().is_last(), self.archived.is_some());
+        let values =
+            node.store().tier.as_ref().map_or(u64::MAX, |it| it.settings.files.quota() as u64);
+        let figures = Figures {
+            share,
+            segment,
+            snapshot,
+            deletions,
+            files,
+            values,
+            is_log_full,
+            has_archive,
+        };
+        self.space.update(now, figures);
+        if self.space.is_exceeded_by(files) {
+            self.keep_newest(1);
+            self.compact_at = now;
+        }
+        if !self.is_taking() {
+            self.is_wanted |= self.stopped.resume(now, node, self.kept.first());
+            self.jobs.extend(self.space.next_reserve(now).map(SnapshotJob::Reserve));
+        }
+        let reserve_bytes_min = match node.raft().log().capacity().last_bytes() {
+            _ if !is_over_limit => None,
+            // Not even a flush would fit, as after an earlier release has filled the disk.
+            Some(..FRAME_BYTES) => Some(2 * FRAME_BYTES),
+            _ => self.space.reserve_bytes_min(now),
+        };
+        LogBudget {
+            segment_bytes_max: if is_log_full { 0 } else { budget.segment },
+            recycle_bytes_max: self.space.recycled_bytes_max(),
+            reserve_bytes_min,
+        }
+    }
+
+    /// Returns the size to which the data must shrink, while its snapshot does not fit.
+    #[must_use]
+    pub fn data_bytes_max(&self, node: &Node) -> u64 {
+        let Some(bytes) = self.space.snapshot_bytes_max() else { return u64::MAX };
+        // Eviction lets the data exceed its limit a little.
+        (bytes - bytes / 32).saturating_sub(FRAME_BYTES + session_bytes(node))
+    }
+
+    /// Whether the log must not grow now, because it would take the space of a snapshot.
+    #[inline]
+    #[must_use]
+    pub fn pauses_log(&self, now: Instant) -> bool {
+        if !self.is_taking() {
+            return (self.is_delayed || self.space.awaits_space(now))
+                && self.uncovered_bytes() > self.log_allowance() / 2;
+        }
+        let growth = self.appended_bytes - self.begun_at_bytes;
+        let left = self.log_allowance().saturating_sub(self.uncovered_bytes() - growth);
+        growth > self.space.growth_max(left, self.written_bytes, self.expected_bytes)
+            || self.log_bytes > self.log_allowance()
     }
 
     /// Returns the snapshot status for clients.
@@ -319,6 +416,7 @@ impl Snapshots {
             let growth = self.appended_bytes - self.begun_at_bytes;
             let queued = node.machine().stray_bytes() + self.chunks * self.sizes.chunk_bytes;
             growth > self.log_bytes_max(node) / THROTTLED_GROWTH_ONE_IN
+                || self.pauses_log(now.monotonic)
                 || queued > THROTTLED_STRAY_BYTES_MAX
                 || node.store().tier.is_some() && queued > STEP_BYTES
                 || now.monotonic.since(self.begun_at) > THROTTLED_TIME_MAX
@@ -347,11 +445,15 @@ impl Snapshots {
         node: &mut Node,
         replies: &mut Vec<Reply>,
     ) -> Option<LogIndex> {
+        self.is_delayed = false;
         if matches!(self.phase, Phase::Idle) && self.is_due(now, node) {
             self.begin(now, node, replies);
+            self.is_delayed =
+                node.applied() < node.status().committed || node.applied() > self.newest();
         }
         self.jobs.extend(self.loading.next_job(now, node));
-        self.walk(now, clock, is_idle, node, replies);
+        let is_free = is_idle || self.is_taking() && self.pauses_log(now.monotonic);
+        self.walk(now, clock, is_free, node, replies);
         self.compact(now, node)
     }
 
@@ -364,7 +466,9 @@ impl Snapshots {
         replies: &mut Vec<Reply>,
     ) {
         match done {
-            SnapshotDone::Took => self.chunks -= 1,
+            SnapshotDone::Took { offset } => {
+                (self.chunks, self.written_bytes) = (self.chunks - 1, offset);
+            }
             SnapshotDone::Written(snapshot) => {
                 log::info!(
                     "saved the snapshot at index {} ({} bytes)",
@@ -382,13 +486,20 @@ impl Snapshots {
                 }
                 self.succeed(now);
                 self.add(snapshot, node);
+                self.jobs.extend(self.space.next_reserve(now.monotonic).map(SnapshotJob::Reserve));
                 self.compact_at = now.monotonic;
             }
-            SnapshotDone::Failed { index, error } if self.is_current(index) => {
-                log::error!("snapshot failed, so the log cannot be compacted: {error}");
-                self.fail(now, node, replies);
+            SnapshotDone::NoSpace { index, available, error } if self.is_current(index) => {
+                self.lack_space(now, (available, &error), SPACE_RETRY_PAUSE, node, replies);
             }
-            SnapshotDone::Failed { index, error } => {
+            SnapshotDone::Failed { index, error } if self.is_current(index) => match &error {
+                SnapshotError::Io { source, .. } if is_out_of_space(source) => {
+                    let shortage = (self.written_bytes, &error);
+                    self.lack_space(now, shortage, RETRY_PAUSE, node, replies);
+                }
+                _ => self.fail_with(now, &error, node, replies),
+            },
+            SnapshotDone::Failed { index, error } | SnapshotDone::NoSpace { index, error, .. } => {
                 log::debug!("ignoring an error of the aborted snapshot at index {index}: {error}");
             }
             SnapshotDone::Kept { index, file, offset } => {
@@ -400,7 +511,8 @@ impl Snapshots {
                 self.jobs.extend(surplus.map(|state| SnapshotJob::Drop(Box::new(state))));
             }
             SnapshotDone::Arrived(snapshot, head) => {
-                self.begin_again(now, node);
+                self.begin_again(now.monotonic, node);
+                self.expected_bytes = snapshot.bytes;
                 self.succeed(now);
                 if let Some(former) = node.install(now, *head) {
                     self.jobs.push(SnapshotJob::Drop(Box::new(former)));
@@ -420,6 +532,7 @@ impl Snapshots {
     /// Records that the current or a recent state is on disk.
     fn succeed(&mut self, now: &Now) {
         (self.saved_at_s, self.has_failed) = (now.wall_ms / 1000, false);
+        self.space.on_success(self.expected_bytes);
     }
 
     /// Registers a durable snapshot. Keeps one older snapshot if it is small, as a fallback in case
@@ -432,11 +545,14 @@ impl Snapshots {
         let keeps = |older: &SnapshotInfo| {
             older.index >= node.raft().log().floor()
                 && older.bytes + log_bytes <= self.sizes.older_bytes_max
+                && !self.space.is_freeing()
+                && !self.space.is_exceeded_by(self.file_bytes() + 2 * log_bytes)
         };
-        let count = if self.kept.get(1).is_some_and(keeps) { 2 } else { 1 };
-        for older in self.kept.drain(count..) {
-            self.jobs.push(SnapshotJob::Remove(older));
-        }
+        self.keep_newest(if self.kept.get(1).is_some_and(keeps) { 2 } else { 1 });
+    }
+
+    fn keep_newest(&mut self, count: usize) {
+        self.jobs.extend(self.kept.drain(count.min(self.kept.len())..).map(SnapshotJob::Remove));
     }
 
     /// How much the log may grow before the next snapshot.
@@ -447,19 +563,25 @@ impl Snapshots {
         // disk limits.
         let max =
             if node.store().tier.is_some() { u64::MAX } else { LOG_BYTES_BETWEEN_SNAPSHOTS_MAX };
-        grown.min(max).max(self.trigger.log_bytes_min)
+        grown.min(max).max(self.trigger.log_bytes_min).min(self.log_allowance() / 2)
     }
 
     fn is_due(&self, now: &Now, node: &Node) -> bool {
         if now.monotonic < self.retry_at {
             return false;
         }
-        let log_bytes = self.recovered_bytes + self.appended_bytes - self.covered_bytes;
-        self.is_asked_for() || log_bytes > self.log_bytes_max(node)
+        self.is_asked_for()
+            || self.space.wants_snapshot()
+            || self.uncovered_bytes() > self.log_bytes_max(node)
     }
 
     fn begin(&mut self, now: &Now, node: &mut Node, replies: &mut Vec<Reply>) {
+        self.space.on_begin();
+        (self.expected_bytes, self.written_bytes) = (estimated_bytes(node), 0);
         if node.applied() == LogIndex(0) || node.applied() == self.newest() {
+            if self.space.is_freeing() {
+                self.keep_newest(1);
+            }
             let answer = Answer::Number(node.applied().0);
             replies.extend(self.wanted.drain(..).map(|to| Reply { to, answer }));
             self.is_wanted = false;
@@ -467,19 +589,14 @@ impl Snapshots {
             return;
         }
         let Some(head) = node.machine_mut().begin_snapshot() else { return };
-        let bytes = node.status().memory_bytes as u64;
+        let bytes = self.expected_bytes;
         let index = head.end.index;
         let secret = node.store().secret();
         self.jobs.push(SnapshotJob::Begin { head: Box::new(head), bytes, secret });
         self.waiting = std::mem::take(&mut self.wanted);
         self.is_wanted = false;
         (self.begun_at, self.begun_at_bytes) = (now.monotonic, self.appended_bytes);
-        self.phase = Phase::Walking(Walking {
-            index,
-            body: self.sizes.body(),
-            part: Part::Sessions(0),
-            slice_at: now.monotonic,
-        });
+        self.phase = Phase::Walking(Walking::new(index, &self.sizes, now.monotonic));
     }
 
     fn walk(
@@ -493,11 +610,7 @@ impl Snapshots {
         let Phase::Walking(walking) = &mut self.phase else { return };
         if self.chunks >= CHUNKS_MAX {
             if node.machine().stray_bytes() > STRAY_BYTES_MAX {
-                log::error!(
-                    "snapshot failed, so the log cannot be compacted: the disk cannot keep up \
-                     with the write rate"
-                );
-                self.fail(now, node, replies);
+                self.fail_with(now, &"the disk cannot keep up with the write rate", node, replies);
             }
             return;
         }
@@ -520,7 +633,7 @@ impl Snapshots {
         }
         let ended = clock();
         walking.slice_at = ended.after(ended.since(begun) * PAUSE_FACTOR);
-        if matches!(walking.part, Part::Nothing) {
+        if walking.is_complete() {
             self.chunks += send_strays(&mut self.jobs, node);
             while let Some(items) = node.machine_mut().take_cold_items() {
                 self.chunks += 1;
@@ -544,21 +657,46 @@ impl Snapshots {
         self.phase = Phase::Idle;
     }
 
-    /// Aborts the current snapshot because the leader's replaces the state. This is not a failure:
-    /// the next one can start at once, and serves all waiting clients.
-    fn begin_again(&mut self, now: &Now, node: &mut Node) {
+    /// Aborts the current snapshot without a failure. The next one serves all waiting clients.
+    fn begin_again(&mut self, at: Instant, node: &mut Node) {
         self.abort(node);
         self.wanted.append(&mut self.waiting);
-        self.retry_at = now.monotonic;
+        self.retry_at = at;
+    }
+
+    /// Handles a snapshot for which only `available` bytes were free. It fails if that lasts.
+    fn lack_space(
+        &mut self,
+        now: &Now,
+        (available, error): (u64, &SnapshotError),
+        pause: Duration,
+        node: &mut Node,
+        replies: &mut Vec<Reply>,
+    ) {
+        let (now, is_known) = (now.monotonic, self.space.snapshot_bytes_max().is_some());
+        self.space.on_shortage(now, available);
+        if self.space.awaits_space(now) {
+            self.begin_again(now.after(SPACE_RETRY_PAUSE / 8), node);
+        } else {
+            if !is_known {
+                log::error!("snapshot failed, so the log cannot be compacted: {error}");
+                self.counts.failed += 1;
+            }
+            self.fail(now.after(pause), node, replies);
+        }
+        self.jobs.extend(self.space.next_reserve(now).map(SnapshotJob::Reserve));
+    }
+
+    fn fail_with(&mut self, now: &Now, cause: &dyn Display, node: &mut Node, out: &mut Vec<Reply>) {
+        log::error!("snapshot failed, so the log cannot be compacted: {cause}");
+        self.counts.failed += 1;
+        self.fail(now.monotonic.after(RETRY_PAUSE), node, out);
     }
 
     /// Fails the current snapshot, and sends an error to all waiting clients.
-    fn fail(&mut self, now: &Now, node: &mut Node, replies: &mut Vec<Reply>) {
+    fn fail(&mut self, retry_at: Instant, node: &mut Node, replies: &mut Vec<Reply>) {
         self.abort(node);
-        self.has_failed = true;
-        self.counts.failed += 1;
-        self.is_wanted = false;
-        self.retry_at = now.monotonic.after(RETRY_PAUSE);
+        (self.has_failed, self.is_wanted, self.retry_at) = (true, false, retry_at);
         let answer = Answer::Refused(Refusal::SnapshotFailed);
         let waiting = self.waiting.drain(..).chain(self.wanted.drain(..));
         replies.extend(waiting.map(|to| Reply { to, answer }));
@@ -571,9 +709,10 @@ impl Snapshots {
         }
         self.compact_at = now.monotonic.after(COMPACTION_INTERVAL);
         // Bound the log: a member with a full disk is reachable but makes no progress.
+        let fits = !self.space.is_exceeded_by(self.file_bytes());
         let has_space =
-            self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
-        let limit = oldest.min(self.archive_limit(node));
+            fits && self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
+        let limit = if fits { oldest.min(self.archive_limit(node)) } else { oldest };
         let upto = node.raft_mut().compact(limit, has_space);
         if upto <= self.released {
             return None;
@@ -591,46 +730,16 @@ impl Snapshots {
     }
 }
 
-impl Walking {
-    /// Copies the next slice. Returns a write job when a chunk is full or a part ends.
-    fn slice(&mut self, sizes: &SnapshotSizes, node: &mut Node) -> Option<SnapshotJob> {
-        let body = &mut self.body;
-        match self.part {
-            Part::Sessions(before) => {
-                let slice = node.machine_mut().walk_snapshot_sessions(
-                    sizes.slice_sessions,
-                    sizes.slice_bytes,
-                    body,
-                );
-                let count = before + slice.sessions;
-                if body.len() < sizes.chunk_bytes && !slice.is_last {
-                    self.part = Part::Sessions(count);
-                    return None;
-                }
-                self.part = if slice.is_last { Part::Table(0) } else { Part::Sessions(0) };
-                Some(SnapshotJob::Sessions(count, std::mem::replace(body, sizes.body())))
-            }
-            Part::Table(before) => {
-                let slice =
-                    node.machine_mut().walk_snapshot(sizes.slice_buckets, sizes.slice_bytes, body);
-                let count = before + slice.items;
-                if body.len() < sizes.chunk_bytes && !slice.is_last {
-                    self.part = Part::Table(count);
-                    return None;
-                }
-                self.part = if slice.is_last { Part::Nothing } else { Part::Table(0) };
-                Some(SnapshotJob::Items(count, std::mem::replace(body, sizes.body())))
-            }
-            Part::Nothing => None,
-        }
-    }
+/// Returns the size of the sessions and their replies.
+#[must_use]
+pub fn session_bytes(node: &Node) -> u64 {
+    (node.state().bytes() - node.store().bytes()) as u64
 }
 
-impl SnapshotSizes {
-    /// Allocates a chunk buffer.
-    fn body(&self) -> Vec<u8> {
-        Vec::with_capacity(self.chunk_bytes + self.slice_bytes)
-    }
+/// Returns an upper estimate for the size of a snapshot.
+fn estimated_bytes(node: &Node) -> u64 {
+    let bytes = node.store().databases.data_bytes() + session_bytes(node);
+    bytes + bytes / FRAME_PART + FRAME_BYTES
 }
 
 /// Submits the items that changed before the walk reached them. Returns the number of chunks.
@@ -641,58 +750,6 @@ fn send_strays(jobs: &mut Vec<SnapshotJob>, node: &mut Node) -> usize {
         chunks += 1;
     }
     chunks
-}
-
-const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(2);
-
-/// Loads an installed snapshot into memory. The node has already dropped its old state, so a failed
-/// load is retried until it succeeds or a newer snapshot replaces it.
-#[derive(Default)]
-struct Loading(Option<(SnapshotInfo, Instant)>);
-
-impl Loading {
-    fn begin(&mut self, snapshot: SnapshotInfo) {
-        self.0 = Some((snapshot, Instant::default()));
-    }
-
-    fn goes_on(&self) -> bool {
-        self.0.is_some()
-    }
-
-    fn deadline(&self) -> Instant {
-        self.0.as_ref().map_or(Instant::NEVER, |(_, due_at)| *due_at)
-    }
-
-    fn next_job(&mut self, now: &Now, node: &Node) -> Option<SnapshotJob> {
-        let (snapshot, due_at) = self.0.as_mut().filter(|(_, due_at)| *due_at <= now.monotonic)?;
-        *due_at = Instant::NEVER;
-        let tiering = node.store().tier.as_ref().map(|tier| tier.settings.clone());
-        Some(SnapshotJob::Load(snapshot.clone(), node.store().secret(), tiering))
-    }
-
-    /// Processes the result of loading snapshot `index`. Returns the state if a newer snapshot has
-    /// superseded it.
-    fn take_done(
-        &mut self,
-        now: &Now,
-        index: LogIndex,
-        loaded: Result<State, SnapshotError>,
-        node: &mut Node,
-    ) -> Option<State> {
-        let Some((snapshot, _)) = self.0.take_if(|(snapshot, _)| snapshot.index == index) else {
-            return loaded.ok();
-        };
-        match loaded {
-            Ok(state) => node.machine_mut().loaded(state),
-            Err(error) => {
-                log::error!(
-                    "cannot load the snapshot: {error}; retrying, and serving no reads until then"
-                );
-                self.0 = Some((snapshot, now.monotonic.after(LOAD_RETRY_PAUSE)));
-            }
-        }
-        None
-    }
 }
 
 #[cfg(test)]

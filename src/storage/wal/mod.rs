@@ -52,11 +52,29 @@ pub use repair::{Repair, diagnose};
 pub use salvage::{Remainder, Salvaged, owner, read_committed, salvage};
 pub use state::{Discontinuity, LogState};
 pub use writer::Writer;
+pub(crate) use writer::is_out_of_space;
 
 use kvorum_protocol::ClusterId;
 use kvorum_protocol::limits::{BATCH_BYTES_MAX, BATCH_BYTES_SOFT, LOG_BYTES_BETWEEN_SNAPSHOTS_MAX};
 
 use crate::disk::BLOCK_BYTES;
+
+/// Whether a name is that of a segment, including one that is being prepared.
+pub(crate) fn is_segment_file(name: &str) -> bool {
+    name == spare::SPARE_TMP_NAME
+        || matches!(layout::FileName::parse(name), layout::FileName::Segment(_))
+}
+
+/// Lowers the limits of [`WalConfig`] to suit the disk. The default takes the least space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogBudget {
+    /// See [`WalConfig::segment_bytes_max`].
+    pub segment_bytes_max: u64,
+    /// See [`WalConfig::recycle_bytes_max`].
+    pub recycle_bytes_max: u64,
+    /// The size to which new segments may shrink the file `reserve`, if they may.
+    pub reserve_bytes_min: Option<u64>,
+}
 
 /// Settings of the log.
 #[derive(Clone, Debug)]

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use kvorum_core::{NextSegment, RECORD_OVERHEAD_BYTES, Record};
 use kvorum_protocol::{LogIndex, Lsn};
 
-use super::WalConfig;
 use super::error::WalError;
 use super::identity::Identity;
 use super::layout::{
@@ -20,6 +19,7 @@ use super::record::{KIND_REPAIR, KIND_STATE, STATE_BYTES, encode_body, encode_st
 use super::scan::Position;
 use super::spare::{Released, Spare, Spares};
 use super::state::LogState;
+use super::{LogBudget, WalConfig};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES};
 
 /// Appends to the log.
@@ -31,6 +31,9 @@ pub struct Writer {
     identity: Identity,
     active: Active,
     spares: Spares,
+    /// The configured `segment_bytes_max`, and the one that applies from the next rollover.
+    configured_bytes_max: u64,
+    budgeted_bytes_max: u64,
     /// The size that the next segment needs for a waiting batch, or 0 if the usual size suffices.
     wanted_bytes: u64,
     /// Set for a while after the disk had no space for a segment of `wanted_bytes`.
@@ -116,6 +119,8 @@ impl Writer {
         let spares = Spares::new(Arc::clone(&disk), spare, kept_bytes_max, in_background);
         Writer {
             disk,
+            configured_bytes_max: config.segment_bytes_max,
+            budgeted_bytes_max: config.segment_bytes_max,
             config,
             identity,
             filled: active.bytes,
@@ -463,6 +468,7 @@ impl Writer {
         self.refused = None;
         let Active { sequence: full, bytes, last_index, .. } = self.active;
         self.filled = spare.filled;
+        self.config.segment_bytes_max = self.budgeted_bytes_max;
         self.active = Active {
             file: spare.file,
             sequence,
@@ -543,6 +549,22 @@ impl Writer {
         // A record that does not fit in the active segment leaves the rest of it unused.
         let capacity = active.map_or(spare.saturating_sub(staged), |active| active.max(spare));
         capacity.saturating_sub(self.config.reserve_bytes)
+    }
+
+    /// Limits the space that the log takes beyond its records. Segments grow only after the next
+    /// rollover, because the capacity of the present spare is promised.
+    pub fn set_budget(&mut self, budget: LogBudget) {
+        self.budgeted_bytes_max = budget.segment_bytes_max.min(self.configured_bytes_max);
+        self.config.segment_bytes_max = self.config.segment_bytes_max.min(self.budgeted_bytes_max);
+        self.spares.use_reserve(budget.reserve_bytes_min);
+        self.spares.kept_bytes_max = budget.recycle_bytes_max.min(self.config.recycle_bytes_max);
+    }
+
+    /// Returns the length of the active segment and of the next one.
+    #[must_use]
+    pub fn open_bytes(&self) -> u64 {
+        let planned = || self.config.segment_bytes(self.active.sequence + 1);
+        self.active.bytes + self.spares.ready(0).map_or_else(planned, |spare| spare.bytes)
     }
 
     /// Returns the next segment, if it is ready.
@@ -641,7 +663,7 @@ impl Refused {
 /// Returns whether a write failed for lack of space. Only this write error can be retried: the data
 /// was not acknowledged, and the retry overwrites the same range. A failed sync is never retried,
 /// because it is unknown which data was lost.
-fn is_out_of_space(error: &Error) -> bool {
+pub(crate) fn is_out_of_space(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 

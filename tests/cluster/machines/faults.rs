@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use kvorum::core::conditions::Conditions;
+
 use super::{assert_filled, column, fill};
 use crate::support::disk::{self, SmallDisk};
 use crate::support::http::get;
@@ -31,8 +33,10 @@ fn drain_and_replace<T>(condition: &str, fail: impl FnOnce(&SmallDisk) -> T) {
     assert_eq!(column(&list, "can_stop")[..2], [false, false]);
     let errors = |line: &str| String::from_utf8(machines.command(line).run().stderr).unwrap();
     until("status has the condition once", || {
-        (errors("status").matches("the disk of the log").count() == 1).then_some(())
+        let problem = Conditions::parse(condition).iter().next().unwrap().row().problem;
+        (errors("status").matches(problem).count() == 1).then_some(())
     });
+    until("the machine lists it", || get(&http[2], "/readyz?verbose").body.find(condition));
     let refusal = errors("machine drain 1");
     assert!(refusal.contains("first repair machine 3: the disk"), "{refusal}");
     machines.run("machine drain 3");
@@ -52,7 +56,7 @@ fn drain_and_replace<T>(condition: &str, fail: impl FnOnce(&SmallDisk) -> T) {
 
 #[test]
 fn a_machine_with_a_full_disk_is_drained_and_replaced() {
-    drain_and_replace("log_disk_full", SmallDisk::fill_completely);
+    drain_and_replace("disk_too_small", SmallDisk::fill_completely);
 }
 
 #[test]
@@ -105,4 +109,39 @@ fn status_names_a_failed_check_of_the_machines() {
         errors.contains("no leader: 1 of 3 voters").then_some(errors)
     });
     assert!(errors.contains("cannot check the machines: "), "{errors}");
+}
+
+#[test]
+fn a_machine_that_is_too_small_does_not_join() {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(64)) else { return };
+    let mut machines = Machines::start(3, "--groups 2");
+    let client = machines.client();
+    (0..40).for_each(|key| _ = client.set(key.to_string(), vec![0; 1 << 20]).unwrap());
+    machines.command(&format!("machine add {} --wait-ms 1", machines.entry(4))).run();
+    fs::create_dir(disk.path().join("data")).unwrap();
+    symlink(disk.path().join("data"), machines.data(4)).unwrap();
+    for (flags, limit) in [("--memory-max 20mb", "--memory-max is 20"), ("", "disk limit is")] {
+        machines.launch(4, flags);
+        let log = String::from_utf8(machines.take(4).output().stderr).unwrap();
+        assert!(log.contains(limit), "{log}");
+    }
+    let list = machines.wait_for("a list", |_| true);
+    assert!(column(&list, "disk_free")[0].is_u64() && column(&list, "limit")[0]["name"] == "disk");
+    client.set("key", "value").unwrap();
+}
+
+#[test]
+fn the_members_of_a_machine_share_its_disk() {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(300)) else { return };
+    let mut machines = Machines::prepare(1, "--groups 3 --evict lru --resident-max 48mb");
+    fs::create_dir(disk.path().join("data")).unwrap();
+    symlink(disk.path().join("data"), machines.data(1)).unwrap();
+    machines.run_machine(1, "");
+    let client = machines.client();
+    // One group takes all the space before the others get their first key.
+    for key in (0..2000).map(|it| format!("{{a}}{it}")).chain((0..5000).map(|it| it.to_string())) {
+        client.set(key, vec![0; 100_000]).unwrap();
+    }
+    let list = machines.settle();
+    assert!(list["machines"][0]["bytes"].as_u64() > Some(30 << 20), "{list}");
 }

@@ -149,7 +149,7 @@ fn a_full_keyspace_refuses_to_grow_and_recovers_by_deletion_and_compaction() {
         world.grant_lease(2, 60).unwrap();
         let refused = (0..100).find_map(|number| world.put(&number.to_string(), &value).err());
         assert_eq!(refused, Some(Error::NoSpace));
-        assert!(world.node.machine().is_out_of_memory());
+        assert!(world.node.machine().gauges().is_full());
         assert_eq!(world.grant_lease(3, 60), Err(Error::NoSpace));
         world.revision_after(&Write::Revoke(LeaseRevokeRequest { id: 2 })).unwrap();
         let request = Some(Operation::DeleteRange(delete("\0", "\0")));

@@ -1,8 +1,9 @@
 //! Generates a random log with every kind of entry that a leader can create.
 
 use kvorum::core::state::State;
-use kvorum::core::state::store::HashSecret;
 use kvorum::core::state::store::leases::id_of;
+use kvorum::core::state::store::{HashSecret, Size};
+use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
 };
@@ -352,6 +353,12 @@ pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
             let (rng, revision) = (&mut draw.rng, state.etcd().revision());
             let write = crate::etcd::draw::Draw { rng, revision }.write();
             builder.push(&write.command(&mut Vec::new()));
+        }
+        if number > upgraded_at && number % 8 == 0 {
+            // The floor is at its limit, so that commands are refused or evict keys.
+            let when_full = [WhenFull::Refuse, WhenFull::EvictAny][number / 8 % 2];
+            let floor = state.store.databases.size(Size::Floor);
+            builder.set_memory_limit(MemoryLimit::with_floor(u64::MAX, floor, when_full));
         }
         let crc = log.last().map_or(0, |batch| batch.header().crc);
         let batch = builder.seal(Term(1), time, crc).expect("it has entries");

@@ -13,7 +13,7 @@ use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::{Applied, Outcome};
 use kvorum::core::state::store::tier::Tier;
-use kvorum::core::state::store::{ColdItems, Fields, HashSecret};
+use kvorum::core::state::store::{ColdItems, Fields, HashSecret, Size};
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
@@ -50,7 +50,7 @@ struct Seen {
     index: LogIndex,
     outcome: Outcome,
     hash: u64,
-    data_bytes: u64,
+    sizes: [u64; 2],
     keys: Vec<Key>,
     /// The results of the indexes that a snapshot does not hold.
     etcd: (i64, kvorum_etcd::Stats),
@@ -95,9 +95,9 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
                 outcome = apply(state, time, entry);
             }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
-            let data_bytes = state.store.databases.data_bytes();
+            let sizes = [Size::Data, Size::Floor].map(|size| state.store.databases.size(size));
             let etcd = (state.etcd().revision(), state.etcd().stats());
-            each(Seen { index, outcome, hash, data_bytes, keys, etcd }, &state.reply);
+            each(Seen { index, outcome, hash, sizes, keys, etcd }, &state.reply);
             ControlFlow::Continue(())
         },
     );

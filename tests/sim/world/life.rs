@@ -49,6 +49,9 @@ impl<T: Test> World<T> {
         if self.machines[place].is_up() || self.machines[place].is_out {
             return Ok(());
         }
+        if let Some(bytes) = self.machines[place].disk_bytes {
+            self.machines[place].disk.set_space(bytes.try_into().ok());
+        }
         let Recovered { recovery, writer, image, snapshot, kept, values } =
             match self.recover(place)? {
                 Ok(recovered) => recovered,
@@ -59,7 +62,10 @@ impl<T: Test> World<T> {
         T::observe(self, place, Observation::Recovered(&image, snapshot))?;
 
         let (disk, now) = (self.machines[place].disk.handle(), self.clock(place));
-        let log = LogThread::new(writer, self.epoch);
+        let mut log = LogThread::new(writer, self.epoch);
+        if self.machines[place].disk_bytes.is_some() {
+            log.set_budget(Default::default());
+        }
         let mut node = Node::new(self.config(place), recovery, log.status().room_bytes);
         self.bug.into_iter().for_each(|bug| node.machine_mut().seed_bug(bug));
         T::on_start(self, place, &mut node);

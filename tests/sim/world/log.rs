@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kvorum::config::Fsync;
 use kvorum::core::{Fetch, NextSegment, Record};
 use kvorum::storage::{Group, GroupWriter, LogStatus};
-use kvorum::wal::{WalError, Writer};
+use kvorum::wal::{LogBudget, WalError, Writer};
 use kvorum_protocol::{LogIndex, Lsn, Op};
 
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
@@ -103,6 +103,10 @@ impl LogThread {
 
     pub fn release(&mut self, index: LogIndex) {
         self.release = Some(index);
+    }
+
+    pub fn set_budget(&mut self, budget: LogBudget) {
+        self.writer.set_budget(budget);
     }
 
     pub fn make_space(&mut self, batch_bytes: usize) {

@@ -28,6 +28,8 @@ pub struct Machine {
     pub held_version: Option<u16>,
     pub clock: Clock,
     pub disk: MemoryDisk,
+    /// The size of the disk, if the node has a budget for it.
+    pub disk_bytes: Option<u64>,
     /// `None` while the node is down, and during its turn.
     pub process: Option<Box<Process>>,
     pub requests: RequestQueue,
@@ -86,6 +88,7 @@ impl Machine {
             held_version: None,
             clock: Clock { pace: 1000, wall_offset_ms: 0 },
             disk: MemoryDisk::new(),
+            disk_bytes: None,
             process: None,
             requests: RequestQueue::default(),
             life: 0,

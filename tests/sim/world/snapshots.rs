@@ -151,14 +151,20 @@ impl<T: Test> World<T> {
     /// Checks that a finished snapshot can be loaded, and shows its state to the test.
     fn check_snapshot(&mut self, place: Place, done: &SnapshotDone) -> Checked {
         let (is_doomed, is_full) = (self.machines[place].is_doomed, self.machines[place].is_full);
+        // The test of the budget checks for itself which disks may fill up.
+        let has_budget = self.machines[place].disk_bytes.is_some();
         match done {
-            SnapshotDone::Took | SnapshotDone::Kept { .. } | SnapshotDone::Arrived(..) => Ok(()),
+            SnapshotDone::Took { .. } | SnapshotDone::Kept { .. } | SnapshotDone::Arrived(..) => {
+                Ok(())
+            }
             SnapshotDone::Failed { error, .. }
             | SnapshotDone::Lost { error, .. }
+            | SnapshotDone::NoSpace { error, .. }
             | SnapshotDone::Loaded(_, Err(error)) => {
                 self.note_node(place, || format!("no snapshot: {error}"));
                 let rule = "a snapshot fails only with its disk";
-                let has_failed = is_doomed || is_full || self.has_damaged_value(place);
+                let has_failed =
+                    is_doomed || is_full || has_budget || self.has_damaged_value(place);
                 self.machines[place].ensure(has_failed, rule, error)
             }
             SnapshotDone::Loaded(_, Ok(loaded)) => {

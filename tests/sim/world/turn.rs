@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use kvorum::core::{Instant, Now};
+use kvorum::storage::budget::{Volume, Volumes};
 use kvorum::storage::{Group, SnapshotDone};
 use kvorum_protocol::{NodeId, cluster_version};
 use kvorum_replica::{Host, LogJob, Origin, Replica};
@@ -82,12 +83,18 @@ impl<T: Test> Host for Turn<'_, T> {
         match job {
             LogJob::Append(group) => return assert!(self.group.replace(group).is_none()),
             LogJob::Reserve(batch_bytes) => self.process.log.make_space(batch_bytes),
+            LogJob::Budget(budget) => self.process.log.set_budget(budget),
             LogJob::Release(index) => {
                 self.world.note_node(self.place, || format!("drops its log up to {index}"));
                 self.process.log.release(index);
             }
         }
         self.world.schedule_for(self.place, 0, ProcessEvent::MaintainLog);
+    }
+
+    fn volumes(&mut self) -> Option<Volumes> {
+        let data = Volume::exclusive(self.world.machines[self.place].disk_bytes?);
+        Some(Volumes { data, values: None })
     }
 
     fn receive(&mut self, now: &Now) -> Checked {
@@ -185,7 +192,7 @@ impl<T: Test> Turn<'_, T> {
         for peer in world.peers(self.place) {
             let conditions = match world.network.connection(self.place, peer) {
                 Some(_) if !world.network.can_connect(self.place, peer) => continue,
-                Some(_) => world.node(peer).map(|node| node.raft().health().conditions()),
+                Some(_) => world.node(peer).map(|node| node.machine().report_of(node.config().id)),
                 None => None,
             };
             health.set_report(world.machines[peer].id, conditions);

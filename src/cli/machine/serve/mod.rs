@@ -80,6 +80,8 @@ pub(crate) fn serve(settings: MachineSettings) -> Result<(), Error> {
     let (to_controller, rounds) = sync_channel(1);
     let monitor = processes.monitor.clone();
     spawn("kvorum-control", move || controller::run(&rounds, &monitor))?;
+    let (data, measured) = (settings.base.data.clone(), Arc::clone(&processes));
+    spawn("kvorum-files", move || measured.measure_disks(&data))?;
     let (members, for_agent) = (Arc::clone(&processes), manager.clone());
     spawn("kvorum-agent", move || {
         _ = sender.send(Event::End(agent::run(settings, members, for_agent, to_controller)));

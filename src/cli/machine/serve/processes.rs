@@ -8,15 +8,17 @@ use std::io::{self, BufRead as _, BufReader};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use kvorum_server::disks::DiskMeter;
 use kvorum_server::{MachineMonitor, MemoryTable, Reload, ServiceManager};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Event, REMOVED, spawn};
+use super::{Event, REMOVED, directory, spawn};
 use crate::Error;
 
 /// The pause before a restart. It doubles up to the maximum while the member keeps failing.
@@ -96,6 +98,23 @@ impl Processes {
 
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Measures the file systems for all members, until the machine stops.
+    pub fn measure_disks(&self, data: &Path) {
+        let mut meter = DiskMeter::default();
+        while !self.lock().is_stopping {
+            let groups = Vec::from_iter(self.lock().by_group.keys().copied());
+            let directories =
+                Vec::from_iter(groups.iter().map(|it| directory::of_group(data, *it)));
+            let (measurements, table) = (meter.measure(&directories), self.lock());
+            for (group, measurement) in groups.into_iter().zip(measurements) {
+                let measurement = measurement.filter(|_| table.by_group.contains_key(&group));
+                measurement.inspect(|it| self.memory.publish_disks(group, *it));
+            }
+            // A member that has become ready needs its first measurement.
+            drop(self.changed.wait_timeout(table, meter.interval()));
+        }
     }
 
     /// Whether a group's member is neither running nor waiting for its restart.

@@ -23,7 +23,7 @@ use super::scripts::{self, EVAL, EVAL_RO, Source, check_key_count, flush_interna
 use crate::command_error::{Checked, CommandError, OOM};
 use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Permissions, Script, within};
 use crate::spec::flag::Flag;
-use crate::spec::traits::Role;
+use crate::spec::traits::{Growth, Role};
 use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, help, optional, row,
     token, word,
@@ -71,9 +71,11 @@ const FUNCTION: &[CommandSpec] = &[
             argument("function-code", Kind::String),
         ]),
     row("function|delete", 3, Handler::Write(delete), WRITE)
+        .growth(Growth::Never)
         .summary("Removes a library with its functions.")
         .arguments(&[argument("library-name", Kind::String)]),
     row("function|flush", -2, Handler::Write(flush), WRITE)
+        .growth(Growth::Never)
         .summary("Removes all libraries.")
         .arguments(&[optional(argument(
             "flush-type",

@@ -18,6 +18,7 @@ use crate::data::string::options::{EX, EXAT, KEEPTTL, NX_OR_XX, PX, PXAT, lifeti
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Growth;
 use crate::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
     token, word,
@@ -63,6 +64,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Sets the expiry time of hash fields as a Unix time in milliseconds.")
         .arguments(&[KEY, argument("unix-time-milliseconds", Kind::Integer), CONDITION, FIELDS]),
     row("hpersist", -5, Handler::Write(hpersist), UPDATE)
+        .growth(Growth::Never)
         .summary("Removes the TTL of hash fields."),
     row("httl", -5, Handler::Read(httl), REPORT)
         .summary("Returns the TTL of hash fields in seconds."),

@@ -13,9 +13,11 @@ use super::string::VALUE;
 use super::string::extended::Extended;
 use super::string::numbers::{NOT_A_FLOAT, NOT_FINITE, OVERFLOW};
 use crate::command_error::{Checked, CommandError};
+use crate::data::shrinking::{pairs, shortens};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Growth;
 use crate::spec::{ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row};
 use crate::words::integer;
 
@@ -55,12 +57,19 @@ const WRITE: About = About {
 
 const SET: About = About { complexity: PER_FIELD, arguments: &[KEY, FIELDS_AND_VALUES], ..WRITE };
 
+const UNLESS_SHORTER: Growth = Growth::Unless(|args, keys| {
+    hash(keys, args.get(1))
+        .is_ok_and(|hash| shortens(pairs(args, 2), |name| Some(hash.get(name)?.value.len())))
+});
+
 const COUNTER: About = About { keys: &[KeySpec::one(1, KeyUse::ReadUpdate)], ..WRITE };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("hset", -4, Handler::Write(hset), SET)
+        .growth(UNLESS_SHORTER)
         .summary("Sets fields of a hash and returns the number of new fields."),
     row("hmset", -4, Handler::Write(hmset), SET)
+        .growth(UNLESS_SHORTER)
         .summary("Sets fields of a hash. HSET supersedes it."),
     row("hsetnx", 4, Handler::Write(hsetnx), WRITE)
         .summary("Sets a field of a hash unless the field exists.")

@@ -16,7 +16,7 @@ use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut, Leases, Target};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::traits::{Reach, Role};
+use crate::spec::traits::{Growth, Reach, Role};
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, row,
 };
@@ -58,11 +58,13 @@ const LEASE: &[CommandSpec] = &[
         .role(Role::GrantsLease)
         .arguments(&[TTL]),
     row("lease|keepalive", -3, Handler::Write(keepalive), WRITE)
+        .growth(Growth::Never)
         .summary("Renews leases, and returns the TTL of each, or 0 if it has expired.")
         .role(Role::UsesLeases(LEASES_PER_RENEWAL_MAX))
         .complexity("O(N) where N is the number of leases")
         .arguments(&[many(ID)]),
     row("lease|revoke", 3, Handler::Write(revoke), WRITE)
+        .growth(Growth::Never)
         .summary("Revokes a lease: deletes its keys, releases its lock, or leaves the queue.")
         .role(Role::UsesLeases(1))
         .complexity("O(N) where N is the number of its keys")

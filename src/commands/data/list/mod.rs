@@ -181,6 +181,14 @@ fn lset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     Ok(())
 }
 
+/// Whether an `LSET` replaces its element by a shorter one.
+fn lset_shortens(args: Arguments<'_>, keys: &dyn Keyspace) -> bool {
+    let (Ok(list), Ok(index)) = (list(keys, args.get(1)), integer(args.get(2))) else {
+        return false;
+    };
+    ranks::existing(index, list.len()).is_some_and(|rank| list.nth(rank).len() > args.get(3).len())
+}
+
 /// A search for the elements that equal `element`.
 struct Search<'a> {
     element: &'a [u8],

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Growth;
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
     word,
@@ -112,6 +113,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Returns the element at an index of a list.")
         .arguments(&[KEY, INDEX]),
     row("lset", 4, Handler::Write(lset), WRITE)
+        .growth(Growth::Unless(super::lset_shortens))
         .summary("Replaces the element at an index of a list.")
         .key_specs(&[KeySpec::one(1, KeyUse::Update)])
         .arguments(&[KEY, INDEX, ELEMENT]),

@@ -16,9 +16,11 @@ use super::databases::FLUSH;
 use super::keys::delete_one;
 use super::string::VALUE;
 use crate::command_error::{Checked, CommandError};
+use crate::data::shrinking::shortens_key;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Growth;
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
     word,
@@ -110,6 +112,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .arguments(GETADD),
     row("mcset", -3, Handler::Write(set), GROW)
         .summary("Stores a Memcached item.")
+        .growth(Growth::Unless(|args, keys| {
+            let replaces = |it: Options| !matches!(it.mode, Mode::Append | Mode::Prepend);
+            Options::parse(args, 3, SET).is_ok_and(replaces) && shortens_key::<2>(args, keys)
+        }))
         .key_specs(&[KeySpec::one(1, KeyUse::Update)])
         .needs_values(|args| {
             Options::parse(args, 3, SET).is_ok_and(|it| {

@@ -5,6 +5,7 @@ use kvorum_protocol::cluster_version::{RELEASE_0_1_3, STREAMS};
 use super::{claim, delete, entries, groups, info, pending, read, release, trim};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Growth;
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, optional, row,
     token, word,
@@ -174,6 +175,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         Handler::Write(|args, keys, reply| delete::delete(args, keys, reply, Some(args.get(2)))),
         FAST_WRITE,
     )
+    .growth(Growth::Never)
     .summary("Acknowledges pending entries, and deletes them from the stream.")
     .key_specs(&[KeySpec::one(1, KeyUse::Update)])
     .since("8.2.0")
@@ -212,6 +214,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             SOURCES,
         ]),
     row("xack", -4, Handler::Write(pending::xack), FAST_WRITE)
+        .growth(Growth::Never)
         .summary("Acknowledges pending entries of a consumer group.")
         .key_specs(ADD.keys)
         .arguments(&[KEY, GROUP, many(ID)]),
@@ -255,6 +258,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             optional(token("LASTID", "lastid", Kind::String)),
         ]),
     row("xautoclaim", -6, Handler::Write(claim::xautoclaim), FAST_WRITE)
+        .growth(Growth::Possible)
         .summary("Transfers the next idle pending entries to a consumer.")
         .since("6.2.0")
         .arguments(&[KEY, GROUP, CONSUMER, MIN_IDLE, START, COUNT, JUSTID]),

@@ -23,11 +23,12 @@ use super::string::options::{
     EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Lifetime, Options, PX, PXAT, lifetime,
 };
 use crate::command_error::{Checked, CommandError};
+use crate::data::shrinking::{pairs, shortens_key, shortens_keys};
 use crate::effects::Action;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::traits::ScriptWork;
+use crate::spec::traits::{Growth, ScriptWork};
 use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler,
     argument, many, optional, row, word,
@@ -83,6 +84,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     .summary("Stores a value under a key.")
     .script_work(ScriptWork::DigestCondition)
     .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use_of_set)])
+    .growth(Growth::Unless(shortens_key::<2>))
     .needs_values(|args| {
         args.from(3)
             .any(|word| ["GET", "IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|it| is(word, it)))
@@ -103,16 +105,19 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .arguments(&[KEY, VALUE]),
     row("setex", 4, Handler::Write(setex), WRITE)
         .summary("Stores a value with a TTL in seconds.")
+        .growth(Growth::Unless(shortens_key::<3>))
         .key_specs(&[KeySpec::one(1, KeyUse::Overwrite)])
         .since("2.0.0")
         .arguments(&[KEY, argument("seconds", Kind::Integer), VALUE]),
     row("psetex", 4, Handler::Write(psetex), WRITE)
         .summary("Stores a value with a TTL in milliseconds.")
+        .growth(Growth::Unless(shortens_key::<3>))
         .key_specs(&[KeySpec::one(1, KeyUse::Overwrite)])
         .since("2.6.0")
         .arguments(&[KEY, argument("milliseconds", Kind::Integer), VALUE]),
     row("getset", 3, Handler::Write(getset), COUNTER)
         .summary("Stores a value and returns the former one.")
+        .growth(Growth::Unless(shortens_key::<2>))
         .arguments(&[KEY, VALUE]),
     row("getdel", 2, Handler::Write(getdel), COUNTER)
         .summary("Removes a key and returns its value.")
@@ -146,7 +151,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         ),
         MSET,
     )
-    .summary("Stores several values atomically."),
+    .summary("Stores several values atomically.")
+    .growth(Growth::Unless(|args, keys| shortens_keys(keys, pairs(args, 1)))),
     row("msetnx", -3, Handler::Write(msetnx), MSET)
         .summary("Stores several values if none of the keys exists.")
         .key_specs(&[KeySpec::range(1, -1, 2, KeyUse::Create)]),

@@ -17,7 +17,7 @@ use crate::denials::DEFAULT;
 use crate::effects::{After, ServerEffect};
 use crate::keyspace::{Keyspace, KeyspaceMut, Target, within};
 use crate::spec::flag::Flag;
-use crate::spec::traits::{Reach, Role, Targets};
+use crate::spec::traits::{Growth, Reach, Role, Targets};
 use crate::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
     argument, help, many, optional, row, word,
@@ -58,6 +58,7 @@ const ACL: &[CommandSpec] = &[
         .secrets(Secrets::From(3))
         .options_version(|args| args.from(3).map(modifier_version).fold(COMMANDS, u16::max)),
     row("acl|deluser", -3, Handler::Alone(delete_users), ADMIN)
+        .growth(Growth::Never)
         .summary("Removes users, and closes their connections.")
         .reach(Reach::Also(Target::Users))
         .targets(Targets::All)

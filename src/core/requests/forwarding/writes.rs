@@ -433,12 +433,12 @@ impl Forwarding {
         // The commit proves no more: the leader may have fewer voters than this node knows.
         match write.voters.filter(|voters| *voters > 1) {
             None => {
-                let answer = Answer::of(outcome, &machine.state.reply, &mut out.values.bytes);
+                let answer = machine.answer(outcome, &mut out.values.bytes);
                 out.replies.push(Reply { to, answer });
             }
             Some(voters) => {
                 let mut reply = Vec::new();
-                let answer = Answer::of(outcome, &machine.state.reply, &mut reply);
+                let answer = machine.answer(outcome, &mut reply);
                 let index = outcome.version;
                 self.await_replication(
                     machine,

@@ -288,6 +288,7 @@ impl World {
         let (bytes, stalled) = (*self.store.bytes.get(&key.0).unwrap_or(&0), BTreeSet::new());
         let (cluster, conditions) = (key.1, Default::default());
         Some(Report {
+            space: Default::default(),
             cluster,
             leader,
             members,

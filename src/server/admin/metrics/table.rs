@@ -388,7 +388,7 @@ const MEMORY: [Metric; 6] = [
     }),
 ];
 
-const DISK: [Metric; 14] = [
+const DISK: [Metric; 16] = [
     histogram(
         "kvorum_log_sync_duration_seconds",
         "Latency of writing records to the log and syncing them.",
@@ -412,6 +412,22 @@ const DISK: [Metric; 14] = [
     gauge("kvorum_disk_free_bytes", "Free space on the data disk.", |source, out| {
         source.view.disk_space.iter().for_each(|(free, _)| out.one(free));
     }),
+    gauge(
+        "kvorum_limit_bytes",
+        "The limits of the data, by `resource`: memory, floor or disk.",
+        |source, out| {
+            let gauges = source.report().flat_map(|report| &report.limits);
+            gauges.for_each(|it| out.labeled("resource", it.resource.name(), it.max));
+        },
+    ),
+    gauge(
+        "kvorum_limit_used_bytes",
+        "The size of the data, as each limit counts it.",
+        |source, out| {
+            let gauges = source.report().flat_map(|report| &report.limits);
+            gauges.for_each(|it| out.labeled("resource", it.resource.name(), it.used));
+        },
+    ),
     gauge("kvorum_disk_size_bytes", "Size of the data disk.", |source, out| {
         source.view.disk_space.iter().for_each(|(_, all)| out.one(all));
     }),

@@ -28,11 +28,7 @@ pub const TIERING: [Metric; 10] = [
     gauge(
         "kvorum_resident_state",
         "Always 1. The label is ok, throttled (by a slow disk), disk_full or memory_full.",
-        |source, out| {
-            source
-                .tiering()
-                .for_each(|it| out.labeled("state", crate::stats::tiering::state(it.pressure), 1))
-        },
+        |source, out| source.tiering().for_each(|it| out.labeled("state", it.state, 1)),
     ),
     gauge(
         "kvorum_cold_bytes",

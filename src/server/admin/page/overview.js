@@ -61,6 +61,7 @@ function tieringFigures(tiering, value) {
 
 function showNode(status) {
   const { node, now, disk } = status;
+  const { limit } = node;
   const value = name => (now ? (now[history.columns.indexOf(name)] ?? 0) : 0);
   const headline = node.leader === null ? "No leader" : `Node ${node.leader} is the leader`;
   put($("leader"), headline);
@@ -87,6 +88,10 @@ function showNode(status) {
     figure("Keys", count(node.keys)),
     figure(max ? `${label} (max ${bytes(max)})` : label, bytes(used)),
     figure(disk ? `Disk free (of ${bytes(disk.all)})` : "Disk free", disk ? bytes(disk.free) : "–"),
+    figure(
+      limit ? `Nearest limit (${limit.name}, ${bytes(limit.max)})` : "Nearest limit",
+      limit ? `${limit.max ? Math.floor((100 * limit.used) / limit.max) : 100}\u202f%` : "–",
+    ),
     figure(`Connections (max ${count(node.connections_max)})`, count(node.connections)),
     ...(node.tiering ? tieringFigures(node.tiering, value) : []),
   );

@@ -34,10 +34,10 @@ impl Clients {
     /// Queues this node's conditions for the other members, and passes theirs to the core.
     pub fn exchange_conditions(&mut self, node: &mut Node) {
         let presence = &mut self.pubsub.subscribers.presence;
-        presence.set_conditions(node.raft().health().conditions());
+        presence.set_health(node.machine().report_of(node.config().id));
         for at in 0..node.members().members().len() {
             let id = node.members().members()[at].id;
-            node.raft_mut().health_mut().set_report(id, presence.conditions_of(id));
+            node.raft_mut().health_mut().set_report(id, presence.health_of(id));
         }
     }
 

@@ -20,7 +20,7 @@ const FINISH_MAX: Duration = Duration::from_secs(1);
 
 /// The archive thread and its schedule.
 pub struct ArchiveDriver {
-    thread: ArchiveThread,
+    pub thread: ArchiveThread,
     order_at: Instant,
     /// Since when the archive has lacked committed entries.
     behind_since: Option<Instant>,

@@ -18,8 +18,9 @@ use kvorum_protocol::peer::Reason;
 use kvorum_protocol::{LogIndex, Quorum};
 use kvorum_replica::barrier_read;
 use kvorum_storage::archive::ArchiveConfig;
+use kvorum_storage::budget::Volumes;
 use kvorum_storage::disk::Disk;
-use kvorum_storage::wal::Writer;
+use kvorum_storage::wal::{LogBudget, Writer};
 use kvorum_storage::{GROUP_BYTES_MAX, LogQueue, LogTail, Snapshots, SnapshotsConfig};
 
 use super::clients::Clients;
@@ -28,6 +29,7 @@ use super::{Fatal, PEER_LISTENER};
 use crate::auth::Access;
 use crate::clock;
 use crate::connection::Connections;
+use crate::disks::Disks;
 use crate::peer::{Peers, PeersConfig};
 use crate::pubsub::PubSub;
 use crate::request::{GroupContext, ServerContext, Turn};
@@ -60,6 +62,8 @@ pub struct GroupParts {
     pub snapshots: SnapshotsConfig,
     /// The disk that holds the snapshots.
     pub disk: Arc<dyn Disk>,
+    /// The figures of the file systems.
+    pub disks: Disks,
     /// The archive's directory and settings; `None` without `--archive-dir`.
     pub archive: Option<(PathBuf, ArchiveConfig)>,
 }
@@ -80,6 +84,7 @@ pub struct RaftGroup {
     /// Reads the log and snapshots for lagging members; `None` without a peer port.
     reader: Option<LogReader>,
     snapshots: SnapshotDriver,
+    disks: Disks,
     /// `None` without `--archive-dir`.
     archive: Option<ArchiveDriver>,
     /// Tracks whether the cluster has removed this node.
@@ -99,7 +104,9 @@ impl RaftGroup {
         window_max: Duration,
         activity: Arc<Activity>,
     ) -> io::Result<RaftGroup> {
-        let GroupParts { node, writer, fsync, peers, snapshots, disk, archive } = parts;
+        let GroupParts { node, mut writer, fsync, peers, snapshots, disk, disks, archive } = parts;
+        // A short spare must not be replaced before the disk is known to hold a longer one.
+        writer.set_budget(LogBudget::default());
         let waker = || Arc::clone(poller.waker());
         let context = GroupContext::new(writer.identity());
         let log = LogThread::start(writer, fsync, window_max, waker())?;
@@ -125,6 +132,7 @@ impl RaftGroup {
             peers,
             reader,
             snapshots,
+            disks,
             archive,
             removal: Removal::default(),
             defragmenter: Defragmenter::new(),
@@ -163,6 +171,15 @@ impl RaftGroup {
     }
 
     // Input
+
+    /// Publishes the last budget of the disks, and returns the figures for the next one.
+    pub fn measure_disks(&mut self) -> Option<Volumes> {
+        let budget = self.replica.disk.get();
+        let volumes = self.disks.refresh(budget);
+        self.context.disk = self.disks.data();
+        self.replica.node.machine_mut().set_host_limits(self.disks.host_limits(budget));
+        volumes
+    }
 
     /// Reports the log thread's progress to the core. Returns whether there was any.
     pub fn take_log_progress(&mut self) -> Result<bool, Fatal> {
@@ -260,8 +277,11 @@ impl RaftGroup {
     /// Advances the archive, and requests the snapshots that it or a client needs.
     pub fn request_snapshots(&mut self, now: &Now) {
         let is_disk_full = self.is_disk_full();
-        let Replica { node, snapshots, .. } = &mut self.replica;
+        let Replica { node, snapshots, disk, .. } = &mut self.replica;
         if let Some(archive) = self.archive.as_mut().filter(|it| it.deadline() <= now.monotonic) {
+            if let Some((data, budget)) = self.context.disk.zip(disk.get()) {
+                archive.thread.set_budget(data.device, budget.archive);
+            }
             let progress = self.context.archive.insert(archive.step(now, node)).progress;
             // On a full data disk, new writes matter more than a gap in the archive.
             snapshots.note_archived(Some(progress.copied).filter(|_| !is_disk_full));

@@ -8,12 +8,10 @@ use kvorum_state::store::tier::Tiering;
 use kvorum_values::{Directory, Host, Sizes, ValueFiles};
 use rustix::fs::{Access, access};
 
+use crate::disk_meter::VALUES_DIRECTORY;
 use crate::memory_pool::claim_resident_share;
 use crate::startup::error::ServeError;
 use kvorum_config::Settings;
-
-/// The directory of the value files within the data directory.
-const DIRECTORY: &str = "values";
 
 /// The settings of `--spill-everything`, with which few values stay in unwritten blocks.
 const TEST_SIZES: Sizes = Sizes { block_bytes: 4 << 10, segment_bytes_min: 1 << 20 };
@@ -22,7 +20,7 @@ const TEST_RESIDENT_MAX: usize = 1 << 30;
 /// Deletes the files of the last run, and starts new ones if the settings ask for them. The data
 /// directory must be locked.
 pub fn open(settings: &Settings, host: Arc<dyn Host>) -> Result<Option<Tiering>, ServeError> {
-    let path = settings.base.data.join(DIRECTORY);
+    let path = settings.base.data.join(VALUES_DIRECTORY);
     let directory = clear(&path).map_err(|source| ServeError::File { path, source });
     let spills_everything = settings.spills_everything;
     let resident_max = match (settings.resident_max, &settings.supervised) {

@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::LogIndex;
-use kvorum_storage::wal::{WalError, Writer};
+use kvorum_storage::wal::{LogBudget, WalError, Writer};
 use kvorum_storage::{Group, GroupWriter, LogStatus};
 use mio::Waker;
 
@@ -41,6 +41,7 @@ struct Mailbox {
     release: Option<LogIndex>,
     /// A batch of this length waits for space.
     wanted_bytes: Option<usize>,
+    budget: Option<LogBudget>,
     status: Option<Result<LogStatus, WalError>>,
     timing: SyncTiming,
     /// The thread sleeps on `group_signal`.
@@ -136,6 +137,11 @@ impl LogThread {
         self.order(|mailbox| mailbox.wanted_bytes = Some(batch_bytes));
     }
 
+    /// Limits the space that the log takes beyond its records.
+    pub fn set_budget(&mut self, budget: LogBudget) {
+        self.order(|mailbox| mailbox.budget = Some(budget));
+    }
+
     /// Leaves a task for the thread.
     fn order(&self, change: impl FnOnce(&mut Mailbox)) {
         let mut mailbox = self.shared.lock();
@@ -214,6 +220,7 @@ enum Task {
     Release(LogIndex),
     /// Make space for a batch of this length.
     MakeSpace(usize),
+    Budget(LogBudget),
     /// The deadline that `maintain` returned has passed.
     Maintain,
     Stop,
@@ -241,6 +248,10 @@ impl LogLoop {
                 }
                 Task::MakeSpace(batch_bytes) => {
                     self.log.make_space(Instant::now(), batch_bytes);
+                    false
+                }
+                Task::Budget(budget) => {
+                    self.log.set_budget(budget);
                     false
                 }
                 Task::Maintain => self.log.has_space_again(),
@@ -290,15 +301,18 @@ impl LogLoop {
     fn next_task(&self, wake_at: Option<Instant>) -> Task {
         let mut mailbox = self.shared.lock();
         loop {
-            // Checked first, because back-to-back groups would starve it.
+            // These come first, because back-to-back groups would starve them.
             if let Some(batch_bytes) = mailbox.wanted_bytes.take() {
                 return Task::MakeSpace(batch_bytes);
             }
-            if let Some(group) = mailbox.group.take() {
-                return Task::Group(group);
+            if let Some(budget) = mailbox.budget.take() {
+                return Task::Budget(budget);
             }
             if let Some(index) = mailbox.release.take() {
                 return Task::Release(index);
+            }
+            if let Some(group) = mailbox.group.take() {
+                return Task::Group(group);
             }
             if mailbox.stop {
                 return Task::Stop;

@@ -6,12 +6,14 @@
 use std::cell::OnceCell;
 
 use kvorum_collections::Kind;
-use kvorum_commands::keyspace::{ColdValue, LazyValue, Value};
+use kvorum_commands::keyspace::{COLD_VALUE_BYTES_MIN, ColdValue, LazyValue, Value};
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::DATABASES;
 use kvorum_values::{Extent, Record, ValueFiles};
 
 use super::{Buffer, Fields, INDIRECT, Item, LONG_VALUE_BYTES, Storage, allocated_bytes};
 use crate::digest;
+use crate::store::field_expiry::first_deadline;
 
 /// The reference of a cold item.
 pub(super) struct Cold {
@@ -39,6 +41,27 @@ impl Cold {
 }
 
 impl Item {
+    /// Whether the item can be cold, if its value is long enough. Expiry and leases read values
+    /// without fetching them ahead.
+    #[inline]
+    pub(crate) fn can_be_cold(&self) -> bool {
+        self.database() < DATABASES && self.lease().is_none() && first_deadline(self).is_none()
+    }
+
+    /// Returns the length of the value if it can be cold, or else 0. The outcome of log entries
+    /// depends on it, so it can only change with a cluster version.
+    #[inline(always)]
+    pub(crate) fn spillable_len(&self) -> u64 {
+        let len = self.value_len();
+        if len >= COLD_VALUE_BYTES_MIN && self.can_be_cold() { len as u64 } else { 0 }
+    }
+
+    /// Returns the memory that the item needs at least.
+    #[must_use]
+    pub fn floor_bytes(&self) -> usize {
+        if self.spillable_len() > 0 { self.bytes_with(Storage::of::<Cold>()) } else { self.bytes() }
+    }
+
     /// Returns the place of the value if the item is cold.
     #[inline(always)]
     pub fn extent(&self) -> Option<&Extent> {

@@ -1,12 +1,12 @@
 //! Moves the values out of sparse segments, once the files have twice the size of their live
-//! values.
+//! values, or approach their quota.
 //!
 //! A segment has no keys, so a pass over the table finds the values. That also keeps them in the
 //! order in which snapshots read them.
 
 use kvorum_values::{Extent, Location, Record, Statistics, ValueFiles};
 
-use super::{SLICE_ITEMS, find};
+use super::{SLICE_ITEMS, STEP_BYTES, Tiering, find};
 use crate::store::{BUCKETS, Item, Table};
 
 /// The values of one job.
@@ -19,34 +19,44 @@ pub(super) struct Compaction {
     batch: Vec<(u64, Extent)>,
     batch_bytes: usize,
     has_job: bool,
+    /// The pass has begun on a full disk, and moves no more values than the memory holds.
+    is_in_memory: bool,
     /// The sizes at the start of the pass.
     at_start: Statistics,
 }
 
 impl Compaction {
-    /// Whether the files have grown by this multiple of the values during the pass. Garbage alone
-    /// delays no write, because one deletion can leave any amount of it.
+    /// Whether the files have grown by this multiple of the values during the pass, or faster
+    /// towards their quota than the pass advances. Garbage alone delays no write, because one
+    /// deletion can leave any amount of it.
     #[inline]
     pub fn lags(&self, files: &ValueFiles, factor: usize) -> bool {
         self.is_running() && {
-            let (now, at_start) = (files.statistics(), self.at_start);
+            let (now, at_start, quota) = (files.statistics(), self.at_start, files.quota());
             let unit = now.live_bytes.max(at_start.live_bytes) + files.sizes().segment_bytes_min;
-            now.file_bytes > at_start.file_bytes + factor * unit
+            let eighth = quota.saturating_sub(at_start.file_bytes).max(quota / 8) / 8;
+            let paced = eighth * factor + eighth * 5 / BUCKETS * self.bucket.unwrap_or(BUCKETS);
+            now.file_bytes > at_start.file_bytes + paced.min(factor * unit)
         }
     }
 
     #[inline]
-    fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.bucket.is_some() || self.has_job
     }
 
     pub fn can_continue(&self, files: &ValueFiles) -> bool {
-        self.bucket.is_some() && !self.has_job && files.has_capacity()
+        self.bucket.is_some() && !self.has_job && (files.has_capacity() || self.is_in_memory)
     }
 
     /// Starts a pass if one is due, and visits a slice of the table.
-    pub fn advance(&mut self, table: &Table, files: &ValueFiles) {
-        if !self.is_running() && files.mark_sparse() {
+    pub fn advance(&mut self, table: &Table, settings: &Tiering) {
+        let (files, has_failed) = (&*settings.files, settings.files.has_failed());
+        if has_failed && !self.is_in_memory && !self.has_job {
+            *self = Compaction::default();
+        }
+        if !self.is_running() && files.mark_sparse(3 * STEP_BYTES + settings.resident_max / 16) {
+            self.is_in_memory = has_failed;
             (self.bucket, self.at_start) = (Some(0), files.statistics());
         }
         let mut visited = 0;

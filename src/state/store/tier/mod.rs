@@ -23,10 +23,9 @@ mod sweep;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use kvorum_protocol::limits::DATABASES;
+use kvorum_commands::keyspace::COLD_VALUE_BYTES_MIN;
 use kvorum_values::{Completed, Location, ValueFiles};
 
-use super::field_expiry::first_deadline;
 use super::{Item, KeyHash, Store, Table, bucket_of};
 use compaction::Compaction;
 use evacuation::Evacuation;
@@ -36,8 +35,9 @@ use sweep::{Heat, Sweep};
 /// The unit in which the resident memory may exceed its target.
 pub const STEP_BYTES: usize = 8 << 20;
 
-/// A shorter value saves too little memory to be worth a read from the disk.
-const VALUE_BYTES_MIN: usize = 128;
+/// The excess that a node accepts while its disk is full, in order to reach a deletion in its log.
+/// It covers the entries that can be in flight when the disk fills up.
+const OVERFLOW_BYTES: usize = 12 * STEP_BYTES;
 
 /// The number of items that a pass over the table visits at a time.
 const SLICE_ITEMS: usize = 4096;
@@ -54,13 +54,11 @@ pub struct Tiering {
 }
 
 impl Tiering {
-    /// Whether an item can be cold. Expiry and leases read values without fetching them ahead.
+    /// Whether an item can be cold.
     #[inline]
     pub(super) fn may_spill(&self, item: &Item) -> bool {
-        item.value_len() >= if self.spills_everything { 1 } else { VALUE_BYTES_MIN }
-            && item.database() < DATABASES
-            && item.lease().is_none()
-            && first_deadline(item).is_none()
+        item.value_len() >= if self.spills_everything { 1 } else { COLD_VALUE_BYTES_MIN }
+            && item.can_be_cold()
     }
 
     /// Returns the memory that an item saves while it is absent, or 0 if it cannot be cold.
@@ -72,7 +70,8 @@ impl Tiering {
     /// Whether a snapshot's loader must spill more of its items, even if the disk is full.
     pub(super) fn must_spill(&self, item_bytes: usize) -> bool {
         let resident_bytes = item_bytes.saturating_add_signed(-self.files.accounted().0);
-        resident_bytes.saturating_sub(self.resident_max) > 3 * STEP_BYTES
+        resident_bytes.saturating_sub(self.resident_max) > OVERFLOW_BYTES
+            && resident_bytes > self.files.host().emergency_bytes()
     }
 }
 
@@ -83,8 +82,6 @@ pub enum Pressure {
     Lag,
     /// The value files cannot be written.
     DiskFull,
-    /// The data that cannot be cold exceeds the limit.
-    MemoryFull,
 }
 
 /// The state of tiering for one store.
@@ -147,20 +144,11 @@ impl Tier {
             + self.heat.bytes()
     }
 
-    fn floor_limit(&self) -> usize {
+    /// Returns the limit of the floor.
+    #[inline]
+    #[must_use]
+    pub fn floor_limit(&self) -> usize {
         self.floor_max.unwrap_or(self.settings.resident_max)
-    }
-
-    /// Whether the floor exceeds its limit.
-    #[must_use]
-    pub fn is_full(&self, store: &Store) -> bool {
-        self.floor_bytes(store) > self.floor_limit()
-    }
-
-    /// Whether the floor exceeds 90 % of its limit.
-    #[must_use]
-    pub fn is_nearly_full(&self, store: &Store) -> bool {
-        self.floor_bytes(store) > self.floor_limit() / 10 * 9
     }
 
     /// Counts an item that enters the store (`sign` 1), or leaves it (-1).
@@ -211,6 +199,12 @@ impl Tier {
         self.excess(store) < 4 * STEP_BYTES
     }
 
+    /// Whether the entries in the log may still grow the data while the disk is full.
+    #[must_use]
+    pub fn can_overflow(&self, store: &Store) -> bool {
+        self.excess(store) < OVERFLOW_BYTES
+    }
+
     /// Returns counters of the completed reads and writes, each only while more are pending. A
     /// counter that keeps its value shows a stalled disk.
     #[must_use]
@@ -252,7 +246,7 @@ impl Tier {
 
     #[inline(never)]
     pub(crate) fn note_read(&self, hash: KeyHash, item: &Item) {
-        if !item.is_absent() && item.value_len() >= VALUE_BYTES_MIN {
+        if !item.is_absent() && item.value_len() >= COLD_VALUE_BYTES_MIN {
             self.uses.update(|uses| uses + 1);
             self.heat.raise(hash);
         }
@@ -273,7 +267,7 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
             Completed::Moved(records) => tier.compaction.complete(&mut store.table, records),
         }
     }
-    tier.compaction.advance(&store.table, &tier.settings.files);
+    tier.compaction.advance(&store.table, &tier.settings);
     let allocated = tier.resident_bytes(store).saturating_sub(tier.former_bytes);
     let target = tier.settings.resident_max.max(tier.former_bytes);
     tier.evacuation.advance(&mut store.table, tier.settings.files.host(), allocated, target);
@@ -286,7 +280,6 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
     tier.former_bytes = tier.resident_bytes(store);
 
     tier.pressure = match tier.lags(store, 1) {
-        _ if tier.is_full(store) => Some(Pressure::MemoryFull),
         true if tier.settings.files.has_failed() => Some(Pressure::DiskFull),
         true => Some(Pressure::Lag),
         false => None,
@@ -297,12 +290,25 @@ pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) 
 /// Does all pending work, and waits for the disk. For a replay of the log, which has no turns.
 pub fn catch_up(store: &mut Store) {
     while let Some(tier) = &store.tier {
-        // A node that has filled its disk must start again, so that keys can be deleted.
-        let has_capacity = tier.settings.files.await_capacity(tier.excess(store) > 4 * STEP_BYTES);
+        let has_capacity = tier.settings.files.await_capacity(false);
         store.do_maintenance();
         maintain(store, |_| Vec::new());
-        if !has_capacity || store.tier.as_ref().is_none_or(|tier| tier.excess(store) == 0) {
+        let tier = store.tier.as_ref().expect("maintenance keeps it");
+        let (files, compaction) = (&tier.settings.files, &tier.compaction);
+        // A node that has filled its disk must start again, so that keys can be deleted.
+        let must_wait = match has_capacity {
+            true => compaction.lags(files, 1),
+            false if compaction.is_running() => true,
+            false => {
+                !tier.can_overflow(store)
+                    && tier.resident_bytes(store) > files.host().emergency_bytes()
+            }
+        };
+        if !must_wait && (!has_capacity || tier.excess(store) == 0) {
             break;
+        }
+        if must_wait && !tier.has_work(store) && !store.needs_maintenance() {
+            files.help();
         }
     }
 }

@@ -46,7 +46,9 @@ pub(super) struct Spares {
     /// Released segments, processed oldest first so that a crash leaves no gap.
     released: VecDeque<Released>,
     /// The most bytes of released segments to keep for recycling.
-    kept_bytes_max: u64,
+    pub kept_bytes_max: u64,
+    /// See [`LogBudget::reserve_bytes_min`](super::LogBudget::reserve_bytes_min).
+    reserve_bytes_min: Option<u64>,
     failure: Option<Failure>,
     /// The time of the last [`maintain`](Spares::maintain), also used to date failures until the
     /// next one. The caller supplies the clock so that it can be simulated.
@@ -72,6 +74,7 @@ impl Spares {
             ready,
             released,
             kept_bytes_max,
+            reserve_bytes_min: None,
             failure: None,
             maintained_at: None,
         }
@@ -97,6 +100,12 @@ impl Spares {
     /// Returns whether the last attempt ran out of file descriptors, which is not a disk fault.
     pub fn is_out_of_descriptors(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| failure.is_out_of_descriptors)
+    }
+
+    /// Lets new segments shrink the reserve to this size, or ends that.
+    pub fn use_reserve(&mut self, bytes_min: Option<u64>) {
+        let is_new = std::mem::replace(&mut self.reserve_bytes_min, bytes_min) != bytes_min;
+        self.failure.iter_mut().filter(|_| is_new).for_each(|failure| failure.retry_at = None);
     }
 
     /// Releases a segment that is no longer needed. Segments must be released in order.
@@ -149,6 +158,10 @@ impl Spares {
     fn next_job(&mut self, sequence: u64, bytes: u64) -> Option<Job> {
         let wants_spare = self.ready(bytes).is_none();
         match self.released.front() {
+            // A much longer segment dates from a time when the disk had more space.
+            Some(oldest) if oldest.bytes > self.kept_bytes_max.max(2 * bytes) => {
+                self.released.pop_front().map(Job::Remove)
+            }
             Some(oldest) if wants_spare && oldest.bytes >= bytes => {
                 Some(self.preparation(sequence, bytes))
             }
@@ -166,7 +179,7 @@ impl Spares {
     fn preparation(&mut self, sequence: u64, bytes: u64) -> Job {
         let recycle = self.released.pop_front_if(|oldest| oldest.bytes >= bytes);
         let bytes = recycle.map_or(bytes, |released| released.bytes);
-        Job::Prepare { sequence, bytes, recycle }
+        Job::Prepare { sequence, bytes, recycle, reserve_min: self.reserve_bytes_min }
     }
 
     fn released_bytes(&self) -> u64 {

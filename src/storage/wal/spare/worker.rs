@@ -16,7 +16,7 @@ const RUNS_ON: &str = "the segment thread outlives its handle";
 /// A job for the worker.
 pub enum Job {
     /// Make a spare.
-    Prepare { sequence: u64, bytes: u64, recycle: Option<Released> },
+    Prepare { sequence: u64, bytes: u64, recycle: Option<Released>, reserve_min: Option<u64> },
     /// Remove a released segment.
     Remove(Released),
 }
@@ -95,7 +95,11 @@ impl Drop for Worker {
 /// Does a job on this thread.
 pub fn execute(disk: &dyn Disk, job: &Job, pace: Pace<'_>) -> io::Result<Option<Spare>> {
     match job {
-        Job::Prepare { sequence, bytes, recycle } => {
+        Job::Prepare { sequence, bytes, recycle, reserve_min } => {
+            if let (None, Some(kept_bytes)) = (recycle, reserve_min) {
+                // The preparation reports it if the space is still missing.
+                _ = crate::reserve::make_space(disk, bytes + bytes / 8, *kept_bytes);
+            }
             prepare(disk, *sequence, *bytes, *recycle, pace).map(Some)
         }
         Job::Remove(released) => {

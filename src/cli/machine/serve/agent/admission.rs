@@ -3,15 +3,21 @@
 //! An id and an address can pass to another host or disk. So a machine stores its random token in
 //! its record before it runs any assigned member, and `kvorum machine replace` clears that token.
 
-use kvorum_placement::{Machine, Placement};
+use kvorum_core::limits::Resource;
+use kvorum_placement::{Limits, Machine, Placement};
+use kvorum_server::disks::{DiskMeter, volumes};
+use kvorum_storage::budget::{Budget, Usage};
 use kvorum_storage::wal::Identity;
 
 use crate::machine::connection::Stored;
 use crate::machine::serve::layout::{Layout, lowered};
+use crate::shard::size;
 
 pub(super) enum Admission {
     /// The machine may register, and follow the placement.
     Follow,
+    /// It is new, and may do that unless it is too small.
+    Join,
     /// It runs only the members that it has, until the operator acts.
     Wait(String),
     Exit(String),
@@ -77,6 +83,26 @@ fn admit_new(
         None if groups < needed => Admission::Exit(lowered(groups, needed)),
         None => placement
             .and_then(|it| layout.memory_refusal(it))
-            .map_or(Admission::Follow, Admission::Exit),
+            .map_or(Admission::Join, Admission::Exit),
     }
+}
+
+/// Refuses a new machine that is too small for its share of the data. It would get members until it
+/// is full, and their groups would then refuse writes or evict keys.
+pub(super) fn size_refusal(layout: &Layout, limits: &Limits<'_>) -> Option<String> {
+    let (id, settings) = (layout.state.id, &layout.settings);
+    let floor = settings.resident_max.map(|bytes| bytes as u64);
+    let measured = DiskMeter::default().measure(std::slice::from_ref(&settings.base.data))[0];
+    let usage = Usage { floor: floor.and(Some(0)), ..Usage::default() };
+    let disk = measured.map(|it| Budget::of(volumes(it, &[]), usage).data_max);
+    let maxima = [settings.base.memory_bytes_max, floor, disk];
+    Resource::ALL.into_iter().zip(maxima).find_map(|(resource, max)| {
+        let (needed, max) = (size(limits.shortfall(id, resource, max?)?), size(max?));
+        let remedy = if resource == Resource::Disk { "use a larger disk" } else { "raise it" };
+        Some(format!(
+            "machine {id} is too small for its share of the data: its {} is {max}, and must be at \
+             least {needed}; {remedy}, or run `kvorum machine remove {id}`",
+            resource.limit()
+        ))
+    })
 }

@@ -51,7 +51,13 @@ fn decide(
     let (is_assigned, run) =
         (member.is_some_and(|it| it.id() == node), Action::Run(node, Origin::Data));
     match group {
-        Some(group) if forming == Some(group.created) && is_assigned => run,
+        Some(group) if forming == Some(group.created) && is_assigned => {
+            match member.map(|it| it.stage()) {
+                // Its first start may have failed before it has written its member list.
+                Some(Stage::Founding) => Action::Run(node, Origin::Founder),
+                _ => run,
+            }
+        }
         _ if forming.is_some() => Action::Delete,
         None => run,
         // The data of an abandoned group may be the last copy.
@@ -230,7 +236,10 @@ mod tests {
             Some(Group { number: 2, created: 5, cluster, members, ..Group::default() })
         };
         let run = Action::Run(node, Origin::Data);
+        let founders = vec![Member::new(node, 2, Goal::Voter, Stage::Founding)];
+        let founding = group(None, 2).map(|it| Group { members: founders, ..it });
         for (group, found, forming, expected) in [
+            (founding, found, Some(5), Action::Run(node, Origin::Founder)),
             (group(Some(7), 2), found, None, run),
             (group(Some(7), 2), None, None, Action::Lost(node)),
             (group(Some(7), 3), found, None, Action::Unassigned(node)),

@@ -17,7 +17,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use kvorum_config::MachineSettings;
-use kvorum_placement::Placement;
+use kvorum_placement::{Limits, Placement};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::ROOT;
 use kvorum_server::ServiceManager;
@@ -29,7 +29,7 @@ use super::processes::{Processes, Startup};
 use crate::Error;
 use crate::machine::connection::{Connection, Stored};
 use crate::servers::ClientFlags;
-use admission::{Admission, admit};
+use admission::{Admission, admit, size_refusal};
 use readiness::Readiness;
 
 pub(crate) use registration::VOTERS_DEFAULT;
@@ -110,9 +110,9 @@ impl Agent {
             let connect = || Connection::new(self.layout.seeds(), self.layout.access()?);
             let opened = connection.take().map_or_else(connect, Ok);
             match opened.and_then(|it| it.read().map(|stored| (it, stored))) {
-                Ok((opened, stored)) => {
+                Ok((mut opened, stored)) => {
                     read_at = Instant::now();
-                    connection = self.follow(&opened, stored)?.then_some(opened);
+                    connection = self.follow(&mut opened, stored)?.then_some(opened);
                 }
                 Err(error) => match self.processes.startup() {
                     // Without the root, no command can replace the members.
@@ -134,7 +134,7 @@ impl Agent {
     }
 
     /// Takes over the stored placement. Returns whether to keep the connection.
-    fn follow(&mut self, connection: &Connection, mut stored: Stored) -> Result<bool, Error> {
+    fn follow(&mut self, connection: &mut Connection, mut stored: Stored) -> Result<bool, Error> {
         // `update_members` reports an unreadable identity.
         let Ok(root) = directory::identity(self.data(), ROOT) else { return Ok(true) };
         match admit(&self.layout, root, self.is_founding, &stored) {
@@ -142,6 +142,12 @@ impl Agent {
             Admission::Wait(cause) => {
                 self.readiness.wait_for_operator(cause);
                 return Ok(false);
+            }
+            Admission::Join => {
+                let observed = self.failures.check("measure the store", connection.observe());
+                let Some((placement, survey)) = observed else { return Ok(false) };
+                let refusal = size_refusal(&self.layout, &Limits::new(&placement, &survey));
+                refusal.map_or(Ok(()), |cause| Err(Error::Refused(cause)))?;
             }
             Admission::Follow => {
                 match self.old_copy().or_else(|| self.forgotten_member(connection)) {

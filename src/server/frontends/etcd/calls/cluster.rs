@@ -143,6 +143,9 @@ pub fn move_leader(context: &mut Context<'_, '_>, request: &MoveLeaderRequest) -
     started.map_err(|error| match error {
         TransferError::NotLeader(_) => Error::NotLeader.into(),
         TransferError::NotVoter(_) | TransferError::Alone => Error::BadLeaderTransferee.into(),
+        TransferError::Unfit(condition) => {
+            Status::refused(format_args!("member {target} cannot lead: {condition}"))
+        }
         TransferError::Silent(_) | TransferError::AllSilent => Status::refused(format_args!(
             "member {target} is not responding; start it, or choose another"
         )),

@@ -1,0 +1,241 @@
+//! Divides the space of a file system among the files of its members.
+//!
+//! The data is limited so that all of these fit at once:
+//!
+//! | files | size |
+//! |---|---|
+//! | the newest snapshot, and the next one | twice the data |
+//! | the log between them | half the data, and three segments |
+//! | the value files and their compaction | twice the values that can be cold |
+//!
+//! Each kind of file then keeps to its share, and delays writes if it has to. Below the limit, the
+//! log may use the space that the snapshots do not need yet. An archive on the same file system
+//! gets only a part of what is left, because no deletion would shrink it.
+
+use crate::{RESERVE_NAME, snapshot, wal};
+
+/// The space for the snapshots and the log, and for the value files, in percent of their data.
+const DURABLE_PERCENT: u64 = 250;
+const VALUES_PERCENT: u64 = 200;
+
+/// A segment of the log takes at most this fraction of a member's even share.
+const SEGMENT_PART: u64 = 32;
+const SEGMENT_BYTES_MAX: u64 = 64 << 20;
+
+/// This fraction of the capacity stays free for metadata and small files.
+const METADATA_PART: u64 = 64;
+
+/// A file system, as one member measures it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// The free space plus the files of all its members.
+    pub capacity: u64,
+    /// The part of the capacity that deleted files may still occupy.
+    pub unfreed: u64,
+    /// The number of members that share it, at least 1.
+    pub members: u64,
+    /// The sum of the other members' [`Budget::needs`].
+    pub others_need: u64,
+}
+
+/// The file systems of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Volumes {
+    /// That of the data directory.
+    pub data: Volume,
+    /// That of the value files, if it is another one.
+    pub values: Option<Volume>,
+}
+
+/// The sizes from which a member's budget follows, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// The data.
+    pub data: u64,
+    /// With tiering, the part of the data that cannot be cold.
+    pub floor: Option<u64>,
+    /// The sessions, which snapshots hold too.
+    pub sessions: u64,
+    /// The current and the next segment of the log.
+    pub open_segments: u64,
+    /// Whether the members evict keys, so that a small one may grow at the expense of large ones.
+    pub evicts: bool,
+}
+
+/// A member's shares, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budget {
+    /// The limit of the data.
+    pub data_max: u64,
+    /// The limit of the data of all members together.
+    pub shared_data_max: u64,
+    /// The space for the existing snapshots and the log. That of the next snapshot is set aside.
+    pub history: u64,
+    /// The space for the value files.
+    pub values: u64,
+    /// The length of the log's segments, unless the largest batch needs more.
+    pub segment: u64,
+    /// The amount by which an archive on the data's file system may grow.
+    pub archive: u64,
+    /// The space that the present data needs on the two [`Volumes`].
+    pub needs: [u64; 2],
+}
+
+/// A member's part of a volume.
+#[derive(Clone, Copy)]
+struct Share {
+    /// The space that its files may take now. The sum over all members fits.
+    files: u64,
+    /// The space up to which its data may grow, unless another member grows first.
+    growth: u64,
+    /// The space of all members.
+    total: u64,
+}
+
+impl Volume {
+    /// Returns a volume that has only one member.
+    #[must_use]
+    pub fn exclusive(capacity: u64) -> Volume {
+        Volume { capacity, unfreed: 0, members: 1, others_need: 0 }
+    }
+
+    /// Returns the space beside files of a fixed size.
+    fn usable(self, fixed_bytes: u64) -> u64 {
+        let rest = self.capacity.saturating_sub(fixed_bytes);
+        rest - rest / METADATA_PART
+    }
+
+    /// Divides `total` bytes. Free space goes to all members equally, and a deficit by their size.
+    fn share(self, total: u64, need: u64, evicts: bool) -> Share {
+        let all = need + self.others_need;
+        let (files, growth) = match total.checked_sub(all) {
+            Some(free) => (need + free / self.members, need + free),
+            None => (scale(total, need, all), scale(total, need, all)),
+        };
+        Share { files, growth: growth.max(if evicts { total / self.members } else { 0 }), total }
+    }
+}
+
+impl Budget {
+    /// Computes the budget of a member.
+    #[must_use]
+    pub fn of(Volumes { data: volume, values }: Volumes, usage: Usage) -> Budget {
+        // A power of two does not follow each change of the free space.
+        let segment = (volume.capacity / SEGMENT_PART / volume.members).clamp(1, SEGMENT_BYTES_MAX);
+        let segment = 1 << segment.ilog2();
+        let open = usage.open_segments.max(2 * segment) * volume.members;
+        let rest = volume.usable(open + 2 * usage.sessions);
+        // Two segments suffice on a tiny disk, with a snapshot for each one.
+        let total = rest - rest.min(open) / 2;
+
+        let floor = usage.floor.unwrap_or(usage.data);
+        let durable_need = scale(usage.data, DURABLE_PERCENT, 100);
+        let values_need = scale(usage.data - floor, VALUES_PERCENT, 100);
+        let needs = match values {
+            Some(_) => [durable_need, values_need],
+            None => [durable_need + values_need, 0],
+        };
+        let main = volume.share(total, needs[0], usage.evicts);
+        let separate = values.map(|it| it.share(it.usable(0), needs[1], usage.evicts));
+        // All further data is assumed to be cold.
+        let data_in = |part: fn(Share) -> u64| {
+            let with_values = match separate {
+                _ if usage.floor.is_none() => u64::MAX,
+                Some(share) => floor + scale(part(share), 100, VALUES_PERCENT),
+                None => {
+                    let bytes = part(main) + scale(floor, VALUES_PERCENT, 100);
+                    scale(bytes, 100, DURABLE_PERCENT + VALUES_PERCENT)
+                }
+            };
+            with_values.min(scale(part(main), 100, DURABLE_PERCENT))
+        };
+        let planned = data_in(|it| it.files);
+        let durable = separate.map_or(scale(planned, DURABLE_PERCENT, 100), |_| main.files);
+        let all_need = needs[0] + volume.others_need;
+        let unneeded = total.saturating_sub(all_need + all_need / 4 + open + volume.unfreed);
+        Budget {
+            data_max: data_in(|it| it.growth),
+            shared_data_max: data_in(|it| it.total),
+            history: durable
+                .saturating_sub(planned.max(usage.data) + volume.unfreed / volume.members),
+            values: separate.map_or(main.files - durable, |it| it.files),
+            segment,
+            archive: unneeded / volume.members,
+            needs,
+        }
+    }
+}
+
+/// Whether a file in the data directory is one that the node deletes or reuses by itself.
+#[must_use]
+pub fn is_budgeted(name: &str) -> bool {
+    name == RESERVE_NAME || wal::is_segment_file(name) || snapshot::is_snapshot_file(name)
+}
+
+/// Rounds a size down to ten bits, so that the members do not report each small change.
+#[must_use]
+pub fn rounded(bytes: u64) -> u64 {
+    bytes - bytes % (1 << (bytes >> 9).checked_ilog2().unwrap_or(0))
+}
+
+/// Returns `bytes * numerator / denominator`.
+pub(crate) fn scale(bytes: u64, numerator: u64, denominator: u64) -> u64 {
+    let scaled = u128::from(bytes) * u128::from(numerator) / u128::from(denominator.max(1));
+    scaled.try_into().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn usage(data: u64, floor: Option<u64>) -> Usage {
+        Usage { data, floor, open_segments: 20 * MIB, ..Usage::default() }
+    }
+
+    fn alone(capacity: u64, usage: Usage) -> Budget {
+        Budget::of(Volumes { data: Volume::exclusive(capacity), values: None }, usage)
+    }
+
+    #[test]
+    fn all_files_fit_when_the_data_is_at_its_limit() {
+        for (capacity, floor) in (5..30).flat_map(|it| [(MIB << it, None), (MIB << it, Some(99))]) {
+            let data = alone(capacity, usage(99, floor)).data_max;
+            let full = alone(capacity, usage(data, floor));
+            assert_eq!(full.data_max, data);
+            let segments = 2 * full.segment.max(10 * MIB);
+            assert!(full.history + data + full.values + segments < capacity, "{full:?}");
+            assert!(full.history >= data + data / 2 && full.archive == 0, "{full:?}");
+            assert!(floor.is_none_or(|floor| full.values >= 2 * (data - floor)), "{full:?}");
+        }
+    }
+
+    #[test]
+    fn a_disk_that_holds_only_the_log_takes_no_data() {
+        assert_eq!([0, 20 * MIB].map(|it| alone(it, usage(MIB, None)).data_max), [0, 0]);
+    }
+
+    #[test]
+    fn a_separate_disk_limits_only_the_values() {
+        let [data, values] = [1 << 40, 128 * MIB].map(Volume::exclusive);
+        let budget = Budget::of(Volumes { data, values: Some(values) }, usage(9 * MIB, Some(MIB)));
+        assert_eq!((budget.data_max, budget.values), (64 * MIB, 126 * MIB));
+    }
+
+    #[test]
+    fn members_share_one_budget() {
+        let limits = |sizes: [u64; 2], evicts| {
+            [0, 1].map(|at| {
+                let others_need = sizes[1 - at] * MIB * DURABLE_PERCENT / 100;
+                let data = Volume { members: 2, others_need, ..Volume::exclusive(1113 * MIB) };
+                let usage = Usage { evicts, ..usage(sizes[at] * MIB, None) };
+                Budget::of(Volumes { data, values: None }, usage).data_max / MIB
+            })
+        };
+        assert_eq!(limits([300, 10], false), [390, 100]);
+        assert_eq!(limits([600, 200], false), [300, 100]);
+        assert_eq!(limits([400, 0], false), [400, 0]);
+        assert_eq!(limits([400, 0], true), [400, 200]);
+    }
+}

@@ -1,0 +1,193 @@
+//! Keeps the snapshots and the log within their [budget](crate::budget).
+//!
+//! The log's *allowance* is what the newest snapshot leaves of their share. The next snapshot
+//! begins at half of it, and the log gets the other half as that snapshot advances. A snapshot is
+//! also taken only to free the disk: when the log cannot grow, and after the data has shrunk.
+
+use std::time::Duration;
+
+use kvorum_core::Instant;
+
+use crate::budget::scale;
+use crate::reserve;
+
+/// The data has shrunk once it has lost half of its peak, and this much or a part of the share.
+const SHRUNK_BYTES_MIN: u64 = 32 << 20;
+
+/// The files count as large from this fraction of their share.
+const LARGE_PART: u64 = 8;
+
+/// The delay before the files of deleted data are dropped. A queue may soon be long again.
+const TRIM_DELAY: Duration = Duration::from_secs(1);
+
+/// The delay while the disk has ample space. Without an archive, only the log can undo a mistaken
+/// `FLUSHALL`.
+const UNDO_DELAY: Duration = Duration::from_secs(5 * 60);
+
+/// For this long, a snapshot may lack space only because deleted files are not freed yet.
+const SHORTAGE_DELAY: Duration = Duration::from_secs(2);
+
+/// The interval at which a missing or short reserve is allocated again.
+const RESERVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The figures of one update, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Figures {
+    /// [`Budget::history`](crate::budget::Budget::history).
+    pub share: u64,
+    /// The length of a segment.
+    pub segment: u64,
+    /// The estimated size of the next snapshot.
+    pub snapshot: u64,
+    /// The estimated size of the entries that delete all keys.
+    pub deletions: u64,
+    /// The snapshots and the log on the disk.
+    pub files: u64,
+    /// The quota of the value files. A start needs as much of it as the snapshot and the log hold.
+    pub values: u64,
+    pub is_log_full: bool,
+    pub has_archive: bool,
+}
+
+/// A series of snapshots that have not fitted.
+#[derive(Clone, Copy)]
+struct Shortage {
+    since: Instant,
+    /// The space that the last one has found, once the shortage counts as lasting.
+    available: Option<u64>,
+}
+
+/// The state of the policy. Without an update, it sets no limit.
+#[derive(Default)]
+pub(super) struct Space {
+    figures: Option<Figures>,
+    /// The largest size of the data that the files may still hold.
+    peak_bytes: u64,
+    shrunk_since: Option<Instant>,
+    /// The reserve is open to the log until then, because keys are being deleted.
+    deletes_until: Instant,
+    /// A snapshot must begin in order to free the disk, and the current one has begun for that.
+    is_wanted: bool,
+    is_freeing: bool,
+    shortage: Option<Shortage>,
+    /// The requested size of the reserve, and when to request it again.
+    reserve: (u64, Instant),
+}
+
+impl Space {
+    pub fn new(file_bytes: u64) -> Space {
+        Space { peak_bytes: file_bytes, ..Space::default() }
+    }
+
+    pub fn update(&mut self, now: Instant, figures: Figures) {
+        let Figures { share, snapshot, files, is_log_full, has_archive, .. } = figures;
+        let before = self.figures.replace(figures);
+        let was_full = before.is_some_and(|it| it.is_log_full);
+        if before.is_some_and(|it| it.snapshot > snapshot) {
+            self.deletes_until = now.after(TRIM_DELAY);
+        }
+        self.peak_bytes = self.peak_bytes.max(snapshot);
+        let has_shrunk = snapshot <= self.peak_bytes / 2
+            && self.peak_bytes - snapshot >= SHRUNK_BYTES_MIN.min(share / LARGE_PART);
+        self.shrunk_since = has_shrunk.then(|| self.shrunk_since.unwrap_or(now));
+        let is_ample = files < share.min(figures.values) / LARGE_PART && !is_log_full;
+        let can_undo = files > self.peak_bytes / 2 && !has_archive;
+        let delay = if is_ample && can_undo { UNDO_DELAY } else { TRIM_DELAY };
+        self.is_wanted |= is_log_full && !was_full
+            || self.shrunk_since.is_some_and(|since| now.since(since) >= delay);
+    }
+
+    /// Returns the log's allowance beside a snapshot of this size.
+    #[inline]
+    pub fn allowance(&self, snapshot_bytes: u64) -> u64 {
+        // Deletions must go on although the data exceeds its limit.
+        self.figures.map_or(u64::MAX, |it| {
+            it.share.saturating_sub(snapshot_bytes).max(it.segment.max(snapshot_bytes / 16))
+        })
+    }
+
+    /// Returns by how much the log may have grown during a snapshot that has written `done` of
+    /// `total` bytes. `left` is the allowance that remained at its start.
+    pub fn growth_max(&self, left: u64, done: u64, total: u64) -> u64 {
+        let left = left.max(self.figures.map_or(0, |it| it.segment / 2));
+        // The last quarter is for the writes that are in flight.
+        left / 4 + scale(left / 2, done.min(total), total)
+    }
+
+    /// Whether files of this size must not be kept for a fallback, a member or the archive.
+    #[inline]
+    pub fn is_exceeded_by(&self, bytes: u64) -> bool {
+        self.figures.is_some_and(|it| bytes > it.share || it.is_log_full || self.shortage.is_some())
+    }
+
+    /// Returns the size of the released segments that may be kept for recycling.
+    pub fn recycled_bytes_max(&self) -> u64 {
+        let figures = self.figures.filter(|_| !self.is_freeing && self.shortage.is_none());
+        let unused = figures.map_or(0, |it| it.share.saturating_sub(it.files));
+        unused.checked_ilog2().map_or(0, |bits| 1 << bits)
+    }
+
+    /// Returns the size to which the log may shrink the reserve, while keys are being deleted.
+    pub fn reserve_bytes_min(&self, now: Instant) -> Option<u64> {
+        (now < self.deletes_until).then(|| reserve::snapshot_part(self.peak_bytes))
+    }
+
+    /// Returns the size that the reserve should be given now, if any.
+    pub fn next_reserve(&mut self, now: Instant) -> Option<u64> {
+        let Figures { deletions, segment, .. } = self.figures?;
+        // The log has a segment to begin with, and takes whole ones.
+        let log_bytes = if deletions > segment / 2 { deletions + segment } else { 0 };
+        let bytes = reserve::bytes_for(self.peak_bytes, log_bytes);
+        // On a full disk, it shrinks only for the log or for a snapshot.
+        let is_full = self.shortage.is_some() || now < self.deletes_until;
+        let bytes = if is_full { bytes.max(self.reserve.0) } else { bytes };
+        (bytes != self.reserve.0 || now >= self.reserve.1).then(|| {
+            self.reserve = (bytes, now.after(RESERVE_INTERVAL));
+            bytes
+        })
+    }
+
+    #[inline]
+    pub fn wants_snapshot(&self) -> bool {
+        self.is_wanted
+    }
+
+    /// Whether the last snapshot has begun in order to free the disk.
+    #[inline]
+    pub fn is_freeing(&self) -> bool {
+        self.is_freeing
+    }
+
+    pub fn on_begin(&mut self) {
+        self.is_freeing = self.is_wanted;
+    }
+
+    /// Records that the newest snapshot, of this estimated size, has the state at its start.
+    pub fn on_success(&mut self, bytes: u64) {
+        if self.is_freeing {
+            (self.peak_bytes, self.is_wanted) = (bytes, false);
+        }
+        (self.shortage, self.reserve) = Default::default();
+    }
+
+    /// Records a snapshot that has found only `available` bytes.
+    pub fn on_shortage(&mut self, now: Instant, available: u64) {
+        self.is_wanted |= self.figures.is_some();
+        self.reserve.1 = now;
+        let since = self.shortage.map_or(now, |it| it.since);
+        let lasts = self.figures.is_none() || now.since(since) >= SHORTAGE_DELAY;
+        self.shortage = Some(Shortage { since, available: lasts.then_some(available) });
+    }
+
+    /// Whether a snapshot lacks space that may appear at any moment.
+    #[inline]
+    pub fn awaits_space(&self, now: Instant) -> bool {
+        self.shortage
+            .is_some_and(|it| it.available.is_none() && now.since(it.since) < 2 * SHORTAGE_DELAY)
+    }
+
+    /// Returns the size of the largest snapshot that fits, if that is too small for the data.
+    pub fn snapshot_bytes_max(&self) -> Option<u64> {
+        self.shortage?.available
+    }
+}
