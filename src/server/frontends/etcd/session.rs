@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use kvorum_commands::AuditClass;
+use kvorum_core::conditions::Condition;
 use kvorum_core::{Instant, Node};
 use kvorum_etcd::{Code, Error};
 use kvorum_http::HEAD_BYTES_MAX;
@@ -79,6 +80,10 @@ pub struct Session {
     wire: Wire,
     pub buffers: Rc<Buffers>,
 }
+
+/// An evacuated client may pick this node again. For this long without a leader, its stream gets
+/// the error after which it tries the next one. "No leader" would end its watch.
+const RECONNECTING_MAX: Duration = Duration::from_secs(6);
 
 impl Session {
     /// Creates the session of a connection that has sent no request yet.
@@ -316,6 +321,11 @@ impl Session {
             return Err(Error::Stopped.into());
         }
         if call.requires_leader && host.node().leader().is_none() {
+            let health = host.node().raft().health();
+            let is_recent = health.duration(Condition::NoLeader) < RECONNECTING_MAX;
+            if is_open_ended && health.is_evacuating() && is_recent {
+                return Err(Error::Stopped.into());
+            }
             if (shared.is_leaderless || shared.is_draining) && (is_open_ended || !call.has_begun) {
                 return Err(Error::NoLeader.into());
             }
