@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::client::Text;
 use crate::support::strace::{self, DISK_SYNCS, Strace};
+use crate::support::until;
 use crate::trial::{Plan, Trial};
 
 /// Slightly more than the log of a scenario needs.
@@ -58,7 +59,11 @@ fn write_much(trial: &Trial<'_>, node: usize, is_enough: impl Fn() -> bool) -> S
     let value = "v".repeat(256 << 10);
     let mut client: Text = trial.cluster.text(node);
     for n in 0..4 * DISK_MEBIBYTES {
-        let reply = client.ask(&format!("SET ballast{} {value}", n % 16));
+        let set = format!("SET ballast{} {value}", n % 16);
+        // A node that has stepped down knows no leader until the election has ended.
+        let reply = until("the node knows a leader", || {
+            Some(client.ask(&set)).filter(|reply| !reply.starts_with("ERROR NO_LEADER "))
+        });
         if reply != "OK" || is_enough() {
             return reply;
         }

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use kvorum::disk::FileDisk;
+
 use super::traffic::{KEYS, key_name};
 use super::trial::Trial;
 use crate::support::cluster::Cluster;
@@ -56,6 +58,8 @@ struct Log {
     /// Term and command, by index.
     entries: BTreeMap<u64, (u64, String)>,
     committed: u64,
+    /// The index of the newest snapshot. A node on a small disk drops the entries up to there.
+    snapshot: u64,
 }
 
 impl Log {
@@ -63,7 +67,9 @@ impl Log {
         let output = kvorum().args(["wal", "dump"]).arg(directory).run();
         assert!(output.status.success(), "{output:?}");
         let text = String::from_utf8(output.stdout).expect("a dump is UTF-8");
-        let mut log = Log { entries: BTreeMap::new(), committed: 0 };
+        let snapshots = kvorum::snapshot::list(&FileDisk::open_read_only(directory)).unwrap();
+        let snapshot = snapshots.first().map_or(0, |newest| newest.index.0);
+        let mut log = Log { entries: BTreeMap::new(), committed: 0, snapshot };
         let mut term = 0;
         for line in text.lines() {
             if let Some(entry) = line.strip_prefix("  ") {
@@ -83,10 +89,16 @@ impl Log {
         log
     }
 
+    fn has_compacted(&self, index: u64) -> bool {
+        index <= self.snapshot && !self.entries.contains_key(&index)
+    }
+
     /// Asserts that two logs are equal up to the lower commit index.
     fn must_agree_with(&self, other: &Log, node: usize) {
         let committed = self.committed.min(other.committed);
-        for (index, entry) in self.entries.range(..=committed) {
+        for (index, entry) in
+            self.entries.range(..=committed).filter(|it| !other.has_compacted(*it.0))
+        {
             let there = other.entries.get(index);
             assert_eq!(there, Some(entry), "node {node} has another entry {index} than the first");
         }
@@ -108,7 +120,10 @@ impl Log {
         let command = self.entries.get(&version).map(|(_, command)| command.as_str());
         let rest = command.and_then(|command| command.strip_prefix(words.as_str()));
         let is_there = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(':'));
-        assert!(is_there, "node {node} has {command:?} as entry {version} instead of {words}");
+        assert!(
+            is_there || self.has_compacted(version),
+            "node {node} has {command:?} as entry {version} instead of {words}"
+        );
     }
 }
 
