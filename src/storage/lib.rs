@@ -22,6 +22,8 @@ mod group_commit;
 mod group_writer;
 pub mod hash_secret;
 mod log_queue;
+mod on_demand;
+pub mod replacement;
 mod reserve;
 pub mod snapshot;
 mod snapshot_jobs;
@@ -31,6 +33,7 @@ pub mod wal;
 pub use group_commit::{Backoff, GroupCommit};
 pub use group_writer::{Fsync, Group, GroupWriter, LogStatus};
 pub use log_queue::{GROUP_BYTES_MAX, LogQueue, LogTail};
+pub use on_demand::{OnDemand, ThreadOptions};
 pub use reserve::RESERVE_NAME;
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
 pub use snapshots::{

@@ -63,8 +63,7 @@ impl Spares {
         in_background: bool,
     ) -> Spares {
         let demand = Arc::new(Demand::default());
-        let spawn = || Worker::spawn(Arc::clone(&disk), Arc::clone(&demand));
-        let worker = in_background.then(spawn).flatten();
+        let worker = in_background.then(|| Worker::new(Arc::clone(&disk), Arc::clone(&demand)));
         let released = VecDeque::new();
         Spares {
             disk,

@@ -2,11 +2,11 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use super::prepare::{Released, Spare, ignore_missing, prepare};
 use crate::disk::Disk;
+use crate::on_demand::{OnDemand, ThreadOptions};
 use crate::wal::layout::segment_name;
 use crate::wal::zeros::{Demand, Pace};
 
@@ -27,43 +27,32 @@ pub type Outcome = (Job, io::Result<Option<Spare>>);
 /// A handle to the worker thread.
 pub struct Worker {
     demand: Arc<Demand>,
-    /// `None` only while it is being dropped.
-    jobs: Option<Sender<Job>>,
+    thread: OnDemand<Job>,
     outcomes: Receiver<Outcome>,
-    thread: Option<JoinHandle<()>>,
 }
 
 impl Worker {
-    /// Returns `None` if the thread cannot be spawned. Jobs then run synchronously.
-    pub fn spawn(disk: Arc<dyn Disk>, demand: Arc<Demand>) -> Option<Worker> {
-        let (jobs, waiting) = channel::<Job>();
+    pub fn new(disk: Arc<dyn Disk>, demand: Arc<Demand>) -> Worker {
         let (done, outcomes) = channel();
         let theirs = Arc::clone(&demand);
-        let work = move || {
-            for job in waiting {
-                let outcome = execute(&*disk, &job, Pace::Background(&theirs));
-                if done.send((job, outcome)).is_err() {
-                    break;
-                }
-            }
-        };
-        let thread = thread::Builder::new().name("kvorum-segments".into()).spawn(work);
-        let thread = thread.ok()?;
-        Some(Worker { demand, jobs: Some(jobs), outcomes, thread: Some(thread) })
+        let thread = OnDemand::new(ThreadOptions::named("kvorum-segments"), move |job| {
+            let outcome = execute(&*disk, &job, Pace::Background(&theirs));
+            _ = done.send((job, outcome));
+        });
+        Worker { demand, thread, outcomes }
     }
 
     /// Sets whether the segment is urgent, and wakes a paused worker if so.
     pub fn set_urgent(&self, is_urgent: bool) {
         let was_throttled = self.demand.throttle.is_on();
         self.demand.throttle.set(!is_urgent);
-        if let Some(thread) = self.thread.as_ref().filter(|_| is_urgent && was_throttled) {
-            thread.thread().unpark();
+        if is_urgent && was_throttled {
+            self.thread.unpark();
         }
     }
 
     pub fn start(&self, job: Job) {
-        let jobs = self.jobs.as_ref().expect("the worker is not being dropped");
-        jobs.send(job).expect(RUNS_ON);
+        self.thread.submit(job);
     }
 
     /// Returns the outcome of the job in flight, if it has finished.
@@ -83,12 +72,8 @@ impl Worker {
 impl Drop for Worker {
     /// Waits for the job in flight, because the directory stays locked while the worker uses it.
     fn drop(&mut self) {
-        self.jobs = None;
         self.set_urgent(true);
-        if let Some(thread) = self.thread.take() {
-            // The worker has already reported any panic.
-            let _ = thread.join();
-        }
+        self.thread.join();
     }
 }
 
