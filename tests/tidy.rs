@@ -25,7 +25,7 @@ const PURE: [&str; 13] = [
 /// Files in those directories that the rules do not apply to: code that runs at build time or in a
 /// test, the reference count of shared values, the tables that hash clients' keys with a random
 /// seed, a cache of a pure function, and the modules that access files and own threads.
-const EXEMPT: [&str; 11] = [
+const EXEMPT: [&str; 13] = [
     "src/collections/cpu.rs",
     "src/commands/data/hyperloglog/cache.rs",
     "src/replica/watch/index.rs",
@@ -35,6 +35,8 @@ const EXEMPT: [&str; 11] = [
     "src/state/zero_copy.rs",
     "src/scripting/build.rs",
     "src/storage/disk/",
+    "src/storage/on_demand.rs",
+    "src/storage/replacement.rs",
     "src/storage/snapshot/",
     "src/storage/wal/",
 ];

@@ -206,6 +206,14 @@ rules! {
         checks_floor_on_apply,
         /// A command that replaces values by shorter ones runs although the memory is full.
         accepts_shorter_values,
+        /// A group of a store can be rebuilt from a minority.
+        rebuilds_groups,
+        /// The root passes each group's announcement on to the others.
+        relays_announcements,
+        /// A group without subscribers refuses the messages of other groups.
+        refuses_unread_messages,
+        /// The placement can have learners in all groups, and a number of voters for each.
+        places_learners,
     }
 }
 
@@ -251,7 +259,11 @@ pub fn features_above(held: u16) -> String {
              across nodes, etcd's administration of users and members, higher limits of etcd \
              requests",
         ),
-        (RELEASE_0_1_4, "the check of --resident-max within pipelines, shorter values at a limit"),
+        (
+            RELEASE_0_1_4,
+            "the check of --resident-max within pipelines, shorter values at a limit, \
+             shard rebuild, machines as learners",
+        ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
     let names: Vec<&str> = above.map(|(_, names)| *names).collect();

@@ -359,6 +359,12 @@ pub(super) fn ask_all<K: Sync, T: Send>(
     targets.into_iter().zip(answers).collect()
 }
 
+/// Returns the interval at which to start many connections. TLS handshakes that start together can
+/// all time out.
+pub(super) fn handshake_interval(options: &Options) -> Duration {
+    options.tls.as_ref().map_or(Duration::ZERO, |_| Duration::from_millis(10))
+}
+
 /// Sleeps for one polling interval.
 pub(super) fn pause() {
     pause_until(Instant::now() + PAUSE);

@@ -56,6 +56,12 @@ impl<'a> Probe<'a> {
         Ok(Some(()))
     }
 
+    /// Whether the server's host has accepted the connection.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.is_connected
+    }
+
     /// Refines a failure or a timeout of the handshake.
     #[must_use]
     pub fn explain(&self, failure: Failure) -> Failure {

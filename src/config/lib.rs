@@ -30,7 +30,7 @@ pub use error::{ConfigError, Origin, redacted};
 pub use flags::{ServeFlags, SettingFlags};
 pub use kvorum_storage::Fsync;
 pub use machine::MachineSettings;
-pub use raw::RawConfig;
+pub use raw::{REBUILD_VARIABLE, RawConfig};
 pub use relaxed::Relaxed;
 pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};
 pub use settings::{parse_resident_max, resident_max_of};

@@ -22,7 +22,7 @@ const KEYS: [&str; 5] = ["groups", "voters", "zone", "leader_zone", "repair_afte
 pub struct MachineSettings {
     /// The settings that its members share. They have no member list if that lacks this machine.
     pub base: Config,
-    /// The machines in `--member`.
+    /// The machines in `--member` and `--learner`.
     pub listed: Vec<Member>,
     /// The settings that all machines must agree on.
     pub policy: Policy,
@@ -53,12 +53,16 @@ impl MachineSettings {
             return raw.origin(&["machine_secret_file"]).map_or(Ok(None), unused);
         }
         let id = given(raw, "id", value::node_id)?.unwrap_or(NodeId(1));
-        let listed = raw.get("member").map(|it| it.parse_all(|it| value::member(it, Role::Voter)));
-        let listed = listed.transpose()?.unwrap_or_default();
+        let mut listed = Vec::new();
+        for (key, role) in [("member", Role::Voter), ("learner", Role::Learner)] {
+            let members = raw.get(key).map(|it| it.parse_all(|it| value::member(it, role)));
+            listed.extend(members.transpose()?.unwrap_or_default());
+        }
         let mut raw = raw.clone();
-        if raw.get("learner").is_none() && listed.iter().all(|member| member.id != id) {
+        if listed.iter().all(|member| member.id != id) {
             // A machine that is added later shares the file of the first ones.
             raw.remove("member");
+            raw.remove("learner");
         }
         let Settings { base, resident_max, .. } = Settings::new(&raw, limits)?;
         let groups = count(&raw, "groups", GROUPS_MAX as u64)?.unwrap_or(1);
@@ -81,7 +85,10 @@ impl MachineSettings {
             spreads_leaders: base.spread_leaders,
         };
         let secret_file = given(&raw, "machine_secret_file", value::file)?;
-        let members = expected_members(&policy, listed.len());
+        let (voters, learners): (Vec<_>, Vec<_>) =
+            listed.iter().partition(|it| it.role == Role::Voter);
+        let is_learner = learners.iter().any(|learner| learner.id == id);
+        let members = if is_learner { groups } else { expected_members(&policy, voters.len()) };
         let base = Config::new(&raw)?.shared_by(Footprint { members, resident_max }, &raw, limits);
         Ok(Some(MachineSettings {
             members,

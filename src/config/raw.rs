@@ -14,9 +14,13 @@ use super::{ServeFlags, SettingFlags, closest_name, redacted, setting_of_redis};
 /// The prefix of the environment variables.
 const VARIABLE_PREFIX: &str = "KVORUM_";
 
-/// Variables with the prefix that are not settings of `serve`: the first names the file, the next
+/// The variable in which a node passes the order of a rebuild to its own restart.
+pub const REBUILD_VARIABLE: &str = "KVORUM_REBUILD_ORDER";
+
+/// Variables with the prefix that are not settings of `serve`: the second names the file, the next
 /// two are there under `kvorum lock`, and the client commands read the others.
-const OTHER_VARIABLES: [&str; 8] = [
+const OTHER_VARIABLES: [&str; 9] = [
+    REBUILD_VARIABLE,
     "KVORUM_CONFIG",
     "KVORUM_LOCK_NAME",
     "KVORUM_LOCK_TOKEN",

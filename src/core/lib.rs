@@ -51,6 +51,7 @@ mod node;
 mod options;
 mod output;
 mod raft;
+pub mod rebuild;
 mod recovery;
 mod refusal;
 mod requests;

@@ -1,5 +1,7 @@
 //! The reasons for which a request fails.
 
+use std::fmt;
+
 use kvorum_protocol::resp::{IMPORTING, WRONG_TYPE};
 use kvorum_protocol::{ErrorCode, MemberList, NodeId, Response};
 
@@ -55,10 +57,36 @@ pub enum Refusal {
     },
     /// This group does not allow the request, for this reason; not applied.
     Sharded(&'static str),
+    /// This group has no subscriber for the messages of another; not applied.
+    Unread(Unread),
     /// The user was changed after the request was authorized; not applied.
     Denied,
     /// An import follows a Redis; not applied.
     ReadOnly,
+}
+
+/// The refusal of pub/sub messages. It has an age instead of a time, because clocks differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unread {
+    /// No present subscription is older than this many microseconds.
+    pub age_us: u64,
+    /// Whether the sender should pause until this group's description changes.
+    pub pauses: bool,
+}
+
+impl fmt::Display for Unread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "UNREAD {} {}", self.age_us, self.pauses)
+    }
+}
+
+impl Unread {
+    /// Reads the error that [`Display`](fmt::Display) writes.
+    #[must_use]
+    pub fn parse(error: &str) -> Option<Unread> {
+        let (age_us, pauses) = error.strip_prefix("UNREAD ")?.split_once(' ')?;
+        Some(Unread { age_us: age_us.parse().ok()?, pauses: pauses.parse().ok()? })
+    }
 }
 
 impl Refusal {
@@ -72,7 +100,9 @@ impl Refusal {
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
             Refusal::OldMembers | Refusal::WrongType | Refusal::ReadOnly => ErrorCode::BadRequest,
             Refusal::Denied => ErrorCode::Denied,
-            Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
+            Refusal::Moved { .. } | Refusal::Sharded(_) | Refusal::Unread(_) => {
+                ErrorCode::BadRequest
+            }
             Refusal::SessionExpired => ErrorCode::SessionExpired,
             Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
             Refusal::MemoryLimit | Refusal::ResidentLimit => ErrorCode::MemoryLimit,
@@ -121,6 +151,7 @@ impl Refusal {
             Refusal::ReadOnly => IMPORTING,
             Refusal::Moved { .. } => "another group of the store owns the key, not applied",
             Refusal::Sharded(cause) => cause,
+            Refusal::Unread(_) => "this group has no subscriber for the messages, not applied",
             Refusal::Denied => {
                 "this user was changed or deleted, and may not run the command any more"
             }
@@ -160,7 +191,7 @@ impl From<Refusal> for kvorum_etcd::Error {
                 Self::Timeout
             }
             Refusal::WrongType | Refusal::ReadOnly | Refusal::SnapshotFailed => Self::Timeout,
-            Refusal::Moved { .. } | Refusal::Sharded(_) => Self::Timeout,
+            Refusal::Moved { .. } | Refusal::Sharded(_) | Refusal::Unread(_) => Self::Timeout,
         }
     }
 }

@@ -45,14 +45,22 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
     for group in placement.groups.iter().filter(|group| !group.members.is_empty()) {
         let mut note = |finding| groups.entry(finding).or_default().push(group.number);
         let Some(report) = survey.reports.get(&group.number) else {
-            let cause = survey.failures.get(&group.number).map(|it| format!(" ({it})"));
+            // The error's own remedy follows its first semicolon.
+            let cause = survey.failures.get(&group.number).and_then(|it| it.split("; ").next());
+            let cause = cause.map(|it| format!(" ({it})"));
             note(format!(
-                "no leader responds{}; start the machines that are down",
+                "no leader responds{}; start the machines that are down, or run `kvorum shard \
+                 rebuild` if they are lost",
                 cause.unwrap_or_default()
             ));
             continue;
         };
         of_voters(placement, group, report).into_iter().for_each(&mut note);
+        if placement.is_formed() && report.conditions_of(report.leader).has(Condition::NotFormed) {
+            note(
+                "no key is served until a rebuild or restore ends; see `kvorum shard list`".into(),
+            );
+        }
         for member in group.members.iter().filter(|it| reachable.contains(&it.machine)) {
             if report.members.get(member.id()).is_some()
                 && !report.responsive.contains(&member.id())
@@ -134,13 +142,24 @@ fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<St
         ));
     }
     let hosts: Vec<&Machine> = group.voters().map(|it| placement.host(it)).collect();
-    let (count, wanted) = (hosts.len(), placement.voters());
+    let (count, wanted) = (hosts.len(), placement.voters_of(group));
+    let leader = group.member(report.leader).map(|it| placement.host(it));
+    if let Some(Machine { id, .. }) = leader.filter(|it| it.is_learner && count == 0) {
+        return Some(format!(
+            "the only voter is on machine {id}, which is a learner; add a machine, or run `kvorum \
+             machine promote {id}`"
+        ));
+    }
     if is_changing(group, report) || placement.machines.len() == 1 {
         return None;
     }
     if count < wanted {
+        let is_learner =
+            |it: &Machine| it.is_learner || group.number != ROOT && group.has_learner_on(it.id);
+        let has_learner = placement.machines.iter().any(is_learner);
+        let verb = if has_learner { "add or promote" } else { "add" };
         return Some(format!(
-            "only {count} of {wanted} voters exist; add a machine, raise --memory-max, or lower \
+            "only {count} of {wanted} voters exist; {verb} a machine, raise --memory-max, or lower \
              --voters"
         ));
     }
@@ -151,10 +170,10 @@ fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<St
 }
 
 impl Placement {
-    /// Whether the voters on a machine must move. The leadership of a group with one voter can
+    /// Whether a group's voter on a machine must move. The leadership of a group with one voter can
     /// only move together with that voter.
-    pub(crate) fn loses_voters(&self, machine: &Machine) -> bool {
-        machine.is_vacating() || machine.state() == State::Drained && self.voters() == 1
+    pub(crate) fn loses_voter(&self, group: &Group, machine: &Machine) -> bool {
+        machine.is_vacating() || machine.state() == State::Drained && self.voters_of(group) == 1
     }
 
     /// Describes a setting of the policy in which the machines differ.

@@ -94,6 +94,9 @@ pub struct Machine {
     /// The `--memory-max` with which it has started.
     #[prost(uint64, optional, tag = 11)]
     pub memory_max: Option<u64>,
+    /// Whether it is an asynchronous replica: it has a learner of every group, and gets no voters.
+    #[prost(bool, tag = 12)]
+    pub is_learner: bool,
 }
 
 /// The state of a machine.
@@ -127,6 +130,9 @@ pub struct Group {
     /// Its members; none if `kvorum shard` has removed or abandoned it.
     #[prost(message, repeated, tag = 5)]
     pub members: Vec<Member>,
+    /// The number of voters with which it was adopted, unless that is the store's default.
+    #[prost(uint32, optional, tag = 6)]
+    pub default_voters: Option<u32>,
 }
 
 /// The assignment of a member to a machine.
@@ -154,7 +160,7 @@ pub struct Member {
 pub enum Goal {
     /// A voter.
     Voter = 0,
-    /// A learner. Only the root keeps learners.
+    /// A learner. Outside the root, only the operator promotes it.
     Learner = 1,
     /// None.
     Leaving = 2,
@@ -226,7 +232,6 @@ impl Placement {
                 let differs = |other: &Member| other.node != it.node && other.machine != it.machine;
                 is_member(it)
                     && group.members[..at].iter().all(differs)
-                    && (it.goal() != Goal::Learner || group.number == ROOT)
                     && (it.goal() == Goal::Voter || it.replaces.is_none())
             })
         };
@@ -237,6 +242,7 @@ impl Placement {
             && self.groups.is_sorted_by(|one, next| one.number < next.number)
             && self.groups.iter().all(|it| is_number(it.number) && is_group(it))
             && policies.all(|it| is_number(it.groups) && it.voters != Some(0))
+            && self.groups.iter().all(|it| it.default_voters != Some(0))
             && self.default_voters > 0
             && self.version < u64::MAX
     }
@@ -295,10 +301,25 @@ impl Placement {
         running.map(|it| address_in_range(&self.host(it).client, group.number)).collect()
     }
 
-    /// Returns the number of voters that each group should have.
+    /// Whether release 0.1.3 cannot change this placement.
+    #[must_use]
+    pub fn needs_version_10(&self) -> bool {
+        let has_learner = |group: &Group| group.members.iter().any(|it| it.goal() == Goal::Learner);
+        self.machines.iter().any(|machine| machine.is_learner)
+            || self.groups[1..].iter().any(|it| it.default_voters.is_some() || has_learner(it))
+    }
+
+    /// Returns the number of voters that a group should have.
+    #[must_use]
+    pub fn voters_of(&self, group: &Group) -> usize {
+        let set = self.policy.as_ref().and_then(|it| it.voters);
+        set.or(group.default_voters).unwrap_or(self.default_voters) as usize
+    }
+
+    /// Returns that number for the root and for new groups.
     #[must_use]
     pub fn voters(&self) -> usize {
-        self.policy.as_ref().and_then(|it| it.voters).unwrap_or(self.default_voters) as usize
+        self.voters_of(self.root())
     }
 
     /// Whether all groups exist and have received their slots.
@@ -341,6 +362,11 @@ impl Machine {
         matches!(self.state(), State::Lost | State::Leaving)
     }
 
+    /// Whether it may get further voters.
+    pub(crate) fn takes_voters(&self) -> bool {
+        self.state() == State::Active && !self.is_learner
+    }
+
     /// Whether it has registered, and keeps its members.
     #[must_use]
     pub fn is_in_service(&self) -> bool {
@@ -364,6 +390,12 @@ impl Group {
     #[must_use]
     pub fn on(&self, machine: u32) -> Option<&Member> {
         self.members.iter().find(|member| member.machine == machine)
+    }
+
+    /// Whether its member on a machine should be a learner.
+    #[must_use]
+    pub fn has_learner_on(&self, machine: u32) -> bool {
+        self.on(machine).is_some_and(|member| member.goal() == Goal::Learner)
     }
 
     /// Returns its member with a node id.

@@ -12,7 +12,7 @@ use crate::record::{Goal, Machine, Placement, Policy, Stage, State, overlap};
 use crate::space::Space;
 use crate::survey::{Survey, is_fault};
 
-/// A change of the machines. Of a new machine, only the id, the addresses and the zone are used.
+/// A change of the machines. Of a new machine, only the id, addresses, zone and role are used.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Adds a machine.
@@ -22,6 +22,10 @@ pub enum Request {
     /// Replaces a machine by a new one. With the same id, or with `None`, the members of a machine
     /// that has lost its data are rebuilt.
     Replace(u32, Option<Machine>),
+    /// Discards the member that a machine has of a group, which then gets a new one.
+    ReplaceMember(u32, u32),
+    /// Lets the learners on a machine become voters.
+    Promote(u32),
     /// Moves the leaders away from a machine.
     Drain(u32),
     /// Makes a drained or leaving machine active.
@@ -50,6 +54,8 @@ impl Request {
             Request::Drain(id) if after.known(*id)?.is_vacating() => {}
             Request::Drain(id) => after.set_state(*id, State::Drained, None)?,
             Request::Resume(id) => after.set_state(*id, State::Active, None)?,
+            Request::ReplaceMember(id, group) => after.discard(survey, *id, *group)?,
+            Request::Promote(id) => after.promote(survey, *id)?,
             Request::Remove(ids) => {
                 vacated.extend(ids.iter().filter(|id| !before.removed.contains(id)));
                 vacated.iter().try_for_each(|id| after.set_state(*id, State::Leaving, None))?;
@@ -60,7 +66,9 @@ impl Request {
                     after.set_state(*id, State::Leaving, Some(new.id))?;
                     vacated.push(*id);
                 }
-                after.add(&Machine { zone, ..new.clone() }, policy)?;
+                let old = before.machine(*id).or(before.machine(new.id));
+                let is_learner = old.is_some_and(|it| it.is_learner);
+                after.add(&Machine { zone, is_learner, ..new.clone() }, policy)?;
             }
             Request::Replace(id, new) => {
                 check_leaders(before, survey, *id)?;
@@ -78,6 +86,18 @@ impl Request {
         if after != *before {
             check_removals(before, survey, &forecast)?;
             self.check_space(before, &after, survey)?;
+        }
+        if let Request::Remove(ids) = self {
+            // After a rebuild, a lost machine has no voter whose move could fail.
+            let count = |it: &Placement| {
+                it.machines.iter().filter(|it| it.is_in_service() && !it.is_learner).count()
+            };
+            if before.policy.is_some()
+                && count(&forecast.placement) < before.voters()
+                && count(&after) < count(before)
+            {
+                return Err(obstacle(&forecast, ids[0]));
+            }
         }
         if let Request::Drain(id) = self {
             let Forecast { placement, survey, .. } = &forecast;
@@ -156,8 +176,8 @@ fn check_leaders(placement: &Placement, survey: &Survey, id: u32) -> Result<(), 
         return Ok(());
     }
     Err(format!(
-        "machine {id} is needed for a majority of {}; start the machines that are down, or see \
-         `kvorum shard abandon --help` if they are lost",
+        "machine {id} is needed for a majority of {}; start the machines that are down, or first \
+         run `kvorum shard rebuild` if they are lost",
         listed("group", &groups)
     ))
 }
@@ -178,6 +198,16 @@ fn check_removals(before: &Placement, survey: &Survey, after: &Forecast) -> Resu
 fn obstacle(Forecast { placement, survey, .. }: &Forecast, id: u32) -> String {
     let remaining = placement.machines.iter().filter(|it| it.state() != State::Leaving);
     let (count, voters) = (remaining.clone().count(), placement.voters());
+    let is_learner = |it: &&Machine| {
+        let mut groups = placement.members_on(id).skip(1);
+        it.is_learner || groups.any(|(group, _)| group.has_learner_on(it.id))
+    };
+    if let Some(Machine { id: other, .. }) = remaining.clone().find(is_learner) {
+        return format!(
+            "no machine can take the voters of machine {id}; use `kvorum machine replace`, or \
+             first run `kvorum machine promote {other}`"
+        );
+    }
     if count < voters {
         return format!(
             "--voters is {voters}, but only {count} of the machines would remain; use `kvorum \
@@ -207,6 +237,41 @@ impl Placement {
         Ok(())
     }
 
+    fn discard(&mut self, survey: &Survey, id: u32, number: u32) -> Result<(), String> {
+        self.known(id)?;
+        let group = self.groups.iter_mut().find(|group| group.number == number);
+        let Some((member, group)) = group.and_then(|group| Some((*group.on(id)?, group))) else {
+            return Err(format!("machine {id} has no member of group {number}"));
+        };
+        match survey.reports.get(&number) {
+            None => Err(format!(
+                "group {number} has no leader; start the machines that are down, or run `kvorum \
+                 shard rebuild` if its other members are lost"
+            )),
+            Some(report) if report.responsive.contains(&member.id()) => Err(format!(
+                "the member of group {number} on machine {id} is running, and needs no replacement"
+            )),
+            Some(_) => {
+                group.set_goal(id, Goal::Leaving, None);
+                Ok(())
+            }
+        }
+    }
+
+    /// A group that then has too many voters drops the one that fits least.
+    fn promote(&mut self, survey: &Survey, id: u32) -> Result<(), String> {
+        let machine = self.known(id)?.clone();
+        if machine.is_vacating() || !survey.reachable(self).contains(&id) {
+            return Err(format!(
+                "machine {id} is leaving or unreachable; resume or start it first"
+            ));
+        }
+        let groups = self.groups.iter_mut().skip(usize::from(!machine.is_learner));
+        groups.filter(|it| it.has_learner_on(id)).for_each(|it| it.set_goal(id, Goal::Voter, None));
+        self.put_machine(Machine { is_learner: false, ..machine });
+        Ok(())
+    }
+
     fn add(&mut self, new: &Machine, policy: &Policy) -> Result<(), String> {
         let id = new.id;
         if let Some(old) = self.machine(id) {
@@ -227,6 +292,9 @@ impl Placement {
                 (_, State::Leaving) => {
                     Err(format!("machine {id} is leaving; `kvorum machine resume {id}` keeps it"))
                 }
+                _ if new.is_learner && !old.is_learner => Err(format!(
+                    "machine {id} already takes voters; remove it, and then add it with --learner"
+                )),
                 _ => Ok(()),
             };
         }
@@ -259,7 +327,10 @@ impl Placement {
             // The request is a repetition if the rebuild is under way.
             return match !has_moved && (old.directory.is_none() || awaits_voters) {
                 true => Ok(()),
-                false => Err(format!("machine {id} is running with data, and needs no rebuild")),
+                false => Err(format!(
+                    "machine {id} is running with data, and needs no rebuild; --group N replaces \
+                     one of its members"
+                )),
             };
         }
         let has_data = self
@@ -268,7 +339,8 @@ impl Placement {
         if has_data || has_moved {
             self.groups.iter_mut().for_each(|group| group.set_goal(id, Goal::Leaving, None));
         }
-        self.await_machine(new, new.zone.clone().or(old.zone), policy)
+        let new = Machine { is_learner: old.is_learner, ..new.clone() };
+        self.await_machine(&new, new.zone.clone().or(old.zone), policy)
     }
 
     /// Records a machine that has yet to register.
@@ -278,7 +350,7 @@ impl Placement {
         zone: Option<String>,
         policy: &Policy,
     ) -> Result<(), String> {
-        let (Machine { id, client, peer, .. }, policy) = (new.clone(), policy.clone());
+        let (Machine { id, client, peer, is_learner, .. }, policy) = (new.clone(), policy.clone());
         if let Some(old) = self.machines.iter().find(|it| it.id != id && it.client == client) {
             return Err(format!(
                 "{client} is the address of machine {0}; to reuse it, keep the id: `kvorum machine \
@@ -287,7 +359,15 @@ impl Placement {
             ));
         }
         let groups = policy.groups;
-        self.put_machine(Machine { id, client, peer, zone, policy, ..Machine::default() });
+        self.put_machine(Machine {
+            id,
+            client,
+            peer,
+            zone,
+            policy,
+            is_learner,
+            ..Machine::default()
+        });
         let firsts = self.machines.iter().flat_map(|it| [&it.client, &it.peer]);
         overlap(&firsts.map(|it| (it.as_str(), groups)).collect::<Vec<_>>()).map_or(Ok(()), Err)
     }

@@ -15,7 +15,7 @@ impl<'a> Space<'a> {
     pub(crate) fn new(placement: &'a Placement, survey: &'a Survey) -> Space<'a> {
         let (reachable, limits) = (survey.reachable(placement), Limits::new(placement, survey));
         let can_receive = |it: &&Machine| {
-            it.state() == State::Active && (reachable.contains(&it.id) || it.directory.is_none())
+            it.takes_voters() && (reachable.contains(&it.id) || it.directory.is_none())
         };
         let free = placement.machines.iter().filter(can_receive).map(|machine| {
             let held = placement.groups[1..].iter().filter(|it| has_voter(it, machine.id));
@@ -63,13 +63,16 @@ impl<'a> Space<'a> {
     fn needs(&self) -> impl Iterator<Item = (&'a Group, usize)> {
         self.placement.groups[1..].iter().filter_map(|group| {
             let staying = group.voters().filter(|it| !self.placement.host(it).is_vacating());
-            let count = self.placement.voters().saturating_sub(staying.count());
+            let count = self.placement.voters_of(group).saturating_sub(staying.count());
             (count > 0).then_some((group, count))
         })
     }
 
     fn targets(&self, group: &Group) -> impl Iterator<Item = (u32, u64)> {
-        self.free.iter().copied().filter(|(id, _)| !has_voter(group, *id))
+        self.free
+            .iter()
+            .copied()
+            .filter(|(id, _)| !has_voter(group, *id) && !group.has_learner_on(*id))
     }
 }
 

@@ -98,7 +98,7 @@ pub fn waits(placement: &Placement, survey: &Survey) -> Vec<Wait> {
         let mut note = |machine, reason: Option<Reason>| {
             waits.extend(reason.map(|reason| Wait { group: group.number, machine, reason }));
         };
-        let must_move = group.voters().any(|it| placement.loses_voters(placement.host(it)));
+        let must_move = group.voters().any(|it| placement.loses_voter(group, placement.host(it)));
         let Some(report) = survey.reports.get(&group.number) else {
             // Without a leader, the group cannot change its members.
             let voters = group.voters().filter(|_| must_move);
@@ -115,7 +115,7 @@ pub fn waits(placement: &Placement, survey: &Survey) -> Vec<Wait> {
             note(member.machine, reason);
         }
         if must_move && !is_changing(group, report) {
-            let active = placement.machines.iter().filter(|it| it.state() == State::Active);
+            let active = placement.machines.iter().filter(|it| it.takes_voters());
             let targets = active.filter(|it| group.voters().all(|voter| voter.machine != it.id));
             let is_successor =
                 |id| group.voters().any(|it| placement.host(it).successor == Some(id));

@@ -14,7 +14,7 @@ use kvorum_storage::budget::{Budget, Volume, Volumes, rounded};
 use crate::memory_pool::MemoryTable;
 use crate::threads;
 
-pub use crate::disk_meter::{DiskMeter, FileSystem, Measurement};
+pub use crate::disk_meter::{DiskMeter, FileSystem, Measurement, VALUES_DIRECTORY};
 
 /// A member's view of its file systems.
 #[derive(Debug)]

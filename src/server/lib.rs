@@ -53,6 +53,7 @@ mod presence;
 mod pubsub;
 mod reactor;
 mod request;
+mod restart;
 mod service;
 mod service_manager;
 mod shards;

@@ -11,12 +11,13 @@ use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::peer::Secret;
+use kvorum_storage::OnDemand;
 use kvorum_tls::ServerConfig;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -37,6 +38,9 @@ pub const FINISH_MAX: Duration = Duration::from_millis(1500);
 /// earlier one is probably a duplicate, from both a terminal and a supervisor.
 const SECOND_AFTER: Duration = Duration::from_secs(1);
 
+/// The interval at which the TLS files are checked for changes.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A command from the signal thread to the reactor.
 pub enum Control {
     /// Fail the readiness check, but keep serving.
@@ -55,6 +59,9 @@ pub enum Control {
 
 /// Reads a secret file again.
 pub type ReadSecret = fn(&Path) -> Result<Control, SecretError>;
+
+/// Reloads the certificate if it has changed, or for a SIGHUP. It is set once a node with TLS runs.
+pub type CertificateCheck = OnceLock<OnDemand<Option<Reload>>>;
 
 /// The TLS configurations for new connections.
 #[derive(Default)]
@@ -173,25 +180,25 @@ impl Signals {
         self.node.clone()
     }
 
-    /// Forwards signals to the node until it has stopped. Notifies `certificates` on SIGHUP.
+    /// Forwards signals to the node until it has stopped. Also starts the checks of `certificates`.
     pub fn watch(
         mut self,
         shutdown_delay: Duration,
         secrets: &[(PathBuf, ReadSecret)],
-        certificates: &Sender<Reload>,
+        certificates: Option<&CertificateCheck>,
         audit: Option<&AuditFile>,
     ) {
         let mut phase = Phase::Serving;
         loop {
             let left = match phase {
-                Phase::Serving => None,
+                Phase::Serving => certificates.map(|_| CERTIFICATE_INTERVAL),
                 Phase::Delaying(end) => Some(end.saturating_duration_since(Instant::now())),
                 Phase::Stopping(since) => Some(self.time_left(since)),
             };
             if self.wait(left) {
                 return;
             }
-            let mut signals = [0; 16];
+            let (mut signals, mut request) = ([0; 16], None);
             if self.reload.read(&mut signals).is_ok() {
                 log::info!(
                     "received SIGHUP: reloading credentials and reopening the audit log, if \
@@ -200,11 +207,9 @@ impl Signals {
                 let running = self.manager.reload();
                 secrets.iter().for_each(|(file, read)| reload(file, *read, &self.node, &running));
                 audit.inspect(|audit| audit.reopen());
-                // A node that waits to join does not read this channel yet.
-                let is_serving = self.is_serving.load(Ordering::Acquire);
-                // There is no receiver on a node without TLS.
-                let _ = certificates.send(if is_serving { running } else { Reload::default() });
+                request = Some(running);
             }
+            certificates.and_then(OnceLock::get).inspect(|check| check.submit(request));
             let has_signal = self.stop.read(&mut signals).is_ok();
             if has_signal {
                 self.manager.stopping();

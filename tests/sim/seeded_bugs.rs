@@ -31,6 +31,11 @@ fn every_seeded_bug_of_a_failed_group_is_found() {
 }
 
 #[test]
+fn every_seeded_bug_of_a_rebuild_is_found() {
+    find_all(&Bug::OF_REBUILDS, "sim/shards/rebuild_witnesses.txt");
+}
+
+#[test]
 fn every_seeded_bug_of_health_is_found() {
     find_all(&Bug::OF_HEALTH, "sim/cluster/health_witnesses.txt");
 }
@@ -50,6 +55,7 @@ fn first_seed(bug: Bug) -> u64 {
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,
+        _ if Bug::OF_REBUILDS.contains(&bug) => shards::REBUILD_SEEDS.start,
         _ => 0,
     }
 }

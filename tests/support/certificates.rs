@@ -36,8 +36,11 @@ impl Certificates {
 
     /// Renews the node's certificate, with this host as its first name.
     pub fn renew_node_as(&self, host: &str) {
-        let hosts = [host, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
-        let certified = self.authority.certify(Subject::Node(&hosts), days_from_now(90));
+        self.renew_node_for(&[host, "localhost", "127.0.0.1", "::1"].map(str::to_owned));
+    }
+
+    pub fn renew_node_for(&self, hosts: &[String]) {
+        let certified = self.authority.certify(Subject::Node(hosts), days_from_now(90));
         self.write("node", &certified.expect("a certificate"));
     }
 

@@ -68,7 +68,7 @@ pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Like [`until`], with `interval` between the attempts.
-fn poll<T>(interval: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn poll<T>(interval: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = deadline();
     loop {
         if let Some(found) = look() {

@@ -279,6 +279,17 @@ impl MemberList {
         self.retired.contains(id) && self.get(id).is_none()
     }
 
+    /// Returns the list in which `survivor` is a voter and the `lost` ids are retired, or `None` if
+    /// `survivor` would not be a member. This is not a safe membership change.
+    #[must_use]
+    pub fn rebuilt(&self, survivor: NodeId, lost: &[NodeId]) -> Option<MemberList> {
+        let MemberList { mut members, mut retired } = self.clone();
+        members.retain(|member| !lost.contains(&member.id));
+        members.iter_mut().find(|member| member.id == survivor)?.role = Role::Voter;
+        lost.iter().for_each(|id| retired.insert(*id));
+        Some(MemberList { retired, ..MemberList::new(members).ok()? })
+    }
+
     /// The members that vote, in ascending order of their ids.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.role == Role::Voter)

@@ -29,3 +29,20 @@ pub const VERSION: u16 = 4;
 
 /// The oldest one. It has neither cluster versions nor [`Message::Clock`].
 pub const VERSION_MIN: u16 = 3;
+
+/// A rebuild of a group starts at the next multiple of this term, which elections never reach.
+pub const TERMS_PER_GENERATION: u64 = 1_000_000_000;
+
+/// Returns the number of rebuilds before a term.
+#[must_use]
+pub fn generation(term: u64) -> u64 {
+    term / TERMS_PER_GENERATION
+}
+
+impl Introduction {
+    /// Whether the sender has data from before the last rebuild of a group that has reached `term`.
+    #[must_use]
+    pub fn predates_rebuild(&self, term: crate::Term) -> bool {
+        self.term.0 > 0 && generation(self.term.0) < generation(term.0)
+    }
+}

@@ -187,12 +187,18 @@ impl Rejection {
         }
         if theirs.to != me || own.to != other {
             let (called, answers) = if theirs.to == me { (own.to, other) } else { (theirs.to, me) };
+            let is_rebuilt = [own, theirs].map(|it| super::generation(it.term.0) > 0);
+            let remedy = match is_rebuilt.map(|it| it && own.cluster == theirs.cluster) {
+                [false, false] => "check the peer addresses in the member list",
+                [true, true] => {
+                    "if this lasts, the group may have been rebuilt on two sides, which both \
+                     accept writes; stop one of them"
+                }
+                _ => "one of the two predates a rebuild of the group, or the address is wrong",
+            };
             return Some(Rejection::new(
                 Reason::WrongNode,
-                format!(
-                    "node {answers} answered at the address of node {called}; check the peer \
-                     addresses in the member list"
-                ),
+                format!("node {answers} answered at the address of node {called}; {remedy}"),
             ));
         }
         if own.cluster != theirs.cluster {
@@ -221,8 +227,8 @@ impl Rejection {
             return Some(Rejection::new(
                 Reason::NotMember,
                 format!(
-                    "node {other} is not in the member list of node {me}; add it with kvorum \
-                     member add"
+                    "node {other} is not in the member list of node {me}; check its data \
+                     directory, or add it to the cluster"
                 ),
             ));
         }

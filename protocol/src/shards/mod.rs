@@ -11,8 +11,9 @@
 //!
 //! Groups communicate only by [`Step`]s. A step is an ordinary write at the receiving group, so it
 //! is durable once it is acknowledged. Any step may arrive twice or late. Each leader sends an
-//! [`Announcement`] to all other groups when its members or slots change, and after its election.
-//! An idle store therefore sends no step, and no group needs the root to find another.
+//! [`Announcement`] when its members or slots change, and after its election: through the root, or
+//! directly while the root is down or below cluster version 10. An idle store therefore sends no
+//! step, and no group needs the root to find another.
 //!
 //! # Moving slots
 //!

@@ -7,7 +7,7 @@
 
 use std::thread;
 
-use kvorum_client::{Connection, Reply, Value};
+use kvorum_client::{Client, Connection, Reply, Value};
 use kvorum_migrate::groups::Groups;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
@@ -30,7 +30,7 @@ pub(super) fn fetch(
     for _ in 0..ATTEMPTS_MAX {
         let (held, map) = hold(flags)?;
         file.truncate(0)?;
-        download(flags, &map, file, what)?;
+        download(flags, &flags.client()?, &map, file, what)?;
         drop(held);
         match verify_file(file.partial_path()) {
             Err(SnapshotError::Ownership { group, .. }) => {
@@ -51,11 +51,22 @@ pub(crate) fn hold(flags: &ClientFlags) -> Result<(Groups, Map), Error> {
 
 fn download(
     flags: &ClientFlags,
+    client: &Client,
     Map { store, groups, .. }: &Map,
     file: &mut PartialFile,
     what: &'static str,
 ) -> Result<(), BackupError> {
-    let open = |group| first_of_group(flags, *store, group, |it, _| Source::new(it, flags));
+    let open_at =
+        |group: &Group| first_of_group(flags, *store, group, |it, _| Source::new(it, flags));
+    // Holding the slots does not hold the members, which may all move to other machines.
+    let open = |group: &Group| {
+        open_at(group).or_else(|error| {
+            let map = client.shard_map().ok().flatten().unwrap_or_default();
+            map.group(group.number)
+                .filter(|it| it.members != group.members)
+                .map_or(Err(error), open_at)
+        })
+    };
     // All groups take their snapshots at once, so that these are close in time.
     let sources: Vec<_> = thread::scope(|scope| {
         let taking: Vec<_> = groups.iter().map(|group| scope.spawn(move || open(group))).collect();

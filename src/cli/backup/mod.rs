@@ -128,7 +128,16 @@ pub(super) fn fetch(
         is_whole.then(|| Source::new(connection, flags)).transpose()
     })?;
     if let Some(source) = source {
-        match source.append_to(file, what, || first_of_flags(flags, |it| Source::new(it, flags))) {
+        // The client knows the other members even if its only server is removed.
+        let client = flags.client().ok().inspect(|client| _ = client.members());
+        let reopen = || {
+            let line = client.as_ref().and_then(|client| client.members().ok());
+            let members =
+                line.iter().flat_map(|it| it.members.members()).map(|it| it.client.clone());
+            let servers = Vec::from_iter(flags.servers().into_iter().chain(members));
+            first_of_servers(flags, &servers, |it| Source::new(it, flags))
+        };
+        match source.append_to(file, what, reopen) {
             Err(BackupError::Lost { what: cause, .. }) if cause.starts_with(SPLIT) => {
                 return groups::fetch(flags, file, what);
             }
@@ -224,8 +233,8 @@ impl Source {
         Ok(Source { connection, index, timeout: Duration::from_millis(flags.timeout_ms) })
     }
 
-    /// Appends the snapshot to a file, and returns its length. If a newer snapshot replaces it,
-    /// restarts with the one that `reopen` takes.
+    /// Appends the snapshot to a file, and returns its length. If a newer snapshot replaces it or
+    /// its member stops, restarts with the one that `reopen` takes.
     fn append_to(
         mut self,
         file: &mut PartialFile,
@@ -242,6 +251,17 @@ impl Source {
                     ));
                     file.truncate(start)?;
                     self = reopen()?;
+                }
+                Err(BackupError::Lost { server, what: cause })
+                    if attempts < ATTEMPTS_MAX && !cause.starts_with(SPLIT) =>
+                {
+                    let Ok(next) = reopen() else {
+                        return Err(BackupError::Lost { server, what: cause });
+                    };
+                    let address = next.connection.address();
+                    note(format_args!("{what}: {server}: {cause}; continuing at {address}"));
+                    file.truncate(start)?;
+                    self = next;
                 }
                 fetched => return Ok(fetched.and_then(|()| file.position())? - start),
             }

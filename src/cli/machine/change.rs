@@ -1,7 +1,7 @@
 //! `kvorum machine add`, `remove`, `replace`, `drain` and `resume`. A command only records its
 //! request in the placement. The controller does the work, and the command follows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
@@ -33,8 +33,12 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
         if let Request::Add(new) | Request::Replace(_, Some(new)) = request {
             check_aliases(&placement, new)?;
         }
-        // The moves are not compared: they follow from these and the sizes, which keep changing.
+        // The moves depend on the sizes, which keep changing. So only an answer is tied to them.
+        let asks = !flags.confirmation.yes && can_ask();
+        let groups = forecast.placement.groups.iter().filter(|_| asks);
+        let voters = groups.flat_map(|it| it.voters().map(|voter| (it.number, voter.machine)));
         let basis = (
+            BTreeSet::from_iter(voters),
             stored.required()?.machines.clone(),
             survey.reachable(&placement),
             list::findings(&forecast.placement, &forecast.survey),
@@ -167,7 +171,10 @@ fn result(
         Request::Replace(id, Some(new)) if new.id != *id => {
             (std::slice::from_ref(id), Some(new.id))
         }
-        Request::Replace(id, _) | Request::Resume(id) => (&[][..], Some(*id)),
+        Request::Replace(id, _)
+        | Request::ReplaceMember(id, _)
+        | Request::Promote(id)
+        | Request::Resume(id) => (&[][..], Some(*id)),
     };
     let stays = |id: &u32| placement.machine(*id).is_some_and(|it| it.state() != State::Leaving);
     if let Some(id) = leaving.iter().copied().find(stays).or(arriving.filter(|id| !stays(id))) {
@@ -188,6 +195,9 @@ fn result(
 
 /// Describes an active machine. The controller balances only while all machines are reachable.
 fn arrived(placement: &Placement, survey: &Survey, id: u32) -> String {
+    if placement.machine(id).is_some_and(|machine| machine.is_learner) {
+        return format!("machine {id} has a learner of every group");
+    }
     let reachable = survey.reachable(placement);
     let in_service = placement.machines.iter().filter(|it| it.is_in_service());
     let down: Vec<u32> = in_service.map(|it| it.id).filter(|id| !reachable.contains(id)).collect();

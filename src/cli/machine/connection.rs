@@ -1,16 +1,18 @@
 //! Reads and changes the placement, and surveys the groups.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_client::{Options, Value};
 use kvorum_core::shards::FORMING;
-use kvorum_placement::{Group, Placement, Report, Survey};
+use kvorum_placement::{Group, Member, Placement, Report, Survey};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::shards::{Message as _, ROOT, Status};
 use kvorum_protocol::{MembersLine, Quorum};
 
 use crate::Error;
-use crate::servers::{ClientFlags, ask_all};
+use crate::servers::{ClientFlags, ask_all, handshake_interval, pause_until};
 use crate::shard::{self, Remote};
 
 /// The time after which a group counts as having no leader. The other groups wait this long for it.
@@ -68,6 +70,10 @@ impl Connection {
         if !placement.is_valid() {
             return Err(Error::Shard("the next placement is invalid; report this as a bug".into()));
         }
+        if placement.needs_version_10() && !stored.placement.iter().any(Placement::needs_version_10)
+        {
+            self.check_version(&stored.members)?;
+        }
         let encoded = placement.encode_to_vec();
         let reply = self.root.command(&[b"SHARD", b"PLACE", &stored.encoded, &encoded])?;
         let is_replaced = reply == Value::Integer(1);
@@ -75,6 +81,16 @@ impl Connection {
             (stored.placement, stored.encoded) = (Some(placement), encoded);
         }
         Ok(is_replaced)
+    }
+
+    fn check_version(&self, line: &MembersLine) -> Result<(), Error> {
+        let leader = line.leader.and_then(|id| line.members.get(id)).ok_or(Error::NoLeader)?;
+        if Rules::of(self.root.accepted_version(&leader.client)?).places_learners {
+            return Ok(());
+        }
+        let message = "learners and differing numbers of voters need cluster version 10; upgrade \
+                       all machines, and remove their --hold-cluster-version";
+        Err(Error::Refused(message.to_owned()))
     }
 
     /// Returns the connection to a group of the last survey.
@@ -86,18 +102,35 @@ impl Connection {
     pub fn survey(&mut self, placement: &Placement) -> Result<(Survey, Status), Error> {
         let options = Options { timeout: GROUP_TIMEOUT, ..self.flags.options()? };
         let (mut known, mut groups) = (std::mem::take(&mut self.groups), Vec::new());
+        let mut start_at = Instant::now();
+        // The attempts at two silent machines would take all the time that a group has.
+        let root = LazyCell::new(|| report(&self.root, placement.root()).ok());
+        let is_silent = |member: &Member| {
+            let found = root.as_ref().zip(placement.root().on(member.machine));
+            found.is_none_or(|((report, _), it)| !report.responsive.contains(&it.id()))
+        };
         for group in &placement.groups[1..] {
             let (number, addresses) = (group.number, placement.addresses(group));
             let remote = match known.remove(&number) {
                 _ if addresses.is_empty() => continue,
                 Some((former, remote)) if former == addresses => remote,
-                _ => Remote::with_options(options.clone(), &addresses, format!("group {number}"))?,
+                _ => {
+                    start_at += handshake_interval(&options);
+                    let mut sorted = group.clone();
+                    sorted.members.sort_by_key(is_silent);
+                    let servers = placement.addresses(&sorted);
+                    Remote::with_options(options.clone(), &servers, format!("group {number}"))?
+                }
             };
             self.groups.insert(number, (addresses, remote));
-            groups.push(group);
+            groups.push((group, start_at));
         }
         let mut survey = Survey::default();
-        for (group, reply) in ask_all(groups, |group| report(self.group(group.number), group)) {
+        let replies = ask_all(groups, |(group, start_at)| {
+            pause_until(*start_at);
+            report(self.group(group.number), group)
+        });
+        for ((group, _), reply) in replies {
             match reply {
                 Ok((report, _)) => _ = survey.reports.insert(group.number, report),
                 // The next connection reads the certificate again, and accepts another cluster.

@@ -142,7 +142,11 @@ pub(super) fn machines(placement: &Placement, survey: &Survey) -> (String, Json)
             printable(machine.zone.as_deref().unwrap_or("-")),
             state.clone(),
             if reachable.contains(&id) { "yes" } else { "no" }.to_owned(),
-            voters.len().to_string(),
+            if machine.is_learner && voters.is_empty() {
+                "learner".into()
+            } else {
+                voters.len().to_string()
+            },
             leaders.len().to_string(),
             size(bytes),
             match needing.is_empty() {
@@ -160,6 +164,7 @@ pub(super) fn machines(placement: &Placement, survey: &Survey) -> (String, Json)
             "id": id, "client": machine.client, "peer": machine.peer, "zone": machine.zone,
             "state": state, "reachable": reachable.contains(&id), "voters": voters,
             "leaders": leaders, "bytes": bytes, "can_stop": needing.is_empty(),
+            "learner": machine.is_learner,
         })
     });
     let json = json.collect();

@@ -42,6 +42,18 @@ pub(super) enum MachineCommand {
         /// The --zone of the new machine, for the plan
         #[arg(long, value_name = "NAME", value_parser = zone)]
         zone: Option<String>,
+        /// Make it an asynchronous replica, which has a learner of every group and never votes
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Let a machine with learners take voters
+    ///
+    /// Each group keeps its number of voters, unless you also raise --voters.
+    Promote {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The id of the machine
+        id: u32,
     },
     /// Move the members of machines to the others, and remove the machines
     ///
@@ -67,6 +79,9 @@ pub(super) enum MachineCommand {
         /// The new machine [default: the same id and addresses]
         #[arg(value_name = "ID=CLIENT/PEER", value_parser = new_machine)]
         machine: Option<Machine>,
+        /// Replace only the machine's member of this group, whose files are lost or damaged
+        #[arg(long, value_name = "N", conflicts_with = "machine")]
+        group: Option<u32>,
     },
     /// Move the leaders away from a machine before maintenance
     ///
@@ -114,11 +129,16 @@ fn new_machine(text: &str) -> Result<Machine, String> {
 pub(super) fn run(command: &MachineCommand) -> Result<(), Error> {
     let (flags, request) = match command {
         MachineCommand::List(flags) => return list::run(flags),
-        MachineCommand::Add { flags, machine, zone } => {
-            (flags, Request::Add(Machine { zone: zone.clone(), ..machine.clone() }))
+        MachineCommand::Add { flags, machine, zone, learner } => {
+            let new = Machine { zone: zone.clone(), is_learner: *learner, ..machine.clone() };
+            (flags, Request::Add(new))
         }
+        MachineCommand::Promote { flags, id } => (flags, Request::Promote(*id)),
         MachineCommand::Remove { flags, ids } => (flags, Request::Remove(ids.clone())),
-        MachineCommand::Replace { flags, id, machine } => {
+        MachineCommand::Replace { flags, id, group: Some(group), .. } => {
+            (flags, Request::ReplaceMember(*id, *group))
+        }
+        MachineCommand::Replace { flags, id, machine, group: None } => {
             (flags, Request::Replace(*id, machine.clone()))
         }
         MachineCommand::Drain { flags, id } => (flags, Request::Drain(*id)),

@@ -136,9 +136,7 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
 fn check(flags: &RestoreFlags, machine: &NewNode, count: u32) -> Result<(), Error> {
     let NewNode { data, members, .. } = machine;
     let firsts = members.members().iter().flat_map(|it| [&it.client, &it.peer]);
-    let cause = if members.learners().next().is_some() {
-        Some("machines have no --learner; list all machines with --member".to_owned())
-    } else if flags.group.is_some() && flags.skipped.is_empty() {
+    let cause = if flags.group.is_some() && flags.skipped.is_empty() {
         Some("--group: a machine is restored with all its groups; omit the flag".to_owned())
     } else if flags.group.is_none() && !flags.skipped.is_empty() && count > 1 {
         Some("--skip-entry: each group has its own indexes; name it with --group".to_owned())
@@ -156,7 +154,7 @@ fn check(flags: &RestoreFlags, machine: &NewNode, count: u32) -> Result<(), Erro
 /// Assigns the voters of the groups after the root to the machines in turn. The controller later
 /// corrects this for zones and sizes.
 fn voters(machine: &NewNode, position: usize, group: u32) -> Result<MemberList, RestoreError> {
-    let all = machine.members.members();
+    let all = Vec::from_iter(machine.members.voters().cloned());
     let count = machine.voters.map_or(VOTERS_DEFAULT, |it| it as usize).min(all.len());
     let chosen = all.iter().cycle().skip(position * count).take(count).map(|it| {
         let [client, peer] = [&it.client, &it.peer].map(|first| address_in_range(first, group));

@@ -18,6 +18,7 @@ use kvorum_config::{
     CgroupLimits, Config, LISTEN_DEFAULT, MachineSettings, RawConfig, ServeFlags,
     parse_resident_max, resident_max_of,
 };
+use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::VOTERS_MAX;
@@ -32,7 +33,6 @@ use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 use crate::Error;
 use crate::machine::directory;
 use crate::output::{Progress, Stdout};
-use crate::shard::VERSION_MARGIN_DEFAULT;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::{TIME_HELP, open_catalog, parse_time};
 pub(super) use history::{Archived, History, map_of};
@@ -112,7 +112,7 @@ pub(super) struct RestoreFlags {
     skipped: Vec<u64>,
     /// Advance the version counter by this much, so that new versions and fencing tokens are higher
     /// than those issued after the backup; use the same value for every node
-    #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN_DEFAULT)]
+    #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN)]
     version_margin: u64,
 
     /// Memory for the keys and values of a data directory or an archive; other values move to

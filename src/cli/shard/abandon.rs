@@ -5,26 +5,22 @@
 //! and running the command again continues it.
 
 use std::collections::BTreeMap;
-use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::PathBuf;
-use std::time::Duration;
 
-use kvorum_core::shards::{ExtraStep, Reconciliation, is_complete};
+use kvorum_core::rebuild::VERSION_MARGIN;
+use kvorum_core::shards::{ExtraStep, Reconciliation, Scope, is_complete};
 use kvorum_protocol::shards::{Map, ROOT, SlotSet, Totals, Verdict};
 use serde_json::{Map as Object, json};
 
 use super::format::size;
-use super::moves::{can_ask, confirm};
+use super::moves::confirm_loss;
 use super::refill::Backup;
 use super::repair::{Survey, describe, union};
-use super::store::{Remote, Store, decode, is_run_by_machines};
-use super::{Flags, VERSION_MARGIN_DEFAULT, secret};
+use super::store::{Remote, Store, decode, is_listening};
+use super::{Flags, secret};
 use crate::Error;
 use crate::output::warn;
 use crate::servers::ClientError;
-
-/// A host that accepts no connection in this time counts as down.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AbandonFlags {
@@ -47,7 +43,21 @@ pub(crate) struct AbandonFlags {
     common: Flags,
 }
 
+/// The group that gets the empty slots, the slots that other groups keep, and the empty ones.
+type Plan = (u32, BTreeMap<u32, SlotSet>, SlotSet);
+
 pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
+    // The answer may take long, so the plan is made again afterwards.
+    let mut confirmed = None;
+    while let Some(plan) = attempt(flags, confirmed.as_ref())? {
+        confirm_loss(flags.yes, "abandoning a group cannot be undone")?;
+        confirmed = Some(plan);
+    }
+    Ok(())
+}
+
+/// Abandons the groups, or returns a plan that needs a confirmation first.
+fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan>, Error> {
     let store = Store::open(&flags.common.client)?;
     let (id, lost) = (store.map.store, lost_groups(flags, &store)?);
     let backup = flags.refill.as_deref().map(|file| Backup::open(file, &store.map)).transpose()?;
@@ -58,24 +68,32 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     let survey = || {
         Survey::take(remotes.iter().map(|(number, remote)| (*number, remote)), id).map_err(
             |error| {
-                Error::Shard(format!("{error}; all other groups must respond, or be abandoned too"))
+                Error::Shard(format!(
+                    "{error}; all other groups must respond: start, rebuild or abandon them"
+                ))
             },
         )
     };
     let (first, is_restored) = (survey()?, !is_complete(&store.map));
     let lightest = first.statuses().min_by_key(|(_, status)| status.totals.bytes);
-    let target = flags.to.or(lightest.map(|(number, _)| number)).unwrap_or(ROOT);
+    let chosen = flags.to.or(confirmed.map(|plan| plan.0));
+    let target = chosen.or(lightest.map(|(number, _)| number)).unwrap_or(ROOT);
     let remote = remotes.get(&target).ok_or_else(|| {
         Error::Refused(format!("--to {target} is not a remaining group; see `kvorum shard list`"))
     })?;
-    let mut preview = first.reconcile(!is_restored);
+    let mut preview = first.reconcile(if is_restored { Scope::Restored } else { Scope::Running });
     let is_finished = preview.kept.is_empty() && preview.lost.is_empty();
     if is_finished && lost.iter().all(|group| store.map.removed.contains(group)) {
         let message = "the group has already left the store, and its slots have other owners";
         return Err(Error::Refused(message.to_owned()));
     }
     let totals = backup.as_ref().map(|it| it.totals(&union(&preview.lost))).transpose()?;
-    print_plan(flags, &preview, target, backup.as_ref().zip(totals))?;
+    let plan = (target, preview.kept.clone(), union(&preview.lost));
+    let is_new = confirmed != Some(&plan);
+    if is_new {
+        confirmed.inspect(|_| warn("the store has changed since that plan; this is the new one"));
+        print_plan(flags, &preview, target, backup.as_ref().zip(totals))?;
+    }
     let free = free_memory(&store, &first, target);
     if let Some(Totals { bytes, .. }) = totals.filter(|totals| totals.bytes > free) {
         return Err(Error::Refused(format!(
@@ -85,15 +103,9 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
             size(free)
         )));
     }
-    if flags.dry_run {
-        return Ok(());
+    if flags.dry_run || is_new && !flags.yes {
+        return Ok(Some(plan).filter(|_| !flags.dry_run));
     }
-    if !flags.yes && !can_ask() {
-        return Err(Error::Refused(
-            "abandoning a group cannot be undone; confirm with --yes".into(),
-        ));
-    }
-    confirm(flags.yes)?;
     if is_restored {
         // The slots whose keys no group has go to a lost group, so that they are refilled below.
         preview.lost = BTreeMap::from([(lost[0], union(&preview.lost))]);
@@ -102,7 +114,7 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     // The lost groups have given out versions and fencing tokens that no other group has seen.
     // All groups skip them, so that a restored root can learn this index from any of them.
     let index = backup.iter().map(Backup::index).fold(first.index(), u64::max);
-    let index = index + VERSION_MARGIN_DEFAULT;
+    let index = index + VERSION_MARGIN;
     let removal = Map { removed: lost.clone(), ..Map::default() };
     let reply = store.extra_step(index, ExtraStep::Abandon(removal.clone()))?;
     let epoch = decode::<Verdict>(&reply).map_err(ClientError::Call)?.number;
@@ -112,7 +124,7 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     let finish = || {
         remotes.keys().try_for_each(|group| assign(*group, removal.clone()))?;
         let second = survey()?;
-        let outcome = second.reconcile(true);
+        let outcome = second.reconcile(Scope::Running);
         let (epoch, empty) = (epoch.max(outcome.epoch + 1), union(&outcome.lost));
         for (group, slots) in &outcome.kept {
             assign(*group, Reconciliation::claims([(group, slots)], epoch))?;
@@ -147,7 +159,11 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     let numbers: Vec<String> = lost.iter().map(u32::to_string).collect();
     let text = format!("abandoned group {}", numbers.join(", "));
     let keys = totals.map_or(0, |totals| totals.keys);
-    flags.common.json.print(text, &json!({ "abandoned": lost, "refilled_keys": keys }))
+    flags
+        .common
+        .json
+        .print(text, &json!({ "abandoned": lost, "refilled_keys": keys }))
+        .map(|()| None)
 }
 
 /// Returns the memory that a group has left, beside the remaining groups on each of its machines.
@@ -173,7 +189,7 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
     for &number in lost.iter().filter(|number| !map.removed.contains(number)) {
         store.check_group(number)?;
         if number == ROOT {
-            let message = "group 1 is the root, which cannot be abandoned; restore it instead";
+            let message = "group 1 is the root, which cannot be abandoned; rebuild or restore it";
             return Err(Error::Refused(message.to_owned()));
         }
         let members = map.group(number).map_or(&[][..], |group| &group.members);
@@ -192,15 +208,17 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
         let Some(address) = running.first() else { continue };
         // The operator cannot stop one member of a machine. The machine does so after the removal.
         let is_minority = !has_leader && 2 * running.len() <= members.len();
-        if !is_minority || !is_run_by_machines(&store.root.client, address) {
+        let placement = store.root.placement(store.status.group.cluster).ok().and_then(|it| it.1);
+        if !is_minority || placement.is_none_or(|it| it.group(number).is_none()) {
+            let command = if is_minority { "rebuild" } else { "remove" };
             return Err(Error::Refused(format!(
-                "group {number} responds at {address}; `kvorum shard remove {number}` keeps its \
+                "group {number} responds at {address}; `kvorum shard {command} {number}` keeps its \
                  keys. To give them up, stop all its nodes first"
             )));
         }
         warn(format_args!(
-            "warning: {address} still has the keys of group {number}; to keep them, restore the \
-             store from the directories of the remaining machines instead"
+            "warning: {address} still has the keys of group {number}; `kvorum shard rebuild` \
+             keeps them"
         ));
     }
     Ok(lost)
@@ -208,8 +226,7 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
 
 /// Warns of a node that may be frozen, and would serve its slots for a moment when it resumes.
 fn warn_if_listening(group: u32, address: &str) {
-    let mut sockets = address.to_socket_addrs().into_iter().flatten();
-    if sockets.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_MAX).is_ok()) {
+    if is_listening(address) {
         warn(format_args!(
             "warning: {address} accepts connections, but sends no status; if it is a node \
              of group {group}, stop it first"

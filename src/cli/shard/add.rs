@@ -91,9 +91,9 @@ pub(crate) fn invite(root: &Remote, number: u32, remote: &Remote) -> Result<(), 
         };
     };
     let store = map.store;
-    let secret = secret::of_root(root, store)?.unwrap_or_default().text;
+    let secret = secret::of((ROOT, root), store)?.unwrap_or_default().text;
     remote.step(0, number, Step::Join(Invitation { map, secret }))?;
-    secret::share(root, store, (number, remote))
+    secret::share((ROOT, root), store, (number, remote))
 }
 
 /// Joins a restored group to its root, or a group whose addresses have changed.
@@ -286,13 +286,13 @@ impl Candidate {
         let mut known = invitation.secret.clone();
         self.remote.step(0, number, Step::Join(invitation))?;
         // The invitation lacks the version of the secret.
-        secret::share(root, store, (number, &self.remote))?;
+        secret::share((ROOT, root), store, (number, &self.remote))?;
         // A rotation does not reach a group of which the root has yet to learn.
-        let follow_rotation = || match secret::of_root(root, store)? {
+        let follow_rotation = || match secret::of((ROOT, root), store)? {
             Some(secret) if secret.text != known => {
                 let former = std::mem::replace(&mut known, secret.text);
                 let remote = as_group(flags, &addresses(&self.status.group), &former)?;
-                secret::share(root, store, (number, &remote))
+                secret::share((ROOT, root), store, (number, &remote))
             }
             _ => Ok(()),
         };

@@ -22,7 +22,8 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     let numbers = map.groups.iter().map(|group| group.number).collect();
     let replies = ask_all(numbers, |number| {
         let reply = query(&flags.client, &map, *number);
-        reply.map(|(_, status)| status).map_err(|error| error.to_string())
+        let reply = reply.and_then(|(remote, it)| remote.check_not_rebuilding().map(|()| it));
+        reply.map_err(|error| error.to_string())
     });
     let status = |number: u32| -> Option<&Status> {
         replies.iter().find(|(group, _)| *group == number)?.1.as_ref().ok()

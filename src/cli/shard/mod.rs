@@ -6,7 +6,7 @@
 //!
 //! Reading order: `store` (the requests), `add`, `planner` (the choice of moves, without I/O),
 //! `moves` (checks and submits a plan), `follow`, then `list` and `format`. After a failure:
-//! `repair`, `rejoin`, `abandon` and `refill`.
+//! `repair`, `rebuild`, `rejoin`, `abandon` and `refill`.
 
 mod abandon;
 mod add;
@@ -15,6 +15,7 @@ mod format;
 mod list;
 mod moves;
 mod planner;
+mod rebuild;
 mod refill;
 mod rejoin;
 mod repair;
@@ -32,9 +33,6 @@ pub(super) use format::{printable, running_move, size};
 use moves::Goal;
 pub(super) use moves::{can_ask, confirm, start_balance};
 pub(super) use store::{Remote, addresses, is_run_by_machines, root, status_of, suspension_of};
-
-/// Each log entry takes one version. This covers 11 days at a million writes a second.
-pub(super) const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ShardCommand {
@@ -94,7 +92,15 @@ pub(super) enum ShardCommand {
         #[arg(value_name = "N")]
         group: u32,
     },
-    /// Give up groups that are lost for good, and serve their slots from another
+    /// Rebuild groups that have lost their majority for good, from their remaining members
+    ///
+    /// Shows which writes may be lost, and asks for confirmation. Each group continues with the
+    /// latest log among the members that respond, and removes all others for good. This also works
+    /// for group 1, and for a cluster that is not sharded. If it is interrupted, run it again.
+    ///
+    /// --json prints the plan as an object with `groups` and `empty`, and then one with `rebuilt`.
+    Rebuild(rebuild::RebuildFlags),
+    /// Give up groups that have lost all members, and serve their slots from another
     ///
     /// Shows the slots that lose their keys, and asks for confirmation. The nodes of the groups
     /// must be stopped, except for a minority that machines run. If the command is interrupted, run
@@ -144,6 +150,7 @@ pub(super) fn run(command: &ShardCommand) -> Result<(), Error> {
     match command {
         ShardCommand::Add { flags, force, groups } => add::run(flags, groups, *force),
         ShardCommand::Abandon(flags) => abandon::run(flags),
+        ShardCommand::Rebuild(flags) => rebuild::run(flags),
         ShardCommand::RotateSecret(flags) => secret::rotate(flags),
         ShardCommand::List(flags) => list::run(flags),
         ShardCommand::Balance(flags) => moves::run(flags, Goal::Balance),

@@ -68,11 +68,25 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
                 .to_owned(),
         ));
     }
+    for group in &stalled {
+        warn(&format!("this plan cancels the moves of group {group}, which is down"));
+    }
     if flags.confirmation.dry_run {
         return Ok(());
     }
     if moves.is_empty() && (!planned.is_empty() || matches!(goal, Goal::Remove(_))) {
         confirm(flags.confirmation.yes)?;
+        if !flags.confirmation.yes && can_ask() {
+            // The answer may have taken long.
+            let basis = |it: &Store<'_>| (it.map.claims.clone(), it.status.schedule.last_move);
+            let shown = basis(&store);
+            store.refresh()?;
+            if basis(&store) != shown || stalled.iter().any(|group| store.responds(*group)) {
+                warn("the store has changed since that plan; this is the new one");
+                return run(flags, goal);
+            }
+            check(&store, &layout, &reports, flags.force)?;
+        }
     }
     for group in stalled {
         store.extra_step(0, ExtraStep::Stall(group))?;
@@ -421,6 +435,14 @@ fn enumerate(clients: &[String]) -> String {
 /// Whether there is a terminal for a question and its answer.
 pub(crate) fn can_ask() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Asks for the confirmation of a loss of data, which needs `--yes` without a terminal.
+pub(crate) fn confirm_loss(yes: bool, effect: &str) -> Result<(), Error> {
+    if !yes && !can_ask() {
+        return Err(Error::Refused(format!("{effect}; confirm with --yes")));
+    }
+    confirm(yes)
 }
 
 /// Asks for confirmation if there is a terminal.

@@ -6,14 +6,15 @@
 
 use std::iter::successors;
 
-use kvorum_core::shards::{ExtraStep, absent_groups, is_complete};
+use kvorum_core::rebuild::VERSION_MARGIN;
+use kvorum_core::shards::{ExtraStep, Scope, absent_groups, is_complete};
 use kvorum_protocol::shards::{Announcement, Group, Invitation, Map, ROOT, Record, Status, Step};
 use kvorum_server::new_secret;
 
 use super::add::wait_until_known;
 use super::repair::{Survey, describe, union};
+use super::secret;
 use super::store::{Remote, Report, addresses};
-use super::{VERSION_MARGIN_DEFAULT, secret};
 use crate::Error;
 use crate::output::warn;
 use crate::servers::ClientFlags;
@@ -170,7 +171,7 @@ pub(super) fn run(
     }
     if restores > 0 {
         // The lost root has given out versions and fencing tokens beyond the index of any group.
-        let index = remote.report()?.extension.index + VERSION_MARGIN_DEFAULT;
+        let index = remote.report()?.extension.index + VERSION_MARGIN;
         let index = index.max(root.report()?.extension.index);
         root.extra_step((store, ROOT), index, ExtraStep::Probe(()))?;
         for id in successors(Some(own.store), |id| Some(restored_id(*id))).take(restores) {
@@ -182,7 +183,7 @@ pub(super) fn run(
     if absent_groups(&map).eq([number]) {
         reconcile(flags, &map, (number, remote), force)?;
     }
-    secret::share(root, store, (number, remote))?;
+    secret::share((ROOT, root), store, (number, remote))?;
     announce(remote, number, map)?;
     Ok(number)
 }
@@ -217,7 +218,7 @@ fn reconcile(
     let remotes = numbers.map(|number| Ok((number, Remote::of_group(flags, map, number)?)));
     let remotes = remotes.collect::<Result<Vec<_>, Error>>()?;
     let survey = Survey::take(remotes.iter().map(|it| (it.0, &it.1)).chain([last]), map.store)?;
-    let mut outcome = survey.reconcile(false);
+    let mut outcome = survey.reconcile(Scope::Restored);
     let lost = union(&outcome.lost);
     if !lost.is_empty() && !force {
         return Err(Error::Refused(format!(

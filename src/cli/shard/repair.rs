@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_core::shards::{ExtraStep, Holdings, Reconciliation, reconcile};
+use kvorum_core::shards::{ExtraStep, Holdings, Reconciliation, Scope, reconcile};
 use kvorum_protocol::shards::{SlotSet, Status};
 
 use super::format::ranges;
@@ -29,6 +29,10 @@ impl<'a> Survey<'a> {
         Ok(Survey { groups: remotes.into_iter().map(ask).collect::<Result<_, Error>>()? })
     }
 
+    pub(super) fn reports(&self) -> impl Iterator<Item = (u32, &Report)> {
+        self.groups.iter().map(|(number, (_, report))| (*number, report))
+    }
+
     pub(super) fn statuses(&self) -> impl Iterator<Item = (u32, &Status)> {
         self.groups.iter().map(|(number, (_, report))| (*number, &report.status))
     }
@@ -38,12 +42,16 @@ impl<'a> Survey<'a> {
         self.groups.values().map(|(_, report)| report.extension.index).max().unwrap_or(0)
     }
 
-    /// See [`reconcile`].
-    pub(super) fn reconcile(&self, is_running: bool) -> Reconciliation {
+    pub(super) fn holdings(&self) -> Vec<Holdings> {
         let holdings = |(_, Report { status, extension, .. }): &(_, Report)| {
             Some(Holdings { map: status.map.clone()?, copies: extension.copies.clone() })
         };
-        reconcile(&self.groups.values().filter_map(holdings).collect::<Vec<_>>(), is_running)
+        self.groups.values().filter_map(holdings).collect()
+    }
+
+    /// See [`reconcile`].
+    pub(super) fn reconcile(&self, scope: Scope<'_>) -> Reconciliation {
+        reconcile(&self.holdings(), scope)
     }
 
     /// Makes the restored groups agree. A slot whose keys no group has stays with its last owner.

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use kvorum_core::shards::{ExtraStep, Secret, StatusExtension};
-use kvorum_protocol::shards::ROOT;
 use serde_json::json;
 
 use super::Flags;
@@ -44,8 +43,8 @@ pub(super) fn await_rotation(root: &Remote) -> Result<(), Error> {
     let lacking = wait(root, Instant::now() + ROTATION_WAIT)?.lacking_secret;
     if let Some(group) = lacking.first() {
         warn(format_args!(
-            "warning: group {group} is down or below cluster version 9, so the secret that \
-             the removed group knows is not yet replaced everywhere; `kvorum shard rotate-secret` \
+            "warning: group {group} is down or below cluster version 9, so the secret of \
+             the removed nodes is not yet replaced everywhere; `kvorum shard rotate-secret` \
              shows when it is"
         ));
     }
@@ -62,14 +61,14 @@ fn wait(root: &Remote, deadline: Instant) -> Result<StatusExtension, Error> {
     }
 }
 
-/// Returns the root's secret; `None` below cluster version 9, where it never changes.
-pub(super) fn of_root(root: &Remote, store: u64) -> Result<Option<Secret>, Error> {
-    let reply = root.try_extra_step((store, ROOT), 0, ExtraStep::GetSecret(()))?;
+/// Returns a group's secret; `None` below cluster version 9, where it never changes.
+pub(super) fn of((group, remote): (u32, &Remote), store: u64) -> Result<Option<Secret>, Error> {
+    let reply = remote.try_extra_step((store, group), 0, ExtraStep::GetSecret(()))?;
     Ok(reply.map(|reply| decode(&reply)).transpose().map_err(ClientError::Call)?)
 }
 
-/// Copies the root's secret to a group, whose data may be from before or after a rotation.
-pub(super) fn share(root: &Remote, store: u64, group: (u32, &Remote)) -> Result<(), Error> {
-    let Some(secret) = of_root(root, store)? else { return Ok(()) };
+/// Copies the secret to a group, whose data may be from before or after a rotation.
+pub(super) fn share(from: (u32, &Remote), store: u64, group: (u32, &Remote)) -> Result<(), Error> {
+    let Some(secret) = of(from, store)? else { return Ok(()) };
     group.1.try_extra_step((store, group.0), 0, ExtraStep::SetSecret(secret)).map(drop)
 }

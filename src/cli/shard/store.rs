@@ -1,9 +1,12 @@
 //! Requests to the groups of a store.
 
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use kvorum_client::{self as client, Cause, Client, ErrorKind, Options, Value};
-use kvorum_core::shards::{ExtraStep, FORMING, MALFORMED, RESTORED, StatusExtension, without_code};
+use kvorum_core::shards::{
+    ExtraStep, MALFORMED, REBUILT, StatusExtension, is_joining, without_code,
+};
 use kvorum_placement::{Placement, Replication};
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
@@ -11,6 +14,9 @@ use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, St
 use super::format::printable;
 use crate::Error;
 use crate::servers::{ClientError, ClientFlags, ask_all, member_versions, pairs, pause};
+
+/// A host that accepts no connection in this time counts as down.
+const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 /// A connection to one group, or to a cluster that may become one.
 pub(crate) struct Remote {
@@ -52,14 +58,23 @@ pub(crate) fn suspension_of(client: &Client, server: &str) -> Option<String> {
     Some(printable(without_code(&decode::<StatusExtension>(&reply).ok()?.suspension?)))
 }
 
-/// Whether machines choose the members of a server's group. Returns false if the root does not
-/// confirm that at the first attempt.
+/// Whether an address accepts connections, as that of a frozen or starting node does.
+pub(super) fn is_listening(address: &str) -> bool {
+    let mut sockets = address.to_socket_addrs().into_iter().flatten();
+    sockets.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_MAX).is_ok())
+}
+
+/// Whether machines choose the members of a server's group. Returns false if no member of the root
+/// confirms that at the first attempt.
 pub(crate) fn is_run_by_machines(client: &Client, server: &str) -> bool {
     let Ok(Status { group, map, .. }) = status_of(client, server) else { return false };
     let root = map.as_ref().filter(|map| map.own != ROOT).and_then(|map| map.group(ROOT));
-    let leader = root.and_then(Group::leader);
-    let reply = client.ask_server(leader.map_or(server, |it| &it.client), &["SHARD", "PLACEMENT"]);
-    reply.and_then(|reply| decode(&reply)).is_ok_and(|Placement { policy, groups, .. }| {
+    // The map of a group without a leader is stale, so the root's leader in it may be dead.
+    let leader = root.and_then(Group::leader).map_or(server, |it| &it.client).to_owned();
+    let mut members = [leader].into_iter().chain(root.into_iter().flat_map(addresses));
+    let ask =
+        |member: String| decode(&client.ask_server(&member, &["SHARD", "PLACEMENT"]).ok()?).ok();
+    members.find_map(ask).is_some_and(|Placement { policy, groups, .. }| {
         policy.is_some() && groups.iter().any(|it| it.cluster == Some(group.cluster))
     })
 }
@@ -121,6 +136,14 @@ impl Remote {
         self.report().map(|report| report.status)
     }
 
+    /// Fails if the group serves no slot, because its rebuild was interrupted.
+    pub(super) fn check_not_rebuilding(&self) -> Result<(), Error> {
+        match self.report()?.extension.suspension.as_deref() {
+            Some(REBUILT) => Err(Error::Shard(format!("{}: {}", self.name, without_code(REBUILT)))),
+            _ => Ok(()),
+        }
+    }
+
     /// Like `status`, but fails if the store has gone on without the group's data.
     pub(super) fn current_status(&self) -> Result<Status, Error> {
         let report = self.report()?;
@@ -129,11 +152,7 @@ impl Remote {
 
     /// Fails if the store has gone on without the group's data.
     pub(crate) fn check_current(&self, report: &Report) -> Result<(), Error> {
-        let cause = report
-            .extension
-            .suspension
-            .as_deref()
-            .filter(|cause| ![RESTORED, FORMING].contains(cause));
+        let cause = report.extension.suspension.as_deref().filter(|cause| !is_joining(cause));
         cause.map_or(Ok(()), |cause| {
             let cause = printable(without_code(cause));
             Err(Error::Shard(format!("{}: {cause}", self.name)))
@@ -180,7 +199,7 @@ impl Remote {
 
     /// Returns the highest cluster version that all members of a leader's group accept. A move is a
     /// write, so it raises the group to that version.
-    pub(super) fn accepted_version(&self, leader: &str) -> Result<u16, Error> {
+    pub(crate) fn accepted_version(&self, leader: &str) -> Result<u16, Error> {
         let line = self.retry(|| self.client.status(leader)).map_err(ClientError::Call)?;
         let field = |name| pairs(&line).into_iter().find_map(|it| (it.0 == name).then_some(it.1));
         let members = member_versions(field("member_versions").unwrap_or_default());
@@ -301,10 +320,14 @@ impl Remote {
             ));
         }
         let is_refusal = matches!(error.cause(), Cause::CommandFailed | Cause::BadRequest);
+        let advice = match error.cause() {
+            Cause::NoLeader => "; if most voters are lost for good, run `kvorum shard rebuild`",
+            _ => "",
+        };
         let cause = ClientError::Call(error).to_string();
         // The request may be a read, or follow steps of the same command that were applied.
         let cause = cause.trim_end_matches("; nothing was applied");
-        let message = format!("{name}: {}", cause.trim_start_matches(&format!("{name}: ")));
+        let message = format!("{name}: {}{advice}", cause.trim_start_matches(&format!("{name}: ")));
         if is_refusal { Error::Refused(message) } else { Error::Shard(message) }
     }
 }

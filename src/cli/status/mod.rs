@@ -32,8 +32,9 @@ const COLUMNS_MAX: usize = 124;
 const STARTUP_SECONDS: u64 = 60;
 
 /// The remedy for a cluster that has lost its quorum.
-pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently lost, stop a \
-     remaining node, and kvorum restore makes a new cluster from its data directory";
+pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently lost, run \
+     kvorum shard rebuild; or stop a remaining node, and kvorum restore makes a new cluster from \
+     its data directory";
 
 /// The columns shown as far as they fit, most important first.
 const SHOWN: [&str; 18] = [

@@ -1,7 +1,7 @@
 //! `SHARD`: the commands by which the groups of a [sharded store](kvorum_protocol::shards), its
 //! operators and its clients cooperate. Arguments and replies are encoded messages.
 
-use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, RELEASE_0_1_4, SHARDS};
 use kvorum_protocol::limits::{FUNCTIONS, LIBRARY, SETTINGS};
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::shards::Message;
@@ -62,6 +62,13 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     row("shard|aware", 2, Handler::Barrier(aware), FAMILY)
         .summary("Marks the connection as one that routes requests by slot.")
         .complexity("O(1)"),
+    row("shard|rebuild", 3, Handler::Barrier(rebuild), FAMILY)
+        .summary("Rebuilds a group without a majority from this node.")
+        .flags(&[Flag::Admin, Flag::NoScript])
+        .categories(STEP.categories)
+        .complexity("O(N) where N is the number of keys")
+        .arguments(&[argument("order", Kind::String)])
+        .cluster_version(RELEASE_0_1_4),
     row("shard|step", 3, Handler::Alone(step), STEP)
         .growth(Growth::Never)
         .summary("Applies a change of the store, such as a step of a move."),
@@ -149,6 +156,11 @@ fn place(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
 fn status(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.after = After::ShardStatus;
     Ok(())
+}
+
+/// The server executes this command only for the binary protocol.
+fn rebuild(_: Arguments<'_>, _: &mut CommandContext<'_>) -> Checked {
+    Err(Words("ERR run kvorum shard rebuild, which first shows the writes that may be lost"))
 }
 
 fn aware(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {

@@ -6,7 +6,7 @@ use kvorum_state::store::extension::StatusExtension;
 
 use crate::node::Node;
 use crate::shards::{Evidence, Rejection, Trust};
-use crate::time::Now;
+use crate::time::{Instant, Now};
 
 impl Node {
     /// Reports the group's cluster id and members. A leader announces nothing before this call.
@@ -122,7 +122,7 @@ impl Node {
     }
 }
 
-/// Passes the answers of the other groups to a node.
+/// Passes the answers of other groups and members to a node.
 pub struct Answers<'a>(&'a mut Node);
 
 impl Answers<'_> {
@@ -140,6 +140,13 @@ impl Answers<'_> {
     /// Reports that the member at an address rejects a store's secret with some version.
     pub fn note_rejection(self, address: &str, rejection: Rejection, secret: (u64, u64)) {
         self.0.shards.note_rejection(&mut self.0.machine, address, rejection, secret)
+    }
+
+    /// Reports the last time at which this group is known to have had no subscriber, or `None` if
+    /// it has one.
+    #[inline]
+    pub fn note_audience(self, now: Instant, empty_at: Option<Instant>) {
+        self.0.shards.note_audience(&self.0.machine, now, empty_at);
     }
 
     /// Takes over the answers that an earlier process has received.

@@ -38,9 +38,10 @@ impl Raft {
         }
     }
 
-    /// Sets the time of the first election. The only voter would otherwise start it at once.
-    pub fn schedule_election(&mut self, at: Instant) {
-        self.local.election_timer.expire_at(at);
+    /// Begins or ends a delay of the first election, which the only voter would start at once.
+    pub fn set_election_delay(&mut self, until: Instant, is_on: bool) {
+        let timer = &mut self.local.election_timer;
+        if is_on { timer.expire_at(until) } else { timer.cancel(until) }
     }
 
     pub(super) fn tick_election(&mut self) {

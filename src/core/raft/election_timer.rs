@@ -60,6 +60,11 @@ impl ElectionTimer {
         self.deadline = Some(deadline);
     }
 
+    /// Returns to the state before the first start, if the timer still has this deadline.
+    pub(crate) fn cancel(&mut self, deadline: Instant) {
+        self.deadline.take_if(|own| *own == deadline);
+    }
+
     /// Stops the timer on a node that no longer campaigns.
     pub(crate) fn stop(&mut self) {
         self.deadline = Some(Instant::NEVER);

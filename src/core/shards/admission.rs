@@ -4,7 +4,7 @@
 use kvorum_commands::reach::{Target, uses_data};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::shards::{Envelope, Message, Step};
+use kvorum_protocol::shards::{Envelope, Message, ROOT, Step};
 use kvorum_protocol::{Command, Op, Read, Request, SessionSequence};
 use kvorum_state::shards::{Route, route};
 use kvorum_state::store::VERSION_END;
@@ -128,9 +128,11 @@ impl Shards {
         extra: &ExtraEnvelope,
     ) -> Result<bool, Refusal> {
         use Step::{Open, Piece, Plan, Remove, Reserve};
+        // A superseded root would not pass an announcement on.
         let is_new_work =
             matches!(envelope.step, Some(Open(_) | Piece(_) | Plan(_) | Remove(_) | Reserve(_)))
-                || matches!(extra.step, Some(ExtraStep::Abandon(_)));
+                || matches!(extra.step, Some(ExtraStep::Abandon(_)))
+                || matches!(envelope.step, Some(Step::Announce(_))) && envelope.to == ROOT;
         if is_new_work && !self.check_superseded(machine)? {
             return Ok(false);
         }
@@ -148,6 +150,9 @@ impl Shards {
                     "it is another restore of the group; see kvorum shard list",
                 ));
             }
+        }
+        if let Some(unread) = extra.backlog.and_then(|it| self.unread(machine, now.monotonic, it)) {
+            return Err(Refusal::Unread(unread));
         }
         if let Some(Step::Open(offer)) = &envelope.step
             && let Some(max) = machine.config.memory_for_move(offer.source)

@@ -2,23 +2,34 @@
 //!
 //! The leader derives each group's announcement from the state, and resends it until it
 //! is acknowledged. A later announcement replaces an earlier one, so none has to be remembered.
+//!
+//! From cluster version 10, a group announces itself only to the root, which passes the
+//! [news](super::news) on. Otherwise a restart of all groups would need a connection between each
+//! two of them. While the root does not reply, a group turns to the others, one at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvorum_protocol::ClusterId;
 use kvorum_protocol::limits::USERS;
+use kvorum_protocol::peer::generation;
 use kvorum_protocol::shards::{
     Announcement, Group, GroupMember, Map, Move, MoveState, ROOT, Record, Step, StepError, User,
     Users,
 };
 use kvorum_state::store::Store;
 
+use super::news::News;
 use super::{Backoff, Leader, Outgoing};
 use crate::machine::Machine;
 use crate::output::Lane;
 use crate::shards::Shards;
 use crate::time::Instant;
+
+/// The wait for the root, and then the interval between two direct announcements. Both are for each
+/// group of the store, which bounds the load that all leaders cause together.
+const ROOT_WAIT: Duration = Duration::from_millis(100);
+const DIRECT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The facts about this group that are not in its record.
 #[derive(Default)]
@@ -32,6 +43,8 @@ pub(super) struct Description {
     users: (u64, Vec<User>),
     /// The index of the entry that has created each of them.
     users_created: Vec<u64>,
+    /// The groups that get this revision at once, and not through the root.
+    urgent: BTreeSet<u32>,
 }
 
 impl Description {
@@ -39,6 +52,16 @@ impl Description {
         if (self.cluster, &self.members) != (cluster.0, &members) {
             (self.cluster, self.members) = (cluster.0, members);
             self.revision += 1;
+        }
+    }
+
+    /// Starts a new revision with the same members, for groups that are waiting for one.
+    pub(super) fn renew(&mut self, machine: &Machine, waiting: BTreeSet<u32>) {
+        self.urgent.extend(waiting);
+        // `kvorum shard add` may have stored a later one.
+        let stored = machine.state.store.slots.record().and_then(|it| it.map.group(it.map.own));
+        if self.revision > 0 {
+            self.revision = stored.map_or(0, |it| it.revision).max(self.revision).saturating_add(1);
         }
     }
 
@@ -79,6 +102,8 @@ struct Stamp {
     users: Option<u64>,
     /// From the root: the number of groups with members, and of removed ones.
     roster: Option<(usize, usize)>,
+    /// From the root: the round of the news.
+    round: u64,
 }
 
 /// The progress of the announcements to one group.
@@ -87,6 +112,8 @@ struct Recipient {
     acknowledged: Stamp,
     sent: Stamp,
     backoff: Backoff,
+    /// The number of the group's rebuilds. Each may lose an acknowledged announcement.
+    generation: u64,
 }
 
 impl Recipient {
@@ -103,6 +130,9 @@ pub(super) struct Announcer {
     /// The id of the store, which changes when a running group leaves it.
     store: u64,
     recipients: BTreeMap<u32, Recipient>,
+    news: News,
+    /// While the root lacks the description: the time of the next announcement to another group.
+    direct_at: Option<Instant>,
 }
 
 impl Announcer {
@@ -110,10 +140,25 @@ impl Announcer {
         let recipient = self.recipients.entry(group).or_default();
         match outcome {
             Ok(()) => {
-                *recipient = Recipient { acknowledged: recipient.sent, ..Recipient::default() }
+                (recipient.acknowledged, recipient.backoff) = (recipient.sent, Backoff::default())
             }
             // Retry refusals too: another cluster may have used the group's address temporarily.
             Err(_) => recipient.backoff.fail(now),
+        }
+    }
+
+    /// Forgets the progress that no longer applies to the groups of a map.
+    fn follow(&mut self, map: &Map) {
+        if std::mem::replace(&mut self.store, map.store) != map.store {
+            self.recipients.clear();
+        }
+        for group in &map.groups {
+            let (recipient, generation) =
+                (self.recipients.entry(group.number), generation(group.term));
+            let recipient = recipient.or_default();
+            if recipient.generation != generation {
+                *recipient = Recipient { generation, ..Recipient::default() };
+            }
         }
     }
 
@@ -136,7 +181,8 @@ impl Shards {
         let users = Some(self.description.users.0);
         let is_busy = to == ROOT
             && !machine.state.metadata.rules().repairs_shards
-            && (record.departure.is_some() || record.arrival.is_some());
+            && (record.departure.is_some() || record.arrival.is_some())
+            || machine.state.store.slots.extension().is_rebuilt;
         record.schedule.moves.iter().filter(|it| it.source == to).find(|it| match it.state() {
             MoveState::Running if is_busy => false,
             MoveState::Running => {
@@ -155,6 +201,12 @@ impl Shards {
         let gains = (record.last_taken, machine.state.store.slots.extension().gains);
         let is_root_upgraded = machine.state.store.slots.extension().upgraded.contains(&ROOT);
         let version = (machine.state.metadata.version, is_root_upgraded);
+        let at_root = announcer.acknowledged(ROOT);
+        let is_relayed = machine.state.store.slots.extension().has_relay
+            && (at_root.revision, at_root.gains) == (description.revision, gains);
+        let others = others.filter(|it| {
+            !is_relayed || it.number == ROOT || description.urgent.contains(&it.number)
+        });
         let stamps = others.map(|group| group.number).chain([map.own]).map(|to| {
             let is_from_root = map.own == ROOT && to != ROOT;
             let stamp = Stamp {
@@ -167,6 +219,7 @@ impl Shards {
                     .map(|it| (it.number, it.state())),
                 users: is_from_root.then(|| machine.state.store.databases.fingerprint(USERS)),
                 roster: is_from_root.then_some(roster),
+                round: if is_from_root { announcer.news.round } else { 0 },
             };
             (to, stamp)
         });
@@ -188,12 +241,10 @@ impl Shards {
         let record = machine.state.store.slots.record().expect("the store is sharded");
         let (whole, description) = (&record.map, &self.description);
         let known = announcer.acknowledged(to);
-        let mut map = Map { store: whole.store, own: whole.own, ..Map::default() };
-        if stamp.roster != known.roster {
-            map = whole.clone();
-        } else {
-            map.claims.extend(whole.claims.iter().filter(|claim| claim.group == whole.own));
-        }
+        let mut map = match stamp.roster == known.roster {
+            true => announcer.news.after(if to == ROOT { u64::MAX } else { known.round }, whole),
+            false => whole.clone(),
+        };
         let group = Group {
             number: whole.own,
             cluster: description.cluster,
@@ -220,7 +271,13 @@ impl Shards {
     /// Sends the announcements that are due, and ends the root's hold when its time is over.
     pub(super) fn announce(&mut self, machine: &mut Machine, leader: &mut Leader) {
         let Some(record) = machine.state.store.slots.record() else { return };
-        let (store, own, schedule) = (record.map.store, record.map.own, &record.schedule);
+        let (now, own, schedule) = (machine.raft.now(), record.map.own, &record.schedule);
+        let groups = u32::try_from(record.map.groups.len()).expect("groups are few");
+        leader.announcer.follow(&record.map);
+        if own == ROOT && machine.state.metadata.rules().relays_announcements {
+            let next_round_at = leader.announcer.news.follow(now, &record.map);
+            leader.wake(next_round_at);
+        }
         let is_waiting = schedule.moves.iter().any(|it| it.state() == MoveState::Waiting);
         if is_waiting && schedule.held_until_ms > 0 {
             match schedule.held_until_ms.saturating_sub(machine.state.read_time.0) {
@@ -231,14 +288,25 @@ impl Shards {
         if self.description.revision == 0 {
             return;
         }
-        if std::mem::replace(&mut leader.announcer.store, store) != store {
-            leader.announcer.recipients.clear();
-        }
-        for (to, stamp) in self.outdated(machine, &leader.announcer) {
+        let has_relay = machine.state.store.slots.extension().has_relay;
+        let Description { urgent, revision, .. } = &mut self.description;
+        urgent.retain(|group| leader.announcer.acknowledged(*group).revision != *revision);
+        let urgent = urgent.clone();
+        let is_direct = |to| has_relay && ![ROOT, own].contains(&to) && !urgent.contains(&to);
+        let mut outdated = self.outdated(machine, &leader.announcer);
+        let Announcer { recipients, direct_at, .. } = &mut leader.announcer;
+        let has_direct = outdated.iter().any(|(to, _)| is_direct(*to));
+        *direct_at = has_direct.then(|| direct_at.unwrap_or(now.after(groups * ROOT_WAIT)));
+        // The groups that are down must not take all turns.
+        outdated.sort_by_key(|(to, _)| recipients.get(to).map(|it| it.backoff.until));
+        for (to, stamp) in outdated {
             let retry_at = leader.announcer.recipients.entry(to).or_default().backoff.until;
-            if retry_at > machine.raft.now() {
-                leader.wake(retry_at);
+            let turn = leader.announcer.direct_at.as_mut().filter(|_| is_direct(to));
+            let due_at = turn.as_deref().map_or(retry_at, |at| retry_at.max(*at));
+            if due_at > now {
+                leader.wake(due_at);
             } else if self.is_lane_free(to, Lane::Announce) {
+                turn.into_iter().for_each(|at| *at = now.after(groups * DIRECT_INTERVAL));
                 let step = self.announcement(machine, &leader.announcer, to, &stamp);
                 if to != own {
                     self.send_step(machine, to, Lane::Announce, step, &[]);

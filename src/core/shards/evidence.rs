@@ -30,6 +30,9 @@ pub struct Evidence {
     /// log past `users_version`, but they do not change the users.
     #[prost(uint64, optional, tag = 6)]
     pub(super) old_users: Option<u64>,
+    /// The highest term of this group in their maps.
+    #[prost(uint64, tag = 7)]
+    pub(super) term: u64,
 }
 
 impl Evidence {

@@ -2,25 +2,28 @@
 //! step. `state::shards` applies the steps.
 //!
 //! - `admission` holds back or redirects the requests for slots that are not served here.
-//! - `announcer` sends the group's description to the other groups, and the root's orders.
+//! - `announcer` sends the group's description to the others, and the root's orders and `news`.
 //! - `mover` drives a move from this group, with the `copier` and the `throttle`.
 //! - `purger` deletes the keys that a move has left behind.
-//! - `relay` passes pub/sub messages on to the other groups.
+//! - `relay` passes pub/sub messages on to the groups that have an `audience`.
 //! - `upkeep` finishes the moves that were set aside, and rotates the secret.
 //!
 //! On every member, `suspension` suspends a group whose record may not be its latest. Operators
-//! repair a store with `reconcile` and the steps in `extension`.
+//! repair a store with `reconcile`, `rejoin` and the steps in `extension`.
 //!
 //! Nothing of the leader's work outlives a term. The next leader derives it from the applied state,
 //! and so starts only once it has applied the first entry of its term.
 
 mod admission;
 mod announcer;
+mod audience;
 mod copier;
 mod evidence;
 mod mover;
+mod news;
 mod purger;
 mod reconcile;
+mod rejoin;
 mod relay;
 mod suspension;
 mod throttle;
@@ -50,6 +53,7 @@ use crate::shards::upkeep::Upkeep;
 use crate::time::{Instant, Now};
 
 pub use crate::output::{Lane, StepRequest};
+pub use crate::refusal::Unread;
 pub(crate) use admission::envelope_of;
 pub use evidence::Evidence;
 pub use kvorum_state::shards::items::encode_backup_item;
@@ -57,8 +61,11 @@ pub use kvorum_state::store::extension::{
     BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
     absent_groups, encode_extended, is_complete,
 };
-pub use reconcile::{Holdings, Reconciliation, reconcile};
-pub use suspension::{FORMING, LOST, RESTORED, Rejection, Trust, is_joining, without_code};
+pub use reconcile::{Holdings, Reconciliation, Scope, reconcile};
+pub use rejoin::Rejoin;
+pub use suspension::{
+    FORMING, LOST, REBUILT, RESTORED, Rejection, Trust, is_joining, without_code,
+};
 pub(crate) use suspension::{OUTDATED, REMOVED};
 
 /// The delay before a failed step is first sent again. It doubles up to the maximum.
@@ -116,6 +123,7 @@ impl Backoff {
 pub(crate) struct Shards {
     description: Description,
     findings: Findings,
+    audience: audience::Audience,
     /// The id of each request in flight, and whether it is from the present leadership.
     in_flight: BTreeMap<(u32, Lane), (u64, bool)>,
     last_id: u64,
@@ -189,6 +197,9 @@ impl Shards {
             }
             Some(((group, Lane::Upkeep), (_, true))) => {
                 leader.upkeep.on_reply(machine.raft.now(), group, &outcome);
+            }
+            Some(((group, Lane::Publish), (_, true))) => {
+                leader.relay.on_reply(machine.raft.now(), group, &outcome)
             }
             Some(((_, Lane::Move), (_, true))) => {
                 self.on_move_reply(machine, &mut leader.mover, outcome)
@@ -272,7 +283,7 @@ impl Shards {
         self.announce(machine, &mut leader);
         self.keep_up(machine, &mut leader);
         self.purge(machine, &mut leader);
-        self.relay(machine, &mut leader.relay);
+        self.relay(machine, &mut leader);
         self.leader = Some(leader);
     }
 
@@ -316,7 +327,14 @@ impl Shards {
         let (record, extension) =
             (machine.state.store.slots.record(), machine.state.store.slots.extension());
         let leader = self.leader.as_ref().filter(|_| machine.raft.is_leader());
+        let (end, commit) = (machine.raft.log().end(), machine.raft.log().committed_end());
         StatusExtension {
+            node: machine.config.id.0.into(),
+            cluster_version: machine.state.metadata.version.into(),
+            last_term: end.term.0,
+            last_index: end.index.0,
+            commit_index: commit.index.0,
+            commit_time_ms: commit.time.0,
             copies: record.map(|record| extension.all_copies(record)).unwrap_or_default(),
             suspension: self.suspension(machine).map(str::to_owned),
             index: machine.applied().0,

@@ -62,12 +62,21 @@ pub(super) fn owners(map: &Map) -> Vec<(u32, u64)> {
     owners
 }
 
+/// The slots that may need a new epoch. Running groups may be moving the others.
+#[derive(Clone, Copy, Debug)]
+pub enum Scope<'a> {
+    /// All slots, because all groups are restored, possibly from different times.
+    Restored,
+    /// The slots that depend on a group which has not survived.
+    Running,
+    /// The slots that were moving from or to these rebuilt groups.
+    Rebuilt(&'a [u32]),
+}
+
 /// Finds the slots on which the groups do not agree.
-///
-/// With `is_running`, the groups share one history and may be moving slots, so only the slots
-/// that depend on a group outside `groups` count.
 #[must_use]
-pub fn reconcile(groups: &[Holdings], is_running: bool) -> Reconciliation {
+pub fn reconcile(groups: &[Holdings], scope: Scope<'_>) -> Reconciliation {
+    let is_rebuilt = |group| matches!(scope, Scope::Rebuilt(rebuilt) if rebuilt.contains(&group));
     let maps: Vec<_> = groups.iter().map(|group| owners(&group.map)).collect();
     let is_present = |number: u32| groups.iter().any(|group| group.map.own == number);
     let (mut kept, mut lost) = (BTreeMap::new(), BTreeMap::new());
@@ -76,6 +85,7 @@ pub fn reconcile(groups: &[Holdings], is_running: bool) -> Reconciliation {
         let (last_owner, last_epoch) = claims.clone().max_by_key(|it| it.1).unwrap_or((ROOT, 0));
         let is_given = |to, number| claims.clone().any(|it| it.0 == to && it.1 >= number);
         let (mut holders, mut is_stranded) = (Vec::new(), !is_present(last_owner));
+        let mut is_interrupted = is_rebuilt(last_owner);
         for (group, (owner, epoch)) in groups.iter().zip(claims.clone()) {
             let own = group.map.own;
             holders.extend((owner == own).then_some((Age { epoch, kind: Kind::Owned }, own)));
@@ -87,11 +97,20 @@ pub fn reconcile(groups: &[Holdings], is_running: bool) -> Reconciliation {
                 };
                 is_stranded |=
                     !is_present(copy.peer) && (own, copy.number) == (last_owner, last_epoch);
+                is_interrupted |=
+                    copy.number == last_epoch && (is_rebuilt(own) || is_rebuilt(copy.peer));
                 holders.push((age, own));
             }
         }
-        let is_agreed = holders == [(Age { epoch: last_epoch, kind: Kind::Owned }, last_owner)];
-        if if is_running { is_stranded } else { !is_agreed } {
+        let served = (Age { epoch: last_epoch, kind: Kind::Owned }, last_owner);
+        let needs_owner = match scope {
+            Scope::Restored => holders != [served],
+            Scope::Running => is_stranded,
+            Scope::Rebuilt(_) => {
+                is_interrupted && is_present(last_owner) && !holders.contains(&served)
+            }
+        };
+        if needs_owner {
             let (slots, group) = match holders.iter().max() {
                 Some((_, holder)) => (&mut kept, *holder),
                 None => (&mut lost, last_owner),
@@ -140,20 +159,27 @@ mod tests {
             ((true, false), (true, false), None),
         ] {
             let groups = [group(1, source.0, source.1), group(2, target.0, target.1)];
-            let Reconciliation { kept, lost, .. } = reconcile(&groups, false);
+            let Reconciliation { kept, lost, .. } = reconcile(&groups, Scope::Restored);
             let expected = holder.map(|holder| (holder, slots())).into_iter().collect();
             assert_eq!((kept, lost), (expected, BTreeMap::new()), "{source:?} {target:?}");
         }
-        let lost = reconcile(&[group(1, true, false), group(2, false, false)], false).lost;
+        let lost =
+            reconcile(&[group(1, true, false), group(2, false, false)], Scope::Restored).lost;
         assert_eq!(lost, BTreeMap::from([(2, slots())]));
     }
 
     #[test]
     fn a_running_store_keeps_its_moves_and_recovers_those_of_a_lost_group() {
         let handover = [group(1, true, true), group(2, false, true)];
-        assert_eq!(reconcile(&handover, true), Reconciliation { epoch: 1, ..Default::default() });
-        assert_eq!(reconcile(&handover[..1], true).kept, BTreeMap::from([(1, slots())]));
-        assert_eq!(reconcile(&handover[1..], true).kept, BTreeMap::from([(2, slots())]));
-        assert_eq!(reconcile(&[group(1, true, false)], true).lost, BTreeMap::from([(2, slots())]));
+        assert_eq!(
+            reconcile(&handover, Scope::Running),
+            Reconciliation { epoch: 1, ..Default::default() }
+        );
+        assert_eq!(reconcile(&handover[..1], Scope::Running).kept, BTreeMap::from([(1, slots())]));
+        assert_eq!(reconcile(&handover[1..], Scope::Running).kept, BTreeMap::from([(2, slots())]));
+        assert_eq!(
+            reconcile(&[group(1, true, false)], Scope::Running).lost,
+            BTreeMap::from([(2, slots())])
+        );
     }
 }

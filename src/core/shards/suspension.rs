@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_crash::inject_bug;
+use kvorum_protocol::peer::generation;
 use kvorum_protocol::shards::{Group, Map, ROOT, Record, SLOTS};
 use kvorum_protocol::{LogIndex, NodeId, Term};
 use kvorum_state::store::extension::is_complete;
@@ -27,6 +28,10 @@ use crate::shards::Shards;
 pub const RESTORED: &str = "CLUSTERDOWN this group was restored, and its store is not complete \
     yet; run `kvorum shard add` for each restored group, with the restored root in --servers, or \
     start all machines";
+
+/// The error of a rebuilt group, until it agrees with the others on its slots.
+pub const REBUILT: &str = "CLUSTERDOWN this group is being rebuilt; if `kvorum shard rebuild` was \
+    interrupted, run it again";
 
 pub(crate) const REMOVED: &str = "CLUSTERDOWN the store has abandoned this group, and other groups \
     serve its slots; stop its nodes";
@@ -54,7 +59,7 @@ pub fn without_code(error: &str) -> &str {
 /// Whether a suspension ends when the group has joined its store.
 #[must_use]
 pub fn is_joining(error: &str) -> bool {
-    [RESTORED, FORMING].contains(&error)
+    [RESTORED, REBUILT, FORMING].contains(&error)
 }
 
 /// The reason why another group will never accept a secret again.
@@ -117,6 +122,9 @@ impl Findings {
         if is_removed {
             return map.claims.iter().any(|claim| claim.group == map.own).then_some(REMOVED);
         }
+        if store.slots.extension().is_rebuilt {
+            return Some(REBUILT);
+        }
         let is_behind = |other: &Map| {
             let mut slots = (0..SLOTS).zip(owners(map)).zip(owners(other));
             slots.any(|((slot, (owner, epoch)), (new_owner, new_epoch))| {
@@ -157,12 +165,14 @@ impl Shards {
             (Some(*id), map.store, map.own) == (cluster, store, group) && map.is_valid()
         };
         let Some((_, map)) = found.filter(is_member) else { return Trust::Foreign };
-        let Evidence { claims: witnessed, denials, new_members, .. } = &mut self.findings.evidence;
+        let Evidence { claims: witnessed, denials, new_members, term, .. } =
+            &mut self.findings.evidence;
         denials.remove(address);
         let is_own = |it: &&Group| (it.number, it.cluster) == (own.own, self.description.cluster);
         // Only a leader proves a committed addition. A group also announces uncommitted members.
-        let leader = map.groups.iter().find(is_own).map(|it| it.leader);
-        new_members.extend(leader.filter(|id| *id != 0));
+        let known = map.groups.iter().find(is_own);
+        new_members.extend(known.map(|it| it.leader).filter(|id| *id != 0));
+        *term = known.map_or(0, |it| it.term).max(*term);
         new_members.sort_unstable();
         new_members.dedup();
         if witnessed.store != map.store {
@@ -194,6 +204,14 @@ impl Shards {
             || old_users.is_some_and(|it| it == machine.users_print())
             || self.findings.short_in == Some(machine.raft.term()))
             && machine.state.store.slots.record().is_some_and(|record| record.map.store == store)
+    }
+
+    /// Whether this node's group has been rebuilt, and it has had no contact with the new one.
+    #[inline]
+    fn predates_rebuild(&self, machine: &Machine) -> bool {
+        inject_bug!(machine, LostMembersServe, return false);
+        let (known, own) = (self.findings.evidence.term, machine.raft.term().0);
+        known > own && generation(known) > generation(own)
     }
 
     /// Reports that the member at an address rejects a store's secret with some version.
@@ -260,7 +278,7 @@ impl Shards {
 
     /// Whether the store has gone on without this node's data.
     pub(crate) fn is_superseded(&self, machine: &Machine) -> bool {
-        self.suspension(machine).is_some_and(|cause| cause != RESTORED)
+        self.suspension(machine).is_some_and(|cause| ![RESTORED, REBUILT].contains(&cause))
     }
 
     /// Makes the requests for slots wait while the other groups are first asked.
@@ -301,7 +319,9 @@ impl Shards {
     /// Returns the error with which this node refuses all slots, if it does.
     pub(crate) fn suspension(&self, machine: &Machine) -> Option<&'static str> {
         let mut new_members = self.findings.evidence.new_members.iter();
-        let lacks_entries = self.lacks_users(machine) || new_members.any(|id| is_new(machine, *id));
+        let lacks_entries = self.lacks_users(machine)
+            || self.predates_rebuild(machine)
+            || new_members.any(|id| is_new(machine, *id));
         self.suspension_by_record(machine).or(lacks_entries.then_some(OUTDATED))
     }
 
@@ -332,9 +352,9 @@ impl Shards {
     }
 
     /// Like `check_suspension`, for the users and the etcd keyspace. At a
-    /// restored root, these do not depend on the other groups.
+    /// restored or rebuilt root, these do not depend on the other groups.
     pub(crate) fn check_superseded(&mut self, machine: &Machine) -> Result<bool, Refusal> {
-        if self.suspension(machine) == Some(RESTORED) {
+        if matches!(self.suspension(machine), Some(RESTORED | REBUILT)) {
             Ok(true)
         } else {
             self.check_suspension(machine)
@@ -350,6 +370,7 @@ impl Shards {
             && !self.findings.awaits_machines
             && self.findings.evidence.new_members.is_empty()
             && !self.lacks_users(machine)
+            && !self.predates_rebuild(machine)
     }
 
     /// Returns whether a request for slots may go on now. If not, it must be retried.

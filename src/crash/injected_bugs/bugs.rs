@@ -198,6 +198,16 @@ pub enum Bug {
     AbandonedGroupServes,
     /// A group on an old copy of its data ignores the later claims of the others.
     OldCopyServes,
+    /// The members that a rebuild has removed ignore the new term of their group.
+    LostMembersServe,
+    /// The moves of a rebuilt group go on.
+    RebuildKeepsMoves,
+    /// A rebuilt group keeps the slots that its lost members have given away.
+    RebuiltGroupKeepsSlots,
+    /// A group that has paused the messages of others does not announce its first subscriber.
+    SubscriberNotAnnounced,
+    /// A paused sender drops its messages.
+    PausedRelayDrops,
     /// A target forgets the keys of a possibly committed move when it gets a later one.
     ReadyArrivalDropped,
     /// Clients are sent to a node that has come back empty.
@@ -318,6 +328,10 @@ impl Bug {
         Bug::EmptyGroupTrusted,
         Bug::OtherStoreTrusted,
     ];
+
+    /// The bugs that need a group to lose its majority.
+    pub const OF_REBUILDS: [Bug; 3] =
+        [Bug::LostMembersServe, Bug::RebuildKeepsMoves, Bug::RebuiltGroupKeepsSlots];
 
     /// Whether the bug affects only [`ODD_NODE`].
     #[must_use]

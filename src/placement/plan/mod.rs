@@ -1,9 +1,11 @@
 //! Computes the next placement, and the steps that bring the groups closer to it.
 //!
 //! This file follows the state of the machines and the members. `voters` chooses the machines of
-//! each group's voters, `steps` derives the membership changes, and `leaders` the transfers.
+//! each group's voters, and `learners` those of its learners. `steps` derives the membership
+//! changes, and `leaders` the transfers.
 
 mod leaders;
+mod learners;
 mod steps;
 mod voters;
 
@@ -59,6 +61,7 @@ pub fn plan(placement: &Placement, survey: &Survey) -> Plan {
         if let Some(policy) = &policy {
             planner.repair(policy);
             planner.choose_voters(policy);
+            planner.choose_learners();
         }
         steps = planner.steps();
     }
@@ -155,8 +158,10 @@ impl Planner<'_> {
             group.members.retain(stays);
         }
         if group.cluster.is_none() && !is_changing(group, report) {
-            let machines = self.placement.machines.iter().filter(|it| it.is_in_service()).count();
-            let has_voters = group.voters().count() >= self.placement.voters().min(machines);
+            let machines = self.placement.machines.iter().filter(|it| !it.is_learner);
+            let machines = machines.filter(|it| it.is_in_service()).count();
+            let has_voters =
+                group.voters().count() >= self.placement.voters_of(group).min(machines);
             group.cluster = has_voters.then_some(report.cluster);
         }
     }
@@ -171,7 +176,8 @@ impl Planner<'_> {
         }
         let placement = &self.placement;
         let is_needed = |it: &&Machine| {
-            it.is_in_service() || placement.members_on(it.id).any(|it| it.1.goal() == Goal::Voter)
+            it.is_in_service() && !it.is_learner
+                || placement.members_on(it.id).any(|it| it.1.goal() == Goal::Voter)
         };
         let (up, down): (Vec<_>, Vec<_>) =
             placement.machines.iter().filter(is_needed).partition(|it| self.is_up(it));

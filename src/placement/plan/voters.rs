@@ -19,7 +19,7 @@ use crate::survey::Report;
 const GROUP_WEIGHT: u64 = 64 << 20;
 
 /// The most groups that a machine receives at a time.
-const ARRIVALS_MAX: usize = 2;
+pub(super) const ARRIVALS_MAX: usize = 2;
 
 /// The most groups with data that change at a time.
 const CHANGES_MAX: usize = 8;
@@ -110,7 +110,7 @@ impl<'a> Chooser<'a> {
         let mut zones: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for (at, machine) in placement.machines.iter().enumerate() {
             let is_sound = planner.is_expected(machine) && !planner.faulty.contains(&machine.id);
-            if machine.state() == State::Active && is_sound {
+            if machine.takes_voters() && is_sound {
                 zones.entry(&machine.zone).or_default().push(at);
             }
         }
@@ -221,7 +221,7 @@ impl<'a> Chooser<'a> {
     fn needed_move(&self, group: &Group) -> Option<Move> {
         let placement = &self.planner.placement;
         let hosts: Vec<&Machine> = group.voters().map(|it| placement.host(it)).collect();
-        if hosts.len() > placement.voters() {
+        if hosts.len() > placement.voters_of(group) {
             let worst = hosts.iter().max_by_key(|it| {
                 let fit = self.misfit(group, Some(it.id))(it);
                 let health = (!self.planner.is_up(it), self.planner.faulty.contains(&it.id));
@@ -232,11 +232,11 @@ impl<'a> Chooser<'a> {
         let can_vacate = |machine: &&&Machine| {
             let successor = machine.successor.and_then(|id| placement.machine(id));
             let is_awaited = |it: &Machine| !it.is_vacating() && !self.is_ready(it);
-            placement.loses_voters(machine) && !successor.is_some_and(is_awaited)
+            placement.loses_voter(group, machine) && !successor.is_some_and(is_awaited)
         };
         let from = hosts.iter().filter(can_vacate).min_by_key(|it| self.planner.is_up(it));
         let from = from.map(|it| it.id);
-        if from.is_none() && hosts.len() == placement.voters() {
+        if from.is_none() && hosts.len() == placement.voters_of(group) {
             return None;
         }
         Some(Move { from, to: Some(self.target(group, from)?.id) })
@@ -287,7 +287,7 @@ impl<'a> Chooser<'a> {
                 }
                 let has_space = load.bytes + bytes <= load.capacity;
                 let must_wait = match group.on(machine.id).map(|it| (it.goal(), it.id())) {
-                    Some((Goal::Learner, _)) => !self.is_ready(machine),
+                    Some((Goal::Learner, _)) if group.number == ROOT => !self.is_ready(machine),
                     Some((Goal::Leaving, id)) if report.is_some_and(|it| !it.is_voter(id)) => true,
                     None if group.number != ROOT && (has_space || group.is_new) => {
                         !self.is_ready(machine)

@@ -2,13 +2,13 @@
 //! logins do not delay other clients.
 
 use std::fmt;
-use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::Receiver;
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
+use kvorum_storage::{OnDemand, ThreadOptions};
 use mio::Waker;
 use sha2::{Digest as _, Sha256};
 
@@ -32,17 +32,6 @@ pub enum Job {
     Prepare { ticket: Ticket, modifiers: Vec<Vec<u8>>, hashes: Vec<Box<str>> },
 }
 
-impl Job {
-    /// Returns the result of a job that cannot run: the password counts as wrong, or the modifier
-    /// is an invalid empty hash.
-    pub fn fail(self) -> Done {
-        match self {
-            Job::Check { ticket, .. } => Done::Checked(ticket, false),
-            Job::Prepare { ticket, .. } => Done::Prepared(ticket, vec![b"#".into()]),
-        }
-    }
-}
-
 /// Omits the password.
 impl fmt::Debug for Job {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -62,56 +51,28 @@ pub enum Done {
 
 /// The reactor's handle on the thread, which starts with the first job.
 pub struct HashThread {
-    waker: Arc<Waker>,
-    channels: Option<(Sender<Job>, Receiver<Done>)>,
+    jobs: OnDemand<Job>,
+    results: Receiver<Done>,
 }
 
 impl HashThread {
     /// Creates the handle. `waker` interrupts the reactor's poll when there are results.
     pub fn new(waker: Arc<Waker>) -> HashThread {
-        HashThread { waker, channels: None }
+        let (report, results) = threads::results(waker);
+        let options = ThreadOptions::named("kvorum-password");
+        HashThread { jobs: OnDemand::new(options, move |job| report(work(job))), results }
     }
 
     /// Queues a job. Jobs run in order. Callers bound the queue: one job per authenticating
     /// address, and one per administrator.
-    ///
-    /// # Errors
-    /// Returns the job if the thread cannot be started.
-    pub fn submit(&mut self, job: Job) -> Result<(), Job> {
-        if self.channels.is_none() {
-            match start(Arc::clone(&self.waker)) {
-                Ok(channels) => self.channels = Some(channels),
-                Err(error) => {
-                    log::error!("new logins fail: cannot start the password thread: {error}");
-                    return Err(job);
-                }
-            }
-        }
-        let (jobs, _) = self.channels.as_ref().expect("it was just started");
-        jobs.send(job).expect("the thread runs until this is dropped");
-        Ok(())
+    pub fn submit(&mut self, job: Job) {
+        self.jobs.submit(job);
     }
 
     /// Returns the results since the last call.
     pub fn take_results(&self) -> impl Iterator<Item = Done> + '_ {
-        self.channels.iter().flat_map(|(_, results)| results.try_iter())
+        self.results.try_iter()
     }
-}
-
-fn start(waker: Arc<Waker>) -> io::Result<(Sender<Job>, Receiver<Done>)> {
-    let (jobs, waiting) = channel();
-    let (done, results) = channel();
-    let run = move || {
-        for job in waiting {
-            // The reactor is gone when the process exits.
-            let _ = done.send(work(job));
-            if let Err(error) = waker.wake() {
-                log::error!("cannot wake the reactor: {error}");
-            }
-        }
-    };
-    threads::spawn("kvorum-password", run)?;
-    Ok((jobs, results))
 }
 
 fn work(job: Job) -> Done {

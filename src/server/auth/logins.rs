@@ -304,6 +304,11 @@ impl Logins {
 mod tests {
     use super::*;
 
+    fn fail(job: Job) -> Done {
+        let Job::Check { ticket, .. } = job else { panic!("{job:?} is not a login") };
+        Done::Checked(ticket, false)
+    }
+
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
     const THERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
@@ -333,7 +338,7 @@ mod tests {
 
     /// Fails all checks, catches up at once, and returns the answers that are due.
     fn turn(logins: &mut Logins, now: u64) -> Vec<(u64, Answer)> {
-        logins.take_jobs().into_iter().for_each(|job| logins.on_result(job.fail()));
+        logins.take_jobs().into_iter().for_each(|job| logins.on_result(fail(job)));
         if logins.begin_catch_up() {
             logins.end_catch_up();
         }

@@ -82,6 +82,17 @@ impl LineQueue {
         (std::mem::take(&mut state.lines), std::mem::take(&mut state.is_woken))
     }
 
+    /// Passes the queued lines to `write`, without waiting for any.
+    pub fn drain(&self, write: impl FnOnce(&[u8])) {
+        let mut state = self.lock();
+        state.is_writing = true;
+        let lines = std::mem::take(&mut state.lines);
+        drop(state);
+        write(&lines);
+        self.lock().is_writing = false;
+        self.written.notify_all();
+    }
+
     /// Waits at most `timeout` for the queued lines to be written.
     pub fn finish(&self, timeout: Duration) {
         let is_pending = |state: &mut State| state.is_writing || !state.lines.is_empty();

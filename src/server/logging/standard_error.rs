@@ -7,15 +7,15 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd as _;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kvorum_storage::{OnDemand, ThreadOptions};
 use rustix::event::{PollFd, PollFlags, poll};
 
 use super::events::{Tone, line_of, style};
 use super::lines::LineQueue;
-use crate::threads;
 
 /// Lines that may wait for the reader: enough for seconds of `--trace-peers`.
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -28,27 +28,29 @@ static QUEUE: LineQueue = LineQueue::new(WAITING_BYTES_MAX, |lost| {
     line_of(style(), Tone::Error, Timestamp::now(), &notice)
 });
 
-/// Whether the writer thread has started.
-static HAS_WRITER: AtomicBool = AtomicBool::new(false);
+static WRITER: OnceLock<OnDemand<()>> = OnceLock::new();
 
-/// Starts the writer thread. Until then [`say`] writes directly.
+/// Sets up the writer thread. Until then [`say`] writes directly.
 ///
 /// # Errors
 /// A system call fails.
 pub fn start() -> io::Result<()> {
     // Use a duplicate descriptor: the standard library's lock would be held while a write blocks.
-    let output = File::from(io::stderr().as_fd().try_clone_to_owned()?);
-    if !HAS_WRITER.load(Ordering::Acquire) {
-        threads::spawn("kvorum-stderr", move || serve(output))?;
-        HAS_WRITER.store(true, Ordering::Release);
-    }
+    let mut output = File::from(io::stderr().as_fd().try_clone_to_owned()?);
+    // Write line by line: other processes may share the pipe, and only short writes are atomic.
+    let mut write_all = move |lines: &[u8]| {
+        lines.split_inclusive(|byte| *byte == b'\n').for_each(|line| write(&mut output, line));
+    };
+    let options = ThreadOptions::named("kvorum-stderr");
+    WRITER.get_or_init(|| OnDemand::new(options, move |()| QUEUE.drain(&mut write_all)));
     Ok(())
 }
 
 /// Queues a complete line, including its newline, without blocking.
 pub fn say(line: &[u8]) {
-    if HAS_WRITER.load(Ordering::Acquire) {
+    if let Some(writer) = WRITER.get() {
         QUEUE.push(line);
+        writer.submit(());
     } else {
         // A failed write to standard error cannot be reported.
         let _ = io::stderr().write_all(line);
@@ -58,14 +60,6 @@ pub fn say(line: &[u8]) {
 /// Waits briefly for the queued lines to be written before the process exits.
 pub fn finish() {
     QUEUE.finish(FLUSH_TIMEOUT);
-}
-
-fn serve(mut output: File) {
-    loop {
-        let (lines, _) = QUEUE.take();
-        // Write line by line: other processes may share the pipe, and only short writes are atomic.
-        lines.split_inclusive(|byte| *byte == b'\n').for_each(|line| write(&mut output, line));
-    }
 }
 
 /// Writes a line, however long that takes. The line is lost if the terminal or the pipe has been

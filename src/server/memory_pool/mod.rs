@@ -29,7 +29,7 @@ use kvorum_config::Supervised;
 use table::Contents;
 
 pub use resident::claim_resident_share;
-pub use table::MemoryTable;
+pub use table::{BOARD_BYTES, MemoryTable};
 
 /// The shortest time between two reads of the table, and between two small updates of it.
 const INTERVAL: Duration = Duration::from_millis(5);
@@ -100,6 +100,11 @@ impl PoolMember {
         };
         member.publish(Instant::default(), node);
         Ok(member)
+    }
+
+    /// Returns another handle of the table, and the member's group.
+    pub fn table(&self) -> io::Result<(MemoryTable, u32)> {
+        Ok((self.table.duplicate()?, self.group))
     }
 
     /// Passes a setting to the other members. An idle one applies it within a few seconds, when

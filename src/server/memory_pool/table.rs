@@ -2,7 +2,7 @@
 //!
 //! It is an array of records: the limit, the settings, and for each group its sizes, its residency,
 //! its needs of disk space and its file systems. A record has three numbers and their XOR, because
-//! a read is not atomic with respect to a write.
+//! a read is not atomic with respect to a write. A sparse area for the *board* precedes the array.
 
 use std::fs::File;
 use std::io;
@@ -16,6 +16,9 @@ use rustix::fs::{MemfdFlags, fcntl_get_seals, memfd_create};
 use super::division::{Figures, Residency, Sizes, Usage};
 use super::settings::{self, Values};
 use crate::disk_meter::{FileSystem, Measurement};
+
+/// The size of the board, on which one member shares its checks of the other machines.
+pub const BOARD_BYTES: usize = 1 << 20;
 
 const LIMIT: usize = 0;
 const FIRST_SETTING: usize = 1;
@@ -57,6 +60,20 @@ impl MemoryTable {
         // This fails for a terminal, a pipe and a file on disk.
         fcntl_get_seals(io::stdin())?;
         Ok(MemoryTable(io::stdin().as_fd().try_clone_to_owned()?.into()))
+    }
+
+    pub(crate) fn duplicate(&self) -> io::Result<MemoryTable> {
+        self.0.try_clone().map(MemoryTable)
+    }
+
+    /// Reads a part of the board. Its checksum detects a failure.
+    pub(crate) fn read_board(&self, offset: usize, bytes: &mut [u8]) {
+        _ = self.0.read_exact_at(bytes, offset as u64);
+    }
+
+    pub(crate) fn write_board(&self, bytes: &[u8]) {
+        assert!(bytes.len() <= BOARD_BYTES, "the number of rows is limited");
+        self.write_at(0, bytes);
     }
 
     /// Returns the machine's limit, which `CONFIG SET` may have changed.
@@ -104,8 +121,11 @@ impl MemoryTable {
 
     fn write(&self, record: usize, [first, second, third]: [u64; 3]) {
         let words = [first, second, third, first ^ second ^ third].map(u64::to_ne_bytes);
-        let offset = (record * RECORD_BYTES) as u64;
-        if let Err(error) = self.0.write_all_at(words.as_flattened(), offset) {
+        self.write_at(offset_of(record), words.as_flattened());
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) {
+        if let Err(error) = self.0.write_all_at(bytes, offset) {
             log::warn!("cannot update the machine's memory table: {error}");
         }
     }
@@ -114,7 +134,7 @@ impl MemoryTable {
     fn records(&self) -> Option<Vec<[u64; 3]>> {
         let (mut records, mut buffer) = (Vec::new(), [0; 128 * RECORD_BYTES]);
         loop {
-            let length = self.0.read_at(&mut buffer, (records.len() * RECORD_BYTES) as u64).ok()?;
+            let length = self.0.read_at(&mut buffer, offset_of(records.len())).ok()?;
             for record in buffer[..length].as_chunks::<8>().0.as_chunks::<4>().0 {
                 let [first, second, third, check] = record.map(u64::from_ne_bytes);
                 records.push((first ^ second ^ third == check).then_some([first, second, third])?);
@@ -164,6 +184,10 @@ impl MemoryTable {
 
 fn groups(records: &[[u64; 3]]) -> impl Iterator<Item = (u32, [[u64; 3]; GROUP_RECORDS])> {
     (ROOT..).zip(records[FIRST_GROUP..].as_chunks().0.iter().copied())
+}
+
+fn offset_of(record: usize) -> u64 {
+    (BOARD_BYTES + record * RECORD_BYTES) as u64
 }
 
 fn first_record(group: u32) -> usize {

@@ -3,18 +3,17 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read as _, Write};
 use std::os::fd::AsFd as _;
-use std::sync::mpsc::Sender;
-use std::sync::{LazyLock, mpsc};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kvorum_protocol::resp::{SharedLongReply, Version};
 use kvorum_state::zero_copy::Lent;
+use kvorum_storage::{OnDemand, ThreadOptions};
 use mio::net::TcpStream;
 use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
 
 use super::replies::Replies;
 use crate::output::{Frames, OUTBOX_BYTES_SOFT};
-use crate::threads;
 
 /// An outbox larger than this is freed when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
@@ -295,13 +294,9 @@ const LONG_REPLY_PART_BYTES: usize = 128 << 10;
 
 /// Drops the data of a long reply on another thread.
 pub fn free_later(data: Box<dyn Send>) {
-    static QUEUE: LazyLock<Sender<Box<dyn Send>>> = LazyLock::new(|| {
-        let (sender, queued) = mpsc::channel();
-        // Without the thread, sending fails, and the reactor drops the data itself.
-        _ = threads::spawn("kvorum-free", || queued.into_iter().for_each(drop));
-        sender
-    });
-    _ = QUEUE.send(data);
+    static QUEUE: LazyLock<OnDemand<Box<dyn Send>>> =
+        LazyLock::new(|| OnDemand::new(ThreadOptions::named("kvorum-free"), drop));
+    QUEUE.submit(data);
 }
 
 /// The unsent rest of a long reply.

@@ -383,7 +383,11 @@ impl Peers {
         now: &Now,
         node: &mut Node,
     ) -> Result<(), End> {
-        let authorized = match self.roster.is_removed(theirs.from) {
+        // A rebuild cannot retire the ids that its log has never seen. The list is that of the
+        // rebuild only once this node has committed an entry after it.
+        let is_lost = self.roster.list().get(theirs.from).is_none()
+            && theirs.predates_rebuild(node.raft().log().committed_end().term);
+        let authorized = match is_lost || self.roster.is_removed(theirs.from) {
             true => Err(Rejection::removed(self.id, theirs.from)),
             false => self.known.authorize(self.id, &theirs, self.roster.list()),
         };

@@ -7,15 +7,14 @@
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvorum_protocol::peer::Introduction;
 use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
+use kvorum_storage::{OnDemand, ThreadOptions};
 use mio::Waker;
 
 use super::known::Known;
-use crate::threads;
 
 const NAME: &str = "peers";
 
@@ -88,30 +87,37 @@ fn newest(disk: &dyn Disk) -> io::Result<Option<(u64, Known)>> {
 /// the disk may be stuck and a partial write is ignored.
 #[derive(Debug)]
 pub struct KnownFile {
-    versions: Sender<Known>,
+    /// The versions to write; `None` only creates the file.
+    versions: OnDemand<Option<Known>>,
     durable: Arc<Mutex<Known>>,
 }
 
 impl KnownFile {
-    /// Starts the thread, which creates the file if needed. `waker` interrupts the reactor's poll
-    /// after each write.
-    ///
-    /// # Errors
-    /// The thread cannot be started.
-    pub fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<KnownFile> {
-        let (versions, waiting) = channel();
+    /// Creates the file if needed. `waker` interrupts the reactor's poll after each write.
+    pub fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> KnownFile {
         // Start empty: the previous process may not have synced its last write.
         let durable = Arc::new(Mutex::new(Known::default()));
-        let theirs = Arc::clone(&durable);
-        let run = move || write_all(&*disk, &waiting, &theirs, &waker);
-        threads::spawn("kvorum-peers", run)?;
-        Ok(KnownFile { versions, durable })
+        let (theirs, mut file) = (Arc::clone(&durable), None);
+        let versions =
+            OnDemand::new(ThreadOptions::named("kvorum-peers"), move |known: Option<_>| {
+                if let Err(error) = write(&*disk, &mut file, known.as_ref()) {
+                    // Pending handshakes keep waiting; the next one retries the write.
+                    let path = disk.path(NAME);
+                    log::error!("cannot write {}: {error}; {}", path.display(), advice(&error));
+                } else if let Some(known) = known {
+                    *lock(&theirs) = known;
+                    _ = waker.wake().inspect_err(|it| log::error!("cannot wake the reactor: {it}"));
+                }
+            });
+        // Create the file now: the disk may be full by the first write.
+        versions.submit(None);
+        KnownFile { versions, durable }
     }
 
     /// Queues the table for writing.
     pub fn submit(&mut self, known: &Known) {
-        let sent = self.versions.send(known.clone());
-        sent.expect("the thread runs until this is dropped");
+        self.versions.clear();
+        self.versions.submit(Some(known.clone()));
     }
 
     /// Whether this voter's incarnation and term are durable.
@@ -124,30 +130,10 @@ fn lock(durable: &Mutex<Known>) -> MutexGuard<'_, Known> {
     durable.lock().expect("neither side panics while it holds the table")
 }
 
-/// The thread's loop: writes the newest queued version until the channel closes.
-fn write_all(disk: &dyn Disk, waiting: &Receiver<Known>, durable: &Mutex<Known>, waker: &Waker) {
-    let log_error = |error: &io::Error| {
-        let path = disk.path(NAME);
-        log::error!("cannot write {}: {error}; {}", path.display(), advice(error));
-    };
-    // Create the file now: the disk may be full by the first write.
-    let mut file = File::open(disk).inspect_err(log_error).ok();
-    while let Ok(known) = waiting.recv() {
-        let known = waiting.try_iter().last().unwrap_or(known);
-        let written = match &mut file {
-            Some(file) => file.write(&known),
-            None => File::open(disk).and_then(|opened| file.insert(opened).write(&known)),
-        };
-        if let Err(error) = written {
-            // Pending handshakes keep waiting; the next one retries the write.
-            log_error(&error);
-            continue;
-        }
-        *lock(durable) = known;
-        if let Err(error) = waker.wake() {
-            log::error!("cannot wake the reactor: {error}");
-        }
-    }
+fn write(disk: &dyn Disk, file: &mut Option<File>, known: Option<&Known>) -> io::Result<()> {
+    let opened = file.take().map_or_else(|| File::open(disk), Ok)?;
+    let file = file.insert(opened);
+    known.map_or(Ok(()), |known| file.write(known))
 }
 
 /// The open file.

@@ -1,8 +1,10 @@
-//! Keeps an old copy of a cluster's only voter from serving.
+//! Keeps an old copy of a cluster's only voter, and a removed majority, from serving.
 //!
 //! Other voters need a peer's vote, and so pass that peer's check for [lost data](super::known).
 //! The only voter would elect itself before any connection, and its new term would then hide its
-//! old log. So it first gives the other members a moment to reject it.
+//! old log. So it first gives the other members a moment to reject it. So does any voter that
+//! restarts, because its group may have been [rebuilt](kvorum_core::rebuild) without it and without
+//! the peers that would elect it.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 const REDIAL_MAX: Duration = Duration::from_millis(800);
 
 impl Peers {
-    /// Delays the first election if this node is the only voter.
+    /// Delays the first election, except in a new cluster of several voters.
     pub fn delay_election(&mut self, now: Instant, node: &mut Node) {
         // The root checks the other groups of a store, and a new node has no earlier copy.
         let is_root = node.store().slots.record().is_none_or(|it| it.map.own == ROOT);
@@ -30,19 +32,20 @@ impl Peers {
             false => Some(ANSWER_MAX),
             true => (is_root && node.raft().term().0 > 0).then_some(REDIAL_MAX),
         };
-        if let Some(delay) = delay.filter(|_| node.raft().election().is_lone_voter()) {
-            node.raft_mut().schedule_election(*self.election_at.insert(now.after(delay)));
+        let waits = node.raft().election().is_lone_voter() || node.raft().term().0 > 0;
+        if let Some(delay) = delay.filter(|_| waits) {
+            node.raft_mut().set_election_delay(*self.election_at.insert(now.after(delay)), true);
         }
     }
 
     /// Whether the only voter's first election is still delayed, or waits for its durable vote.
     pub fn awaits_election(&self, node: &Node) -> bool {
         let election = node.raft().election();
-        self.election_at.is_some()
-            || election.is_lone_voter() && election.role() == RaftRole::Candidate
+        election.is_lone_voter()
+            && (self.election_at.is_some() || election.role() == RaftRole::Candidate)
     }
 
-    /// Starts the election once each member has accepted this node, or a dial has failed.
+    /// Ends the delay once each member has accepted this node, or a dial has failed.
     #[inline]
     pub(super) fn end_election_delay(&mut self, now: &Now, node: &mut Node) {
         let Some(deadline) = self.election_at else { return };
@@ -50,7 +53,7 @@ impl Peers {
         let have_answered = !self.routes.is_empty() && self.routes.values().all(has_answered);
         if have_answered || now.monotonic >= deadline {
             self.election_at = None;
-            node.raft_mut().schedule_election(now.monotonic);
+            node.raft_mut().set_election_delay(deadline, false);
         }
     }
 

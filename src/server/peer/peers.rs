@@ -177,7 +177,7 @@ impl Peers {
             http_port: config.http_port,
             checked_version: 0,
             known: config.known,
-            known_file: KnownFile::start(config.disk, Arc::clone(&waker))?,
+            known_file: KnownFile::start(config.disk, Arc::clone(&waker)),
             fatal_rejection: None,
             election_at: None,
             trace: config.trace,

@@ -10,6 +10,7 @@
 //! subscriber. A round takes one election timeout at most. A member that has missed a round is not
 //! awaited again until it has caught up.
 
+mod audience;
 mod member;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -97,6 +98,7 @@ pub struct Presence {
     /// The open rounds, oldest first.
     rounds: VecDeque<Round>,
     last_round: u64,
+    known_until: audience::KnownUntil,
     /// The queues whose tickets at other members have changed.
     changed_queues: Vec<Arc<[u8]>>,
 }

@@ -14,7 +14,8 @@ use kvorum_storage::disk::Disk;
 
 use crate::threads;
 
-const NAME: &str = "outdated";
+/// The name of the file.
+pub const EVIDENCE_NAME: &str = "outdated";
 
 /// The pause after a failed update.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -34,9 +35,9 @@ impl EvidenceFile {
         let advice = format!(
             "{} records that the store has gone on without this data; delete it only if all groups \
              were set back together",
-            disk.path(NAME).display()
+            disk.path(EVIDENCE_NAME).display()
         );
-        let stored = match disk.read(NAME).and_then(|bytes| decode(&bytes)) {
+        let stored = match disk.read(EVIDENCE_NAME).and_then(|bytes| decode(&bytes)) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(io::Error::other(format!("{error}: {advice}"))),
             Ok(evidence) => Some(evidence),
@@ -51,7 +52,10 @@ impl EvidenceFile {
     pub fn follow(&mut self, now: Instant, node: &Node) {
         if let Err(error) = self.update(now, node) {
             self.retry_at = now.after(RETRY_DELAY);
-            log::error!("cannot update {}: {error}; check --data", self.disk.path(NAME).display());
+            log::error!(
+                "cannot update {}: {error}; check --data",
+                self.disk.path(EVIDENCE_NAME).display()
+            );
         }
     }
 
@@ -91,9 +95,9 @@ fn decode(bytes: &[u8]) -> io::Result<Evidence> {
 fn store(disk: &dyn Disk, evidence: Option<&Evidence>) -> io::Result<()> {
     let Some(message) = evidence.map(Evidence::encode_to_vec) else {
         return disk
-            .remove(NAME)
+            .remove(EVIDENCE_NAME)
             .or_else(|it| (it.kind() == ErrorKind::NotFound).then_some(()).ok_or(it));
     };
     let bytes = [&crc32fast::hash(&message).to_le_bytes(), &message[..]].concat();
-    disk.replace_file("outdated.tmp", NAME, &bytes)
+    disk.replace_file("outdated.tmp", EVIDENCE_NAME, &bytes)
 }

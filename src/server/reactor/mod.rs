@@ -42,6 +42,7 @@ pub use group::GroupParts;
 pub use health::has_formed;
 
 use clients::Clients;
+pub use evidence_file::EVIDENCE_NAME;
 use evidence_file::EvidenceFile;
 use group::{RaftGroup, Replica};
 use health::HealthMonitor;
@@ -186,7 +187,7 @@ impl Reactor {
     }
 
     /// Serves until a stop signal or removal from the cluster, then shuts down. A damaged value
-    /// file causes the same shutdown, and then a restart.
+    /// file and the order of a rebuild cause the same shutdown, and then a restart.
     ///
     /// # Errors
     /// A fatal error.
@@ -195,7 +196,12 @@ impl Reactor {
             self.turn()?;
         }
         let damage = self.damage().filter(|_| !self.is_stopping).cloned();
+        let rebuild = self.clients.server.shards.rebuild.take().filter(|_| !self.is_stopping);
         self.shut_down()?;
+        if let Some(order) = rebuild {
+            self.clients.server.values.audit.get().inspect(|audit| audit.finish());
+            crate::restart::restart(Some(&order));
+        }
         if let Some(damage) = damage {
             kvorum_values::Host::abort(&*self.clients.server.values, &damage);
         }
@@ -209,7 +215,10 @@ impl Reactor {
     }
 
     fn must_exit(&self) -> bool {
-        self.is_stopping || self.group.removal.must_exit() || self.damage().is_some()
+        self.is_stopping
+            || self.group.removal.must_exit()
+            || self.damage().is_some()
+            || self.clients.server.shards.rebuild.is_some()
     }
 
     fn damage(&self) -> Option<&kvorum_values::Damage> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kvorum_commands::CommandNumber;
+use kvorum_core::rebuild::Order;
 use kvorum_core::shards::encode_extended;
 use kvorum_core::{ChangeRefusal, Refusal, TransferError};
 use kvorum_protocol::cluster_version::Rules;
@@ -15,17 +16,20 @@ use super::execute::ClientState;
 use super::turn::Turn;
 use super::unaware;
 use crate::auth::Access;
+use crate::discovery::Directory;
 use crate::request::status;
 use crate::shards::{self, Routing};
 use crate::stats::latencies::Group;
 
 const SHARD_STATUS: CommandNumber = CommandNumber::of_subcommand("shard|status");
 const SHARD_AWARE: CommandNumber = CommandNumber::of_subcommand("shard|aware");
+const SHARD_REBUILD: CommandNumber = CommandNumber::of_subcommand("shard|rebuild");
 
 /// Whether a binary connection's command concerns the node itself, and bypasses the core.
 #[inline]
 pub fn is_node_command(command: CommandNumber) -> bool {
-    matches!(command, SHARD_STATUS | SHARD_AWARE) || status::ABOUT_NODE.contains(&command)
+    matches!(command, SHARD_STATUS | SHARD_AWARE | SHARD_REBUILD)
+        || status::ABOUT_NODE.contains(&command)
 }
 
 impl ClientState {
@@ -44,6 +48,10 @@ impl ClientState {
                 self.routing = Routing::Aware;
                 reply.extend_from_slice(b"+OK\r\n");
             }
+            SHARD_REBUILD => match accept_rebuild(turn, call.iter().nth(2).unwrap_or_default()) {
+                Ok(()) => reply.extend_from_slice(b"+OK\r\n"),
+                Err(cause) => reply.extend_from_slice(format!("-ERR {cause}\r\n").as_bytes()),
+            },
             _ => return status::answer(self, turn, call),
         }
         *turn.scratch = reply;
@@ -68,6 +76,23 @@ impl ClientState {
         self.last_write = index;
         Ok(())
     }
+}
+
+/// Checks the order of a rebuild, which the node then executes in a restart.
+fn accept_rebuild(turn: &mut Turn<'_>, order: &[u8]) -> Result<(), String> {
+    let order = str::from_utf8(order).ok().and_then(Order::parse);
+    let order = order.ok_or("the order is malformed; use kvorum shard rebuild")?;
+    let (recorder, shards) = turn.recorder();
+    let Directory { node, peers, cluster, .. } = recorder.directory();
+    let is_connected = |id: &&NodeId| peers.is_some_and(|peers| peers.is_connected(**id));
+    if let Some(id) = order.lost.iter().find(is_connected) {
+        return Err(format!("node {id} is connected to this node, so it is not lost"));
+    }
+    let voters = order.check(cluster, node)?.voters().count();
+    recorder.config.check_quorums(voters).map_err(|error| error.to_string())?;
+    log::warn!("restarting to rebuild the group from this node");
+    shards.rebuild = Some(order);
+    Ok(())
 }
 
 /// Transfers leadership.

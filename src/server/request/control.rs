@@ -192,7 +192,9 @@ pub fn apply_effect(
             turn.pubsub.trackers.disable(client.id);
         }
     }
-    if changes_counts && mode == Mode::Standalone {
+    // In a store, the leader accepts the messages of other groups once it knows of the subscriber.
+    let is_in_store = mode == Mode::Cluster && turn.server.shards.is_sharded();
+    if changes_counts && (mode == Mode::Standalone || is_in_store) {
         client.await_members(turn, false);
     }
     Ok(())

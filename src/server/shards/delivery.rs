@@ -5,20 +5,29 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Connection, ConnectionError, Identity, Link, Login, Options, Reply, Tls};
+use kvorum_core::shards::Unread;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{GROUP_USER, Group};
 use kvorum_protocol::{Command, ErrorCode, Op, Password, Request};
 
+use super::pacing::{Attempt, TURN_INTERVAL, jittered};
 use super::secret::USER_CHANGED;
 use super::verifier::denial_in;
 use kvorum_config::{Config, TlsMode};
 
 /// The time for a connection and its authentication, after which the next member is tried.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
+
+/// That time doubles up to this one while deliveries time out, because the servers may be busy.
+const SLOW_CONNECT_MAX: Duration = Duration::from_secs(4);
+
+/// The pause after the second failed delivery in a row. It doubles with each further one.
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
 
 /// The stack of a thread that talks to another group.
 pub(super) const STACK_BYTES: usize = 512 << 10;
@@ -36,6 +45,8 @@ pub struct LinkRequest {
     pub group: Group,
     /// The passwords of [`GROUP_USER`] to try, the latest first.
     pub secrets: Vec<String>,
+    /// The longest pause after a failure, before its sender may try again.
+    pub backoff_max: Duration,
     /// The time at which the attempt is abandoned.
     pub deadline: Instant,
 }
@@ -69,6 +80,11 @@ impl LatestLeader {
     fn lock(&self) -> MutexGuard<'_, String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether a group has refused pub/sub messages for lack of a subscriber, which is no failure.
+pub(super) fn is_unread(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error { message, .. } if Unread::parse(message).is_some())
 }
 
 fn leader_of(group: &Group) -> &str {
@@ -140,12 +156,15 @@ pub struct LinkClient {
     /// The group's term and the secrets of the last request. A change closes the connection.
     term: u64,
     secrets: Vec<String>,
+    connect_max: Duration,
+    backoff: Duration,
 }
 
 impl LinkClient {
     /// Creates a client without a connection.
     pub fn new(tls: Option<Tls>, latest_leader: LatestLeader) -> LinkClient {
-        LinkClient { tls, latest_leader, link: Link::default(), term: 0, secrets: Vec::new() }
+        let (link, term, secrets, backoff) = Default::default();
+        LinkClient { tls, latest_leader, link, term, secrets, connect_max: CONNECT_MAX, backoff }
     }
 
     /// Tries each member at most once, the leader first, and follows their redirects.
@@ -153,13 +172,28 @@ impl LinkClient {
     /// # Errors
     /// No member has replied as the leader.
     pub fn deliver(&mut self, request: &LinkRequest) -> Result<Reply, Undelivered> {
-        let mut members: Vec<_> = request.group.members.iter().collect();
-        members.sort_by_key(|it| (it.id != request.group.leader, !it.is_reachable, !it.is_voter));
         if (self.term, &self.secrets) != (request.group.term, &request.secrets) {
             (self.term, self.secrets) = (request.group.term, request.secrets.clone());
             self.link.close();
         }
-        self.link.probe(TRUSTED_IDLE_MAX, Instant::now() + CONNECT_MAX);
+        let (start, result) = (Instant::now(), self.try_members(request));
+        // A refusal also closes the connection.
+        if self.link.address().is_some() {
+            (self.connect_max, self.backoff) = (CONNECT_MAX, Duration::ZERO);
+            return result;
+        }
+        if start.elapsed() >= self.connect_max {
+            self.connect_max = SLOW_CONNECT_MAX.min(2 * self.connect_max);
+        }
+        thread::park_timeout(jittered(self.backoff));
+        self.backoff = BACKOFF_MIN.max(2 * self.backoff).min(request.backoff_max);
+        result
+    }
+
+    fn try_members(&mut self, request: &LinkRequest) -> Result<Reply, Undelivered> {
+        let mut members: Vec<_> = request.group.members.iter().collect();
+        members.sort_by_key(|it| (it.id != request.group.leader, !it.is_reachable, !it.is_voter));
+        self.link.probe(TRUSTED_IDLE_MAX, Instant::now() + self.connect_max);
         let addresses = self.link.address().into_iter();
         let addresses = addresses.chain(members.iter().map(|member| &*member.client));
         let mut addresses: VecDeque<String> = addresses.map(str::to_owned).collect();
@@ -191,8 +225,13 @@ impl LinkClient {
 
     /// Sends the write, and waits for its reply. Keeps the connection if it is to the leader.
     fn send(&mut self, address: &str, request: &LinkRequest) -> Result<Reply, ConnectionError> {
-        let connect_by = request.deadline.min(Instant::now() + CONNECT_MAX);
-        let open = || log_in(address, self.tls.as_ref(), &request.secrets, connect_by);
+        let open = || loop {
+            if let Some(_attempt) = Attempt::begin() {
+                let connect_by = request.deadline.min(Instant::now() + self.connect_max);
+                break log_in(address, self.tls.as_ref(), &request.secrets, connect_by);
+            }
+            thread::park_timeout(jittered(TURN_INTERVAL));
+        };
         let reply = self.link.call(address, open, |connection| {
             if let Some(denial) = delegate(connection, request)? {
                 return Ok(denial);
@@ -202,7 +241,7 @@ impl LinkClient {
                 self.latest_leader.is_replaced(address, request)
             })
         })?;
-        if !matches!(reply, Reply::Value { .. }) {
+        if !matches!(reply, Reply::Value { .. }) && !is_unread(&reply) {
             self.link.close();
         }
         Ok(reply)

@@ -17,18 +17,22 @@ use kvorum_protocol::ErrorCode;
 use kvorum_protocol::shards::{Map, ROOT, StepError};
 use mio::Waker;
 
-use super::delivery::{LatestLeader, LinkClient, LinkRequest, STACK_BYTES, Undelivered};
+use super::delivery::{LatestLeader, LinkClient, LinkRequest, STACK_BYTES, Undelivered, is_unread};
 use super::secret::Credentials;
 
 /// The time that a write may take, including its wait in the queue. It exceeds the default quorum
 /// timeout, so that the recipient's own error usually arrives first.
 const DELIVERY_MAX: Duration = Duration::from_secs(10);
 
+/// The longest pause between two attempts at a step, for each group of the store. All groups may be
+/// waiting for the same one, so this bounds the rate of the handshakes there.
+const BACKOFF_PER_GROUP: Duration = Duration::from_millis(40);
+
 /// A link ends after this long without a write.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// The interval at which idle links end. It is also the idle time of a working link for the map,
-/// which rarely changes but goes to every group.
+/// The interval at which idle links end. It is also the idle time of a working link for which
+/// no client is waiting.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The kind of the writes on a link.
@@ -73,6 +77,8 @@ struct Link {
     used_at: Instant,
     /// When the last write failed, unless one has succeeded since.
     failed_at: Option<Instant>,
+    /// Whether the group has had no subscriber for the last messages.
+    is_paused: bool,
 }
 
 /// All links of this node.
@@ -155,8 +161,11 @@ impl Links {
         link.latest_leader.set(&group);
         self.sweep_at = self.sweep_at.min(now.after(SWEEP_INTERVAL));
         let deadline = std::time::Instant::now() + DELIVERY_MAX;
-        let request =
-            LinkRequest { call, delegation, group, secrets: credentials.secrets, deadline };
+        // A user change is not repeated, and its client is waiting.
+        let groups = if route.1 == Traffic::Users { 0 } else { record.map.groups.len() };
+        let backoff_max = BACKOFF_PER_GROUP * groups.try_into().expect("groups are few");
+        let secrets = credentials.secrets;
+        let request = LinkRequest { call, delegation, group, secrets, backoff_max, deadline };
         link.requests.send((origin, request)).expect("the thread runs until its link is dropped");
         Ok(())
     }
@@ -180,8 +189,10 @@ impl Links {
         while let Ok((route, origin, result)) = self.results.try_recv() {
             match origin {
                 Origin::Step(id) => {
+                    let is_unread = result.as_ref().is_ok_and(is_unread);
                     let result = step_result(result);
-                    let cause = result.as_ref().err().map(StepError::cause);
+                    let cause = result.as_ref().err().map(StepError::cause).filter(|_| !is_unread);
+                    self.links.entry(route).and_modify(|it| it.is_paused = is_unread);
                     self.note_result(now.monotonic, route, cause);
                     node.step_replied(now, id, result);
                 }
@@ -195,8 +206,12 @@ impl Links {
         if now.monotonic >= self.sweep_at {
             let now = now.monotonic;
             self.links.retain(|(_, traffic), link| {
-                let is_done =
-                    *traffic == Traffic::Steps(Lane::Announce) && link.failed_at.is_none();
+                let is_rare = link.is_paused
+                    || matches!(
+                        traffic,
+                        Traffic::Steps(Lane::Announce | Lane::Upkeep | Lane::Move)
+                    );
+                let is_done = is_rare && link.failed_at.is_none();
                 let idle_max = if is_done { SWEEP_INTERVAL } else { IDLE_MAX };
                 link.in_flight > 0 || now.since(link.used_at) < idle_max
             });
@@ -229,7 +244,8 @@ fn start(route: Route, tls: Option<Tls>, reporter: Reporter) -> io::Result<Link>
         }
     };
     thread::Builder::new().name("kvorum-link".into()).stack_size(STACK_BYTES).spawn(run)?;
-    Ok(Link { requests, latest_leader, in_flight: 0, used_at: Instant::default(), failed_at: None })
+    let (in_flight, used_at, failed_at, is_paused) = Default::default();
+    Ok(Link { requests, latest_leader, in_flight, used_at, failed_at, is_paused })
 }
 
 /// Classifies the result of a step for the core.

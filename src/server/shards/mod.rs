@@ -4,7 +4,7 @@
 //! - `routing`: the errors that send a client to the owner of a slot;
 //! - `links` and `delivery`: the threads that carry steps to other groups;
 //! - `verifier`: checks which server responds at the addresses of the other groups;
-//! - `published`: the console's copy of the map;
+//! - `pacing`: limits the connection attempts of both;
 //! - `secret`: the logins of other groups;
 //! - `description`: this group's members and addresses, for the map;
 //! - `users`: user changes, which only the root applies;
@@ -14,6 +14,7 @@ mod delivery;
 mod description;
 mod leaders;
 mod links;
+mod pacing;
 mod routing;
 mod secret;
 mod users;
@@ -33,7 +34,7 @@ pub use description::{replication, status};
 pub use links::Links;
 pub use routing::{Routing, owner_address, refusal_response, refuse_if_superseded};
 pub use secret::{CLUSTER_PORT_DELAY, check_login, machine_password, note_denied};
-pub use verifier::Verifier;
+pub use verifier::{Board, Verifier};
 
 use description::Description;
 use leaders::Spreading;
@@ -60,6 +61,8 @@ pub struct Shards {
     pub logins: GroupLogins,
     /// The console's copy of the map.
     pub published: Option<PublishedMap>,
+    /// The rebuild for which this node is about to restart.
+    pub rebuild: Option<kvorum_core::rebuild::Order>,
     description: Description,
     spreading: Spreading,
     journal: Journal,

@@ -87,6 +87,10 @@ pub fn refusal_response<'a>(
             Ok(address) => format!("MOVED {slot} {address}"),
             Err(message) => return unavailable(message, routing),
         },
+        Refusal::Unread(unread) => {
+            let message = copy_to(buffer, &unread.to_string());
+            return Response::Error { code: refusal.code(), message };
+        }
         Refusal::Sharded(message) if message.starts_with("SHARDED ") => message.to_owned(),
         Refusal::Sharded(message) if message.starts_with("CLUSTERDOWN ") => {
             return unavailable(message, routing);

@@ -51,7 +51,7 @@ pub(super) fn parse_answer(denial: &str) -> Option<Option<Rejection>> {
 #[derive(Clone)]
 pub(super) struct Credentials {
     store: u64,
-    pub(super) group: u32,
+    group: u32,
     pub(super) version: u64,
     /// The secret, and then the earlier ones that the other group may still have.
     pub(super) secrets: Vec<String>,

@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use kvorum_commands::Mode;
@@ -35,9 +34,8 @@ use crate::peer::{PeersConfig, load_known, read_password, read_secret};
 use crate::reactor::{GroupParts, Parts, Reactor, has_formed};
 use crate::request::ServerContext;
 use crate::service::{Service, ServiceHandle};
-use crate::service_manager::Reload;
 use crate::shards::machine_password;
-use crate::signals::{ControlReceiver, ControlSender, Loaded};
+use crate::signals::{CertificateCheck, ControlReceiver, ControlSender, Loaded};
 use kvorum_config::{self as config, Config, Settings, TlsMode};
 
 /// An open connection loses no messages, so resending can wait.
@@ -61,8 +59,8 @@ pub struct Prepared {
 pub struct Shared {
     /// Commands from the signal thread.
     pub controls: ControlReceiver,
-    /// Requests to reload the certificates.
-    pub read_certificates: Receiver<Reload>,
+    /// Takes the check of the certificates.
+    pub certificates: Arc<CertificateCheck>,
     /// Sends reloaded certificates to the reactor.
     pub control_sender: ControlSender,
     /// The audit log.
@@ -145,11 +143,9 @@ impl Prepared {
         server.discovery.own = advertised;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
-            certificates.watch(
-                server.address.clone(),
-                shared.read_certificates,
-                shared.control_sender,
-            );
+            let check = certificates.watch(server.address.clone(), shared.control_sender);
+            // The files may have changed during a long start.
+            shared.certificates.get_or_init(|| check).submit(None);
         }
         let is_shared = server.config.cluster_port.is_some() && ports.cluster.is_none();
         let main = if is_shared { Port::MainInClusterMode } else { Port::Main };

@@ -3,20 +3,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, SystemTime};
 
+use kvorum_storage::{OnDemand, ThreadOptions};
 use kvorum_tls::{Concern, FileError, FileStamp, Identity, ServerFiles, Validity, stamps};
 
 use crate::peer;
 use crate::service_manager::Reload;
 use crate::signals::{Control, ControlSender, Loaded};
-use crate::threads;
 use kvorum_config::{Config, TlsMode, is_wildcard};
 use kvorum_console::ConsoleTls;
-
-/// The interval between checks for changed files.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The certificate files, and their state when last loaded.
 pub struct Certificates {
@@ -76,31 +72,20 @@ impl Certificates {
         Ok(Loaded { clients, peers })
     }
 
-    /// Watches the files on a separate thread, which may block on the disk. A message on
-    /// `reload_requests` forces a reload. The thread ends when that channel closes. `address` is
-    /// the advertised client address, which each certificate should match.
-    pub fn watch(
-        mut self,
-        address: String,
-        reload_requests: Receiver<Reload>,
-        node: ControlSender,
-    ) {
+    /// Returns the thread that checks the files, and may block on the disk. A job with a [`Reload`]
+    /// forces a reload. `address` is the advertised client address, which each certificate should
+    /// match.
+    pub fn watch(mut self, address: String, node: ControlSender) -> OnDemand<Option<Reload>> {
         self.warn_about_host(&address);
-        let watch = move || loop {
-            self.warn_about_validity(SystemTime::now());
-            let request = match reload_requests.recv_timeout(CHECK_INTERVAL) {
-                Ok(request) => Some(request),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return,
-            };
+        let options =
+            ThreadOptions { idle_max: Duration::ZERO, ..ThreadOptions::named("kvorum-certs") };
+        OnDemand::new(options, move |request: Option<Reload>| {
             if let Some(loaded) = self.reload_if_changed(request.is_some()) {
                 self.warn_about_host(&address);
                 node.send(Control::UseCertificates(loaded));
             }
-        };
-        if let Err(error) = threads::spawn("kvorum-certs", watch) {
-            log::error!("cannot start the thread that reloads certificates: {error}");
-        }
+            self.warn_about_validity(SystemTime::now());
+        })
     }
 
     /// Reloads the files if they have changed or `is_forced`. Invalid files change nothing.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_protocol::peer::{Reason, Rejection};
 use kvorum_protocol::{MemberList, NodeId};
 use kvorum_storage::disk::{Disk, DiskError, advice};
+use kvorum_storage::replacement::replacement;
 use kvorum_storage::snapshot::SnapshotError;
 use kvorum_storage::wal::WalError;
 use kvorum_tls::FileError;
@@ -48,8 +49,8 @@ pub enum ServeError {
     #[error(
         "{directory}: the log has lost entries, and the remaining log lists no other voter to \
          fetch them from; pass the initial member list (kvorum serve --repair-from-peers --member \
-         ...), replace the node (kvorum member remove, then kvorum member add), or, for a single \
-         node, restore a backup (kvorum restore)"
+         ...), {}, or, for a single node, restore a backup (kvorum restore)",
+        replacement(None)
     )]
     NoOtherVoter {
         /// The data directory.
@@ -96,9 +97,8 @@ pub enum ServeError {
     Known(KnownError),
     /// The data directory has lost votes or entries that the other members count on.
     #[error(
-        "{directory}: {refusal}; restore this node's most recent data directory, or replace the \
-         node with a new id (kvorum member remove {id}, then kvorum member add); with --groups, \
-         run kvorum machine replace instead"
+        "{directory}: {refusal}; restore this node's most recent data directory, or {}",
+        replacement(Some(*.id))
     )]
     Forgot {
         /// The data directory.
@@ -110,8 +110,8 @@ pub enum ServeError {
     },
     /// The same entries produced a different state here than on most voters.
     #[error(
-        "{directory}: {words}; this data directory must not be used again: replace the node with a \
-         new id and an empty --data (kvorum member remove {id}, then kvorum member add)"
+        "{directory}: {words}; this data directory must not be used again: {}",
+        replacement(Some(*.id))
     )]
     Outvoted {
         /// The data directory.

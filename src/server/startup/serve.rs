@@ -16,7 +16,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use super::addresses::Addresses;
 use super::assembly::{Credentials, Prepared, Shared};
 use super::data::join::AskMembers;
-use super::data::{self, directory, outvoted, rejected};
+use super::data::{self, directory, outvoted, rejected, removed};
 use super::error::ServeError;
 use super::ports::EarlyPorts;
 use crate::frontends::{consul, dns};
@@ -72,15 +72,15 @@ pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeEr
     });
     let audit = audit.transpose()?;
     let shutdown_delay = Duration::from_millis(config.shutdown_delay_ms);
-    let (read_certificates, asked) = channel();
+    let certificates = Arc::default();
+    let check = config.tls_cert_file.as_ref().map(|_| Arc::clone(&certificates));
     let control_sender = signals.control_sender();
-    let shared =
-        Shared { controls, read_certificates: asked, control_sender, audit: audit.clone() };
+    let shared = Shared { controls, certificates, control_sender, audit: audit.clone() };
     thread::scope(|scope| {
         let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
         let node = node.spawn_scoped(scope, || run(settings, ask, shared, &manager));
         let node = node.map_err(ServeError::system("start the node thread"))?;
-        signals.watch(shutdown_delay, &secrets, &read_certificates, audit.as_ref());
+        signals.watch(shutdown_delay, &secrets, check.as_deref(), audit.as_ref());
         let result = node.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
         manager.stopping();
         audit.iter().for_each(AuditFile::finish);
@@ -181,6 +181,7 @@ impl Service {
                 let (incarnation, end) = (self.incarnation, reactor.log_end());
                 rejected::note(&*self.disk, rejected::Position { incarnation, end }, refusal)
             }
+            Err(Fatal::Removed) => removed::note(&*self.disk, self.incarnation),
             _ => Ok(()),
         };
         if let Err(error) = marked {

@@ -1,8 +1,5 @@
 //! Connects the value files to the reactor, and restarts the process if one is damaged.
 
-use std::env;
-use std::os::unix::process::CommandExt as _;
-use std::process::{self, Command};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -64,16 +61,10 @@ impl Host for ValueHost {
         let restarts = self.waker.get().is_some() && !self.is_supervised;
         log::error!("{damage}; {}", if restarts { "restarting" } else { "exiting" });
         self.audit.get().into_iter().for_each(AuditFile::finish);
-        crate::logging::finish();
         if restarts {
-            let mut words = env::args_os();
-            // The link also works after an upgrade has replaced the file, but renames the process.
-            let program =
-                env::current_exe().ok().filter(|it| it.exists()).unwrap_or("/proc/self/exe".into());
-            let error =
-                Command::new(program).arg0(words.next().unwrap_or_default()).args(words).exec();
-            eprintln!("kvorum: cannot restart: {error}");
+            crate::restart::restart(None);
         }
-        process::exit(1)
+        crate::logging::finish();
+        std::process::exit(1)
     }
 }

@@ -1,10 +1,10 @@
-//! The fields and the steps that cluster version 9 adds to the messages of
+//! The fields and the steps that cluster versions 9 and 10 add to the messages of
 //! [sharding](kvorum_protocol::shards).
 //!
 //! Each message here is encoded right after the one that it extends, and its tags start at 100. So
 //! both decode from the same bytes, and an older release ignores the additions.
 
-use kvorum_protocol::shards::{Departure, Envelope, Map, Message, ROOT, Record, SlotSet};
+use kvorum_protocol::shards::{Departure, Envelope, Map, Message, Phase, ROOT, Record, SlotSet};
 
 /// Returns the encoding of a message with its extension.
 pub fn encode_extended(message: &impl Message, extension: &impl Message) -> Vec<u8> {
@@ -39,6 +39,26 @@ pub struct Extension {
     /// The latest version of the secret that all groups have confirmed.
     #[prost(uint64, tag = 107)]
     pub confirmed_secret_version: u64,
+    /// The group was rebuilt, and serves no slot before [`ExtraStep::Resume`].
+    #[prost(bool, tag = 108)]
+    pub is_rebuilt: bool,
+    /// The root has announced a cluster version in which it relays announcements.
+    #[prost(bool, tag = 109)]
+    pub has_relay: bool,
+}
+
+/// One attempt to bring rebuilt groups back into their store.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Rebuild {
+    /// The rebuilt groups.
+    #[prost(uint32, repeated, tag = 1)]
+    pub groups: Vec<u32>,
+    /// A number above those of all moves so far.
+    #[prost(uint64, tag = 2)]
+    pub epoch: u64,
+    /// For [`ExtraStep::Resume`]: the latest facts in any group's map.
+    #[prost(message, required, tag = 3)]
+    pub map: Map,
 }
 
 /// All keys of a move, at an end that does not own them, while the other end may lack them.
@@ -73,7 +93,10 @@ pub struct Secret {
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ExtraEnvelope {
     /// The step, if the envelope has none.
-    #[prost(oneof = "ExtraStep", tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110")]
+    #[prost(
+        oneof = "ExtraStep",
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112"
+    )]
     pub step: Option<ExtraStep>,
     /// The cluster id of the receiving group in the sender's map; 0 if the sender is no group.
     #[prost(uint64, tag = 120)]
@@ -84,6 +107,23 @@ pub struct ExtraEnvelope {
     /// For each announced user, the index of the root's entry that has created it.
     #[prost(uint64, repeated, tag = 122)]
     pub users_created: Vec<u64>,
+    /// With pub/sub messages, from a sender that keeps those that are refused.
+    #[prost(message, optional, tag = 123)]
+    pub backlog: Option<Backlog>,
+}
+
+/// Describes the pub/sub messages that wait for a group.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Backlog {
+    /// The age of the oldest one, in microseconds.
+    #[prost(uint64, tag = 1)]
+    pub age_us: u64,
+    /// The term of that group in the sender's map.
+    #[prost(uint64, tag = 2)]
+    pub term: u64,
+    /// The sender's group.
+    #[prost(uint32, tag = 3)]
+    pub sender: u32,
 }
 
 /// A step that needs cluster version 9. A group below it refuses the step as [`MALFORMED`].
@@ -123,6 +163,12 @@ pub enum ExtraStep {
     /// Replies with the names of the deleted function libraries, separated by newlines.
     #[prost(message, tag = 110)]
     GetDeletedLibraries(()),
+    /// Ends the moves from and to rebuilt groups. It needs cluster version 10.
+    #[prost(message, tag = 111)]
+    EndMoves(Rebuild),
+    /// Deletes the copies of those moves, and lets a rebuilt group serve. It needs version 10 too.
+    #[prost(message, tag = 112)]
+    Resume(Rebuild),
 }
 
 /// The refusal of a step that a group cannot decode.
@@ -158,6 +204,24 @@ pub struct StatusExtension {
     /// The root's index when it sent the users that this group has.
     #[prost(uint64, tag = 107)]
     pub users_version: u64,
+    /// The node's id. Releases before 0.1.4 send neither this field nor the next ones.
+    #[prost(uint32, tag = 108)]
+    pub node: u32,
+    /// The cluster version in effect.
+    #[prost(uint32, tag = 109)]
+    pub cluster_version: u32,
+    /// The term of the last entry in the log.
+    #[prost(uint64, tag = 110)]
+    pub last_term: u64,
+    /// Its index.
+    #[prost(uint64, tag = 111)]
+    pub last_index: u64,
+    /// The last index that the node knows to be committed.
+    #[prost(uint64, tag = 112)]
+    pub commit_index: u64,
+    /// Its log time.
+    #[prost(uint64, tag = 113)]
+    pub commit_time_ms: u64,
 }
 
 impl ExtraStep {
@@ -201,6 +265,22 @@ impl Extension {
         let is_rotation_due = record.map.own == ROOT;
         Extension { copies: self.all_copies(record), is_rotation_due, ..Extension::default() }
     }
+}
+
+/// A rebuilt root skips this many move numbers, which its lost members may have used.
+const MOVE_MARGIN: u64 = 1_000_000;
+
+/// Suspends a group that is rebuilt from this state. It has no move any more, but keeps the keys of
+/// each handover.
+pub fn mark_rebuilt(store: &mut super::Store) {
+    let (Some(record), extension) = (store.slots.record(), store.slots.extension()) else { return };
+    let copies = extension.all_copies(record);
+    let mut extension = Extension { copies, is_rebuilt: true, ..extension.clone() };
+    extension.departures.extend(record.departure.clone());
+    extension.departures.retain(|departure| departure.phase() == Phase::Aborted);
+    let mut record = Record { departure: None, arrival: None, ..record.clone() };
+    record.schedule.last_move += if record.map.own == ROOT { MOVE_MARGIN } else { 0 };
+    store.put_record(store.applied(), record, extension);
 }
 
 /// Returns the groups that a restored store still waits for.

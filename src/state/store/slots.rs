@@ -137,6 +137,8 @@ impl Slots {
             is_rotation_due: false,
             upgraded: Vec::new(),
             confirmed_secret_version: 0,
+            is_rebuilt: false,
+            has_relay: false,
         };
         self.sharding.as_ref().map_or(&EMPTY, |sharding| &sharding.extension)
     }

@@ -1,7 +1,7 @@
 //! Lists one member's directory in the archive, from the names and headers of its files.
 
 use kvorum_core::LogEnd;
-use kvorum_protocol::ClusterId;
+use kvorum_protocol::{ClusterId, NodeId};
 
 use super::error::ArchiveError;
 use super::point::age;
@@ -20,10 +20,16 @@ pub fn directory_name(identity: &Identity) -> String {
 
 /// Whether `name` has the form of [`directory_name`].
 pub(super) fn is_directory_name(name: &str) -> bool {
-    let is_id = |part: &str| part.len() == 16 && u64::from_str_radix(part, 16).is_ok();
-    let parts: Vec<&str> = name.split('-').collect();
-    matches!(parts[..], [cluster, node, incarnation]
-        if is_id(cluster) && node.starts_with("node") && is_id(incarnation))
+    owner_of_directory(name).is_some()
+}
+
+/// Returns the cluster and the node in a [`directory_name`].
+#[must_use]
+pub fn owner_of_directory(name: &str) -> Option<(ClusterId, NodeId)> {
+    let id = |part: &str| u64::from_str_radix(part, 16).ok().filter(|_| part.len() == 16);
+    let [cluster, node, incarnation] = Vec::from_iter(name.split('-'))[..] else { return None };
+    id(incarnation)?;
+    Some((ClusterId(id(cluster)?), NodeId(node.strip_prefix("node")?.parse().ok()?)))
 }
 
 /// A snapshot from which a restore can start.

@@ -26,7 +26,7 @@ mod segment;
 pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver, Feed, Located, Opener, Order, Progress};
 pub use catalog::{Catalog, is_archive};
 pub use error::ArchiveError;
-pub use inventory::directory_name;
+pub use inventory::{directory_name, owner_of_directory};
 pub use point::{Coverage, Point, Rfc3339};
 pub use range::Range;
 pub use rebuild::Rebuilt;

@@ -38,8 +38,9 @@ pub enum WalError {
     /// replaced.
     #[error(
         "data directory {} was removed or replaced while the node was running ({path} no longer \
-         exists), so new writes would be lost on exit; {LOST}",
-        path.parent().unwrap_or(path).display()
+         exists), so new writes would be lost on exit; {}",
+        path.parent().unwrap_or(path).display(),
+        lost()
     )]
     Lost {
         /// The segment.
@@ -95,7 +96,8 @@ pub enum WalError {
     /// The end of the log is damaged, so the node's latest vote and acknowledgements are unknown.
     #[error(
         "{path} is damaged at offset {offset} ({fault}) and cannot be repaired, because the \
-         node's last vote and acknowledged entries are not recorded after that offset; {REPLACE}"
+         node's last vote and acknowledged entries are not recorded after that offset; {}",
+        replace()
     )]
     EndLost {
         /// The last segment.
@@ -106,7 +108,7 @@ pub enum WalError {
         fault: Fault,
     },
     /// The file that describes a pending repair is corrupt.
-    #[error("{path}, the plan of an interrupted repair, is damaged; {REPLACE}")]
+    #[error("{path}, the plan of an interrupted repair, is damaged; {}", replace())]
     PlanDamaged {
         /// The file.
         path: PathBuf,
@@ -142,7 +144,7 @@ pub enum WalError {
         guard: PathBuf,
     },
     /// The identity file is corrupt.
-    #[error("{path} is damaged; {REPLACE}")]
+    #[error("{path} is damaged; {}", replace())]
     IdentityDamaged {
         /// The file.
         path: PathBuf,
@@ -241,13 +243,13 @@ fn restart_advice(action: &str) -> &'static str {
 
 impl WalError {
     /// Returns the remedy for a corrupt, invalid or missing part of the log.
-    fn remedy(&self) -> &'static str {
+    fn remedy(&self) -> String {
         match self {
             WalError::InvalidRecord { .. } if !self.is_damage() => {
-                "use the kvorum release that wrote it"
+                "use the kvorum release that wrote it".into()
             }
-            WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => REPLACE,
-            _ => RESTORE,
+            WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => replace(),
+            _ => RESTORE.into(),
         }
     }
 
@@ -293,12 +295,20 @@ const RESTORE: &str = "nothing was changed; on a cluster member, run kvorum repa
     damaged data and fetch it from the other members; on a single node, run kvorum restore to \
     create a new data directory from a backup or from the intact part of this one";
 
-const LOST: &str = "move it back if it was moved; otherwise replace the node with a new id \
-    (kvorum member remove, then kvorum member add), or restore a backup (kvorum restore)";
+fn lost() -> String {
+    let replace = crate::replacement::replacement(None);
+    format!(
+        "move it back if it was moved; otherwise {replace}, or restore a backup (kvorum restore)"
+    )
+}
 
-const REPLACE: &str = "restore this node's most recent data directory, or replace the node with a \
-    new id (kvorum member remove, then kvorum member add); if no other member is left, run kvorum \
-    restore to create a new cluster from the intact data";
+fn replace() -> String {
+    format!(
+        "restore this node's most recent data directory, or {}; if no other member is left, run \
+         kvorum restore to create a new cluster from the intact data",
+        crate::replacement::replacement(None)
+    )
+}
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

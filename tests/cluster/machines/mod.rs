@@ -3,9 +3,13 @@
 mod changes;
 mod faults;
 mod growth;
+mod learners;
+mod links;
 mod memory;
 mod monitoring;
+mod moves;
 mod process;
+mod rebuild;
 mod refusals;
 mod restore;
 

@@ -60,13 +60,13 @@ fn one_thread_checks_all_other_groups_although_one_is_silent() {
     let [silent, member] = [2, 3].map(|group| machines.member(1, group).unwrap());
     kill_process(silent, Signal::STOP).unwrap();
     kill_process(member, Signal::KILL).unwrap();
-    let member =
-        until("the member runs again", || machines.member(1, 3).filter(|it| *it != member));
+    until("the member runs again", || machines.member(1, 3).filter(|it| *it != member));
     until("it listens", || TcpStream::connect(machines.address(1, 3)).ok());
     let mut client = Resp::connect(&machines.address(1, 3));
     until("it redirects", || ask(&mut client, "GET a").contains("MOVED").then_some(()));
 
-    let threads = fs::read_dir(format!("/proc/{}/task", member.as_raw_nonzero())).unwrap();
+    let checker = machines.member(1, 1).unwrap();
+    let threads = fs::read_dir(format!("/proc/{}/task", checker.as_raw_nonzero())).unwrap();
     let names = threads.flatten().filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
     assert_eq!(names.filter(|name| name == "kvorum-verifier\n").count(), 1);
 

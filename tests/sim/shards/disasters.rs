@@ -3,7 +3,7 @@
 //! and the store is checked every millisecond for a slot that two clusters serve.
 
 use kvorum::core::Node;
-use kvorum::core::shards::{ExtraStep, Holdings, Reconciliation, Trust, reconcile};
+use kvorum::core::shards::{ExtraStep, Holdings, Reconciliation, Scope, Trust, reconcile};
 use kvorum::snapshot;
 use kvorum_protocol::shards::{
     Announcement, Envelope, Invitation, Map, Message as _, Move, MoveState, Phase, ROOT, SlotSet,
@@ -22,7 +22,7 @@ use crate::world::{Checked, ensure};
 const ONE_SERVER: &str = "no slot is served by two groups";
 const NO_FOREIGN_CLUSTER: &str = "no client is sent to another cluster";
 
-const ALL_TAGS: [usize; 4] = [0, 1, 2, 3];
+pub const ALL_TAGS: [usize; 4] = [0, 1, 2, 3];
 
 fn marker(tag: usize) -> String {
     format!("{}marker", TAGS[tag].prefix)
@@ -59,11 +59,16 @@ impl World {
         self.start_group(down)
     }
 
-    pub fn suffer(&mut self, disaster: Disaster) -> Checked {
+    pub fn write_markers(&mut self) -> Checked {
         for (tag, filler) in ALL_TAGS.into_iter().flat_map(|tag| (0..4).map(move |it| (tag, it))) {
             let words = ["MSET", &marker(tag), "1", &(marker(tag) + &"f".repeat(filler + 1)), "2"];
             self.call(ROOT, &encode_call(0, &words))?;
         }
+        Ok(())
+    }
+
+    pub fn suffer(&mut self, disaster: Disaster) -> Checked {
+        self.write_markers()?;
         let group = self.begin_disaster()?;
         if disaster == Disaster::WholeStoreRestored {
             self.groups().for_each(|group| self.stop_group(group));
@@ -106,7 +111,7 @@ impl World {
     }
 
     /// Spreads the tags, and runs their next moves up to a random phase. Returns a group to harm.
-    fn begin_disaster(&mut self) -> Checked<u32> {
+    pub fn begin_disaster(&mut self) -> Checked<u32> {
         for tag in ALL_TAGS {
             let target = self.chance.one_of(&[2, 3]);
             self.plan(&[tag], |_| target)?;
@@ -128,7 +133,7 @@ impl World {
         self.run_for(delay).map(|()| group)
     }
 
-    fn stop_group(&mut self, group: u32) {
+    pub fn stop_group(&mut self, group: u32) {
         for place in self.places(group) {
             self.machines[place].is_out = true;
             self.crash(place, 0);
@@ -163,7 +168,7 @@ impl World {
     }
 
     /// Commits a step of cluster version 9, and returns its reply.
-    fn extra_step(&mut self, (store, to): (u64, u32), step: ExtraStep) -> Checked<Vec<u8>> {
+    pub fn extra_step(&mut self, (store, to): (u64, u32), step: ExtraStep) -> Checked<Vec<u8>> {
         let index = self.nodes().map(|node| node.applied().0).max().unwrap_or(0);
         let envelope = step.encode_in(&Envelope { store, to, index, ..Envelope::default() });
         let call = encode_call(0, &[b"SHARD".to_vec(), b"STEP".to_vec(), envelope]);
@@ -178,11 +183,11 @@ impl World {
         ensure(is_done, "a remedy works", || reply.escape_ascii().to_string()).map(|()| reply)
     }
 
-    fn ready_leader(&self, group: u32) -> Option<&Node> {
+    pub fn ready_leader(&self, group: u32) -> Option<&Node> {
         self.node(self.leader(group)?).filter(|node| node.is_ready())
     }
 
-    fn survey(&mut self, groups: &[u32], is_running: bool) -> Checked<Reconciliation> {
+    pub fn survey(&mut self, groups: &[u32]) -> Checked<Vec<Holdings>> {
         let have_leaders =
             |it: &World| groups.iter().all(|group| it.ready_leader(*group).is_some());
         self.run_until("each group has a leader", have_leaders)?;
@@ -191,7 +196,7 @@ impl World {
             let copies = node.shard_status_extension().copies;
             Some(Holdings { map: node.shard_status().map?, copies })
         });
-        Ok(reconcile(&holdings.collect::<Vec<_>>(), is_running))
+        Ok(holdings.collect())
     }
 
     /// Does what `kvorum shard abandon` does, and returns the slots that lose their keys.
@@ -204,7 +209,7 @@ impl World {
         for other in others {
             self.extra_step((STORE, other), ExtraStep::Assign(removal.clone()))?;
         }
-        let outcome = self.survey(&others, true)?;
+        let outcome = reconcile(&self.survey(&others)?, Scope::Running);
         let lost: SlotSet = outcome.lost.values().flat_map(SlotSet::iter).collect();
         for (owner, slots) in outcome.kept.iter().chain([(&ROOT, &lost)]) {
             let claims = Reconciliation::claims([(owner, slots)], epoch);
@@ -215,7 +220,7 @@ impl World {
 
     /// Does what `kvorum shard add` does for the groups of a restored store.
     fn rejoin(&mut self) -> Checked {
-        let outcome = self.survey(&[1, 2, 3], false)?;
+        let outcome = reconcile(&self.survey(&[1, 2, 3])?, Scope::Restored);
         ensure(outcome.lost.is_empty(), "a restore loses no slot", || format!("{outcome:?}"))?;
         let claims = Reconciliation::claims(&outcome.kept, outcome.epoch + 1);
         let (store, _) = self.ready_leader(ROOT).and_then(identity).expect("it was surveyed");
@@ -247,7 +252,7 @@ impl World {
         leaders.filter(|(_, node)| serves(node)).collect()
     }
 
-    fn check_servers(&self) -> Checked {
+    pub fn check_servers(&self) -> Checked {
         ALL_TAGS.into_iter().try_for_each(|tag| {
             let groups: Vec<u32> = self.servers(tag).into_iter().map(|it| it.0).collect();
             ensure(groups.len() <= 1, ONE_SERVER, || format!("tag {tag} is served by {groups:?}"))
@@ -273,7 +278,7 @@ impl World {
     }
 
     /// Checks that each tag gets a server, which has its marker unless the slot is `lost`.
-    fn check_markers(&mut self, lost: &SlotSet) -> Checked {
+    pub fn check_markers(&mut self, lost: &SlotSet) -> Checked {
         let are_served = |it: &World| ALL_TAGS.into_iter().all(|tag| !it.servers(tag).is_empty());
         self.run_until("every slot gets an owner", are_served)?;
         self.check_servers()?;

@@ -60,7 +60,20 @@ fn run(groups: usize) -> Checked {
         world.plan(&[0], |_| target)?;
         measure(world, name, |map| map.owner(TAGS[0].slot) == target)?;
     }
-    Ok(())
+    (0..world.machines.len()).for_each(|place| world.crash(place, MILLISECOND));
+    world.run_for(5 * SECOND)?;
+    let total: u64 = take_traffic(world)?.iter().skip(1).map(|traffic| traffic.received).sum();
+    println!("a restart of all groups: {total} steps to the groups other than the root");
+    assert!(total <= 8 * groups as u64, "the steps of a restart are not linear");
+
+    world.stop_group(ROOT);
+    let leader = world.leader(3).expect("the group has one");
+    let term = world.node(leader).expect("it runs").status().term.0;
+    world.crash(leader, MILLISECOND);
+    let knows = |node: &Node| Some(node.store().slots.record()?.map.group(3)?.term > term);
+    world.run_until("a change spreads without the root", |it| {
+        it.nodes().all(|it| knows(it) == Some(true))
+    })
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //!   steps between groups; [`options`]: the configuration of a seed.
 //! - [`operator`]: builds the store, plans moves and waits for their end.
 //! - [`disasters`]: groups that are down for long, lost, empty or restored, and the remedies.
+//! - [`rebuild`]: groups that lose their majority; [`subscribers`]: messages between groups.
 //! - [`clients`]: routing, retries and sessions; [`workload`]: their commands.
 //! - [`observer`]: the invariants; [`contents`]: comparisons of the keys of a slot.
 //! - [`map`]: the cost of keeping the slot map of many groups up to date.
@@ -17,6 +18,7 @@
 //! - [`CRASH_POINT_SEEDS`] crash a leader at each step entry of a move in turn. The short form
 //!   runs two of the eight variants; `KVORUM_SIM_SEEDS=4000000000..4000000008` runs all.
 //! - [`DISASTER_SEEDS`] harm a whole group in the middle of a move.
+//! - [`REBUILD_SEEDS`] take the majority of some groups away.
 //! - `KVORUM_SIM_GROUPS=333 cargo test --test sim -- --nocapture shards::map` measures the map.
 
 mod clients;
@@ -27,8 +29,10 @@ mod mutations;
 mod observer;
 mod operator;
 mod options;
+mod rebuild;
 mod requests;
 mod store;
+mod subscribers;
 mod workload;
 
 use std::ops::Range;
@@ -46,9 +50,14 @@ pub const CRASH_POINT_SEEDS: Range<u64> = 4_000_000_000..4_100_000_000;
 /// The seed modulo 8 selects the disaster.
 pub const DISASTER_SEEDS: Range<u64> = 4_100_000_000..4_200_000_000;
 
+/// The seed modulo 16 selects the step after which the operator's command is interrupted.
+pub const REBUILD_SEEDS: Range<u64> = 4_200_000_000..4_290_000_000;
+
 /// Whether a seed belongs to this test.
 pub fn has_seed(seed: u64) -> bool {
-    [RANDOM_SEEDS, CRASH_POINT_SEEDS, DISASTER_SEEDS].iter().any(|seeds| seeds.contains(&seed))
+    [RANDOM_SEEDS, CRASH_POINT_SEEDS, DISASTER_SEEDS, REBUILD_SEEDS]
+        .iter()
+        .any(|seeds| seeds.contains(&seed))
 }
 
 #[test]
@@ -64,6 +73,11 @@ fn moves_survive_a_crash_at_each_step() {
 #[test]
 fn a_store_survives_the_failure_of_a_whole_group() {
     crate::run(DISASTER_SEEDS.start..DISASTER_SEEDS.start + 16, |_| {});
+}
+
+#[test]
+fn a_rebuild_survives_a_crash_at_each_step() {
+    crate::run(REBUILD_SEEDS.start..REBUILD_SEEDS.start + 32, |_| {});
 }
 
 #[test]

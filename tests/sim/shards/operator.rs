@@ -46,6 +46,7 @@ impl World {
             }
             Scenario::Outage => self.outlast_a_group()?,
             Scenario::Disaster(disaster) => return self.suffer(disaster),
+            Scenario::Rebuild(steps) => return self.lose_majorities(steps),
         }
         self.heal();
         self.settle()?;
@@ -149,7 +150,7 @@ impl World {
     }
 
     /// Checks that only a cancellation or the memory limit has made a move of the last plan fail.
-    fn check_failures(&self, cancelled: u64) -> Checked {
+    pub fn check_failures(&self, cancelled: u64) -> Checked {
         let moves = &self.root().expect("the root has a leader").schedule.moves;
         let limited = self.options.memory_max.map(|(group, _)| group);
         let mut failed = moves.iter().filter(|it| it.state() == MoveState::Failed);
@@ -199,10 +200,10 @@ impl World {
             root.group(group).filter(|it| (it.term, it.leader) == (status.term.0, leader))
         };
         self.groups().all(|group| is_current(group).is_some())
-            && (0..self.machines.len()).all(agrees)
+            && (0..self.machines.len()).filter(|place| !self.machines[*place].is_out).all(agrees)
     }
 
-    fn settle(&mut self) -> Checked {
+    pub fn settle(&mut self) -> Checked {
         self.run_until("every operation ends", |it| it.test.clients.iter().all(|it| it.is_idle()))?;
         self.run_until(MOVES_END, |world| !world.has_open_moves())?;
         self.run_until("all maps agree", World::do_maps_agree)?;
@@ -231,7 +232,7 @@ impl World {
     }
 
     /// Waits for a condition that is too expensive to check every millisecond.
-    fn wait_for_nodes(&mut self, rule: &'static str, holds: impl Fn(&Node) -> bool) -> Checked {
+    pub fn wait_for_nodes(&mut self, rule: &'static str, holds: impl Fn(&Node) -> bool) -> Checked {
         for _ in 0..60 {
             if self.nodes().all(&holds) {
                 break;

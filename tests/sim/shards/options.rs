@@ -4,7 +4,7 @@ use kvorum::core::SessionBounds;
 use kvorum::storage::{GROUP_BYTES_MAX, SnapshotSizes, Trigger};
 use kvorum_protocol::{MemberList, Role};
 
-use super::{CRASH_POINT_SEEDS, DISASTER_SEEDS};
+use super::{CRASH_POINT_SEEDS, DISASTER_SEEDS, REBUILD_SEEDS};
 use crate::world::chance::Chance;
 use crate::world::network::NetworkOptions;
 use crate::world::snapshots::{NEVER_BYTES, SnapshotOptions};
@@ -47,6 +47,8 @@ pub enum Scenario {
     /// A group is down for long, while the others move slots.
     Outage,
     Disaster(Disaster),
+    /// Groups lose their majority. All processes crash after this many steps of the first rebuild.
+    Rebuild(u64),
 }
 
 /// An event that needs the operator.
@@ -166,6 +168,14 @@ impl Options {
                 piece_bytes: if disaster.is_some() { 100 } else { 1000 },
                 faults,
                 ..Options::calm((0..3).map(|_| chance.one_of(&[1, 3])).collect())
+            };
+        }
+        if REBUILD_SEEDS.contains(&seed) {
+            return Options {
+                scenario: Scenario::Rebuild(seed % 16),
+                piece_bytes: 100,
+                faults: Faults { duplication: chance.one_of(&[0.0, 0.3]), ..Faults::default() },
+                ..Options::calm((0..3).map(|_| chance.one_of(&[3, 3, 5])).collect())
             };
         }
         let duration = chance.between(2, 4) * SECOND;

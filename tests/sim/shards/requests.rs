@@ -78,6 +78,9 @@ impl Response {
             Response::Refused(refusal @ (Refusal::MemoryLimit | Refusal::Sharded(_))) => {
                 Err(StepError::Refused(refusal.message().to_owned()))
             }
+            Response::Refused(Refusal::Unread(unread)) => {
+                Err(StepError::parse(&unread.to_string()))
+            }
             failure => Err(StepError::Retry(format!("{failure:?}"))),
         }
     }
@@ -204,6 +207,9 @@ impl World {
         let request = self.test.requests.open.remove(&number).expect("the request is open");
         self.note_node(place, || format!("replies {response:.80?} to {}", request.operation));
         self.tally.answers += 1;
+        if let (Some(subscribers), Response::Done(..)) = (&mut self.test.subscribers, &response) {
+            subscribers.note_write(self.machines[place].group, &request.operation);
+        }
         if let Some(observer) = &mut self.test.observer {
             observer.check_response(&request, &response)?;
         }

@@ -14,6 +14,7 @@ use super::clients::Client;
 use super::observer::Observer;
 use super::options::{Moment, Options, Scenario};
 use super::requests::{Requests, Response, Sender};
+use super::subscribers::Subscribers;
 use super::workload::Workload;
 use crate::memory_disk::Loss;
 use crate::world::chance::Chance;
@@ -36,6 +37,8 @@ pub struct Store {
     pub crash_point: Option<(Moment, u64)>,
     /// No fault is injected any more, and no client begins an operation.
     pub is_healed: bool,
+    /// `None` if every group accepts all messages.
+    pub subscribers: Option<Subscribers>,
     /// Set if the process crashes at the end of the current turn.
     crash: Option<Crash>,
 }
@@ -65,6 +68,7 @@ impl Store {
             observer: None,
             crash_point: None,
             is_healed: true,
+            subscribers: None,
             crash: None,
         };
         let setup = options.setup();
@@ -81,7 +85,8 @@ impl Test for Store {
     fn create(seed: u64, bug: Option<Bug>) -> World {
         let mut chance = Chance::new(seed);
         let mut world = Store::unobserved(Options::draw(seed, &mut chance), chance, bug);
-        let loses_writes = matches!(world.options.scenario, Scenario::Disaster(_));
+        let loses_writes =
+            matches!(world.options.scenario, Scenario::Disaster(_) | Scenario::Rebuild(_));
         world.test.observer = (!loses_writes).then(|| Observer::new(world.groups().len(), bug));
         world
     }
@@ -153,6 +158,10 @@ impl Test for Store {
 
     fn serve(world: &mut World, place: Place, replica: &mut Replica, now: &Now) -> Checked {
         let node = &mut replica.node;
+        if let Some(subscribers) = &world.test.subscribers {
+            let has_none = !subscribers.groups.contains(&world.machines[place].group);
+            node.answers().note_audience(now.monotonic, has_none.then_some(now.monotonic));
+        }
         if node.wants_secret() {
             node.propose_secret(format!("{:032}", world.chance.seed()));
         }

@@ -340,6 +340,7 @@ impl Acceptor {
     fn may_be_member(&self, theirs: &Introduction, members: &MemberList) -> bool {
         members.get(theirs.from).is_some()
             || members.is_retired(theirs.from)
+            || theirs.predates_rebuild(self.own.term)
             || theirs.members_index > self.own.members_index
     }
 

@@ -68,26 +68,26 @@ pub(super) fn run(rounds: &Receiver<ClientFlags>, monitor: &MachineMonitor) {
             Err(RecvTimeoutError::Disconnected) => return,
         };
         let connect = || Connection::new(flags.servers(), flags.options()?);
-        let opened = connection.take().map_or_else(connect, Ok);
-        let round = opened.and_then(|mut it| Ok((controller.round(&mut it)?, it)));
+        let login = |flags: &ClientFlags| flags.options().ok()?.login;
+        let kept = connection.take().filter(|it: &Connection| login(&it.flags) == login(&flags));
+        let opened = kept.map_or_else(connect, Ok);
+        let round = opened.and_then(|mut it| controller.round(&mut it).map(|()| it));
         match failures.check("plan for the store", round) {
-            // A new connection has the current credentials.
-            Some((is_sound, opened)) => connection = is_sound.then_some(opened),
+            Some(opened) => connection = Some(opened),
             None => controller.down_since.clear(),
         }
     }
 }
 
 impl Controller {
-    /// Returns whether all groups have responded.
-    fn round(&mut self, connection: &mut Connection) -> Result<bool, Error> {
+    fn round(&mut self, connection: &mut Connection) -> Result<(), Error> {
         let mut stored = connection.read()?;
         let before = stored.required()?.clone();
         if self
             .idle
             .is_some_and(|(version, at)| version == before.version && at.elapsed() < IDLE_INTERVAL)
         {
-            return Ok(true);
+            return Ok(());
         }
         let (mut survey, root) = connection.survey(&before)?;
         self.time_outages(&before, &mut survey);
@@ -95,7 +95,7 @@ impl Controller {
         let is_idle = steps.is_empty() && is_healthy(&before, &survey, &root);
         self.idle = is_idle.then(|| (before.version, Instant::now()));
         if !connection.replace(&mut stored, placement)? {
-            return Ok(true);
+            return Ok(());
         }
         let mut placement = stored.required()?.clone();
         log_changes(&before, &placement);
@@ -113,9 +113,7 @@ impl Controller {
         let blocked = self.waits.iter().find(|wait| wait.needs_operator());
         let failure = slots.or_else(|| blocked.map(|wait| Error::Shard(wait.to_string())));
         self.note_failure(&mut placement, failure);
-        let have_responded = survey.covers(&placement);
-        connection.replace(&mut stored, placement)?;
-        Ok(have_responded)
+        connection.replace(&mut stored, placement).map(drop)
     }
 
     fn time_outages(&mut self, placement: &Placement, survey: &mut Survey) {

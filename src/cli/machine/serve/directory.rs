@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_placement::Placement;
 use kvorum_protocol::shards::{Message as _, ROOT};
+use kvorum_server::disks::VALUES_DIRECTORY;
 use kvorum_server::{ServeError, new_secret};
 use kvorum_storage::disk::{Disk, FileDisk};
 use kvorum_storage::snapshot;
@@ -33,7 +34,7 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 11] = [
+const NODE_FILES: [&str; 12] = [
     "archive.json",
     "hash-secret",
     "install",
@@ -43,6 +44,7 @@ const NODE_FILES: [&str; 11] = [
     "peers",
     REJECTED_NAME,
     kvorum_storage::RESERVE_NAME,
+    "removed",
     "repair",
     "spare",
 ];
@@ -200,6 +202,9 @@ pub(super) fn delete(data: &Path, group: u32) -> Result<(), Error> {
             || NODE_FILES.contains(&name.trim_end_matches(".tmp"))
     };
     let deleted = disk.list().and_then(|names| {
+        let values = path.join(VALUES_DIRECTORY);
+        kvorum_values::Directory::clear(&values)?;
+        _ = fs::remove_dir(values);
         names.iter().filter(is_own).try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
         disk.remove(IDENTITY_NAME)?;

@@ -8,7 +8,7 @@ use kvorum_client::Options;
 use kvorum_config::{LISTEN_DEFAULT, MachineSettings, TlsMode, is_wildcard};
 use kvorum_placement::{Group, Machine, Placement, address_in_range, overlap};
 use kvorum_protocol::shards::ROOT;
-use kvorum_protocol::{Member, NodeId, Quorum};
+use kvorum_protocol::{Member, NodeId, Quorum, Role};
 use kvorum_server::{MachineMonitor, check_port};
 
 use super::directory::{self, State};
@@ -44,6 +44,12 @@ const ROOT_ONLY: [&str; 5] = [
 /// The defaults of members that share the cores and the disk with others.
 const SHARED_DEFAULTS: [(&str, &str); 2] =
     [("busy_poll_us", "0"), ("snapshot_log_bytes_min", "128mb")];
+
+/// Heartbeats are nearly all the work of an idle machine, so their default interval grows with the
+/// groups. It stays below the default election timeout of a machine with fewer groups.
+const HEARTBEAT_MS_PER_GROUP: u64 = 12;
+const HEARTBEAT_MS_MAX: u64 = 200;
+const HEARTBEATS_PER_TIMEOUT: u64 = 4;
 
 /// The time that the members of a killed machine get to release their ports.
 const RELEASE_MAX: Duration = Duration::from_secs(1);
@@ -99,7 +105,8 @@ impl Layout {
         self.placement()?.machine(self.state.id)
     }
 
-    fn entry(&self) -> Option<&Member> {
+    /// Returns this machine's entry in `--member` or `--learner`.
+    pub fn entry(&self) -> Option<&Member> {
         self.settings.listed.iter().find(|member| member.id == self.settings.base.id)
     }
 
@@ -171,6 +178,9 @@ impl Layout {
             // A member's own standard output leads to the machine.
             set("audit_log_file", format!("/proc/{}/fd/1", std::process::id()));
         }
+        let (heartbeat_ms, election_timeout_ms) = self.timers_ms();
+        set("heartbeat_ms", heartbeat_ms.to_string());
+        set("election_timeout_ms", election_timeout_ms.to_string());
         // The controller spreads the leaders, with regard to zones and drained machines.
         set("spread_leaders", false.to_string());
         // The root's member takes its addresses from its log, and the machine registers those.
@@ -199,15 +209,30 @@ impl Layout {
             Origin::Founder if group != ROOT => Default::default(),
             Origin::Founder | Origin::Data => (self.members(group, node), Vec::new()),
         };
-        values.extend([("member", members), ("join", join)]);
+        let [voters, learners] = [Role::Voter, Role::Learner].map(|role| {
+            members.iter().filter(|it| it.role == role).map(Member::to_string).collect()
+        });
+        values.extend([("member", voters), ("learner", learners), ("join", join)]);
         let flags = values.iter().flat_map(|(key, values)| {
             values.iter().map(move |value| format!("--{}={value}", key.replace('_', "-")))
         });
         flags.collect()
     }
 
+    /// Returns the heartbeat interval and the election timeout of the members.
+    fn timers_ms(&self) -> (u64, u64) {
+        let MachineSettings { base, policy, values, .. } = &self.settings;
+        let (heartbeat, timeout) = (base.heartbeat_ms, base.election_timeout_ms);
+        let scaled = HEARTBEAT_MS_MAX.min(u64::from(policy.groups) * HEARTBEAT_MS_PER_GROUP);
+        match ["heartbeat_ms", "election_timeout_ms"].map(|key| values.contains_key(key)) {
+            [true, _] => (heartbeat, timeout),
+            [false, true] => (scaled.min(timeout / HEARTBEATS_PER_TIMEOUT).max(heartbeat), timeout),
+            [false, false] => (scaled.max(heartbeat), timeout.max(HEARTBEATS_PER_TIMEOUT * scaled)),
+        }
+    }
+
     /// Translates `--member` for a group, so that its members find each other at changed addresses.
-    fn members(&self, group: u32, own: NodeId) -> Vec<String> {
+    fn members(&self, group: u32, own: NodeId) -> Vec<Member> {
         let placed = self.group(group);
         let members = self.settings.listed.iter().filter_map(|machine| {
             let node = placed.and_then(|it| it.on(machine.id.0.into())).map(|it| it.id());
@@ -218,13 +243,15 @@ impl Layout {
         });
         let members: Vec<Member> = members.collect();
         let has_own = members.iter().any(|member| member.id == own);
-        members.iter().filter(|_| has_own).map(Member::to_string).collect()
+        let has_voter = members.iter().any(|member| member.role == Role::Voter);
+        if has_own && has_voter { members } else { Vec::new() }
     }
 
     /// Returns the reason why the machine must not start with its settings.
     pub fn refusal(&self, is_blank: bool) -> Option<String> {
-        let MachineSettings { base, policy, listed, values, secret_file, .. } = &self.settings;
-        let (groups, machines) = (policy.groups, listed.len().max(1));
+        let MachineSettings { base, policy, listed, secret_file, .. } = &self.settings;
+        let machines = listed.iter().filter(|it| it.role == Role::Voter).count().max(1);
+        let groups = policy.groups;
         let is_fixed = |quorum: &Quorum| matches!(quorum, Quorum::Count(2..));
         let cause = if let Some(needed) = self.groups_needed().filter(|needed| groups < *needed) {
             lowered(groups, needed)
@@ -237,8 +264,6 @@ impl Layout {
             format!(
                 "--voters {voters} needs as many machines; list them with --member, or lower it"
             )
-        } else if values.get("learner").is_some_and(|learners| !learners.is_empty()) {
-            "machines have no --learner; list all machines with --member, and set --voters".into()
         } else if secret_file.is_none() && (!self.is_alone() || self.first("peer_listen").is_some())
         {
             "machines with a peer address need a shared secret; give them the same \

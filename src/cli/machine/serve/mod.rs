@@ -8,11 +8,13 @@
 //! | main | forwards signals, and never waits for the disk or the network |
 //! | `agent` | reads the placement, and starts and deletes members to match it |
 //! | `controller` | plans for the whole store, while this machine has the root's leader |
+//! | `archives` | deletes the expired archives of removed members |
 //! | one in `processes` for each member | reads the member's messages until it exits |
 //!
 //! `layout` derives the addresses and flags of the members, and `directory` has their data.
 
 mod agent;
+mod archives;
 mod controller;
 pub(crate) mod directory;
 mod failures;
@@ -122,6 +124,7 @@ fn stop(processes: &Processes, events: &Receiver<Event>, delay: Duration) -> Res
 pub(crate) fn become_member(config: &Config, supervised: &Supervised) -> Result<Options, Error> {
     trust_own_certificate();
     set_log_group(supervised.group);
+    kvorum_storage::replacement::set_machine_group(supervised.group);
     // The name would otherwise be that of /proc/self/exe.
     _ = rustix::thread::set_name(c"kvorum");
     let tied = set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from);

@@ -399,12 +399,12 @@ fn is_hash(word: &str) -> bool {
 
 /// Whether a command affects other users although it names no key: an import can delete all keys,
 /// a step can replace the users, a member's token key can sign an etcd token for any user, and a
-/// record or a placement can remove a member.
+/// record, a placement or a rebuild can remove a member.
 #[inline]
 fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
     match row.name {
         "import|advance" | "import|end" | "import|flushslots" | "import|prune" => true,
-        "shard|step" | "shard|piece" | "shard|place" => true,
+        "shard|step" | "shard|piece" | "shard|place" | "shard|rebuild" => true,
         "config|record" => {
             args.len() > 2
                 && (args.get(2).starts_with(b"token-key:") || args.get(2) == b"member-change")

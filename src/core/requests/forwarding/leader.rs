@@ -18,11 +18,11 @@ use crate::requests::admission::Admission;
 use crate::requests::authorization::Principal;
 use crate::requests::forwarding::replication::durable_at_leader;
 use crate::requests::read_time::time_for_any;
-use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED, Shards};
+use crate::shards::{LOST, OUTDATED, REBUILT, REMOVED, RESTORED, Shards};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 10] = [
+const REFUSALS: [Refusal; 11] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -33,6 +33,7 @@ const REFUSALS: [Refusal; 10] = [
     Refusal::Sharded(OUTDATED),
     Refusal::Sharded(LOST),
     Refusal::ResidentLimit,
+    Refusal::Sharded(REBUILT),
 ];
 
 /// Returns the refusal that a report's code stands for.

@@ -107,6 +107,7 @@ impl Clients {
             Port::Service(handle) => Some(handle.clone()),
             _ => None,
         });
+        let table = server.memory_pool.as_ref().map(|pool| pool.table());
         Ok(Clients {
             services: services.collect(),
             acceptor: Acceptor::new(listeners, registry)?,
@@ -116,6 +117,7 @@ impl Clients {
                 tls_of(&server.config),
                 Arc::clone(poller.waker()),
                 server.shards.published.clone(),
+                table.transpose()?.map(|(table, group)| crate::shards::Board::new(table, group)),
             ),
             server,
             backlog: RetryQueue::new(BACKLOG_RETRY),

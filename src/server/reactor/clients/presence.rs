@@ -15,6 +15,7 @@ impl Clients {
     /// Applies the other members' frames, and resumes the connections whose round has ended.
     #[inline]
     pub fn receive_presence(&mut self, now: &Now, group: &mut RaftGroup) {
+        self.note_audience(now, &mut group.replica.node);
         let presence = &mut self.pubsub.subscribers.presence;
         if group.peers.is_none() && presence.is_idle() {
             return;
@@ -31,6 +32,15 @@ impl Clients {
         }
     }
 
+    /// Passes the state of the subscribers to the core, before and after each turn's changes.
+    #[inline]
+    fn note_audience(&mut self, now: &Now, node: &mut Node) {
+        if self.server.shards.is_sharded() {
+            let empty_at = self.pubsub.subscribers.presence.empty_at(now.monotonic, node);
+            node.answers().note_audience(now.monotonic, empty_at);
+        }
+    }
+
     /// Queues this node's conditions for the other members, and passes theirs to the core.
     pub fn exchange_conditions(&mut self, node: &mut Node) {
         let presence = &mut self.pubsub.subscribers.presence;
@@ -44,6 +54,7 @@ impl Clients {
     /// Sends this turn's changes to the other members.
     #[inline]
     pub fn send_presence(&mut self, now: &Now, group: &mut RaftGroup) {
+        self.note_audience(now, &mut group.replica.node);
         if group.peers.is_none() {
             return group.replica.waiters.forget_changed_tickets();
         }

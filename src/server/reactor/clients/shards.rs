@@ -52,8 +52,7 @@ impl Clients {
     #[cold]
     fn refresh_shards(&mut self, now: &Now, replica: &mut Replica) {
         let Replica { node, waiters, .. } = replica;
-        let shares_hosts = self.server.shards.logins.is_run_by_machine();
-        self.verifier.follow(now.monotonic, node, shares_hosts);
+        self.verifier.follow(now.monotonic, node);
         let changes = self.server.shards.refresh(now.monotonic, node);
         node.store().slots.record().into_iter().for_each(|record| self.links.note_map(&record.map));
         if changes.has_split {

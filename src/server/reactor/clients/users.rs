@@ -71,10 +71,7 @@ impl Clients {
     pub fn check_passwords(&mut self, now: &Now, group: &mut RaftGroup) {
         let logins = &mut self.server.users.logins;
         for job in logins.take_jobs() {
-            if let Err(job) = self.hash_thread.submit(job) {
-                // Fail closed: a password that cannot be checked is rejected.
-                logins.on_result(job.fail());
-            }
+            self.hash_thread.submit(job);
         }
         let to = Origin::Logins.reply_to(0);
         if logins.begin_catch_up() && group.read_barrier(now, to, None).is_some() {

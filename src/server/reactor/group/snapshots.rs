@@ -32,7 +32,7 @@ impl SnapshotDriver {
     ) -> io::Result<SnapshotDriver> {
         let work = SnapshotWork::new(Arc::clone(&disk), cluster, SessionBounds::default());
         Ok(SnapshotDriver {
-            thread: SnapshotThread::start(work, Arc::clone(waker))?,
+            thread: SnapshotThread::new(work, Arc::clone(waker)),
             streams: Streams::new(Arc::clone(&disk), Arc::clone(waker)),
             reads: SnapshotReads::new(disk, Arc::clone(waker)),
         })

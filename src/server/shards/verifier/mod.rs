@@ -1,172 +1,220 @@
-//! Checks which server responds at the addresses of the other groups.
+//! Checks which server responds at the addresses of the other groups. The core learns which
+//! addresses it may name, and what the other groups know about this one.
 //!
-//! One task for each address logs in as a group, asks for the server's map, and holds the
-//! connection, whose end shows that the process has ended. The core learns which addresses it may
-//! name, and what the other groups know about this one.
-//!
-//! A machine has members of many groups, so the number of checks between two machines is quadratic
-//! in the groups. Its members therefore ping less often, at random times: each sends and receives
-//! as many pings as in a store of two groups.
+//! A node runs one `checker` for each address, as one of its `tasks`. On a machine, only one member
+//! does so, and writes the results on a `board`. Each other member merely asks a few members of the
+//! root, its *witnesses*, whether its own data is current: at its start, and whenever the board
+//! shows that the connection to a witness has been lost.
 
+mod board;
+mod checker;
 mod tasks;
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use kvorum_client::{Failure, Login, Probe, Reason, Reply, Tls, Value};
+use kvorum_client::Tls;
 use kvorum_console::PublishedMap;
-use kvorum_core::shards::{Rejection, StatusExtension, Trust};
-use kvorum_core::{self as core, Node};
-use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{GROUP_USER, Group, Map, Message as _, ROOT, Status};
-use kvorum_protocol::{ErrorCode, LogIndex, Read, Request};
+use kvorum_core::shards::Trust;
+use kvorum_core::{Instant, Node};
+use kvorum_protocol::shards::{Group, GroupMember, Map, ROOT};
 use mio::Waker;
 
-use super::delivery::CONNECT_MAX;
-use super::secret::{Credentials, parse_answer};
-use tasks::{Task, Tasks};
+use super::secret::Credentials;
+use board::Row;
+use checker::{Checker, Expected, Finding, Mode};
+use tasks::Tasks;
 
-/// The interval between two pings. They find a host that has vanished without closing anything.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The delay before the next check of an address at which the member does not respond.
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub use board::Board;
+pub(super) use checker::{RETRY_INTERVAL, denial_in};
 
 /// The longest time for which a node that has started holds requests back for the first answers.
 const ASKING_MAX: Duration = Duration::from_millis(300);
 
-/// That time for the only voter of a group, whose old copy no peer would reject.
-const LONE_ASKING_MAX: Duration = Duration::from_secs(2);
+/// That time for the only voter of a group, whose old copy no peer would reject, and for the
+/// members of a machine, which start together and slow each other down.
+const LONG_ASKING_MAX: Duration = Duration::from_secs(2);
 
 /// The time in which a new voter may still be applying the entry with the store's secret.
 const JOINING_MAX: Duration = Duration::from_secs(5);
 
-/// A member according to the map.
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct Expected {
-    store: u64,
-    cluster: u64,
-    group: u32,
-    address: String,
-}
-
-/// The report of a server in a sharded store.
-struct Sharded {
-    cluster: u64,
-    map: Map,
-    users_version: LogIndex,
-}
-
-/// The result of a check.
-enum Finding {
-    /// A server accepts the secret, and may be sharded.
-    Answer(Option<Sharded>),
-    /// The member denies the secret with this version, for good if there is a rejection.
-    Denial(Option<Rejection>, u64),
-    /// Another server responds.
-    Foreign(String),
-    /// Nothing listens.
-    Down,
-    /// There is no answer in time.
-    Silent,
-}
+/// The most witnesses of a member. Two lost machines leave one of them.
+const WITNESSES_MAX: usize = 3;
 
 /// The reactor's side of a task, which ends once this is dropped.
 struct Check {
     credentials: Arc<Mutex<Credentials>>,
+    mode: Mode,
     has_answered: bool,
-    /// Whether any finding was not silence. Until then, the core trusts the address by default.
-    is_conclusive: bool,
+    /// Whether the task has ended.
+    is_done: bool,
+    /// The result of the last finding that was not silence. Without one, the address is trusted.
+    row: Option<Row>,
+    /// Whether that finding was a denial, and a final one.
+    denial: Option<bool>,
+    /// For a witness: the stamp on the board at the start of the check.
+    stamp: Option<u64>,
     /// Until this time, the member may lack the secret without a warning, because it is joining.
-    joins_until: core::Instant,
+    joins_until: Instant,
     /// Whether the last message about the address was a warning.
     has_warned: bool,
 }
 
-/// The checks of all members of the other groups.
+/// The checks of this node.
 pub struct Verifier {
     checks: HashMap<Expected, Check>,
-    /// Started with the first check.
+    /// `None` while no check runs.
     tasks: Option<Tasks>,
     tls: Option<Tls>,
     waker: Arc<Waker>,
     sender: Sender<(Expected, Finding)>,
     findings: Receiver<(Expected, Finding)>,
     /// The end of the wait for the first answers; `None` before it begins.
-    asking_until: Option<core::Instant>,
+    asking_until: Option<Instant>,
     published: Option<PublishedMap>,
-    /// The mean interval between two pings, in units of [`PING_INTERVAL`].
-    spacing: Arc<AtomicU32>,
+    board: Option<Board>,
+}
+
+impl Expected {
+    fn new(map: &Map, group: &Group, member: &GroupMember) -> Expected {
+        let (store, cluster, address) = (map.store, group.cluster, member.client.clone());
+        Expected { store, cluster, group: group.number, address }
+    }
+
+    /// Returns the key of its row. All members of a machine run the same program.
+    fn key(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(self)
+    }
+}
+
+fn members(map: &Map) -> impl Iterator<Item = (&Group, &GroupMember)> {
+    map.groups.iter().flat_map(|group| group.members.iter().map(move |member| (group, member)))
 }
 
 impl Verifier {
-    /// Creates an empty table. `waker` interrupts the reactor's poll when there are findings.
-    pub fn new(tls: Option<Tls>, waker: Arc<Waker>, published: Option<PublishedMap>) -> Verifier {
+    /// Creates an empty table. `waker` interrupts the reactor's poll when there are findings. Only
+    /// the member of a machine has a `board`.
+    pub fn new(
+        tls: Option<Tls>,
+        waker: Arc<Waker>,
+        published: Option<PublishedMap>,
+        board: Option<Board>,
+    ) -> Verifier {
         let (sender, findings) = channel();
-        let (checks, tasks, asking_until, spacing) = (HashMap::new(), None, None, Arc::default());
-        Verifier { checks, tasks, tls, waker, sender, findings, asking_until, published, spacing }
+        let (checks, tasks, asking_until) = Default::default();
+        Verifier { checks, tasks, tls, waker, sender, findings, asking_until, published, board }
     }
 
     /// Returns when [`receive`](Verifier::receive) has work without an event.
-    pub fn deadline(&self) -> core::Instant {
-        self.asking_until.unwrap_or(core::Instant::NEVER)
+    pub fn deadline(&self) -> Instant {
+        let write_at = self.board.as_ref().map_or(Instant::NEVER, |board| board.write_at);
+        self.asking_until.unwrap_or(Instant::NEVER).min(write_at)
     }
 
-    /// Starts and ends the checks as the record requires. A machine's member `shares_hosts`.
-    pub fn follow(&mut self, now: core::Instant, node: &mut Node, shares_hosts: bool) {
+    fn mode(&self) -> Mode {
+        match &self.board {
+            None => Mode::Follow,
+            Some(Board { is_checker: true, .. }) => Mode::FollowForMachine,
+            Some(_) => Mode::Once,
+        }
+    }
+
+    /// Returns the members that this node checks.
+    fn targets<'a>(&self, map: &'a Map) -> Vec<(&'a Group, &'a GroupMember)> {
+        match self.mode() {
+            Mode::Follow => members(map).filter(|(group, _)| group.number != map.own).collect(),
+            Mode::FollowForMachine => members(map).collect(),
+            Mode::Once => {
+                let mut root = Vec::from_iter(members(map).take_while(|it| it.0.number == ROOT));
+                root.sort_by_key(|(_, member)| (!member.is_reachable, !member.is_voter));
+                root.truncate(WITNESSES_MAX);
+                root
+            }
+        }
+    }
+
+    fn row_on_board(&self, expected: &Expected) -> Option<Row> {
+        self.board.as_ref()?.rows.get(&expected.key()).copied()
+    }
+
+    /// Starts and ends the checks as the record and the board require.
+    pub fn follow(&mut self, now: Instant, node: &mut Node) {
         let Some((credentials, record)) = Credentials::of(node).zip(node.store().slots.record())
         else {
             return;
         };
-        let map = &record.map;
-        let others = map.groups.iter().filter(|group| group.number != map.own);
-        let spacing = if shares_hosts { others.clone().count().max(1) } else { 1 };
-        self.spacing.store(spacing.try_into().expect("groups are few"), Relaxed);
-        let members = others.flat_map(|it| it.members.iter().map(move |member| (it, member)));
-        let mut former = std::mem::take(&mut self.checks);
-        for (group, member) in members {
-            let (store, cluster, address) = (map.store, group.cluster, member.client.clone());
-            let expected = Expected { store, cluster, group: group.number, address };
-            let Some(mut check) =
-                former.remove(&expected).or_else(|| self.start(&expected, &credentials))
-            else {
+        let (mode, mut former) = (self.mode(), std::mem::take(&mut self.checks));
+        for (group, member) in self.targets(&record.map) {
+            let expected = Expected::new(&record.map, group, member);
+            let row = self.row_on_board(&expected).filter(|it| it.trust == Trust::Member);
+            let stamp = row.filter(|_| mode == Mode::Once).map(|row| row.stamp);
+            let kept = former.remove(&expected).filter(|it| it.mode == mode && it.covers(stamp));
+            let Some(mut check) = kept.or_else(|| self.start(&expected, &credentials)) else {
                 continue;
             };
+            check.stamp = stamp.or(check.stamp);
             if member.is_voter {
-                let end = if self.asking_until.is_some() { now.after(JOINING_MAX) } else { now };
+                let end = if self.asking_until.is_some() || group.number == record.map.own {
+                    now.after(JOINING_MAX)
+                } else {
+                    now
+                };
                 check.joins_until = check.joins_until.min(end);
             }
-            let mut shared = check.credentials.lock().unwrap_or_else(PoisonError::into_inner);
-            shared.clone_from(&credentials);
-            drop(shared);
+            check
+                .credentials
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone_from(&credentials);
             self.checks.insert(expected, check);
         }
-        former.keys().for_each(|it| node.set_trust(it.group, &it.address, Trust::Member));
-        self.publish(node);
+        self.publish(now, node);
         if self.asking_until.is_none() {
-            let is_lone = node.raft().election().is_lone_voter();
-            self.asking_until = Some(now.after(if is_lone { LONE_ASKING_MAX } else { ASKING_MAX }));
+            let is_long = node.raft().election().is_lone_voter() || self.board.is_some();
+            self.asking_until = Some(now.after(if is_long { LONG_ASKING_MAX } else { ASKING_MAX }));
             node.set_asking(!self.checks.is_empty());
         }
     }
 
+    /// Passes the state of all addresses to the core, the console and the board.
     #[cold]
-    fn publish(&self, node: &Node) {
-        let Some(published) = &self.published else { return };
-        let Some(mut map) = node.store().slots.record().map(|it| it.map.clone()) else { return };
-        for Group { number, cluster, members, .. } in &mut map.groups {
-            let (store, cluster, group) = (map.store, *cluster, *number);
-            members.retain(|member| {
-                let expected = Expected { store, cluster, group, address: member.client.clone() };
-                self.checks.get(&expected).is_some_and(|check| check.is_conclusive)
-                    && node.trust(group, &member.client) == Trust::Member
-            });
+    fn publish(&mut self, now: Instant, node: &mut Node) {
+        self.tasks.take_if(|_| self.checks.values().all(|check| check.is_done));
+        self.write_board(now, node);
+        let Some(map) = node.store().slots.record().map(|record| &record.map) else { return };
+        let trust = |group: &Group, member: &GroupMember| {
+            let expected = (group.number != map.own).then(|| Expected::new(map, group, member))?;
+            let own = self.checks.get(&expected).filter(|check| check.mode != Mode::Once);
+            Some(own.and_then(|it| it.row).or_else(|| self.row_on_board(&expected))?.trust)
+        };
+        if let Some(published) = &self.published {
+            let mut verified = map.clone();
+            for (Group { members, .. }, group) in verified.groups.iter_mut().zip(&map.groups) {
+                members.retain(|member| trust(group, member) == Some(Trust::Member));
+            }
+            published.set(verified);
         }
-        published.set(map);
+        let changes = members(map).filter_map(|(group, member)| {
+            let trust = trust(group, member).unwrap_or(Trust::Member);
+            (trust != node.trust(group.number, &member.client))
+                .then(|| (group.number, member.client.clone(), trust))
+        });
+        for (group, address, trust) in Vec::from_iter(changes) {
+            node.set_trust(group, &address, trust);
+        }
+    }
+
+    fn write_board(&mut self, now: Instant, node: &Node) {
+        let Some(board) = &mut self.board else { return };
+        board.schedule_write(now);
+        // The map and the secret of a superseded group are old.
+        if board.is_checker && !node.is_superseded() {
+            board.write(self.checks.iter().filter_map(|(it, check)| Some((it.key(), check.row?))));
+        }
     }
 
     fn tasks(&mut self) -> io::Result<&Tasks> {
@@ -175,230 +223,109 @@ impl Verifier {
     }
 
     fn start(&mut self, expected: &Expected, credentials: &Credentials) -> Option<Check> {
-        let credentials = Arc::new(Mutex::new(credentials.clone()));
+        let (credentials, mode) = (Arc::new(Mutex::new(credentials.clone())), self.mode());
         let checker = Checker {
             expected: expected.clone(),
             credentials: Arc::downgrade(&credentials),
             sender: self.sender.clone(),
             waker: Arc::clone(&self.waker),
-            spacing: Arc::clone(&self.spacing),
+            mode,
         };
         self.tasks()
             .and_then(|tasks| tasks.add(checker))
             .inspect_err(|error| log::error!("cannot check {}: {error}", expected.address))
             .ok()?;
+        let (has_answered, is_done, row, denial, stamp, has_warned) = Default::default();
+        let joins_until = Instant::NEVER;
         Some(Check {
             credentials,
-            has_answered: false,
-            is_conclusive: false,
-            joins_until: core::Instant::NEVER,
-            has_warned: false,
+            mode,
+            has_answered,
+            is_done,
+            row,
+            denial,
+            stamp,
+            joins_until,
+            has_warned,
         })
     }
 
     /// Passes the findings to the core.
     #[inline]
-    pub fn receive(&mut self, now: core::Instant, node: &mut Node) {
+    pub fn receive(&mut self, now: Instant, node: &mut Node) {
+        let mut has_findings = false;
         while let Ok((expected, finding)) = self.findings.try_recv() {
             let Some(check) = self.checks.get_mut(&expected) else { continue };
-            check.has_answered = true;
-            check.is_conclusive |= !matches!(finding, Finding::Silent);
-            note(node, &expected, finding, check, now);
-            self.publish(node);
+            check.note(node, &expected, finding, now);
+            has_findings = true;
         }
-        let Some(until) = self.asking_until.filter(|it| *it != core::Instant::NEVER) else {
-            return;
-        };
+        if self.board.as_mut().is_some_and(|board| board.read(now, node)) {
+            self.follow(now, node);
+        } else if has_findings {
+            self.publish(now, node);
+        }
+        if self.board.as_ref().is_some_and(|board| board.write_at <= now) {
+            self.write_board(now, node);
+        }
+        let Some(until) = self.asking_until.filter(|it| *it != Instant::NEVER) else { return };
         if until <= now || self.checks.values().all(|check| check.has_answered) {
-            self.asking_until = Some(core::Instant::NEVER);
+            self.asking_until = Some(Instant::NEVER);
             node.set_asking(false);
         }
     }
 }
 
-#[cold]
-fn note(
-    node: &mut Node,
-    Expected { store, group, address, .. }: &Expected,
-    finding: Finding,
-    check: &mut Check,
-    now: core::Instant,
-) {
-    let is_excused = now < check.joins_until && !matches!(finding, Finding::Answer(_));
-    let before = node.trust(*group, address);
-    let mut cause = "another group responds there; check its --data".to_owned();
-    let trust = match finding {
-        Finding::Answer(found) => {
-            let trust = node.answers().witness(
-                *group,
-                address,
-                found.as_ref().map(|it| (it.cluster, &it.map)),
-            );
-            if let Some(member) = found.filter(|_| trust == Trust::Member) {
-                node.answers().witness_users(member.users_version);
-            }
-            trust
-        }
-        Finding::Denial(rejection, version) => {
-            rejection
-                .into_iter()
-                .for_each(|it| node.answers().note_rejection(address, it, (*store, version)));
-            Trust::Member
-        }
-        Finding::Foreign(own) => {
-            cause = own;
-            Trust::Foreign
-        }
-        Finding::Down => Trust::Down,
-        Finding::Silent => before,
-    };
-    match (check.has_warned, trust) {
-        (true, Trust::Member) => log::info!("group {group} responds at {address} again"),
-        (false, Trust::Foreign) if !is_excused => {
-            log::warn!("no client is sent to {address}, an address of group {group}: {cause}");
-        }
-        _ => {}
-    }
-    check.has_warned = trust == Trust::Foreign && (check.has_warned || !is_excused);
-    node.set_trust(*group, address, trust);
-}
-
-/// The state of one task.
-struct Checker {
-    expected: Expected,
-    credentials: Weak<Mutex<Credentials>>,
-    sender: Sender<(Expected, Finding)>,
-    waker: Arc<Waker>,
-    spacing: Arc<AtomicU32>,
-}
-
-impl Checker {
-    fn credentials(&self) -> Option<Credentials> {
-        Some(self.credentials.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).clone())
+impl Check {
+    /// Whether a witness need not be asked again for this stamp on the board. The first stamp is
+    /// from the start of the machine, as is the first answer.
+    fn covers(&self, stamp: Option<u64>) -> bool {
+        let has_failed = self.row.is_some_and(|row| row.trust != Trust::Member);
+        stamp.is_none() || stamp == self.stamp || self.stamp.is_none() && !has_failed
     }
 
-    async fn run(self, task: Task<'_>) {
-        let (mut delay, mut was_down) = (Duration::ZERO, false);
-        while let Some(credentials) = self.credentials() {
-            let began = Instant::now();
-            let (finding, connection) = match self.check(&task, &credentials).await {
-                Ok((map, connection)) => (Finding::Answer(map), Some(connection)),
-                Err(finding) => (finding, None),
-            };
-            let involves_root = [credentials.group, self.expected.group].contains(&ROOT);
-            delay = match finding {
-                // Each failed login is an entry in the member's ACL LOG. Any other server may
-                // restart as an empty node, which must be found before it opens its cluster port.
-                Finding::Denial(..) => 2 * delay,
-                // Among a machine's many checks, those from and to the root are enough for that.
-                Finding::Down if !involves_root && self.spacing.load(Relaxed) > 1 => {
-                    delay + delay / 32
+    #[cold]
+    fn note(&mut self, node: &mut Node, expected: &Expected, finding: Finding, now: Instant) {
+        let Expected { store, cluster, group, address } = expected;
+        let is_own = node.store().slots.record().is_some_and(|it| it.map.own == *group);
+        let is_answer = matches!(finding, Finding::Answer(_));
+        let denial = matches!(finding, Finding::Denial(..)).then(|| finding.is_final());
+        (self.has_answered, self.is_done) = (true, self.mode == Mode::Once && finding.is_final());
+        let mut cause = "another group responds there; check its --data".to_owned();
+        let trust = match finding {
+            // Raft, and not a member's map, decides whether this node is current in its own group.
+            Finding::Answer(Some(found)) if is_own && found.cluster == *cluster => Trust::Member,
+            Finding::Answer(found) => {
+                let identity = found.as_ref().map(|it| (it.cluster, &it.map));
+                let trust = node.answers().witness(*group, address, identity);
+                if let Some(member) = found.filter(|_| trust == Trust::Member) {
+                    node.answers().witness_users(member.users_version);
                 }
-                _ => Duration::ZERO,
+                trust
             }
-            .clamp(RETRY_INTERVAL, PING_INTERVAL);
-            let is_down = matches!(finding, Finding::Down);
-            if !(std::mem::replace(&mut was_down, is_down) && is_down) {
-                // The reactor is gone when the process exits.
-                let _ = self.sender.send((self.expected.clone(), finding));
-                let _ = self.waker.wake();
+            Finding::Denial(rejection, version) => {
+                if let Some(rejection) = rejection.filter(|_| !is_own) {
+                    node.answers().note_rejection(address, rejection, (*store, version));
+                }
+                Trust::Member
             }
-            if let Some(connection) = connection {
-                self.hold(&task, connection).await;
+            Finding::Foreign(own) => {
+                cause = own;
+                Trust::Foreign
             }
-            task.sleep_until(began + delay).await;
-        }
-    }
-
-    async fn check(
-        &self,
-        task: &Task<'_>,
-        credentials: &Credentials,
-    ) -> Result<(Option<Sharded>, Probe<'_>), Finding> {
-        let deadline = Instant::now() + CONNECT_MAX;
-        let mut connection = self.log_in(task, credentials, deadline).await?;
-        let mut call = Vec::new();
-        Call::encode(0, [&b"SHARD"[..], b"STATUS"].into_iter(), &mut call);
-        let request = Request::Read(Read::Call(Call::trusted(&call)));
-        let reply = ask(task, &mut connection, &request, deadline).await;
-        let Reply::Value { value, .. } = reply.map_err(|it| self.finding_of(&it.into()))? else {
-            return Err(Finding::Silent);
+            Finding::Down => Trust::Down,
+            Finding::Silent => return,
         };
-        let sharded = Value::decode(&value).and_then(|reply| {
-            let Status { group, map, .. } = Status::decode(reply.as_bytes()?).ok()?;
-            let users_version =
-                LogIndex(StatusExtension::decode(reply.as_bytes()?).ok()?.users_version);
-            Some(Sharded { cluster: group.cluster, map: map?, users_version })
-        });
-        Ok((sharded, connection))
-    }
-
-    /// Connects with the first secret that the server accepts, or finds out why it accepts none.
-    async fn log_in(
-        &self,
-        task: &Task<'_>,
-        credentials: &Credentials,
-        deadline: Instant,
-    ) -> Result<Probe<'_>, Finding> {
-        let open = |secret: &str| {
-            task.open(&self.expected.address, Login::new(GROUP_USER, secret), deadline)
-        };
-        let mut denial = String::new();
-        for secret in &credentials.secrets {
-            let reason = match open(secret).await {
-                Ok(connection) => return Ok(connection),
-                Err(failure) => Reason::from(failure),
-            };
-            denial_in(&reason).ok_or_else(|| self.finding_of(&reason))?.clone_into(&mut denial);
-        }
-        let answer = open(&credentials.query(self.expected.cluster)).await.err().map(Reason::from);
-        Err(match answer.as_ref().and_then(denial_in).and_then(parse_answer) {
-            Some(rejection) => Finding::Denial(rejection, credentials.version),
-            None => Finding::Foreign(format!(
-                "the server there does not have the store's secret ({denial}); check its --data"
-            )),
-        })
-    }
-
-    /// Returns when the connection or the check has ended.
-    async fn hold(&self, task: &Task<'_>, mut connection: Probe<'_>) {
-        let pause = || PING_INTERVAL * rand::random_range(1..2 * self.spacing.load(Relaxed));
-        while let Err(Failure::Silent) =
-            task.until(Instant::now() + pause(), || connection.receive()).await
-        {
-            let deadline = Instant::now() + CONNECT_MAX;
-            if self.credentials.strong_count() == 0
-                || ask(task, &mut connection, &Request::Ping, deadline).await.is_err()
-            {
-                return;
+        let is_repeated = std::mem::replace(&mut self.denial, denial) == denial && !is_answer;
+        let same = self.row.filter(|row| is_repeated && row.trust == trust);
+        self.row = same.or_else(|| Some(Row { trust, stamp: rand::random() }));
+        let is_excused = now < self.joins_until && !is_answer || self.mode == Mode::Once;
+        match (self.has_warned, trust) {
+            (true, Trust::Member) => log::info!("group {group} responds at {address} again"),
+            (false, Trust::Foreign) if !is_excused => {
+                log::warn!("no client is sent to {address}, an address of group {group}: {cause}");
             }
+            _ => {}
         }
+        self.has_warned = trust == Trust::Foreign && (self.has_warned || !is_excused);
     }
-
-    fn finding_of(&self, reason: &Reason) -> Finding {
-        match reason {
-            Reason::Io(_) | Reason::Closed => Finding::Down,
-            Reason::Deadline => Finding::Silent,
-            Reason::Refused(text) if text.starts_with(ErrorCode::Busy.word()) => Finding::Silent,
-            Reason::Preface(_) | Reason::Frame(_) | Reason::Refused(_) => {
-                Finding::Foreign(format!("{}: {reason}", self.expected.address))
-            }
-        }
-    }
-}
-
-async fn ask(
-    task: &Task<'_>,
-    connection: &mut Probe<'_>,
-    request: &Request<'_>,
-    deadline: Instant,
-) -> Result<Reply, Failure> {
-    connection.send(request)?;
-    task.until(deadline, || connection.receive()).await
-}
-
-/// Returns the message with which a server has refused a login.
-pub(super) fn denial_in(reason: &Reason) -> Option<&str> {
-    let Reason::Refused(message) = reason else { return None };
-    message.strip_prefix("DENIED ")
 }

@@ -16,11 +16,15 @@ use kvorum_client::{Failure, Login, Options, Probe, Tls};
 use mio::{Events, Poll, Token, Waker};
 use slab::Slab;
 
-use super::{Checker, RETRY_INTERVAL};
-use crate::shards::delivery::STACK_BYTES;
+use super::checker::{Checker, RETRY_INTERVAL};
+use crate::shards::delivery::{CONNECT_MAX, STACK_BYTES};
+
+/// The time for a server that has accepted the connection. It may be busy with other handshakes,
+/// and a new attempt would only add to them.
+pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// The interval at which a thread without tasks checks whether it must end.
-const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The handle of the thread, which ends once this is dropped.
 pub(super) struct Tasks {
@@ -123,20 +127,20 @@ impl Task<'_> {
         &self,
         address: &'a str,
         login: Login,
-        deadline: Instant,
     ) -> Result<Probe<'a>, Failure> {
         let Shared { poll, options, home, .. } = self.shared;
         let loaded = home.get().cloned().map_or_else(|| Home::new(options), Ok);
         let loaded = loaded.map_err(|error| Failure::Tls(error.to_string()))?;
         let home = home.get_or_init(|| loaded).as_user(login);
         let (all, mut last) = (self.resolve(address).await?, Failure::Unresolved);
+        let deadline = Instant::now() + CONNECT_MAX;
         for (at, &resolved) in all.iter().enumerate() {
             let now = Instant::now();
             let part = kvorum_client::part(deadline.saturating_duration_since(now), all.len() - at);
             let probe =
                 Probe::connect(address, resolved, &home, poll.borrow().registry(), self.token);
             last = last.or(match probe {
-                Ok(mut probe) => match self.until(now + part, || probe.greet()).await {
+                Ok(mut probe) => match self.greet(&mut probe, now + part).await {
                     Ok(()) => return Ok(probe),
                     Err(failure) => probe.explain(failure),
                 },
@@ -144,6 +148,15 @@ impl Task<'_> {
             });
         }
         Err(last)
+    }
+
+    async fn greet(&self, probe: &mut Probe<'_>, connect_by: Instant) -> Result<(), Failure> {
+        match self.until(connect_by, || probe.greet()).await {
+            Err(Failure::Silent) if probe.is_connected() => {
+                self.until(connect_by + HANDSHAKE_MAX, || probe.greet()).await
+            }
+            result => result,
+        }
     }
 
     async fn resolve(&self, address: &str) -> Result<Vec<SocketAddr>, Failure> {

@@ -67,6 +67,9 @@ fn check_membership(id: NodeId, line: MembersLine) -> Result<Invitation, String>
             "the cluster to join runs an older release that cannot add members; upgrade it".into(),
         );
     };
+    if line.members.get(id).is_none() && kvorum_storage::replacement::is_run_by_machine() {
+        return Err(format!("node {id} is not a member of its group yet; see kvorum machine list"));
+    }
     if line.members.get(id).is_none() {
         return Err(format!(
             "node {id} is not a member of the cluster yet; run kvorum member add {id}=CLIENT/PEER \

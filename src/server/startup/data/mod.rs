@@ -1,15 +1,17 @@
 //! Opens this node's data and determines the members: from the log, from the cluster being joined,
 //! or on first boot from the flags.
 //!
-//! [`open`] checks, in order, whether the node was [`outvoted`], whether it must [`join`] a
-//! cluster, what the [`directory`] holds, whether that was [`rejected`], and which are the
-//! [`first_members`]. A directory with a damaged log can be [repaired](mod@repair).
+//! [`open`] checks, in order, whether the node was [`outvoted`] or [`removed`], whether it must
+//! [`join`] a cluster, what the [`directory`] holds, whether that was [`rejected`], and which are
+//! the [`first_members`]. A directory with a damaged log can be [repaired](mod@repair).
 
 pub mod directory;
 pub mod first_members;
 pub mod join;
 pub mod outvoted;
+mod rebuild;
 pub mod rejected;
+pub mod removed;
 pub mod repair;
 mod values;
 
@@ -53,6 +55,9 @@ pub fn open(
 ) -> Result<Opened, ServeError> {
     let config = &settings.base;
     let disk = open_disk(config)?;
+    if removed::is_recorded(&*disk) {
+        return Err(ServeError::Removed { directory: config.data.clone(), id: config.id });
+    }
     let servers = servers_to_join(config, &*disk)?;
     let mut invitation = None;
     if let Some(servers) = &servers {
@@ -70,6 +75,9 @@ pub fn open(
     let values = ValueHost::new(settings);
     let tiering = values::open(settings, values.clone())?;
     let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
+    if let Some(order) = crate::restart::ordered_rebuild() {
+        rebuild::execute(&order, data, &disk, manager);
+    }
     let recovery = &data.recovery;
     let position = rejected::Position {
         incarnation: data.writer.identity().incarnation,

@@ -4,12 +4,11 @@
 mod reads;
 mod streams;
 
-use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::Receiver;
 
 use kvorum_storage::disk::Throttle;
-use kvorum_storage::{SnapshotDone, SnapshotJob, SnapshotWork};
+use kvorum_storage::{OnDemand, SnapshotDone, SnapshotJob, SnapshotWork, ThreadOptions};
 use mio::Waker;
 
 use crate::threads;
@@ -18,8 +17,9 @@ pub(super) use reads::lower_priority;
 pub use reads::{SnapshotReads, SnapshotRequest};
 pub use streams::{Format, Streams};
 
-/// The thread's `nice(1)` value: snapshots are less urgent than requests.
-const NICENESS: i32 = 5;
+/// Snapshots are less urgent than requests.
+const THREAD: ThreadOptions =
+    ThreadOptions { niceness: 5, ..ThreadOptions::named("kvorum-snapshot") };
 
 /// The reactor's handle of the thread. Dropping it ends the thread without joining it, because the
 /// disk may be stuck.
@@ -27,37 +27,18 @@ const NICENESS: i32 = 5;
 /// Its queue is bounded: the reactor counts submitted chunks until `SnapshotDone::Took`, and a
 /// leader sends at most one flow-control window beyond the acknowledged offset.
 pub struct SnapshotThread {
-    jobs: Sender<SnapshotJob>,
+    jobs: OnDemand<SnapshotJob>,
     results: Receiver<SnapshotDone>,
     throttle: Arc<Throttle>,
 }
 
 impl SnapshotThread {
-    /// Starts the thread. `waker` interrupts the reactor's poll when there are results.
-    ///
-    /// # Errors
-    /// The thread cannot be started.
-    pub fn start(mut work: SnapshotWork, waker: Arc<Waker>) -> io::Result<SnapshotThread> {
-        let (jobs, waiting) = channel();
-        let (done, results) = channel();
+    /// Creates the handle. `waker` interrupts the reactor's poll when there are results.
+    pub fn new(mut work: SnapshotWork, waker: Arc<Waker>) -> SnapshotThread {
+        let (report, results) = threads::results(waker);
         let throttle = work.throttle();
-        let run = move || {
-            // On Linux this affects only this thread. A failure is harmless.
-            if let Err(error) = rustix::process::nice(NICENESS) {
-                log::debug!("cannot lower the priority of the snapshot writer: {error}");
-            }
-            for job in waiting {
-                work.handle(job, &mut |result| {
-                    // The reactor is gone when the process exits.
-                    let _ = done.send(result);
-                    if let Err(error) = waker.wake() {
-                        log::error!("cannot wake the reactor: {error}");
-                    }
-                });
-            }
-        };
-        threads::spawn("kvorum-snapshot", run)?;
-        Ok(SnapshotThread { jobs, results, throttle })
+        let jobs = OnDemand::new(THREAD, move |job| work.handle(job, &mut &report));
+        SnapshotThread { jobs, results, throttle }
     }
 
     /// Sets whether the jobs pause between disk operations, starting with the current job.
@@ -67,7 +48,7 @@ impl SnapshotThread {
 
     /// Queues a job. Jobs run in order.
     pub fn submit(&self, job: SnapshotJob) {
-        self.jobs.send(job).expect("the thread runs until this is dropped");
+        self.jobs.submit(job);
     }
 
     /// Returns the results since the last call.

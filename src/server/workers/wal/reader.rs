@@ -6,8 +6,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
@@ -18,15 +17,14 @@ use kvorum_core::{Fetch, SnapshotFetch, SnapshotPart};
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::PartReader;
 use kvorum_storage::wal::Fetcher;
+use kvorum_storage::{OnDemand, ThreadOptions};
 
 use crate::threads;
 
-/// The thread's `nice(1)` value. The reactor and the log writer go first on a busy machine, but a
-/// lagging member still catches up.
-const NICENESS: i32 = 5;
-
-/// Cached open files are closed after this long without a request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The reactor and the log writer go first on a busy machine, but a lagging member still catches
+/// up. An idle thread closes its snapshots, so it outlasts the pauses of a slow transfer.
+const THREAD: ThreadOptions =
+    ThreadOptions { name: "kvorum-reader", niceness: 5, idle_max: Duration::from_secs(60) };
 
 /// A read request.
 #[derive(Debug)]
@@ -60,52 +58,43 @@ pub enum Fetched {
 /// joining it, because the disk may be stuck.
 #[derive(Debug)]
 pub struct LogReader {
-    requests: Sender<Request>,
+    requests: OnDemand<Request>,
     results: Receiver<Fetched>,
-    stop: Arc<AtomicBool>,
 }
 
 impl LogReader {
-    /// Starts the thread. `disk` holds the log; `waker` interrupts the reactor's poll when there
+    /// Creates the handle. `disk` holds the log; `waker` interrupts the reactor's poll when there
     /// are results.
     ///
     /// # Errors
-    /// The thread cannot be started.
+    /// None: the thread starts with the first request.
     pub fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> std::io::Result<LogReader> {
         let mut files = Files {
             fetcher: Fetcher::new(Arc::clone(&disk)),
             snapshots: PartReader::new(disk, SNAPSHOT_CHUNK_BYTES_MAX),
             failing: HashSet::new(),
         };
-        LogReader::spawn(waker, move |request| files.read(request))
+        Ok(LogReader::spawn(waker, move |request| files.read(request)))
     }
 
     /// Like `start`, with any read function.
     fn spawn(
         waker: Arc<Waker>,
-        read: impl FnMut(Option<&Request>) -> Option<Fetched> + Send + 'static,
-    ) -> std::io::Result<LogReader> {
-        let (requests, waiting) = channel();
-        let (done, results) = channel();
-        let stop = Arc::new(AtomicBool::new(false));
-        let reader = ReadLoop { read, done, waker, stop: Arc::clone(&stop) };
-        let run = move || reader.run(&waiting);
-        threads::spawn("kvorum-reader", run)?;
-        Ok(LogReader { requests, results, stop })
+        mut read: impl FnMut(Option<&Request>) -> Option<Fetched> + Send + 'static,
+    ) -> LogReader {
+        let (report, results) = threads::results(waker);
+        let handle = move |it: Option<Request>| read(it.as_ref()).into_iter().for_each(&report);
+        LogReader { requests: OnDemand::with_idle_call(THREAD, handle), results }
     }
 
     /// Queues a log read. Results arrive in order from [`take_results`](LogReader::take_results).
     pub fn submit(&mut self, fetch: Fetch) {
-        self.send(Request::Log(fetch));
+        self.requests.submit(Request::Log(fetch));
     }
 
     /// Queues the read of a snapshot part.
     pub fn submit_snapshot(&mut self, fetch: SnapshotFetch) {
-        self.send(Request::Snapshot(fetch));
-    }
-
-    fn send(&mut self, request: Request) {
-        self.requests.send(request).expect("the thread runs until this is dropped");
+        self.requests.submit(Request::Snapshot(fetch));
     }
 
     /// Returns the results since the last call.
@@ -116,42 +105,7 @@ impl LogReader {
 
 impl Drop for LogReader {
     fn drop(&mut self) {
-        // Skip the queued requests.
-        self.stop.store(true, Ordering::Relaxed);
-    }
-}
-
-/// The thread's side.
-struct ReadLoop<R> {
-    read: R,
-    done: Sender<Fetched>,
-    waker: Arc<Waker>,
-    stop: Arc<AtomicBool>,
-}
-
-impl<R: FnMut(Option<&Request>) -> Option<Fetched>> ReadLoop<R> {
-    fn run(mut self, requests: &Receiver<Request>) {
-        // On Linux this affects only this thread. A failure is harmless.
-        if let Err(error) = rustix::process::nice(NICENESS) {
-            log::debug!("cannot lower the priority of the log reader: {error}");
-        }
-        loop {
-            let request = match requests.recv_timeout(IDLE_TIMEOUT) {
-                Ok(request) => Some(request),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => break,
-            };
-            if self.stop.load(Ordering::Relaxed) {
-                break;
-            }
-            let Some(fetched) = (self.read)(request.as_ref()) else { continue };
-            if self.done.send(fetched).is_err() {
-                break;
-            }
-            if let Err(error) = self.waker.wake() {
-                log::error!("cannot wake the reactor: {error}");
-            }
-        }
+        self.requests.clear();
     }
 }
 
@@ -212,6 +166,7 @@ impl Files {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::{RecvTimeoutError, channel};
     use std::time::Instant;
 
     use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Lsn, Op, Term};
@@ -287,8 +242,7 @@ mod tests {
             begun.send(()).unwrap();
             let _ = released.recv_timeout(PATIENCE);
             Some(Fetched::Snapshot { member: NodeId(3), part: None })
-        })
-        .unwrap();
+        });
         reader.submit(fetch(1));
         reader.submit(fetch(2));
         begins.recv_timeout(PATIENCE).unwrap();

@@ -1,9 +1,10 @@
 //! Applies the steps of a [sharded store](kvorum_protocol::shards) to a group's state.
 //!
-//! `root`, `source` and `target` hold the steps of each role, and `repair` those for groups that
-//! fail. The leader's side, which decides when to take a step, is in
-//! the core's `shards`.
+//! `root`, `source` and `target` hold the steps of each role, and `repair` and `rebuild` those for
+//! groups that fail. The leader's side, which decides when to take a step, is in the core's
+//! `shards`.
 
+mod rebuild;
 mod repair;
 mod root;
 mod source;
@@ -63,6 +64,10 @@ impl<'w, 'a> Steps<'w, 'a> {
         };
         let extra = ExtraEnvelope::decode(envelope).ok().filter(|_| self.is_extended());
         let mut extra = extra.unwrap_or_default();
+        extra.step.take_if(|step| {
+            matches!(step, ExtraStep::EndMoves(_) | ExtraStep::Resume(_))
+                && !self.keys.metadata.rules().rebuilds_groups
+        });
         let step = match step {
             Some(Step::Reserve(proposal)) => return self.reserve(proposal),
             Some(Step::Join(invitation)) => return self.join(invitation),
@@ -86,6 +91,11 @@ impl<'w, 'a> Steps<'w, 'a> {
             Step::Reserve(_) | Step::Join(_) => unreachable!("they have no recipient"),
             Step::Plan(_) | Step::Cancel(_) | Step::Remove(_) | Step::Hold(_) if to != ROOT => {
                 refused(ONLY_ROOT)
+            }
+            Step::Plan(_) | Step::Remove(_) | Step::Open(_) | Step::Take(_)
+                if self.keys.store.slots.extension().is_rebuilt =>
+            {
+                Err(StepError::Retry(rebuild::UNFINISHED.into()))
             }
             Step::Plan(plan) => self.plan(record, plan),
             Step::Cancel(number) => self.cancel(record, number),
@@ -119,6 +129,8 @@ impl<'w, 'a> Steps<'w, 'a> {
             ExtraStep::Stall(group) => return self.stall(record, group),
             ExtraStep::Abandon(lost) => return self.abandon(record, lost.removed),
             ExtraStep::Assign(changes) => return self.assign(record, &changes),
+            ExtraStep::EndMoves(rebuild) => return self.end_moves(record, &rebuild),
+            ExtraStep::Resume(rebuild) => return self.resume(record, &rebuild),
             ExtraStep::GetSecret(()) => return Ok(self.get_secret(record)),
             ExtraStep::SetSecret(secret) => return self.set_secret(record, secret),
             ExtraStep::GetDeletedLibraries(()) => {
@@ -217,8 +229,13 @@ impl<'w, 'a> Steps<'w, 'a> {
         }
         self.merge_map(&mut record, &map);
         self.take_orphaned_copies(&mut record, &map);
-        if Rules::of(sent_version(extra.cluster_version)).repairs_shards && sender != own {
+        let theirs = Rules::of(sent_version(extra.cluster_version));
+        if theirs.repairs_shards && sender != own {
             self.note_upgraded(&record.map, sender);
+        }
+        let relays = theirs.relays_announcements && self.keys.metadata.rules().relays_announcements;
+        if relays && sender == ROOT && own != ROOT {
+            self.amend_extension(|it| it.has_relay = true);
         }
         if let Some(verdict) = verdict {
             self.settle(&mut record, sender, verdict);

@@ -44,7 +44,7 @@ impl Steps<'_, '_> {
         self.amend_extension(|it| it.departures.push(departure));
     }
 
-    fn set_arrival_aside(&mut self, record: &mut Record) {
+    pub(super) fn set_arrival_aside(&mut self, record: &mut Record) {
         let copy = HeldCopy::of_arrival(record);
         inject_bug!(self.keys.store, ReadyArrivalDropped, copy = copy.filter(|_| false));
         if record.arrival.take().is_some() {

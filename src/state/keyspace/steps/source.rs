@@ -29,6 +29,9 @@ impl Steps<'_, '_> {
         record: &mut Record,
         order: Move,
     ) -> Result<(), StepError> {
+        if self.keys.store.slots.extension().is_rebuilt {
+            return Err(StepError::Retry(super::rebuild::UNFINISHED.into()));
+        }
         let (number, is_cancelled) = (order.number, order.state() == MoveState::Cancelling);
         let running = record.departure.as_ref().map_or(0, |departure| departure.order.number);
         if number <= record.verdict.number.max(running) {

@@ -20,6 +20,8 @@ pub(super) enum Admission {
     Join,
     /// It runs only the members that it has, until the operator acts.
     Wait(String),
+    /// The store has removed it.
+    Removed,
     Exit(String),
 }
 
@@ -46,10 +48,15 @@ pub(super) fn admit(
             || root.is_some_and(|it| record.directory == Some(it.incarnation))
     };
     match placement.and_then(|it| it.machine(id)) {
-        None if is_removed && saved.is_some() => Admission::Exit(format!(
-            "machine {id} was removed from its store; to use it again, empty {data} and run \
-             `kvorum machine add`"
-        )),
+        None if is_removed && saved.is_some() => Admission::Removed,
+        None if saved.is_some()
+            && root.is_some_and(|it| stored.members.members.get(it.node).is_none()) =>
+        {
+            Admission::Wait(format!(
+                "the store was rebuilt from data that lacks machine {id}; to use it again, empty \
+                 {data} and run `kvorum machine add`"
+            ))
+        }
         None if !is_removed && (root.is_some() || is_founding) => Admission::Follow,
         None => Admission::Wait(format!(
             "machine {id} is not in the store yet; run `kvorum machine add {id}=CLIENT/PEER`"

@@ -90,7 +90,7 @@ impl Agent {
             Action::Stop if number == ROOT && group.is_none() && self.is_founding => {
                 Action::Run(self.layout.settings.base.id, Origin::Founder)
             }
-            // The root's files show a removed machine that it must not found a store.
+            // The root's files go last, when the machine leaves.
             Action::Unassigned(_) if number == ROOT && self.is_leaving() => Action::Stop,
             Action::Unassigned(node) if self.is_removed(connection, number, node) => Action::Delete,
             action => action,
@@ -118,17 +118,18 @@ impl Agent {
                 self.stop(number);
                 return Err(self.foreign(number));
             }
-            Action::Lost(node) => {
+            Action::Lost(_) if self.is_leaving() => {}
+            Action::Lost(_) => {
                 return Err(Error::Shard(format!(
                     "{path} has lost the member of group {number}; put its files back, or {}",
-                    self.rebuild(number, node)
+                    self.rebuild(number)
                 )));
             }
         }
         Ok(())
     }
 
-    fn is_leaving(&self) -> bool {
+    pub(super) fn is_leaving(&self) -> bool {
         self.layout.record().is_some_and(|record| record.state() == State::Leaving)
     }
 
@@ -168,7 +169,7 @@ impl Agent {
         if self.processes.keeps_failing(number) && self.layout.group(number).is_some() {
             self.readiness.warn(format!(
                 "the member of group {number} keeps failing; if its data is damaged, {}",
-                self.rebuild(number, node)
+                self.rebuild(number)
             ));
         }
         self.started.insert(number, Some(node));
@@ -176,7 +177,7 @@ impl Agent {
     }
 
     /// Returns whether the member has exited.
-    fn stop(&mut self, number: u32) -> bool {
+    pub(super) fn stop(&mut self, number: u32) -> bool {
         let has_exited = self.processes.remove(number);
         if has_exited {
             self.started.remove(&number);
@@ -187,15 +188,13 @@ impl Agent {
     }
 
     /// Returns the remedy for a member without usable data.
-    fn rebuild(&self, number: u32, node: NodeId) -> String {
+    fn rebuild(&self, number: u32) -> String {
         match &self.layout.servers(number)[..] {
             _ if self.layout.group(number).is_some_and(|it| it.cluster.is_none()) => {
                 "stop this machine for 20 s, so that the new group forms again".to_owned()
             }
             [] | [_] => "restore the store from a backup".to_owned(),
-            all => {
-                format!("rebuild it with `kvorum member remove {node} --servers {}`", all.join(","))
-            }
+            _ => format!("run `kvorum machine replace {} --group {number}`", self.layout.state.id),
         }
     }
 

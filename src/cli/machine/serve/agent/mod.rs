@@ -8,6 +8,7 @@ mod admission;
 mod members;
 mod readiness;
 mod registration;
+mod removal;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::ROOT;
 use kvorum_server::ServiceManager;
 
+use super::archives::Sweeper;
 use super::directory::{self, OwnFiles, State};
 use super::failures::{Failures, OUTAGE_DELAY};
 use super::layout::Layout;
@@ -46,6 +48,7 @@ struct Agent {
     readiness: Readiness,
     /// Starts a round of the controller, which connects with these flags if it has to.
     controller: SyncSender<ClientFlags>,
+    sweeper: Option<Sweeper>,
     /// Whether this start creates the root's member from `--member`.
     is_founding: bool,
     /// Whether this start adopts a node, and may lack other members of its host.
@@ -54,6 +57,8 @@ struct Agent {
     started: BTreeMap<u32, Option<NodeId>>,
     /// Whether the last round has left a member for after the root's start.
     has_deferred: bool,
+    /// Whether the machine has found itself in the placement since its start and its last outage.
+    is_following: bool,
     failures: Failures,
     changed_at: Instant,
 }
@@ -71,6 +76,7 @@ pub(super) fn run(
     let is_adopting = layout.state.is_adopted && layout.placement().is_none();
     let (started, changed_at) = (BTreeMap::new(), Instant::now());
     Agent {
+        sweeper: Sweeper::new(&layout.settings.base),
         layout,
         files,
         processes,
@@ -80,6 +86,7 @@ pub(super) fn run(
         is_adopting,
         started,
         has_deferred: false,
+        is_following: false,
         failures: Failures::default(),
         changed_at,
     }
@@ -111,6 +118,7 @@ impl Agent {
             let opened = connection.take().map_or_else(connect, Ok);
             match opened.and_then(|it| it.read().map(|stored| (it, stored))) {
                 Ok((mut opened, stored)) => {
+                    self.is_following &= read_at.elapsed() < OUTAGE_DELAY;
                     read_at = Instant::now();
                     connection = self.follow(&mut opened, stored)?.then_some(opened);
                 }
@@ -139,6 +147,7 @@ impl Agent {
         let Ok(root) = directory::identity(self.data(), ROOT) else { return Ok(true) };
         match admit(&self.layout, root, self.is_founding, &stored) {
             Admission::Exit(cause) => return Err(Error::Refused(cause)),
+            Admission::Removed => return Err(self.leave(connection, stored.required()?)),
             Admission::Wait(cause) => {
                 self.readiness.wait_for_operator(cause);
                 return Ok(false);
@@ -158,10 +167,11 @@ impl Agent {
         }
         let root = root.filter(|_| self.processes.is_ready(ROOT));
         if let Err(error) = self.register(connection, &mut stored, root) {
-            self.readiness.warn(format!(
-                "cannot register this machine until the leader of group 1 runs with --groups and \
-                 the same secret: {error}"
-            ));
+            let until = match error {
+                Error::Refused(_) => "",
+                _ => " until the leader of group 1 runs with --groups and the same secret",
+            };
+            self.readiness.warn(format!("cannot register this machine{until}: {error}"));
             return Ok(false);
         }
         if root.is_some_and(|it| stored.members.leader == Some(it.node))
@@ -174,6 +184,8 @@ impl Agent {
         let is_own = |it: &Placement| it.machine(id).is_some_and(|it| it.token == Some(token));
         if let Some(placement) = stored.placement.filter(is_own) {
             placement.disagreement().into_iter().for_each(|problem| self.readiness.warn(problem));
+            self.is_following = true;
+            self.sweeper.iter_mut().for_each(|sweeper| sweeper.follow(connection, &placement));
             if let Err(error) = self.save(|state| state.follow(placement)) {
                 self.readiness.warn(error.to_string());
             }

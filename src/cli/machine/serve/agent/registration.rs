@@ -5,7 +5,7 @@ use kvorum_commands::host_and_port;
 use kvorum_config::{Evict, MachineSettings};
 use kvorum_placement::{Goal, Group, Machine, Member, Placement, Stage, address_in_range};
 use kvorum_protocol::shards::ROOT;
-use kvorum_protocol::{MembersLine, Role};
+use kvorum_protocol::{MemberList, MembersLine, Role};
 use kvorum_storage::wal::Identity;
 
 use super::Agent;
@@ -42,10 +42,14 @@ impl Agent {
     fn first_placement(&self, line: &MembersLine, root: Identity) -> Placement {
         // A root with a relaxed --fsync can lose a placement that the machine has saved.
         self.layout.placement().cloned().unwrap_or_else(|| {
-            let keeps_voters =
-                self.layout.state.is_adopted || self.layout.settings.policy.groups == 1;
-            let kept = if keeps_voters { line.members.voters().count() } else { 0 };
-            let voters = kept.max(VOTERS_DEFAULT).try_into().expect("voters are few");
+            let (is_adopted, present) =
+                (self.layout.state.is_adopted, line.members.voters().count());
+            let may_fall = !is_adopted && self.layout.settings.policy.groups > 1;
+            // Without learners, further voters appear only when the operator adds machines.
+            let may_rise = line.members.learners().next().is_none();
+            let is_default = if present < VOTERS_DEFAULT { may_rise } else { may_fall };
+            let voters = if is_default { VOTERS_DEFAULT } else { present };
+            let voters = voters.try_into().expect("voters are few");
             Placement::new(rand::random(), root.cluster.0, voters)
         })
     }
@@ -58,14 +62,22 @@ impl Agent {
         let record = placement.machine(id).cloned();
         match placement.root().member(node) {
             Some(member) if member.machine == id && member.goal() != Goal::Leaving => {}
-            None if record.is_none() => {
+            // Without a leader, the list may be this machine's own, from before a rebuild.
+            None if record.is_none() && line.leader.is_some() => {
                 let goal = if entry.role == Role::Voter { Goal::Voter } else { Goal::Learner };
                 placement.groups[0].members.push(Member::new(node, id, goal, Stage::Started));
             }
             _ => return false,
         }
+        // A learner of a sharded root may exist only for the adoption, so `adopt` decides on it.
+        let stays_learner =
+            record.is_none() && policy.groups == 1 && self.keeps_learners(&line.members);
+        let is_first = record.as_ref().is_none_or(|it| it.directory.is_none());
+        let is_listed = self.layout.entry().is_some_and(|it| it.role == Role::Learner);
+        let is_learner = entry.role == Role::Learner && (stays_learner || is_first && is_listed);
         placement.put_machine(Machine {
             id,
+            is_learner: is_learner || record.as_ref().is_some_and(|it| it.is_learner),
             client: entry.client,
             peer: entry.peer,
             zone: zone.clone(),
@@ -76,6 +88,11 @@ impl Agent {
             ..record.unwrap_or_default()
         });
         true
+    }
+
+    /// Returns false if `--voters` asks for more voters than an adopted group has.
+    fn keeps_learners(&self, members: &MemberList) -> bool {
+        self.layout.settings.policy.voters.is_none_or(|it| it as usize <= members.voters().count())
     }
 
     /// Describes a member that has run on this host before its adoption, and now runs nowhere.
@@ -126,18 +143,30 @@ impl Agent {
         let first = &placement.machine(id)?.client;
         let [root, own] = [ROOT, number].map(|group| address_in_range(first, group));
         let action = format!("adopt the member of group {number}");
+        let is_first = known.is_none() && self.layout.state.is_adopted;
         let mut group =
             known.unwrap_or(Group { number, cluster: Some(cluster.0), ..Group::default() });
         let root = connection.root.report_of(&root).map_err(|it| connection.root.error(it));
         let reports = root.and_then(|root| Ok((root, connection.report_at(&group, &[own])?)));
         let (root, (report, status)) = self.failures.check(&action, reports)?;
         let store = root.status.map.map(|map| (map.store, number));
-        report.members.get(node)?;
+        let role = report.members.get(node)?.role;
         if status.map.is_some_and(|it| store == Some((it.store, it.own)))
             && group.member(node).is_none()
         {
-            group.members.push(Member::new(node, id, Goal::Voter, Stage::Started));
+            let present = report.members.voters().count();
+            if is_first && present != root.status.group.members.len().min(placement.voters()) {
+                let voters = present.try_into().ok();
+                group.default_voters = voters.filter(|it| *it != placement.default_voters);
+            }
+            let is_learner = role == Role::Learner && self.keeps_learners(&report.members);
+            let goal = if is_learner { Goal::Learner } else { Goal::Voter };
+            group.members.push(Member::new(node, id, goal, Stage::Started));
             placement.put_group(group);
+            let mut own = directory::groups(self.data()).into_iter().chain([ROOT]);
+            if own.all(|it| placement.group(it).is_some_and(|group| group.has_learner_on(id))) {
+                placement.put_machine(Machine { is_learner, ..placement.machine(id)?.clone() });
+            }
         } else {
             self.readiness.warn(self.foreign(number).to_string());
         }

@@ -1,0 +1,61 @@
+//! Ends a machine that its store has removed.
+//!
+//! A machine that has run during its removal has handed over its groups one by one, and deletes the
+//! rest of its data too. One that was down keeps everything: it may have writes that the store has
+//! lost. Its state always stays, so that it never founds a second store.
+
+use kvorum_placement::{Placement, listed};
+
+use super::Agent;
+use crate::Error;
+use crate::machine::connection::Connection;
+use crate::machine::serve::directory;
+use crate::servers::pause;
+
+impl Agent {
+    /// Returns the error with which the machine exits.
+    pub(super) fn leave(&mut self, connection: &Connection, placement: &Placement) -> Error {
+        let mut kept = Vec::from_iter(directory::members(self.data()).into_keys());
+        kept.retain(|number| {
+            self.release(connection, placement, *number)
+                .inspect_err(|it| log::warn!("{it}"))
+                .unwrap_or(true)
+        });
+        let (id, data) = (self.layout.state.id, self.data().display());
+        let fate = match kept.is_empty() {
+            true => "has deleted the data of all its groups".to_owned(),
+            false => format!("has kept its data of {}", listed("group", &kept)),
+        };
+        let archive = self.layout.settings.base.archive_dir.as_ref();
+        let archive = archive.map(|it| format!("; its archive stays in {}", it.display()));
+        Error::Refused(format!(
+            "machine {id} was removed from its store, and {fate}{}; to use it again, empty {data} \
+             and run `kvorum machine add`",
+            archive.unwrap_or_default()
+        ))
+    }
+
+    /// Deletes the data of a group if that is safe. Returns whether any data is left.
+    fn release(
+        &mut self,
+        connection: &Connection,
+        placement: &Placement,
+        number: u32,
+    ) -> Result<bool, Error> {
+        let Some(own) = directory::identity(self.data(), number)? else { return Ok(false) };
+        // A short removal can fall between two rounds.
+        let has_taken_part = self.is_leaving() || self.is_following;
+        let group = placement.group(number).filter(|it| it.cluster == Some(own.cluster.0));
+        let Some(group) = group.filter(|it| has_taken_part && !it.members.is_empty()) else {
+            return Ok(true);
+        };
+        if !connection.report_at(group, &placement.addresses(group))?.0.members.is_retired(own.node)
+        {
+            return Ok(true);
+        }
+        while !self.stop(number) {
+            pause();
+        }
+        directory::delete(self.data(), number).map(|()| false)
+    }
+}

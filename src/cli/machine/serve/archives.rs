@@ -1,0 +1,93 @@
+//! Deletes the archive directories of removed members, once their last file has expired. A member
+//! prunes only its own directory, and only while it runs.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use kvorum_config::Config;
+use kvorum_placement::Placement;
+use kvorum_storage::archive::owner_of_directory;
+use kvorum_storage::{OnDemand, ThreadOptions};
+
+use crate::Error;
+use crate::machine::connection::Connection;
+use crate::servers::ClientFlags;
+
+const INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+/// Runs the sweeps on their own thread, because the archive's disk may hang.
+pub(super) struct Sweeper {
+    thread: OnDemand<(ClientFlags, Placement)>,
+    interval: Duration,
+    due_at: Instant,
+}
+
+impl Sweeper {
+    /// Returns `None` for a machine without an archive.
+    pub fn new(config: &Config) -> Option<Sweeper> {
+        let (archive, retention) = (config.archive_dir.clone()?, config.archive_retention);
+        let thread =
+            OnDemand::new(ThreadOptions::named("kvorum-archive"), move |(flags, placement)| {
+                // The members report an archive that cannot be read.
+                for path in
+                    fs::read_dir(&archive).into_iter().flatten().flatten().map(|it| it.path())
+                {
+                    if let Err(error) = expire(&path, retention, &flags, &placement) {
+                        log::warn!(
+                            "keeping the expired archive {} for now: {error}",
+                            path.display()
+                        );
+                    }
+                }
+            });
+        Some(Sweeper { thread, interval: INTERVAL_MAX.min(retention / 4), due_at: Instant::now() })
+    }
+
+    /// Starts a sweep if one is due.
+    pub fn follow(&mut self, connection: &Connection, placement: &Placement) {
+        if Instant::now() >= self.due_at
+            && let Ok(options) = connection.flags.options()
+        {
+            self.due_at = Instant::now() + self.interval;
+            self.thread.clear();
+            self.thread
+                .submit((ClientFlags::new(connection.flags.servers(), options), placement.clone()));
+        }
+    }
+}
+
+/// Deletes a directory if its group's leader reports its node as removed. The directories of other
+/// clusters, and those of a group that has left the store, may be the last copy.
+fn expire(
+    path: &Path,
+    retention: Duration,
+    flags: &ClientFlags,
+    placement: &Placement,
+) -> Result<(), Error> {
+    let former = path.file_name().and_then(|name| {
+        let (cluster, node) = owner_of_directory(name.to_str()?)?;
+        let group = placement.groups.iter().find(|group| group.cluster == Some(cluster.0))?;
+        (!group.members.is_empty() && group.member(node).is_none()).then_some((group, node))
+    });
+    let has_expired =
+        || last_change(path).is_some_and(|at| at.elapsed().is_ok_and(|it| it > retention));
+    let Some((group, node)) = former.filter(|_| has_expired()) else { return Ok(()) };
+    let connection = Connection::new(flags.servers(), flags.options()?)?;
+    if connection.report_at(group, &placement.addresses(group))?.0.members.is_retired(node) {
+        match fs::remove_dir_all(path) {
+            // Several machines may share the archive.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            result => result.map_err(Error::system("delete it"))?,
+        }
+        log::info!("deleted {}, the expired archive of a removed member", path.display());
+    }
+    Ok(())
+}
+
+fn last_change(directory: &Path) -> Option<SystemTime> {
+    let own = directory.metadata().and_then(|it| it.modified()).ok()?;
+    let mut files = fs::read_dir(directory).ok()?.map(|entry| entry?.metadata()?.modified());
+    files.try_fold(own, |last, time| Some(last.max(time.ok()?)))
+}

@@ -1,0 +1,138 @@
+//! Groups that have lost their majority. `tests/chaos/rebuild.rs` has the case under load.
+
+use std::fs;
+
+use super::{assert_filled, counts, fill};
+use crate::support::cluster::Cluster;
+use crate::support::machines::Machines;
+use crate::support::process::{Run as _, succeeds};
+use crate::support::resp::{Resp, ask};
+use crate::support::server::kvorum;
+use crate::support::terminal::Terminal;
+use crate::support::until;
+
+#[test]
+fn the_last_of_three_machines_keeps_all_keys_and_the_others_rejoin() {
+    let mut machines = Machines::start(3, "--groups 3 --resident-max 64mb");
+    fill(&machines);
+    assert!(machines.run("shard rebuild").starts_with("nothing to rebuild"));
+    [1, 2].into_iter().for_each(|id| machines.terminate(id));
+    assert!(machines.run("shard rebuild --dry-run").contains("removes nodes 1, 2 at 127"));
+    for (line, error) in [
+        ("shard rebuild", "confirm with --yes"),
+        ("shard rebuild 2 --yes", "group 1 has no majority; name it too"),
+        ("shard rebuild 9 --yes", "the store has no group 9"),
+    ] {
+        let output = machines.command(line).run();
+        assert!(String::from_utf8_lossy(&output.stderr).contains(error), "{output:?}");
+        assert_eq!(output.status.code(), Some(2));
+    }
+    assert!(machines.run("shard rebuild 1 --yes").contains("rebuilt group 1;"));
+    assert!(machines.run("shard rebuild --yes").contains("rebuilt groups 2, 3;"));
+    assert_filled(&machines);
+    assert_eq!(machines.command("machine remove 1 2").run().status.code(), Some(2));
+    [1, 2].into_iter().for_each(|id| machines.launch(id, ""));
+    machines.wait_for("all have their voters", |list| counts(list, "voters") == [3, 3, 3]);
+    machines.settle();
+    machines.kill(3);
+    assert_filled(&machines);
+}
+
+#[test]
+fn a_machine_that_returns_during_the_question_cancels_the_rebuild() {
+    let mut machines = Machines::start(3, "--groups 2");
+    [1, 2].into_iter().for_each(|id| machines.kill(id));
+    let mut terminal = Terminal::start(&mut machines.command("shard rebuild"));
+    terminal.expect("Proceed?");
+    machines.launch(2, "");
+    machines.settle();
+    terminal.press("y\n");
+    terminal.expect("nothing to rebuild");
+}
+
+#[test]
+fn the_removed_majority_of_a_cluster_stays_out_while_the_others_are_down() {
+    let mut cluster = Cluster::start(5);
+    assert_eq!(cluster.text(cluster.leader()).ask("SET key value"), "OK");
+    cluster.wait_until_applied(&[4, 5]);
+    [1, 2].into_iter().for_each(|id| cluster.kill(id));
+    cluster.pause(3);
+    let mut rebuild = kvorum();
+    rebuild.args([
+        "shard",
+        "rebuild",
+        "--yes",
+        "--timeout-ms=2000",
+        "--servers",
+        cluster.address(4),
+    ]);
+    let output = rebuild.run();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("but sends no status"), "{output:?}");
+    cluster.kill(3);
+    succeeds(&mut rebuild);
+    for id in [4, 5] {
+        until("it has the key", || cluster.text(id).ask("GET key").find("value"));
+    }
+    for id in 1..=3 {
+        let exit = cluster.try_start_node(id).err().unwrap_or_else(|| cluster.wait_for_end(id));
+        assert!(exit.error_line().contains("was removed"), "{exit:?}");
+    }
+    [4, 5].into_iter().for_each(|id| cluster.kill(id));
+    (1..=3).for_each(|id| assert!(cluster.start_and_fail(id).error_line().contains("was removed")));
+}
+
+#[test]
+fn machines_that_the_survivor_has_never_seen_do_not_return_as_a_second_store() {
+    let mut machines = Machines::start(3, "--groups 2");
+    machines.kill(3);
+    for (old, new) in [(1, 4), (2, 5)] {
+        machines.launch(new, "");
+        machines.run(&format!("machine replace {old} {}", machines.entry(new)));
+        machines.kill(old);
+    }
+    [4, 5].into_iter().for_each(|id| machines.kill(id));
+    machines.run_machine(3, "");
+    machines.run("shard rebuild --yes");
+    [4, 5].into_iter().for_each(|id| machines.launch(id, ""));
+    for id in [4, 5] {
+        let markers = ["removed", "group-2/removed"].map(|name| machines.data(id).join(name));
+        until("both members are rejected", || markers.iter().all(|it| it.exists()).then_some(()));
+        machines.process(id).stderr.wait_for("the store was rebuilt from data that lacks machine");
+    }
+}
+
+#[test]
+fn only_an_administrator_rebuilds_and_the_plan_ignores_uncommitted_entries() {
+    let mut cluster = Cluster::start_with(3, 0, &["--election-timeout-ms=1000"]);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let mut client = Resp::connect(cluster.address(leader));
+    assert_eq!(ask(&mut client, "ACL SETUSER app on >password ~app:* +@connection +shard"), "+OK");
+    followers.into_iter().for_each(|id| cluster.kill(id));
+    client.send(&["SET", "key", "uncommitted"]);
+    let commit = until("it has stepped down", || {
+        let number = |name| cluster.node(leader).status_number(name);
+        Some(number("commit"))
+            .filter(|it| *it < number("last") && cluster.node(leader).status("role") != "leader")
+    });
+    let mut rebuild = kvorum();
+    rebuild.args(["shard", "rebuild", "--yes", "--servers", cluster.address(leader)]);
+    let output = rebuild.env("KVORUM_USER", "app").env("KVORUM_PASSWORD", "password").run();
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains(&format!("(version {commit})")),
+        "{output:?}"
+    );
+    assert!(String::from_utf8_lossy(&output.stderr).contains("DENIED"), "{output:?}");
+}
+
+#[test]
+fn a_group_without_a_survivor_is_abandoned_after_the_rebuild_of_the_others() {
+    let mut machines = Machines::start(3, "--groups 3");
+    (1..=3).for_each(|id| machines.kill(id));
+    fs::remove_dir_all(machines.data(3).join("group-3")).unwrap();
+    machines.run_machine(3, "");
+    let output = machines.command("shard rebuild --yes").run();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("rebuilt groups 1, 2;"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("no member of group 3 responds"));
+    machines.run("shard abandon 3 --yes");
+    fill(&machines);
+}
