@@ -22,6 +22,7 @@ mod machines;
 mod namespace;
 mod network;
 mod proxy;
+mod rebuild;
 mod stop;
 mod traffic;
 mod trial;

@@ -77,10 +77,15 @@ impl Network {
         }
     }
 
-    /// Permanently drops all packets that a node sends. It still answers ARP, so connections to it
-    /// time out instead of failing.
+    /// Drops all packets that a node sends. It still answers ARP, so connections to it time out
+    /// instead of failing.
     pub fn unplug(&self, id: usize) {
         self.node(id).inside(|| tool("iptables", &["-A", "OUTPUT", "-j", "DROP"]));
+    }
+
+    /// Reverts [`Self::unplug`].
+    pub fn plug(&self, id: usize) {
+        self.node(id).inside(|| tool("iptables", &["-D", "OUTPUT", "-j", "DROP"]));
     }
 
     /// Removes all partitions, and unblocks all ports.
