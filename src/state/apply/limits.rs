@@ -29,7 +29,7 @@ pub fn floor_reserve(limit: u64) -> u64 {
 
 /// Returns whether a command or transaction is refused because the memory is full. Otherwise the
 /// store records how full it is, for the commands of a script or a transaction.
-#[inline]
+#[inline(always)]
 pub(super) fn refuses_for_memory(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
     !parts.slice.is_midway() && has_reached_limit(parts, entry) && {
         let need = need_of(parts, entry);
@@ -42,22 +42,25 @@ pub(super) fn refuses_growth(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
     has_reached_limit(parts, entry) && refuses_at_limit(parts, entry, MemoryNeed::Always)
 }
 
-#[inline]
+#[inline(always)]
 fn has_reached_limit(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
     parts.store.fullness = Fullness::default();
     let Some((_, limit)) = entry.memory_limit.get() else { return false };
-    let (rules, databases) = (parts.metadata.rules(), &parts.store.databases);
-    if let Some(floor) = entry.memory_limit.floor().filter(|_| rules.checks_floor_on_apply) {
-        // Failing in the middle of a transaction is the last resort, for one that stores many
-        // times its own size. It would otherwise exhaust the memory of all members at each start.
-        let allowance = 3 * floor_reserve(floor) + 2 * entry.command.encoded_len() as u64;
-        parts.store.fullness.floor_end = Some(floor.saturating_add(allowance));
-        parts.store.fullness.data_end = limit.max(databases.data_bytes()) + limit / 16 + allowance;
-        if databases.size(Size::Floor) >= floor {
-            return true;
-        }
-    }
-    rules.checks_memory_on_apply && databases.data_bytes() >= limit
+    let rules = parts.metadata.rules();
+    let floor = entry.memory_limit.floor().filter(|_| rules.checks_floor_on_apply);
+    floor.is_some_and(|floor| has_reached_floor(parts, entry, floor, limit))
+        || rules.checks_memory_on_apply && parts.store.databases.data_bytes() >= limit
+}
+
+#[inline(never)]
+fn has_reached_floor(parts: &mut Parts<'_>, entry: &Entry<'_>, floor: u64, limit: u64) -> bool {
+    let (databases, fullness) = (&parts.store.databases, &mut parts.store.fullness);
+    // Failing in the middle of a transaction is the last resort, for one that stores many times
+    // its own size. It would otherwise exhaust the memory of all members at each start.
+    let allowance = 3 * floor_reserve(floor) + 2 * entry.command.encoded_len() as u64;
+    fullness.floor_end = Some(floor.saturating_add(allowance));
+    fullness.data_end = limit.max(databases.data_bytes()) + limit / 16 + allowance;
+    databases.size(Size::Floor) >= floor
 }
 
 #[cold]

@@ -43,7 +43,7 @@ impl Cold {
 impl Item {
     /// Whether the item can be cold, if its value is long enough. Expiry and leases read values
     /// without fetching them ahead.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn can_be_cold(&self) -> bool {
         self.database() < DATABASES && self.lease().is_none() && first_deadline(self).is_none()
     }
