@@ -262,7 +262,7 @@ pub fn features_above(held: u16) -> String {
         (
             RELEASE_0_1_4,
             "the check of --resident-max within pipelines, shorter values at a limit, \
-             shard rebuild, machines as learners",
+             shard rebuild, machine add --learner",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

@@ -402,6 +402,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("piece", 4, WriteAlone, true, 8, &[]),
         entry("place", 4, WriteAlone, false, 9, &[]),
         entry("placement", 2, Read, false, 9, &[]),
+        entry("rebuild", 3, Read, false, 10, &[]),
         entry("slots", 2, Read, false, 8, &[]),
         entry("status", 2, Read, false, 8, &[]),
         entry("step", 3, WriteAlone, false, 8, &[]),
