@@ -23,18 +23,18 @@ fn new_connections_see_the_new_certificate_and_old_ones_stay_open() {
     let mut old = Client::connect(&certificates, server.address());
     assert_eq!(old.ask("PING"), "PONG");
     let is_over = AtomicBool::new(false);
-    let address = server.address().to_owned();
     thread::scope(|scope| {
+        let _end = SetOnDrop(&is_over);
         for n in 0..4 {
-            let (certificates, address, is_over) = (&certificates, &address, &is_over);
+            let (mut client, is_over) =
+                (Client::connect(&certificates, server.address()), &is_over);
+            assert_eq!(client.ask("PING"), "PONG");
             scope.spawn(move || {
-                let mut client = Client::connect(certificates, address);
                 while !is_over.load(Ordering::Relaxed) {
                     assert_eq!(client.ask(&format!("INCR k{n}")).split(' ').next(), Some("VALUE"));
                 }
             });
         }
-        let _end = SetOnDrop(&is_over);
         // A client that trusts only the new CA can connect once the certificate is reloaded.
         let others = Certificates::new();
         for name in ["node.crt", "node.key"] {
