@@ -68,8 +68,8 @@ fn run(network: &Network) {
         lost.into_iter().for_each(|id| network.unplug(id));
         lost.into_iter().for_each(|id| machines.kill(id));
         await_counts(&|group| !harmed.contains(&group));
-        let output =
-            production.run("admin", &machines.servers().join(","), "shard rebuild --yes --json");
+        let rebuild = "shard rebuild --yes --json --timeout-ms 20000";
+        let output = production.run("admin", &machines.servers().join(","), rebuild);
         let lines =
             Vec::from_iter(output.lines().map(|it| serde_json::from_str::<Json>(it).unwrap()));
         let [.., plan, result] = &lines[..] else { panic!("{output}") };

@@ -47,13 +47,16 @@ pub(crate) struct RebuildFlags {
 pub(super) fn run(flags: &RebuildFlags) -> Result<(), Error> {
     let (client, json) = (&flags.common.client, &flags.common.json);
     let seeds = Remote::of_flags(client)?;
-    let (mut confirmed, deadline) = (None, client.deadline());
+    let (mut confirmed, mut deadline) = (None, client.deadline());
     let (census, mut plan) = loop {
         let census = Census::take(client, &seeds)?;
         let plan = Plan::new(&census, &flags.groups)?;
-        if (plan.is_premature || !plan.leaderless.is_empty()) && Instant::now() < deadline {
+        if plan.may_change() && Instant::now() < deadline {
             pause();
             continue;
+        }
+        if let Some(refusal) = plan.doubt {
+            return Err(Error::Refused(refusal));
         }
         if confirmed.as_ref() == Some(&plan) || plan.sources.is_empty() && plan.emptied.is_empty() {
             break (census, plan);
@@ -66,7 +69,7 @@ pub(super) fn run(flags: &RebuildFlags) -> Result<(), Error> {
             return check_complete(&plan);
         }
         confirm_loss(flags.confirmation.yes, "a rebuild can lose writes, and cannot be undone")?;
-        confirmed = Some(plan);
+        (confirmed, deadline) = (Some(plan), client.deadline());
     };
     let groups = listed("group", &plan.rebuilt);
     if plan.rebuilt.is_empty() {

@@ -34,7 +34,9 @@ pub(super) struct Plan {
     /// The groups that have a majority but no leader.
     pub leaderless: Vec<u32>,
     /// Whether a member still takes a lost one, or itself, for the leader.
-    pub is_premature: bool,
+    is_premature: bool,
+    /// The refusal because of a member that may only seem to be lost.
+    pub doubt: Option<String>,
     /// The slots whose keys have reached only lost members.
     pub emptied: SlotSet,
 }
@@ -87,14 +89,19 @@ impl Plan {
             let copies = extension.copies.clone();
             holdings.extend(status.map.clone().map(|map| Holdings { map, copies }));
         }
-        plan.check_silent(census)?;
-        if !plan.rebuilt.is_empty() {
+        plan.doubt = plan.find_silent(census);
+        if plan.doubt.is_none() && !plan.rebuilt.is_empty() {
             // An election in another group does not change this plan.
             plan.leaderless.clear();
             plan.check(&old)?;
             plan.emptied = union(&reconcile(&holdings, Scope::Rebuilt(&plan.rebuilt)).lost);
         }
         Ok(plan)
+    }
+
+    /// Whether an election, or the reply of a busy member, may still change the plan.
+    pub fn may_change(&self) -> bool {
+        self.is_premature || !self.leaderless.is_empty() || self.doubt.is_some()
     }
 
     /// Fails if the rebuild could not be completed.
@@ -116,20 +123,17 @@ impl Plan {
         Ok(())
     }
 
-    /// Fails if a member may only seem to be lost.
-    fn check_silent(&self, census: &Census) -> Result<(), Error> {
+    fn find_silent(&self, census: &Census) -> Option<String> {
         let numbers = self.sources.iter().map(|it| it.group).chain(self.extinct.iter().copied());
         let lost = numbers.filter_map(|it| census.map.group(it)).map(|it| census.lost(it, it));
         let silent =
             lost.flatten().filter_map(|it| Some((&it.client, census.error_of(&it.client)?)));
-        match ask_all(silent.collect(), |(address, _)| is_listening(address)).iter().find(|it| it.1)
-        {
-            None => Ok(()),
-            Some(((address, error), _)) => Err(Error::Refused(printable(&format!(
-                "{address} accepts connections, but sends no status ({error}); wait if that member \
-                 is starting; otherwise stop it, or cut its host off from all nodes and clients"
-            )))),
-        }
+        let probed = ask_all(silent.collect(), |(address, _)| is_listening(address));
+        let ((address, error), _) = probed.iter().find(|(_, is_listening)| *is_listening)?;
+        Some(printable(&format!(
+            "{address} accepts connections, but sends no status ({error}); wait if that member is \
+             starting; otherwise stop it, or cut its host off from all nodes and clients"
+        )))
     }
 
     pub fn print(&self, json: &JsonFlag) -> Result<(), Error> {
