@@ -55,6 +55,12 @@ fn an_adopted_group_keeps_its_own_number_of_voters() {
             let list = machines.run(&format!("member list --servers {}", machines.address(1, 2)));
             list.find(&machines.address(id.min(2), 2))
         });
+        if id == 1 {
+            // Its own address changes next, so only it can then open a connection.
+            until("the learner has the new address", || {
+                second.text(2).ask("MEMBERS").find(&machines.address(1, 2))
+            });
+        }
     }
     machines.wait_for("both members are adopted", |list| {
         list["settled"] == true
