@@ -185,7 +185,7 @@ impl Forwarding {
                 last_entry_up_to(machine, context.after) <= machine.applied()
                     && !machine.is_midway()
             }
-            false => !machine.may_hold_requests(),
+            false => !machine.may_hold_requests() && !waits_while_joining(machine, quorum),
         };
         if is_ordinary && after.is_none() {
             return None;
@@ -315,6 +315,14 @@ impl Requests {
         }
         (reads.lanes[at].barriers, reads.lanes[at].needs_barrier) = (number, false);
     }
+}
+
+/// Whether a read would wait at a node that is not in its own member list. The node may reach its
+/// addition meanwhile, and then forwards writes, which an ordinary read could see.
+fn waits_while_joining(machine: &Machine, quorum: Quorum) -> bool {
+    machine.raft.membership().list().get(machine.config.id).is_none()
+        && !machine.raft.election().is_retired()
+        && (machine.raft.leader().is_some() || quorum != Quorum::Majority)
 }
 
 /// Limits the index of a connection's last write to the log, from which it may be truncated.
