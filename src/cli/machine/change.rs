@@ -22,13 +22,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A finding is printed once it has lasted this long, because a member takes a moment to start.
 const FINDING_DELAY: Duration = Duration::from_secs(3);
 
+/// A group that sends no report may only be busy or electing, so a refusal waits this long for it.
+const REPORT_WAIT: Duration = Duration::from_secs(5);
+
 pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
     let mut connection = Connection::open(&flags.common.client)?;
-    let mut confirmed = None;
+    let (mut confirmed, mut refused_at) = (None, None);
     loop {
         let mut stored = connection.read()?;
         let (survey, _) = connection.survey(stored.required()?)?;
         let checked = request.check(stored.required()?, &survey);
+        if checked.is_err()
+            && !survey.failures.is_empty()
+            && refused_at.get_or_insert_with(Instant::now).elapsed() < REPORT_WAIT
+        {
+            pause_until(Instant::now() + POLL_INTERVAL);
+            continue;
+        }
+        refused_at = None;
         let (placement, forecast) = checked.map_err(|cause| Error::Refused(printable(&cause)))?;
         if let Request::Add(new) | Request::Replace(_, Some(new)) = request {
             check_aliases(&placement, new)?;
