@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::Error;
 use crate::output::{JsonFlag, Stdout, align};
 use crate::servers::{ClientError, ClientFlags, pause};
-use crate::shard::is_run_by_machines;
+use crate::shard::placement_of;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
@@ -85,6 +85,7 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
             change(flags, &Change::Remove(NodeId(flags.id)), "was removed and will shut down")
         }
         MemberCommand::Promote(flags) => {
+            check_promotion(&flags.client.client_of_group()?, NodeId(flags.id))?;
             change(flags, &Change::Promote(NodeId(flags.id)), "is a voter now")
         }
         MemberCommand::Demote(flags) => {
@@ -96,6 +97,22 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
 fn change(flags: &IdFlags, change: &Change, done: &str) -> Result<(), Error> {
     execute(&flags.client, &flags.client.client_of_group()?, change).map_err(failure)?;
     writeln!(Stdout, "node {} {done}", flags.id)
+}
+
+/// Refuses a voter on a machine that must have only learners.
+fn check_promotion(client: &Client, id: NodeId) -> Result<(), Error> {
+    let line = client.members().map_err(ClientError::Call)?;
+    let machine = line.leader.and_then(|leader| {
+        let (placement, group) = placement_of(client, &line.members.get(leader)?.client)?;
+        let machine = placement.machine(placement.group(group)?.member(id)?.machine)?;
+        machine.is_learner.then_some(machine.id)
+    });
+    machine.map_or(Ok(()), |machine| {
+        Err(Error::Refused(format!(
+            "node {id} runs on machine {machine}, which has only learners; use `kvorum machine \
+             promote {machine}`"
+        )))
+    })
 }
 
 fn add(flags: &AddFlags) -> Result<(), Error> {
@@ -110,12 +127,14 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     if !is_added {
         // The machines no longer change a group that has a voter which none of them runs.
         let leader = before.leader.and_then(|id| before.members.get(id));
-        if !flags.learner && leader.is_some_and(|it| is_run_by_machines(&client, &it.client)) {
+        if !flags.learner && leader.is_some_and(|it| placement_of(&client, &it.client).is_some()) {
             return Err(Error::Refused(format!(
                 "machines choose the voters of this store; use `kvorum machine add {}`",
                 flags.member
             )));
         }
+    } else if !flags.learner {
+        check_promotion(&client, id)?;
     }
     // The list may be uncommitted, but the leader returns BAD_REQUEST only for a committed one.
     let after = if is_added && !flags.learner {

@@ -32,7 +32,7 @@ pub(super) use add::{invite, reconnect};
 pub(super) use format::{printable, running_move, size};
 use moves::Goal;
 pub(super) use moves::{can_ask, confirm, start_balance};
-pub(super) use store::{Remote, addresses, is_run_by_machines, root, status_of, suspension_of};
+pub(super) use store::{Remote, addresses, placement_of, root, status_of, suspension_of};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ShardCommand {

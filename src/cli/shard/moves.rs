@@ -16,7 +16,7 @@ use serde_json::{Value as Json, json};
 use super::follow::follow;
 use super::format::{self, Share, printable, ranges, size};
 use super::planner::Layout;
-use super::store::{Store, addresses, decode, is_run_by_machines};
+use super::store::{Store, addresses, decode, placement_of};
 use super::{PlanFlags, secret};
 use crate::Error;
 use crate::output::align;
@@ -85,6 +85,8 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
                 warn("the store has changed since that plan; this is the new one");
                 return run(flags, goal);
             }
+            // A move waits for a group that has gone down, before its start as after it.
+            reports.retain(|group, _| store.responds(*group));
             check(&store, &layout, &reports, flags.force)?;
         }
     }
@@ -256,7 +258,7 @@ fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Rep
     }
     if let Some(memory_max) = reports.values().filter_map(|it| it.memory_max).min()
         && let Some(leader) = store.status.group.leader()
-        && is_run_by_machines(&store.root.client, &leader.client)
+        && placement_of(&store.root.client, &leader.client).is_some()
     {
         layout.fit_moves_into(memory_max);
     }

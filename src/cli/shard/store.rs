@@ -64,19 +64,19 @@ pub(super) fn is_listening(address: &str) -> bool {
     sockets.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_MAX).is_ok())
 }
 
-/// Whether machines choose the members of a server's group. Returns false if no member of the root
-/// confirms that at the first attempt.
-pub(crate) fn is_run_by_machines(client: &Client, server: &str) -> bool {
-    let Ok(Status { group, map, .. }) = status_of(client, server) else { return false };
+/// Returns the placement and the number of a server's group, if machines choose its members.
+/// Returns `None` if no member of the root confirms that at the first attempt.
+pub(crate) fn placement_of(client: &Client, server: &str) -> Option<(Placement, u32)> {
+    let Status { group, map, .. } = status_of(client, server).ok()?;
     let root = map.as_ref().filter(|map| map.own != ROOT).and_then(|map| map.group(ROOT));
     // The map of a group without a leader is stale, so the root's leader in it may be dead.
     let leader = root.and_then(Group::leader).map_or(server, |it| &it.client).to_owned();
     let mut members = [leader].into_iter().chain(root.into_iter().flat_map(addresses));
     let ask =
         |member: String| decode(&client.ask_server(&member, &["SHARD", "PLACEMENT"]).ok()?).ok();
-    members.find_map(ask).is_some_and(|Placement { policy, groups, .. }| {
-        policy.is_some() && groups.iter().any(|it| it.cluster == Some(group.cluster))
-    })
+    let placement = members.find_map(ask).filter(|it: &Placement| it.policy.is_some())?;
+    let number = placement.groups.iter().find(|it| it.cluster == Some(group.cluster))?.number;
+    Some((placement, number))
 }
 
 pub(super) fn decode<M: Message + Default>(reply: &Value) -> Result<M, client::Error> {

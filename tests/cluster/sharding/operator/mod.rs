@@ -48,6 +48,18 @@ pub fn assert_fails(output: Output, code: i32, cause: &str) {
 }
 
 #[test]
+fn a_move_waits_for_a_source_that_stops_before_the_confirmation() {
+    let mut store = Store::launch(&[1, 1], &FAST);
+    store.shard(&["add", store.group(2).address(1)]);
+    store.shard(&["move", "0-99", "--to", "2", "--force"]);
+    let mut terminal = Terminal::start(&mut store.command(&["shard", "move", "0-9", "--to", "1"]));
+    terminal.expect("Proceed? [y/N] ");
+    store.group_mut(2).kill(1);
+    terminal.press("y\n");
+    terminal.expect("waiting");
+}
+
+#[test]
 fn a_store_grows_and_shrinks() {
     let store = Store::launch(&[1, 1, 1], &FAST);
     fill(store.root(), 300);
