@@ -128,6 +128,10 @@ pub struct SettingFlags {
     /// Whether the machine has adopted a node of a running cluster.
     #[arg(long, value_name = "BOOL", hide = true)]
     pub machine_adopted: Option<String>,
+
+    /// The group's peer addresses on the other machines, while the ids there are unknown.
+    #[arg(long, value_name = "ADDRESSES", hide = true)]
+    pub machine_peers: Option<String>,
 }
 
 /// Pairs the names of a struct's fields with their values. It does not compile if one is missing.
@@ -158,7 +162,7 @@ impl SettingFlags {
         let own = fields! { self, SettingFlags without base:
             hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
             etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
-            machine_secret_file machine_group machine_members machine_adopted
+            machine_secret_file machine_group machine_members machine_adopted machine_peers
             memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
             resident_max spill_everything

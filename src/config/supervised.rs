@@ -16,6 +16,8 @@ pub struct Supervised {
     pub members: u32,
     /// Whether the machine has adopted a node, whose cluster has therefore already formed.
     pub is_adopted: bool,
+    /// The peer addresses to which an adoption may have moved the other members.
+    pub peers: Vec<String>,
     /// The file with the secret of the machines.
     pub secret_file: PathBuf,
 }
@@ -26,10 +28,13 @@ impl Supervised {
         let secret_file = given(raw, "machine_secret_file", value::file)?;
         let members = count(raw, "machine_members", GROUPS_MAX as u64)?.unwrap_or(1);
         let is_adopted = given(raw, "machine_adopted", value::boolean)?.unwrap_or(false);
+        let split = |list: &str| Ok(list.split(',').map(str::to_owned).collect());
+        let peers = given(raw, "machine_peers", split)?.unwrap_or_default();
         Ok(group.zip(secret_file).map(|(group, secret_file)| Supervised {
             group,
             members,
             is_adopted,
+            peers,
             secret_file,
         }))
     }

@@ -70,6 +70,7 @@ fn seeds(text: &str) -> Range<u64> {
 fn bug() -> Option<Bug> {
     let name = variable("KVORUM_SIM_BUG")?;
     let all = [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS].concat();
+    let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }

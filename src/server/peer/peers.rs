@@ -59,6 +59,8 @@ pub struct PeersConfig {
     pub own: Member,
     /// The configured members, whose addresses may be newer than those in the log.
     pub configured: Option<MemberList>,
+    /// Further peer addresses, each of which may belong to any member.
+    pub guesses: Vec<String>,
     /// Whether the configuration and the log share no address, so that the data directory may
     /// belong to another cluster.
     pub is_cluster_unverified: bool,
@@ -157,7 +159,7 @@ impl Peers {
         let configured = |id| config.configured.as_ref().and_then(|list| list.get(id));
         let routes = roster.others().map(|member| {
             let configured = configured(member.id).map(|member| member.peer.clone());
-            (member.id, Route { configured, ..Route::new(member) })
+            (member.id, Route { configured, guesses: config.guesses.clone(), ..Route::new(member) })
         });
         Ok(Peers {
             id: config.id,
@@ -536,7 +538,8 @@ impl Peers {
             log::warn!("member {member} ({address}): connection lost: {end}; reconnecting");
             // Do not also log the failed redials that follow.
             route.last_error = Some("unreachable".into());
-        } else if !was_open && route.last_error.as_ref() != Some(&line) {
+        } else if !was_open && !route.is_guess(address) && route.last_error.as_ref() != Some(&line)
+        {
             log::warn!("cannot connect to member {member} ({address}): {end}; retrying");
             route.last_error = Some(line);
         }

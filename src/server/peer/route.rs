@@ -23,6 +23,8 @@ pub struct Route {
     pub logged: String,
     /// Its address in `--member` or `--learner`, if any.
     pub configured: Option<String>,
+    /// Further addresses to try until it has advertised one.
+    pub guesses: Vec<String>,
     /// Whether a node of another cluster has answered at the configured address.
     pub is_foreign: bool,
     /// Its advertised address, once it has called and authenticated.
@@ -110,6 +112,7 @@ impl Route {
             member,
             logged,
             configured: None,
+            guesses: Vec::new(),
             is_foreign: false,
             advertised: None,
             reached: None,
@@ -128,11 +131,17 @@ impl Route {
     fn addresses(&self) -> Vec<&str> {
         let advertised = self.advertised.as_ref().map(|advertised| advertised.peer.as_str());
         let mut addresses: Vec<&str> = Vec::with_capacity(3);
-        for address in [advertised, self.configured.as_deref(), Some(self.logged.as_str())] {
+        let known = [advertised, self.configured.as_deref(), Some(self.logged.as_str())];
+        for address in known.into_iter().chain(self.guesses.iter().map(|it| Some(it.as_str()))) {
             addresses.extend(address.filter(|address| !addresses.contains(address)));
         }
         addresses.sort_by_key(|address| Some(*address) != self.reached.as_deref());
         addresses
+    }
+
+    /// Whether a failure at `address` is to be expected.
+    pub fn is_guess(&self, address: &String) -> bool {
+        *address != self.logged && self.guesses.contains(address)
     }
 
     /// Chooses the address to dial. Addresses rotate after each failure, so that one that drops
@@ -156,6 +165,7 @@ impl Route {
         }
         self.reached = self.reached.take().filter(|reached| *reached == advertised.peer);
         self.advertised = Some(advertised);
+        self.guesses.clear();
         true
     }
 

@@ -90,7 +90,8 @@ impl Prepared {
         };
         let advertised = self.ports.advertised(&config, &address);
         let advertised = advertised.map_err(ServeError::system("read the additional ports"))?;
-        let peers = self.peers_config(&config, &address)?;
+        let guesses = settings.supervised.as_ref().map(|it| it.peers.clone()).unwrap_or_default();
+        let peers = self.peers_config(&config, &address, guesses)?;
         let Prepared { credentials, opened, ports, connections_max, .. } = self;
         let Opened { disk, data, start, values } = opened;
         let is_reachable = ports.are_exposed();
@@ -201,6 +202,7 @@ impl Prepared {
         &mut self,
         config: &Config,
         address: &str,
+        guesses: Vec<String>,
     ) -> Result<Option<PeersConfig>, ServeError> {
         let Some(listener) = self.ports.peers.take() else { return Ok(None) };
         let Opened { disk, data, start, .. } = &self.opened;
@@ -211,6 +213,7 @@ impl Prepared {
             join_index: start.join_index,
             own: self.addresses.advertised.clone(),
             configured: config.members.clone(),
+            guesses,
             is_cluster_unverified: first_members::is_cluster_unverified(
                 config,
                 &start.members,

@@ -24,7 +24,7 @@ pub(super) fn data_bytes_of(item: &Item) -> u64 {
 pub enum Size {
     /// [`Databases::data_bytes`].
     Data,
-    /// The same without the values that can be cold.
+    /// The size of the data, less the values that can be cold.
     Floor,
 }
 

@@ -21,8 +21,10 @@ fn an_adopted_replica_stays_a_learner_until_it_is_promoted() {
     let list = machines.settle();
     assert_eq!((counts(&list, "voters"), list["warnings"].to_string()), (vec![1, 0], "[]".into()));
     assert_eq!(column(&list, "learner"), [false, true]);
-    let refusal = machines.command("machine remove 1").run().stderr;
-    assert!(String::from_utf8_lossy(&refusal).contains("machine promote 2"));
+    for command in ["machine remove 1", "member promote 2"] {
+        let refusal = machines.command(command).run().stderr;
+        assert!(String::from_utf8_lossy(&refusal).contains("machine promote 2"), "{command}");
+    }
     machines.kill(2);
     fill(&machines);
     machines.run_machine(2, "--groups 1");
@@ -44,10 +46,11 @@ fn an_adopted_group_keeps_its_own_number_of_voters() {
     machines.run(&format!("shard add {}", second.address(1)));
     machines.run("shard balance");
     fill(&machines);
+    // Neither member gets the other's new address.
+    (1..=2).for_each(|id| _ = second.terminate(id));
     for id in 1..=3 {
         machines.terminate(id);
         if id < 3 {
-            second.terminate(id);
             fs::rename(second.data(id), machines.data(id).join("group-2")).unwrap();
         }
         machines.run_machine(id, &format!("--groups 2 {}", ports[id - 1]));
@@ -55,12 +58,6 @@ fn an_adopted_group_keeps_its_own_number_of_voters() {
             let list = machines.run(&format!("member list --servers {}", machines.address(1, 2)));
             list.find(&machines.address(id.min(2), 2))
         });
-        if id == 1 {
-            // Its own address changes next, so only it can then open a connection.
-            until("the learner has the new address", || {
-                second.text(2).ask("MEMBERS").find(&machines.address(1, 2))
-            });
-        }
     }
     machines.wait_for("both members are adopted", |list| {
         list["settled"] == true

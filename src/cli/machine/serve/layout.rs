@@ -172,6 +172,9 @@ impl Layout {
         set("machine_members", self.settings.members.to_string());
         set("machine_adopted", self.state.is_adopted.to_string());
         set("machine_secret_file", self.secret_file().display().to_string());
+        if let Some(peers) = self.adopted_peers(group).filter(|_| origin == Origin::Data) {
+            set("machine_peers", peers);
+        }
         set("id", node.to_string());
         set("data", directory::of_group(&base.data, group).display().to_string());
         if base.audit_log_file.as_ref().is_some_and(|path| path.as_os_str() == "/dev/stdout") {
@@ -229,6 +232,16 @@ impl Layout {
             [false, true] => (scaled.min(timeout / HEARTBEATS_PER_TIMEOUT).max(heartbeat), timeout),
             [false, false] => (scaled.max(heartbeat), timeout.max(HEARTBEATS_PER_TIMEOUT * scaled)),
         }
+    }
+
+    /// Returns a group's peer addresses on the other machines, if this machine's member is not yet
+    /// in the placement. The members may all have changed their ports, and only a group with a
+    /// leader can report which of them runs where.
+    fn adopted_peers(&self, group: u32) -> Option<String> {
+        let is_placed = self.group(group).is_some_and(|it| it.on(self.state.id).is_some());
+        let others = self.settings.listed.iter().filter(|it| it.id != self.settings.base.id);
+        let peers = Vec::from_iter(others.map(|it| address_in_range(&it.peer, group)));
+        (group != ROOT && !is_placed && !peers.is_empty()).then(|| peers.join(","))
     }
 
     /// Translates `--member` for a group, so that its members find each other at changed addresses.

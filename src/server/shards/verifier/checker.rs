@@ -102,8 +102,7 @@ impl Checker {
                 // Each failed login is an entry in the member's ACL LOG. Any other server may
                 // restart as an empty node, which must be found before it opens its cluster port.
                 Finding::Denial(..) => 2 * delay,
-                // A machine that restarts as a single node has only the root's port.
-                _ if self.mode == Mode::Follow || self.expected.group == ROOT => Duration::ZERO,
+                _ if self.is_frequent() => Duration::ZERO,
                 Finding::Answer(_) => Duration::ZERO,
                 Finding::Down => delay + delay / 32,
                 Finding::Foreign(_) | Finding::Silent => 2 * delay,
@@ -174,10 +173,16 @@ impl Checker {
         })
     }
 
+    /// Whether the check never backs off. A machine that restarts as a single node has only the
+    /// root's port.
+    fn is_frequent(&self) -> bool {
+        self.mode == Mode::Follow || self.expected.group == ROOT
+    }
+
     /// Returns when the connection or the check has ended.
     async fn hold(&self, task: &Task<'_>, mut connection: Probe<'_>) {
-        let is_frequent = self.mode == Mode::Follow || self.expected.group == ROOT;
-        let pause = || if is_frequent { PING_INTERVAL } else { jittered(10 * PING_INTERVAL) };
+        let pause =
+            || if self.is_frequent() { PING_INTERVAL } else { jittered(10 * PING_INTERVAL) };
         while let Err(Failure::Silent) =
             task.until(Instant::now() + pause(), || connection.receive()).await
         {
