@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use kvorum_formats::Opened;
-use kvorum_migrate::consul::{Origin, is_export};
+use kvorum_formats::json::Dialect;
+use kvorum_migrate::consul::Origin;
 use kvorum_migrate::ports::Options;
 use kvorum_migrate::target::{Counts, Mode};
 use kvorum_protocol::limits::DATABASES;
@@ -16,7 +17,7 @@ use crate::migrate::live;
 use crate::migrate::live::etcd::EtcdFlags;
 use crate::migrate::live::redis::RedisFlags;
 use crate::migrate::live::remote::RemoteFlags;
-use crate::output::counted;
+use crate::output::{counted, warn};
 use crate::servers::{ClientFlags, invalid};
 
 /// Import keys from JSON, from the files of Redis, etcd or Consul, or from a running server
@@ -67,6 +68,9 @@ pub(crate) struct ImportFlags {
     /// `consul kv export`; - for standard input
     #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
     file: Option<PathBuf>,
+    /// Format of the file [default: recognized by content]
+    #[arg(long, value_enum, conflicts_with_all = ["from", "finish"])]
+    format: Option<Format>,
     /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], memcached[s]://,
     /// consul[s]://HOST[:PORT][/PREFIX], or etcd[s]:// with one or more comma-separated hosts
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "allow_truncated"])]
@@ -85,6 +89,19 @@ pub(crate) struct ImportFlags {
     pub(crate) etcd: EtcdFlags,
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    /// The JSON of `kvorum export`, whose values are stored as they are
+    Json,
+    /// The JSON of `consul kv export`, whose values are in base64
+    Consul,
+    /// An RDB file, an AOF or an appendonlydir
+    #[value(aliases = ["rdb", "aof"])]
+    Redis,
+    /// A snapshot of etcd
+    Etcd,
 }
 
 impl ImportFlags {
@@ -166,7 +183,14 @@ pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
     refuse_url(path, "--from")?;
     let meter = Meter::default();
     let mut opened = Opened::open(path, meter.counter()).map_err(live::failed)?;
-    let is_consul = if let Opened::Other(input) = &mut opened { is_export(input) } else { false };
+    let format = format_of(flags, &mut opened)?;
+    if flags.format.is_some_and(|named| named != format) {
+        return Err(Error::Usage(invalid(
+            "--format",
+            "the file has another format; omit the flag",
+        )));
+    }
+    let is_consul = format == Format::Consul;
     match opened {
         Opened::Other(input) if is_consul => live::consul::import(flags, Origin::Export(input)),
         _ if flags.consul_database.is_some() => not_consul(),
@@ -180,5 +204,29 @@ pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
             "--replace applies only to an AOF, to Consul's export and to --from",
         ))),
         Opened::Other(input) => json::import(flags, path, input),
+    }
+}
+
+fn format_of(flags: &ImportFlags, opened: &mut Opened) -> Result<Format, Error> {
+    let dialect = match (opened, flags.format) {
+        (Opened::Redis(_), _) => return Ok(Format::Redis),
+        (Opened::Etcd(_), _) => return Ok(Format::Etcd),
+        (Opened::Other(_), Some(Format::Consul)) => Dialect::Consul,
+        (Opened::Other(_), Some(_)) => Dialect::Kvorum,
+        (Opened::Other(input), None) => Dialect::of(input),
+    };
+    match dialect {
+        Dialect::Kvorum => Ok(Format::Json),
+        Dialect::Consul => Ok(Format::Consul),
+        _ if flags.consul_database.is_some() => Ok(Format::Consul),
+        Dialect::ProbablyKvorum => {
+            warn("the values look like base64, and are not decoded; --format consul decodes them");
+            Ok(Format::Json)
+        }
+        Dialect::Ambiguous => Err(Error::Command(
+            "the values may be in base64, as in Consul's JSON; nothing was imported; use --format \
+             consul to decode them, or --format json to store them as they are"
+                .into(),
+        )),
     }
 }

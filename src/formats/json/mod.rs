@@ -1,10 +1,12 @@
 //! Parses the pairs of a JSON import: one per line, or in arrays and objects of several lines.
 
+mod dialect;
 mod documents;
 mod encoding;
 mod pair;
 mod part;
 
+pub use dialect::{Dialect, consul_value};
 pub use documents::{Stop, read_documents};
 pub use encoding::utf8;
 pub use pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};

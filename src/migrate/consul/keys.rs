@@ -3,14 +3,11 @@
 use std::collections::HashSet;
 use std::fmt::Display;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use kvorum_client::{CallOptions, Client};
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_core::state::consul::{Failure, Outcome};
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::{KEY_BYTES_MAX, Limits};
-use memchr::memmem;
+use kvorum_protocol::limits::Limits;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
@@ -21,6 +18,7 @@ use crate::Notify;
 use crate::ports::{FLAGS_BYTES, Options};
 use crate::redis::Error;
 use crate::target::key_memory;
+use kvorum_formats::json::{consul_value, utf8};
 use kvorum_formats::{Input, Name};
 
 /// The most operations in a transaction of Consul.
@@ -36,7 +34,7 @@ struct Pair {
     #[serde(alias = "Key")]
     key: String,
     #[prost(uint64)]
-    #[serde(alias = "Flags")]
+    #[serde(alias = "Flags", default)]
     flags: u64,
     #[prost(bytes)]
     #[serde(alias = "Value", deserialize_with = "from_base64")]
@@ -54,19 +52,7 @@ impl Pair {
 
 fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
     let text = Option::<String>::deserialize(from)?.unwrap_or_default();
-    BASE64_STANDARD.decode(text).map_err(|_| serde::de::Error::custom("the value is not base64"))
-}
-
-/// Returns whether JSON is the output of `consul kv export`: an array whose first element has its
-/// flags before its value. `kvorum export` writes them after `value` or `value_base64`.
-pub fn is_export(input: &mut Input<'_>) -> bool {
-    if !input.look_ahead(1).trim_ascii_start().starts_with(b"[") {
-        return false;
-    }
-    let mut start = input.look_ahead(2 * KEY_BYTES_MAX).to_vec();
-    start.retain(|byte| !byte.is_ascii_whitespace());
-    let at = |text: &str| memmem::find(&start, text.as_bytes()).unwrap_or(usize::MAX);
-    at(r#""flags":"#) < at(r#","value"#).min(at(r#"},{""#))
+    consul_value(&text).ok_or_else(|| serde::de::Error::custom("the value is not base64"))
 }
 
 /// The keys that are read, and not stored yet.
@@ -85,19 +71,24 @@ impl<'a> Keys<'a> {
 
     pub(super) fn read_export(
         &mut self,
-        mut input: Input<'_>,
+        input: Input<'_>,
         summary: &mut Summary,
     ) -> Result<(), Error> {
         let invalid = |number: u64, error: &dyn Display| {
             Error::fatal(format!(
                 "cannot read element {number} of the output of `consul kv export`: {error}; \
-                 nothing was imported, export the keys again"
+                 nothing was imported, export the keys again, or use --format json for plain values"
             ))
         };
         let mut number = 1;
-        // The exports of several prefixes may follow each other.
-        while stream::peek(&mut input).map_err(|error| invalid(number, &error))?.is_some() {
-            for pair in stream::elements(&mut input) {
+        let mut input = utf8(input).map_err(|error| invalid(number, &error))?;
+        // The exports of several prefixes may follow each other, and jq prints single objects.
+        while let Some(first) = stream::peek(&mut input).map_err(|error| invalid(number, &error))? {
+            let pairs: &mut dyn Iterator<Item = std::io::Result<Pair>> = match first {
+                b'{' => &mut std::iter::once(stream::value(&mut input)),
+                _ => &mut stream::elements(&mut input),
+            };
+            for pair in pairs {
                 self.add(&pair.map_err(|error| invalid(number, &error))?, summary)?;
                 number += 1;
             }

@@ -17,7 +17,6 @@ use crate::redis::{Endpoint, Error};
 use crate::target::Counts;
 use catalog::Catalog;
 use keys::Keys;
-pub use keys::is_export;
 use kvorum_formats::Input;
 use source::Source;
 

@@ -7,6 +7,7 @@ mod contents;
 mod data;
 mod dry_run;
 mod export;
+mod json;
 mod large;
 mod rdb;
 mod scan;
