@@ -275,11 +275,12 @@ impl Connection {
         Ok(true)
     }
 
-    /// Returns an `INFO` section, or `None` if the command is forbidden.
+    /// Returns `INFO` sections, separated by spaces, or `None` if the command is forbidden.
     pub(super) fn info(&mut self, section: &str) -> Result<Option<Info>, Error> {
         let text =
             |reply: Value| String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into();
-        Ok(self.try_call(&["INFO", section])?.map(|reply| Info(text(reply))))
+        let words: Vec<_> = ["INFO"].into_iter().chain(section.split(' ')).collect();
+        Ok(self.try_call(&words)?.map(|reply| Info(text(reply))))
     }
 
     /// Returns a field of `INFO`, or `None` if it is not available.

@@ -288,3 +288,23 @@ fn an_array_that_redis_cannot_store_is_named_and_leaves_no_earlier_value() {
     wait_for_redis(server.address(), &redis);
     assert_eq!(redis.run("EXISTS small large"), ":0");
 }
+
+#[test]
+fn any_other_change_of_redis_ends_the_export() {
+    let (server, redis, other) = (Server::start(&[]), Source::start(""), Source::start(""));
+    run(server.address(), "RPUSH list 2 1");
+    let demote = format!("REPLICAOF {}", other.address.replace(':', " "));
+    for change in [
+        "SORT list STORE list",
+        "MULTI; LPOP list; CONFIG RESETSTAT; EXEC",
+        "DEBUG POPULATE 1",
+        "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1; PING; CONFIG SET maxmemory 0",
+        &format!("{demote}; REPLICAOF NO ONE"),
+        &demote,
+    ] {
+        let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+        exporter.wait_for("in sync");
+        redis.run(change);
+        exporter.end().expect(1, "the export has ended");
+    }
+}

@@ -2,7 +2,8 @@
 //!
 //! The export sends a [`TALLY`] before each of its writes, and `INFO commandstats` counts both.
 //! Writes in excess of the tallies are another client's. Redis itself keeps these numbers, so they
-//! are exact during a batch, and after the export was killed.
+//! are exact during a batch, and after the export was killed. Evictions and `REPLICAOF` count as
+//! writes. Where the counts are inconclusive, Redis's number of unsaved changes decides.
 
 use std::collections::HashSet;
 
@@ -20,7 +21,9 @@ const CLIENT_NAME: &str = "kvorum-export";
 pub(in crate::redis::export) const TALLY: [&str; 2] = ["CLIENT", "GETREDIR"];
 
 /// The commands that Redis counts as writes, although they only read without `STORE`.
-const MOSTLY_READS: [&[u8]; 3] = [b"sort", b"georadius", b"georadiusbymember"];
+const MOSTLY_READS: [&str; 3] = ["cmdstat_sort", "cmdstat_georadius", "cmdstat_georadiusbymember"];
+
+const SECTIONS: &str = "commandstats keyspace persistence replication stats";
 
 /// The commands that Redis has executed since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,13 +43,29 @@ impl Counts {
 }
 
 /// The primary of a shard.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Server {
     /// It changes with each restart.
     run_id: String,
     /// The counts of a former replica include the export's writes, but not its tallies.
     was_replica: bool,
+    is_primary: bool,
     counts: Counts,
+    /// The calls of [`MOSTLY_READS`].
+    possible_writes: u64,
+    /// The changes since the last save, and the number of saves.
+    changes: [Option<u64>; 2],
+    keys: u64,
+}
+
+impl Server {
+    fn has_foreign_writes_since(&self, before: &Server) -> bool {
+        let was_reset = self.counts.tallies < before.counts.tallies;
+        self.counts.has_foreign_writes_since(before.counts)
+            || self.possible_writes > before.possible_writes && self.changes != before.changes
+            || was_reset && self.changes[0] > before.changes[0]
+            || self.counts == before.counts && self.keys > before.keys
+    }
 }
 
 /// The state of all shards of a Redis.
@@ -60,10 +79,13 @@ impl Seen {
         self.0.iter().flat_map(|server| server.run_id.bytes()).fold(0, add)
     }
 
+    /// Returns the counts for a position. While no export runs, each possible write is a write.
     pub(super) fn total(&self) -> Counts {
-        self.0.iter().fold(Counts::default(), |sum, Server { counts, .. }| Counts {
-            writes: sum.writes.saturating_add(counts.writes),
-            tallies: sum.tallies.saturating_add(counts.tallies),
+        self.0.iter().fold(Counts::default(), |sum, Server { counts, possible_writes, .. }| {
+            Counts {
+                writes: sum.writes.saturating_add(counts.writes).saturating_add(*possible_writes),
+                tallies: sum.tallies.saturating_add(counts.tallies),
+            }
         })
     }
 
@@ -78,7 +100,7 @@ impl Seen {
 
     pub(super) fn has_foreign_writes_since(&self, before: &Seen) -> bool {
         self.0.iter().any(|server| match before.find(server) {
-            Some(known) => server.counts.has_foreign_writes_since(known.counts),
+            Some(known) => server.has_foreign_writes_since(known),
             None => {
                 !server.was_replica && server.counts.has_foreign_writes_since(Counts::default())
             }
@@ -91,11 +113,12 @@ pub(super) struct Guard {
     /// The fields of `INFO commandstats` that belong to write commands.
     fields: HashSet<String>,
     servers: Vec<Server>,
+    allows_evictions: bool,
 }
 
 impl Guard {
-    pub(super) fn new(nodes: &mut Nodes) -> Result<Guard, Error> {
-        let mut guard = Guard { fields: HashSet::new(), servers: Vec::new() };
+    pub(super) fn new(nodes: &mut Nodes, allows_evictions: bool) -> Result<Guard, Error> {
+        let mut guard = Guard { fields: HashSet::new(), servers: Vec::new(), allows_evictions };
         for node in &mut nodes.connections {
             node.try_call(&["CLIENT", "SETNAME", CLIENT_NAME])?;
             let names = node.try_call(&["COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"])?;
@@ -103,21 +126,34 @@ impl Guard {
                 return Err(refused(&node.address));
             };
             let names = elements(&names).iter().filter_map(Value::as_bytes);
-            let names = names.filter(|name| !MOSTLY_READS.contains(name));
             guard.fields.extend(names.map(|name| format!("cmdstat_{}", name.escape_ascii())));
             let was_replica = node.info_number("replication", "second_repl_offset")?.is_some();
-            guard.servers.push(Server { run_id, was_replica, counts: Counts::default() });
+            let is_primary = node.info("replication")?.is_some_and(|info| info.is_primary());
+            guard.servers.push(Server { run_id, was_replica, is_primary, ..Server::default() });
         }
         Ok(guard)
     }
 
     pub(super) fn look(&self, nodes: &mut Nodes) -> Result<Seen, Error> {
         let mut servers = self.servers.clone();
-        for (node, Server { counts, .. }) in nodes.connections.iter_mut().zip(&mut servers) {
-            let stats = node.info("commandstats")?.ok_or_else(|| refused(&node.address))?;
+        for (node, server) in nodes.connections.iter_mut().zip(&mut servers) {
+            let stats = node.info(SECTIONS)?.ok_or_else(|| refused(&node.address))?;
+            if server.is_primary && !stats.is_primary() {
+                let address = &node.address;
+                return Err(Error::transient(format!("Redis at {address} has become a replica")));
+            }
+            server.changes =
+                ["rdb_changes_since_last_save", "rdb_saves"].map(|it| stats.number(it));
+            server.keys = stats.keys();
+            let counts = &mut server.counts;
+            if !self.allows_evictions {
+                counts.writes = stats.number("evicted_keys").unwrap_or(0);
+            }
             for (field, value) in stats.fields() {
                 let count = match field {
                     "cmdstat_client|getredir" => &mut counts.tallies,
+                    "cmdstat_replicaof" | "cmdstat_slaveof" => &mut counts.writes,
+                    _ if MOSTLY_READS.contains(&field) => &mut server.possible_writes,
                     _ if self.fields.contains(field) => &mut counts.writes,
                     _ => continue,
                 };

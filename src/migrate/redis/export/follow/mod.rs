@@ -142,7 +142,7 @@ pub fn export_changes(
         report(&export.status);
         // Applications may return to Redis while kvorum is down, and a restart of Redis would hide
         // their writes.
-        let look = |mut nodes| Guard::new(&mut nodes)?.look(&mut nodes);
+        let look = |mut nodes| Guard::new(&mut nodes, options.ignores_memory_max)?.look(&mut nodes);
         if let Ok(seen) = Nodes::connect(endpoint).and_then(look) {
             export.check_writers(&seen)?;
         }
@@ -186,7 +186,7 @@ impl Export<'_> {
             .skipping_unsupported(self.options.skips_unsupported);
         redis.sends_tallies = true;
         check::unpaused(&mut redis.nodes)?;
-        let guard = Guard::new(&mut redis.nodes)?;
+        let guard = Guard::new(&mut redis.nodes, ignores)?;
         let seen = guard.look(&mut redis.nodes)?;
         let mut feeds = self.open_feeds(&groups, &mut redis, &seen)?;
         guard::take_over(&mut redis.nodes)?;
@@ -206,6 +206,10 @@ impl Export<'_> {
                 feed.set_counts(self.seen.insert(seen).total());
                 is_idle &= !page.has_work();
                 let applied = feed.apply(&page, &groups, &mut redis)?;
+                // A second look separates the export's changes from those of the following pause.
+                let seen = guard.look(&mut redis.nodes)?;
+                self.check_writers(&seen)?;
+                self.seen = Some(seen);
                 self.status.keys += applied.keys;
                 written_at = if applied.has_writes { Instant::now() } else { written_at };
                 self.unwatched(|| feed.record_if_due())?;
@@ -320,8 +324,9 @@ impl Export<'_> {
         // If this fails, a restart finds the same writes by the counts in the position.
         let _ = finish_export(self.client);
         Error::fatal(format!(
-            "another client has written to Redis at {}, so the export has ended and overwrites \
-             nothing more; to discard these writes and follow again, pass --replace",
+            "another client has written to Redis at {}, or it has evicted keys or been a replica, \
+             so the export has ended and overwrites nothing more; to discard these changes and \
+             follow again, pass --replace",
             self.endpoint.address
         ))
     }
