@@ -30,7 +30,7 @@ pub use copy::copy;
 pub use export::Destination;
 pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export};
 pub use follow::{HOLD, Outcome, Phase, Status, finish, follow};
-pub use switch::{Switched, switch};
+pub use switch::{Switched, drain, switch};
 pub use verify::{Summary, verify};
 
 /// The options of [`copy`] and [`follow`].

@@ -1,5 +1,9 @@
 //! `kvorum import --switch`.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
 use super::{Importer, Source, assert_equal, call, cli, run, write_as_import};
 use crate::support::program;
 use crate::support::resp::Resp;
@@ -94,4 +98,76 @@ fn a_redis_whose_writers_the_user_has_paused_is_copied_and_followed() {
     cli(server.address(), &format!("import --from {}", source.url)).expect(0, "imported 1 key");
     assert_eq!(run(server.address(), "GET key"), "$3 new");
     Importer::start(server.address(), &format!("{} --replace", source.url)).wait_for("in sync");
+}
+
+/// Connects a client, and waits for its first reply.
+fn client(redis: &Source, command: &str) -> TcpStream {
+    let mut client = TcpStream::connect(&redis.address).unwrap();
+    client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    client.write_all(format!("PING\r\n{command}\r\n").as_bytes()).unwrap();
+    client.read_exact(&mut [0]).unwrap();
+    client
+}
+
+fn wait_until_closed(mut client: TcpStream) {
+    client.read_to_end(&mut Vec::new()).unwrap();
+}
+
+#[test]
+fn replicas_are_fenced_and_no_client_stays() {
+    let (server, source) = (Server::start(&[]), Source::start(""));
+    let (target, replica) = (server.address(), source.start_replica());
+    let chained = replica.start_replica();
+    source.run("SET key 1; SCRIPT LOAD return; CONFIG SET min-replicas-to-write 1");
+    replica.run("CONFIG SET min-replicas-to-write 2");
+    let mut importer = Importer::start(target, &source.url);
+    importer.wait_for("in sync");
+    let commands =
+        ["SUBSCRIBE c", "XREAD BLOCK 0 STREAMS s $", "MULTI", "MONITOR", "CLIENT TRACKING on", ""];
+    let clients = [&source, &replica, &chained].map(|at| commands.map(|it| client(at, it)));
+    let switch = format!("import --switch --from {}", source.url);
+    cli(target, &switch).expect(0, "loaded scripts (1)").expect(0, "min-replicas-to-write 2");
+    let returned = client(&replica, "SUBSCRIBE c");
+    clients.into_iter().flatten().chain([returned]).for_each(wait_until_closed);
+    importer.end().expect(0, "has reconnected");
+
+    let late = client(&replica, "");
+    for command in ["import --switch --from", "import --from", "export --to"] {
+        cli(target, &format!("{command} {}", source.url)).expect(1, "min-replicas-to-write 1");
+    }
+    wait_until_closed(late);
+    chained.run("REPLICAOF NO ONE");
+    assert_refuses_writes(&chained.address, "-NOREPLICAS");
+    source.run("CONFIG SET min-replicas-to-write 1");
+    cli(target, &format!("export --overwrite --to {}", source.url)).expect(0, "exported");
+    assert!(replica.run("CONFIG GET min-replicas-to-write").ends_with(" 2"));
+}
+
+#[test]
+fn a_switch_is_refused_if_a_failover_would_undo_it() {
+    let (server, source) = (Server::start(&[]), Source::start(""));
+    let replica = source.start_replica();
+    let switch = format!("import --follow --switch --from {}", source.url);
+    replica.run("CONFIG SET requirepass other");
+    cli(server.address(), &switch).expect(1, "a replica cannot be fenced");
+    source.run("INCR key; ACL SETUSER default -config");
+    let _sentinel = client(&source, "SUBSCRIBE __sentinel__:hello");
+    cli(server.address(), &switch).expect(1, "SENTINEL REMOVE");
+    assert_eq!(source.run("INCR key"), ":2");
+}
+
+#[test]
+fn a_pause_covers_the_replicas_and_no_client_stays() {
+    let (server, source) = (Server::start(&[]), Source::start(""));
+    let replica = source.start_replica();
+    source.run("ACL SETUSER default -config");
+    replica.run("ACL SETUSER default -config");
+    let switch = format!("import --switch --from {}", source.url);
+    cli(server.address(), &format!("{switch} --follow")).expect(0, "for 24 hours");
+    let writer = client(&source, "SET key 1");
+    cli(server.address(), &switch).expect(1, "CLIENT UNPAUSE");
+    wait_until_closed(writer);
+    replica.run("REPLICAOF NO ONE");
+    let _writer = client(&replica, "SET key 1");
+    replica.wait_for("INFO clients", "blocked_clients:1");
 }

@@ -37,8 +37,9 @@ pub(crate) struct RedisFlags {
     pub(crate) follow: bool,
     /// Compare both sides, stop the source's writers, end the import and open kvorum for writes
     ///
-    /// Runs beside an import with --follow, or together with that flag. Redis then refuses writes.
-    /// If a step fails, Redis continues as before.
+    /// Runs beside an import with --follow, or together with that flag. Redis and its replicas
+    /// then refuse writes, and their clients are disconnected. If a step fails, Redis continues as
+    /// before.
     #[arg(long, requires = "from")]
     #[arg(conflicts_with_all = ["file", "scan", "dry_run", "keep_existing", "finish"])]
     pub(crate) switch: bool,
@@ -138,6 +139,9 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         Outcome::Stopped(status) => stopped(&status),
         Outcome::Switched => {
             warn("the switch is done: kvorum import --switch has ended the import");
+            if let Err(error) = redis::drain(&source, &stop, &notify) {
+                warn(format_args!("clients may remain on Redis: {error}"));
+            }
             Ok(())
         }
         Outcome::Forbidden(error) => {

@@ -8,14 +8,14 @@ use crate::redis::Error;
 use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
 use crate::redis::follow::ledger;
-use crate::redis::switch::{is_fenced, is_paused};
+use crate::redis::switch::{fenced_setting, is_paused};
 use crate::redis::topology::Nodes;
 use crate::target::Usage;
 use kvorum_formats::Bytes;
 
-/// The remedy for a destination that is fenced.
-pub(super) const LIFT_FENCE: &str =
-    "if kvorum import --switch has fenced it, run CONFIG SET min-replicas-to-write 0 there";
+/// The remedy for a destination that may be fenced, and whose setting is unknown.
+pub(super) const LIFT_FENCE: &str = "if kvorum import --switch has fenced it, run the command \
+    that it printed, which is CONFIG SET min-replicas-to-write 0 only if the setting was 0 before";
 
 const IS_REPLICA: &str = "is a replica; export to its primary, or run REPLICAOF NO ONE there";
 
@@ -98,8 +98,11 @@ fn unsuitable(
                 .into(),
         ));
     }
-    if is_fenced(node)? {
-        return Ok(Some(format!("refuses all writes; {LIFT_FENCE}")));
+    if let Some(value) = fenced_setting(node)? {
+        return Ok(Some(format!(
+            "refuses all writes; if kvorum import --switch has fenced it, run CONFIG SET \
+             min-replicas-to-write {value} there"
+        )));
     }
     Ok((!node.select(last_database.into())?).then(|| {
         format!(

@@ -11,6 +11,7 @@ use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb::{self, Dialect, Loss};
 
 use super::connection::{Connection, is_transient};
+use super::switch::replicas;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Words, quoted, words};
 use crate::groups::Groups;
@@ -77,6 +78,7 @@ impl Destination {
                 dialect = Dialect::Redis7_0;
             }
         }
+        replicas::unfence(endpoint, &mut nodes)?;
         Ok(Destination {
             endpoint: endpoint.clone(),
             nodes,

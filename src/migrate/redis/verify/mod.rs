@@ -17,6 +17,7 @@ use kvorum_protocol::limits::DATABASES;
 use super::connection::{Connection, SCAN_COUNT, libraries, page};
 use super::copy::identities;
 use super::follow::ledger;
+use super::switch::clients::PROBE_NAME;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Stop, Words, quoted, words};
 use crate::Notify;
@@ -73,6 +74,10 @@ pub fn verify(
     report: &mut dyn FnMut(&Summary, Option<&str>),
 ) -> Result<Summary, Error> {
     let mut nodes = Nodes::connect(source)?;
+    // The name keeps a switch from closing the connections.
+    for node in &mut nodes.connections {
+        node.try_call(&["CLIENT", "SETNAME", PROBE_NAME])?;
+    }
     let (groups, stop) = (Groups::hold(client, notify)?, Stop::default());
     let (own, first) = (if_permitted(identities(&groups))?, &mut nodes.connections[0]);
     if own.zip(first.info_text("kvorum", "cluster_id")?).is_some_and(|(own, id)| own.contains(&id))

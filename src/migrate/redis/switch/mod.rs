@@ -11,13 +11,16 @@
 //!
 //! The pause holds the writes, so a switch that fails causes no error in an application. The
 //! *fence* makes Redis refuse them when the pause ends: it would acknowledge writes that kvorum
-//! never receives.
+//! never receives. Replicas are fenced too, because a failover may promote them.
+
+pub(super) mod clients;
+pub(super) mod replicas;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_client::{Client, Value};
+use kvorum_client::Client;
 use kvorum_protocol::shards::SLOTS;
 
 use super::connection::{Connection, Info, SILENCE_MAX};
@@ -28,6 +31,7 @@ use super::{Endpoint, Error, Stop, Summary};
 use crate::Notify;
 use crate::groups::Groups;
 use crate::target::in_slot;
+pub use clients::drain;
 
 /// The time after which Redis ends the pause by itself.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -90,24 +94,29 @@ pub fn switch(
     let client = &only_owner(&groups)?;
     let Nodes { topology, connections } = Nodes::connect(source)?;
     let shards = topology.shards.iter().zip(connections);
-    let primaries = shards.map(|(shard, connection)| Primary::new(shard, connection));
+    let primaries = shards.map(|(shard, connection)| Server::new(shard.clone(), connection));
     let primaries = primaries.collect::<Result<Vec<_>, _>>()?;
+    let mut switch =
+        Switch { source, client, stop, topology: &topology, primaries, replicas: Vec::new() };
+    switch.primaries.iter_mut().try_for_each(Server::check_only_switch)?;
     if ledger::recorded(client)?.is_empty() {
-        return Err(no_import(&primaries));
+        return Err(switch.repeat(notify));
     }
-    let mut switch = Switch { source, client, stop, topology: &topology, primaries };
     let result = switch.run(&groups, notify, report);
+    let is_followed = switch.primaries.iter().all(|primary| primary.is_followed);
+    switch.replicas.iter_mut().for_each(|replica| replica.is_followed = is_followed);
     let mut failures = Vec::new();
-    for primary in &mut switch.primaries {
+    for server in switch.servers() {
         if result.is_ok() {
             // The pause also ends by itself.
-            let _ = primary.release();
-        } else if !primary.is_followed {
+            let _ = server.release();
+            clients::disconnect(&mut server.connection, notify);
+        } else if !server.is_followed {
             // Its fence may be that of a switch to another cluster.
-            let fenced = || format!("an earlier switch has fenced it; run {}", primary.remedy());
-            failures.extend(primary.is_fenced.then(fenced));
-        } else if let Err(error) = primary.undo().or_else(|_| primary.reconnect(source)?.undo()) {
-            failures.push(format!("it may still refuse writes: {error}; run {}", primary.remedy()));
+            let fenced = || format!("an earlier switch has fenced it; run {}", server.remedy());
+            failures.extend(server.is_fenced.then(fenced));
+        } else if let Err(error) = server.undo().or_else(|_| server.reconnect(source)?.undo()) {
+            failures.push(format!("it may still refuse writes: {error}; run {}", server.remedy()));
         }
     }
     result.map_err(|error| {
@@ -125,10 +134,10 @@ pub(super) fn check_unswitched(
     switches: bool,
 ) -> Result<(), Error> {
     let node = &mut source.connect(&shard.address, &Arc::default())?;
-    let remedy = if is_fenced(node)? {
-        "CONFIG SET min-replicas-to-write 0"
+    let remedy = if let Some(value) = fenced_setting(node)? {
+        format!("CONFIG SET {FENCE_SETTING} {value}")
     } else if switches && is_paused(node, shard)? {
-        "CLIENT UNPAUSE"
+        "CLIENT UNPAUSE".into()
     } else {
         return Ok(());
     };
@@ -153,24 +162,18 @@ pub(super) fn is_paused(node: &mut Connection, shard: &Shard) -> Result<bool, Er
         .or_else(|error| (start.elapsed() >= PAUSED_MIN).then_some(true).ok_or(error))
 }
 
-/// Returns whether a switch has fenced a node, as far as the user may find out.
-pub(super) fn is_fenced(node: &mut Connection) -> Result<bool, Error> {
-    Ok(node.setting(FENCE_SETTING)? >= Some(FENCE_REPLICAS)
-        && node.setting("min-replicas-max-lag")? != Some(0))
+/// Returns whether a shard is fenced or paused.
+fn is_stopped(source: &Endpoint, shard: &Shard) -> Result<bool, Error> {
+    let node = &mut source.connect(&shard.address, &Arc::default())?;
+    node.try_call(&["CLIENT", "SETNAME", clients::PROBE_NAME])?;
+    Ok(fenced_setting(node)?.is_some() || is_paused(node, shard)?)
 }
 
-fn no_import(primaries: &[Primary<'_>]) -> Error {
-    Error::fatal(match primaries.iter().find(|primary| primary.is_fenced) {
-        None => "no import is following a Redis; if an earlier --switch has succeeded, nothing is \
-                 left to do; otherwise add --follow, or start an import first"
-            .into(),
-        Some(primary) => format!(
-            "the import has ended, and since an earlier --switch, {} refuses writes and kvorum \
-             accepts them; to use Redis again, run {}",
-            primary.shard,
-            primary.remedy()
-        ),
-    })
+/// Returns the original value of [`FENCE_SETTING`] if a switch has fenced a node, as far as the
+/// user may find out.
+pub(super) fn fenced_setting(node: &mut Connection) -> Result<Option<u64>, Error> {
+    let Some(value @ FENCE_REPLICAS..) = node.setting(FENCE_SETTING)? else { return Ok(None) };
+    Ok((node.setting("min-replicas-max-lag")? != Some(0)).then_some(value % FENCE_REPLICAS))
 }
 
 struct Switch<'a> {
@@ -179,34 +182,99 @@ struct Switch<'a> {
     client: &'a Client,
     stop: &'a Stop,
     topology: &'a Topology,
-    primaries: Vec<Primary<'a>>,
+    primaries: Vec<Server>,
+    replicas: Vec<Server>,
 }
 
 impl Switch<'_> {
+    fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
+        self.primaries.iter_mut().chain(&mut self.replicas)
+    }
+
+    /// Disconnects the clients that have returned since an earlier switch, and returns the error
+    /// for the missing import.
+    fn repeat(&mut self, notify: Notify<'_>) -> Error {
+        let is_switched = |it: &&Server| {
+            it.is_fenced || it.holds_writes() && is_stopped(self.source, &it.shard) == Ok(true)
+        };
+        let Some(fenced) = self.primaries.iter().find(is_switched) else {
+            return Error::fatal(
+                "no import is following a Redis; if an earlier --switch has succeeded, nothing is \
+                 left to do; otherwise add --follow, or start an import first",
+            );
+        };
+        let (shard, mut remedies) = (fenced.shard.clone(), Vec::new());
+        if let Err(error) = self.find_replicas() {
+            notify(&error.to_string());
+        }
+        for server in self.servers().filter(|server| server.is_fenced || server.holds_writes()) {
+            clients::disconnect(&mut server.connection, notify);
+            remedies.push(server.remedy());
+        }
+        Error::fatal(format!(
+            "the import has ended, and since an earlier --switch, {shard} refuses writes and \
+             kvorum accepts them; to use Redis again, run {}",
+            remedies.join(" && ")
+        ))
+    }
+
+    /// Connects to the replicas, and checks that no failover can remove the fence.
+    fn find_replicas(&mut self) -> Result<(), Error> {
+        let unfenced = |cause: Error| {
+            Error::fatal(format!(
+                "a replica cannot be fenced, and would accept writes after a failover: {cause}; \
+                 make it accessible with the same user, or shut it down"
+            ))
+        };
+        self.replicas.clear();
+        for primary in self.primaries.iter_mut().filter(|primary| primary.stops_writes()) {
+            primary.check_sentinel()?;
+            for connection in replicas::connect(self.source, &mut primary.connection)? {
+                let connection = connection.map_err(unfenced)?;
+                let shard = Shard { address: connection.address.clone(), ..primary.shard.clone() };
+                let replica = Server::new(shard, connection)?;
+                if !replica.stops_writes() {
+                    return Err(unfenced(replica.connection.refusal("CONFIG", "grant +config")));
+                }
+                self.replicas.push(replica);
+            }
+        }
+        Ok(())
+    }
+
     fn run(
         &mut self,
         groups: &Groups,
         notify: Notify<'_>,
         report: &mut dyn FnMut(&Summary, Option<&str>),
     ) -> Result<Switched, Error> {
+        self.find_replicas()?;
         self.catch_up()?;
         let nodes = Nodes::of(self.topology.clone(), self.source)?;
         let mut verifier = Verifier::new(nodes, groups, self.stop, report)?;
         check(verifier.compare_all()?)?;
-        self.primaries.iter().for_each(|primary| primary.announce(notify));
+        // The comparison may have taken long.
+        self.find_replicas()?;
+        self.servers().for_each(|server| server.announce(notify));
+        self.servers().try_for_each(|server| server.report_scripts(notify))?;
         let writes = self.wait_until_ready()?;
 
         let paused_at = Instant::now();
         self.primaries.iter_mut().try_for_each(|primary| primary.pause(PAUSE))?;
         self.catch_up()?;
         let summary = check(verifier.compare_unsettled(Instant::now() + COMPARISON_MAX)?)?;
-        self.primaries.iter_mut().try_for_each(Primary::fence)?;
+        self.servers().try_for_each(Server::fence)?;
+        for replica in &mut self.replicas {
+            if replica.info("replication")?.is_primary() {
+                return Err(Error::fatal(format!("a failover has promoted {}", replica.shard)));
+            }
+        }
         // The pause may have ended before the fence.
         self.catch_up()?;
         if self.unpaused_writes()? != writes {
             return Err(not_quiet());
         }
-        for Primary { shard, connection, .. } in &mut self.primaries {
+        for Server { shard, connection, .. } in &mut self.primaries {
             if self.topology.has_moved(&shard.slots, connection)? {
                 return Err(Error::fatal(format!("slots are moving to or from {shard}")));
             }
@@ -228,7 +296,7 @@ impl Switch<'_> {
     /// Waits until the import has committed everything that the source has now.
     fn catch_up(&mut self) -> Result<(), Error> {
         let start = Instant::now();
-        self.primaries.iter_mut().try_for_each(Primary::measure)?;
+        self.primaries.iter_mut().try_for_each(Server::measure)?;
         loop {
             let has_all = self.has_all(&ledger::recorded(self.client)?)?;
             self.wait(if has_all { Duration::ZERO } else { POLL_INTERVAL })?;
@@ -247,7 +315,7 @@ impl Switch<'_> {
     /// Returns whether these positions cover the measured offset of each primary.
     fn has_all(&mut self, recorded: &BTreeMap<String, String>) -> Result<bool, Error> {
         let mut has_all = true;
-        for Primary { shard, id, offset, is_followed, .. } in &mut self.primaries {
+        for Server { shard, id, offset, is_followed, .. } in &mut self.primaries {
             let Some(committed) = ledger::offset_of(recorded, shard) else {
                 // A long transaction also has no offset for a while.
                 has_all = false;
@@ -289,7 +357,7 @@ impl Switch<'_> {
     }
 
     fn unpaused_writes(&mut self) -> Result<Vec<Writes>, Error> {
-        self.primaries.iter_mut().filter(|it| !it.can_pause).map(Primary::writes).collect()
+        self.primaries.iter_mut().filter(|it| !it.can_pause).map(Server::writes).collect()
     }
 
     fn wait(&self, time: Duration) -> Result<(), Error> {
@@ -316,17 +384,16 @@ fn not_quiet() -> Error {
 /// Changes with every write of a client. Unlike the offset, it ignores `PING` and expired keys.
 type Writes = [Option<u64>; 2];
 
-/// The primary of a shard.
-struct Primary<'a> {
-    shard: &'a Shard,
+/// A primary or a replica.
+struct Server {
+    /// Its shard, with its own address.
+    shard: Shard,
     connection: Connection,
     /// Its replication id and offset at the last measurement.
     id: String,
     offset: u64,
     /// Whether the import's position has had that id. Only then does the switch change the server.
     is_followed: bool,
-    /// The connected replicas, which include the import.
-    replicas: u64,
     can_pause: bool,
     /// The value of [`FENCE_SETTING`] without the fence; `None` if it cannot be used.
     setting: Option<u64>,
@@ -337,19 +404,11 @@ struct Primary<'a> {
     is_fenced: bool,
 }
 
-impl<'a> Primary<'a> {
+impl Server {
     /// Finds out what the server permits, with commands that change nothing.
-    fn new(shard: &'a Shard, mut connection: Connection) -> Result<Primary<'a>, Error> {
+    fn new(shard: Shard, mut connection: Connection) -> Result<Server, Error> {
         connection.set_silence_max(CATCH_UP_TIMEOUT);
         connection.try_call(&["CLIENT", "SETNAME", CLIENT_NAME])?;
-        let clients = connection.try_call(&["CLIENT", "LIST"])?.unwrap_or(Value::Null);
-        let clients = String::from_utf8_lossy(clients.as_bytes().unwrap_or_default());
-        if clients.matches(&format!(" name={CLIENT_NAME} ")).count() > 1 {
-            return Err(Error::fatal(format!(
-                "another --switch is connected to {shard}; wait for it, or if it is gone, CLIENT \
-                 KILL the client named {CLIENT_NAME}"
-            )));
-        }
         let can_pause = connection.try_call(&["CLIENT", "PAUSE", "0", "WRITE"])?.is_some();
         // A maximum lag of 0 disables the setting.
         let is_enabled = connection.setting("min-replicas-max-lag")?.is_some_and(|lag| lag > 0);
@@ -361,19 +420,55 @@ impl<'a> Primary<'a> {
         }
         let version = connection.info_text("server", "redis_version")?.unwrap_or_default();
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
-        Ok(Primary {
+        Ok(Server {
             shard,
             connection,
             id: String::new(),
             offset: 0,
             is_followed: false,
-            replicas: 0,
             can_pause,
             setting: current.map(|value| value % FENCE_REPLICAS),
             is_fence_tight: current.is_some() && major >= Some(7),
             is_paused: false,
             is_fenced: current >= Some(FENCE_REPLICAS),
         })
+    }
+
+    fn check_only_switch(&mut self) -> Result<(), Error> {
+        let clients = clients::list(&mut self.connection)?.unwrap_or_default();
+        if clients.iter().filter(|client| client.field("name") == CLIENT_NAME).count() > 1 {
+            return Err(Error::fatal(format!(
+                "another --switch is connected to {}; wait for it, or if it is gone, CLIENT KILL \
+                 the client named {CLIENT_NAME}",
+                self.shard
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails if the long pause would hold a Sentinel's `PUBLISH`, and so the `PING` after it.
+    fn check_sentinel(&mut self) -> Result<(), Error> {
+        if self.holds_writes() && clients::has_sentinel(&mut self.connection)? {
+            return Err(Error::fatal(format!(
+                "{} can only be paused, which makes Sentinel promote a replica; a fence needs \
+                 Redis 7.0, +config and a min-replicas-max-lag above 0; provide these, or first \
+                 run SENTINEL REMOVE on each Sentinel",
+                self.shard
+            )));
+        }
+        Ok(())
+    }
+
+    /// Warns about loaded scripts. Redis cannot list them, and since 7.0 does not replicate them.
+    fn report_scripts(&mut self, notify: Notify<'_>) -> Result<(), Error> {
+        if let Some(count @ 1..) = self.info("memory")?.number("number_of_cached_scripts") {
+            notify(&format!(
+                "{} has loaded scripts ({count}), which kvorum may lack; if an application does \
+                 not handle NOSCRIPT after EVALSHA, restart it, or run SCRIPT LOAD on kvorum",
+                self.shard
+            ));
+        }
+        Ok(())
     }
 
     fn info(&mut self, section: &str) -> Result<Info, Error> {
@@ -384,10 +479,9 @@ impl<'a> Primary<'a> {
     fn measure(&mut self) -> Result<(), Error> {
         let info = self.info("replication")?;
         if !info.is_primary() {
-            let shard = self.shard;
+            let shard = &self.shard;
             return Err(Error::fatal(format!("{shard} is a replica; name its primary in --from")));
         }
-        self.replicas = info.number("connected_slaves").unwrap_or(0);
         let measured =
             info.text("master_replid").map(String::from).zip(info.number("master_repl_offset"));
         (self.id, self.offset) = measured.ok_or_else(|| self.connection.unexpected("INFO"))?;
@@ -403,16 +497,10 @@ impl<'a> Primary<'a> {
 
     /// Logs what will happen to the server, before any step that a kill could leave behind.
     fn announce(&self, notify: Notify<'_>) {
-        let (shard, remedy) = (self.shard, self.remedy());
+        let (shard, remedy) = (&self.shard, self.remedy());
         if !self.can_pause {
             notify(&format!(
                 "{shard} refuses CLIENT PAUSE WRITE, so its writers must have stopped"
-            ));
-        }
-        if self.replicas > 1 {
-            notify(&format!(
-                "{shard} has replicas, which accept writes once a failover promotes them; point \
-                 all applications to kvorum right after the switch"
             ));
         }
         notify(&match (self.holds_writes(), self.setting) {
@@ -422,6 +510,10 @@ impl<'a> Primary<'a> {
             (_, Some(_)) => format!("{shard} will refuse writes; to undo this, run {remedy}"),
             (_, None) => format!("{shard} will still accept writes, which kvorum does not receive"),
         });
+    }
+
+    fn stops_writes(&self) -> bool {
+        self.can_pause || self.setting.is_some()
     }
 
     /// Returns whether the pause outlasts the switch.
@@ -465,7 +557,12 @@ impl<'a> Primary<'a> {
 
     /// Lets the paused writes run into the fence.
     fn release(&mut self) -> Result<(), Error> {
-        if self.holds_writes() { Ok(()) } else { self.unpause() }
+        if self.holds_writes() {
+            return Ok(());
+        }
+        self.unpause()?;
+        // One more round trip lets Redis send their errors before the clients are disconnected.
+        self.connection.call(&["PING"]).map(drop)
     }
 
     fn unpause(&mut self) -> Result<(), Error> {
