@@ -214,6 +214,11 @@ rules! {
         refuses_unread_messages,
         /// The placement can have learners in all groups, and a number of voters for each.
         places_learners,
+        /// A user can be limited to databases and services, and internal commands need the
+        /// permissions for all their effects.
+        isolates_applications,
+        /// Consul's records have owners and further options, and hosts do not share ids.
+        extends_consul,
     }
 }
 
@@ -262,7 +267,9 @@ pub fn features_above(held: u16) -> String {
         (
             RELEASE_0_1_4,
             "the check of --resident-max within pipelines, shorter values at a limit, \
-             shard rebuild, machine add --learner",
+             shard rebuild, machine add --learner, --database-limits, users limited to databases \
+             or services, flush_all with key patterns, etcdctl auth enable and disable, the \
+             protection of sessions and service instances, host names, gRPC checks",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

@@ -8,6 +8,7 @@ use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kvorum_client::Value;
 use kvorum_commands::acl::LOCAL_PASSWORD;
+use kvorum_protocol::limits::DATABASES;
 use serde_json::json;
 
 use crate::Error;
@@ -22,11 +23,19 @@ const HIDDEN_HASH: &str = "#...";
 /// Denies administration. Clients need `INFO` and `ROLE` to find the leader.
 const NOT_ADMIN: [&str; 4] = ["-@admin", "-@dangerous", "+info", "+role"];
 
+/// Denies changes of the scripts and functions that all users share. A replaced function runs with
+/// the permissions of its caller.
+const NOT_SHARED: [&str; 5] =
+    ["-function|load", "-function|delete", "-function|flush", "-function|restore", "-script|flush"];
+
+/// Allows the dangerous commands that affect only one database.
+const OWN_DATABASE: [&str; 3] = ["+flushdb", "+mcflush", "+keys"];
+
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
     /// Add a user
     ///
-    /// Without --read, --write or --admin, the user can read and write all keys, but cannot run
+    /// Without a flag for its permissions, the user can read and write all keys, but cannot run
     /// administrative commands.
     Add(AddFlags),
     /// List the users and their ACL rules
@@ -61,8 +70,16 @@ pub(super) struct AddFlags {
     /// Allow reading and writing the keys that match this pattern; repeatable
     #[arg(long, value_name = "PATTERN")]
     write: Vec<String>,
+    /// Allow only this database, which the user may flush unless it has patterns; repeatable
+    #[arg(long, value_name = "N",
+          value_parser = clap::value_parser!(u8).range(0..=i64::from(DATABASES - 1)))]
+    database: Vec<u8>,
+    /// Allow registering the Consul services whose names match this pattern; repeatable
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',',
+          value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    service: Vec<String>,
     /// Allow all commands on all keys and channels
-    #[arg(long, conflicts_with_all = ["read", "write"])]
+    #[arg(long, conflicts_with_all = ["read", "write", "database", "service"])]
     admin: bool,
     /// File that contains the new user's password [default: prompt for it]
     #[arg(long, value_name = "FILE")]
@@ -185,7 +202,8 @@ fn permissions(flags: &AddFlags) -> Vec<String> {
     if flags.admin {
         return ["~*", "&*", "+@all"].map(Into::into).into();
     }
-    let has_patterns = !flags.read.is_empty() || !flags.write.is_empty();
+    let has_only_services = !flags.service.is_empty() && flags.database.is_empty();
+    let has_patterns = !flags.read.is_empty() || !flags.write.is_empty() || has_only_services;
     let keys = flags.read.iter().map(|pattern| format!("%R~{pattern}"));
     let keys = keys.chain(flags.write.iter().map(|pattern| format!("~{pattern}")));
     let mut rules: Vec<String> = keys.collect();
@@ -198,6 +216,18 @@ fn permissions(flags: &AddFlags) -> Vec<String> {
         rules.push("-@write".into());
     }
     rules.extend(NOT_ADMIN.map(Into::into));
+    if !flags.write.is_empty() {
+        rules.extend(NOT_SHARED.map(Into::into));
+    }
+    if !flags.database.is_empty() {
+        rules.push(format!(
+            "db={}",
+            Vec::from_iter(flags.database.iter().map(u8::to_string)).join(",")
+        ));
+        rules.extend(OWN_DATABASE.into_iter().filter(|_| !has_patterns).map(Into::into));
+    }
+    rules.extend(flags.service.first().map(|_| "+catalog".into()));
+    rules.extend(flags.service.iter().map(|pattern| format!("service~{pattern}")));
     rules
 }
 

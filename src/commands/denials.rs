@@ -102,6 +102,7 @@ impl Denials {
             let reason = match entry.reason {
                 None => "auth",
                 Some(Reason::Command) => "command",
+                Some(Reason::Database) => "database",
                 Some(Reason::Key) => "key",
                 Some(Reason::Channel) => "channel",
             };
@@ -128,6 +129,8 @@ impl Denials {
 pub enum Reason {
     /// The command.
     Command,
+    /// One of its databases.
+    Database,
     /// One of its keys.
     Key,
     /// One of its channels.
@@ -160,6 +163,7 @@ impl fmt::Display for Denial {
                 let name = String::from_utf8_lossy(&self.object);
                 write!(f, "this user has no permissions to run the '{name}' command")
             }
+            Reason::Database => f.write_str("No permissions to access database"),
             Reason::Key => f.write_str(
                 "this user has no permissions to access one of the keys used as arguments",
             ),
@@ -175,6 +179,7 @@ impl Denial {
     pub(crate) fn explain(&self, reply: &mut Reply<'_>) {
         let (before, after): (&str, &str) = match self.reason {
             Reason::Command => ("run the '", "' command"),
+            Reason::Database => ("access database ", ""),
             Reason::Key => ("access the '", "' key"),
             Reason::Channel => ("access the '", "' channel"),
         };
@@ -188,6 +193,7 @@ impl Denial {
             Reason::Command => {
                 "ERR The user executing the script can't run this command or subcommand"
             }
+            Reason::Database => "ERR ACL failure in script: No permissions to access database",
             Reason::Key => {
                 "ERR The user executing the script can't access at least one of the keys \
                  mentioned in the command arguments"

@@ -8,6 +8,7 @@ use kvorum_protocol::resp::Shape;
 
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::Tracking;
+use crate::database_limits::{DatabaseLimits, EvictionPolicy};
 
 /// The name of the replicated setting that selects the keyspace events to publish.
 pub const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
@@ -81,6 +82,8 @@ pub enum Setting {
     LogLevel(LogLevel),
     /// `maxmemory-policy`.
     EvictionPolicy(EvictionPolicy),
+    /// `database-limits`.
+    DatabaseLimits(DatabaseLimits),
     /// `latency-monitor-threshold`, in milliseconds. 0 disables the monitor.
     LatencyThreshold(u64),
     /// `tracking-table-max-keys`. 0 means no limit.
@@ -115,6 +118,7 @@ impl Setting {
             Setting::SlowLogLength(length) => ("slowlog-max-len", length.to_string()),
             Setting::LogLevel(level) => ("loglevel", level.word().into()),
             Setting::EvictionPolicy(policy) => ("maxmemory-policy", policy.word().into()),
+            Setting::DatabaseLimits(limits) => ("database-limits", limits.to_string()),
             Setting::LatencyThreshold(ms) => ("latency-monitor-threshold", ms.to_string()),
             Setting::TrackedKeysMax(count) => ("tracking-table-max-keys", count.to_string()),
             Setting::Tuning(name, value) => (name, value.clone()),
@@ -128,37 +132,6 @@ impl fmt::Display for Setting {
             (Setting::Notices(_), (name, value)) => write!(f, "{name} \"{value}\""),
             (_, (name, value)) => write!(f, "{name} {value}"),
         }
-    }
-}
-
-/// The policies of `maxmemory-policy` that kvorum has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EvictionPolicy {
-    /// Writes are refused.
-    None,
-    /// The keys that expire first.
-    Ttl,
-    /// The least recently used keys.
-    Lru,
-    /// The least frequently used keys.
-    Lfu,
-}
-
-impl EvictionPolicy {
-    /// Returns the name in Redis.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            EvictionPolicy::None => "noeviction",
-            EvictionPolicy::Ttl => "volatile-ttl",
-            EvictionPolicy::Lru => "allkeys-lru",
-            EvictionPolicy::Lfu => "allkeys-lfu",
-        }
-    }
-
-    pub(crate) fn read(word: &[u8]) -> Option<EvictionPolicy> {
-        let mut all = [Self::None, Self::Ttl, Self::Lru, Self::Lfu].into_iter();
-        all.find(|policy| word.eq_ignore_ascii_case(policy.word().as_bytes()))
     }
 }
 

@@ -25,13 +25,18 @@ pub trait Permissions: std::fmt::Debug {
     ///
     /// # Errors
     /// The permission that the user lacks.
-    fn permits_in(&self, args: Arguments<'_>, cluster_version: u16) -> Result<(), Denial>;
+    fn permits_in(
+        &self,
+        args: Arguments<'_>,
+        database: u8,
+        cluster_version: u16,
+    ) -> Result<(), Denial>;
 
     /// Whether the user may administer the cluster.
     fn is_administrator(&self) -> bool;
 
     /// Whether the user may read a key.
-    fn may_read(&self, key: &[u8]) -> bool;
+    fn may_read(&self, database: u8, key: &[u8]) -> bool;
 }
 
 /// A script invocation.
@@ -436,8 +441,8 @@ pub trait Keyspace {
         None
     }
 
-    /// Returns the keys of a lease in any database, and the key that it waits for.
-    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+    /// Returns the keys of a lease and the key that it waits for, each with its database.
+    fn lease_keys(&self, id: LogIndex) -> Vec<(u8, Box<[u8]>)> {
         let _ = id;
         Vec::new()
     }

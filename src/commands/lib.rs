@@ -40,6 +40,7 @@ mod command_error;
 mod connection;
 pub mod consul;
 mod data;
+mod database_limits;
 mod denials;
 mod dispatch;
 mod effects;
@@ -61,7 +62,7 @@ pub use admin::connection::credentials;
 pub use admin::publish::is_subscription;
 pub use admin::records::Record;
 pub use classify::blocking::{Pop, blocking_of, each_push};
-pub use classify::memory::{Frees, MemoryNeed, frees};
+pub use classify::memory::{Frees, MemoryNeed, frees, has_database};
 pub use classify::observed::{AuditClass, Observed};
 pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
@@ -86,11 +87,11 @@ pub use data::memcached;
 pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
 pub use data::shards::{PLACEMENT_RECORD, load_command};
+pub use database_limits::{DatabaseLimit, DatabaseLimits, DatabaseUse, EvictionPolicy};
 pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
 pub use dispatch::{describe_node, dispatch, execute};
 pub use effects::{
-    Action, After, EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX,
-    ServerEffect, Setting, Wait,
+    Action, After, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting, Wait,
 };
 pub use glob::matches;
 pub use run::{

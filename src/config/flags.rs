@@ -47,7 +47,13 @@ pub struct SettingFlags {
     #[arg(long, value_name = "NAME", help_heading = "Consul")]
     pub consul_datacenter: Option<String>,
 
-    /// Networks that HTTP and TCP checks may connect to, besides the address that registered them;
+    /// End a session after its TTL instead of twice that, and allow a
+    /// DeregisterCriticalServiceAfter below one minute; unsafe for Patroni [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Consul")]
+    pub consul_exact_timers: Option<String>,
+
+    /// Networks that health checks may connect to, besides the address that registered them;
     /// must match on all nodes [default: none]
     #[arg(long, value_name = "CIDR,...", help_heading = "Consul")]
     pub consul_check_networks: Option<String>,
@@ -66,6 +72,11 @@ pub struct SettingFlags {
         allow_negative_numbers = true
     )]
     pub resident_max: Option<String>,
+
+    /// Memory limits and eviction policies of single databases, such as 1=512mb:lru,2=1gb; --evict
+    /// does not apply to these databases [default: none]
+    #[arg(long, value_name = "DB=SIZE:POLICY,...", help_heading = "Memory and keys")]
+    pub database_limits: Option<String>,
 
     /// Move every value to the disk as soon as possible, for tests
     #[arg(long, value_name = "true|false", hide = true)]
@@ -165,7 +176,7 @@ impl SettingFlags {
             machine_secret_file machine_group machine_members machine_adopted machine_peers
             memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
-            resident_max spill_everything
+            consul_exact_timers resident_max spill_everything database_limits
         };
         base.into_iter().chain(own).collect()
     }

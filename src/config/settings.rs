@@ -1,7 +1,9 @@
 //! All settings of a node: the released [`Config`], and the settings added since.
 
+use kvorum_commands::DatabaseLimits;
 use kvorum_consul::target::Networks;
 use kvorum_etcd::limits::Limits;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{DATABASES, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
 
 use super::container::RESIDENT_BYTES_MIN;
@@ -31,6 +33,8 @@ pub struct Settings {
     pub reduces_history: bool,
     /// The memory for keys and values, if cold values move to the disk.
     pub resident_max: Option<usize>,
+    #[doc(hidden)]
+    pub database_limits: DatabaseLimits,
     /// Whether all values count as cold, for tests.
     #[doc(hidden)]
     pub spills_everything: bool,
@@ -131,6 +135,8 @@ pub struct ConsulSettings {
     pub database: u8,
     /// The name of the datacenter, in lower case.
     pub datacenter: String,
+    /// Whether sessions and critical instances end without Consul's grace periods.
+    pub has_exact_timers: bool,
     #[doc(hidden)]
     pub check_networks: Networks,
 }
@@ -155,6 +161,7 @@ impl ConsulSettings {
             dns_listen: given(raw, "dns_listen", value::address)?,
             database: given(raw, "consul_database", database)?.unwrap_or(0),
             datacenter: given(raw, "consul_datacenter", label)?.unwrap_or("dc1".into()),
+            has_exact_timers: given(raw, "consul_exact_timers", value::boolean)?.unwrap_or(false),
             check_networks: given(raw, "consul_check_networks", str::parse)?.unwrap_or_default(),
         })
     }
@@ -214,7 +221,23 @@ impl Settings {
         let members = supervised.as_ref().map_or(1, |it| it.members);
         let resident_max = resident_max_of(raw)?;
         let base = Config::new(raw)?.shared_by(Footprint { members, resident_max }, raw, limits);
+        let has_limit = base.memory_bytes_max.is_some() || resident_max.is_some();
+        let held = given(raw, "hold_cluster_version", value::held_version)?.flatten();
+        let limits = |word: &str| match word.parse::<DatabaseLimits>()? {
+            all if !all.is_empty()
+                && held.is_some_and(|it| !Rules::of(it).isolates_applications) =>
+            {
+                Err("possible below cluster version 10; remove --hold-cluster-version".into())
+            }
+            all if !has_limit
+                && all.iter().any(|(_, it)| it.evicts() && it.bytes_max.is_none()) =>
+            {
+                Err("possible without --memory-max; add a size, as in 1=512mb:lru".into())
+            }
+            all => Ok(all),
+        };
         Ok(Settings {
+            database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
             memcached: MemcachedSettings::new(raw)?,
@@ -224,8 +247,7 @@ impl Settings {
             supervised,
             reduces_history: raw.get("history_bytes").is_none(),
             base,
-            hold_cluster_version: given(raw, "hold_cluster_version", value::held_version)?
-                .flatten(),
+            hold_cluster_version: held,
         })
     }
 }
@@ -242,6 +264,7 @@ impl From<Config> for Settings {
             consul,
             reduces_history: false,
             resident_max: None,
+            database_limits: DatabaseLimits::default(),
             spills_everything: false,
             supervised: None,
         }

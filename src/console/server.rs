@@ -8,7 +8,6 @@ use kvorum_http::{Exchange, HttpServer, Listen, Policy, Refused, Request, Respon
 use kvorum_tls::ServerConfig;
 use serde_json::json;
 
-use super::api::permits;
 use super::error::Error;
 use super::guard::{Guard, check_origin};
 use super::session::{self, Context};
@@ -107,7 +106,9 @@ fn route(context: &Arc<Context>, pages: &dyn Pages, mut exchange: Exchange) {
             context.sessions.end(&session.token);
             exchange.respond(Response::json("200 OK", &json!({})));
         }
-        "status.json" | "history.json" if permits(&session.profile.user, &[b"INFO"]) => {
+        "status.json" | "history.json"
+            if session.profile.user.permits_words(&[b"INFO"], 0).is_ok() =>
+        {
             exchange.request.path = format!("/{name}");
             pages.monitor(exchange);
         }

@@ -25,6 +25,22 @@ pub(crate) fn parse(body: &[u8]) -> Checked<Value> {
         .map_err(|cause| Response::invalid(format!("Request decode failed: {cause}")))
 }
 
+pub(crate) fn require(holds: bool, cause: &str) -> Checked<()> {
+    if holds { Ok(()) } else { Err(Response::invalid(cause)) }
+}
+
+/// Whether a field has anything but Go's zero values.
+pub(crate) fn is_set(it: Field<'_>) -> bool {
+    match it.value {
+        Value::Null => false,
+        Value::Bool(flag) => *flag,
+        Value::Number(number) => number.as_u64() != Some(0),
+        Value::String(text) => !text.is_empty(),
+        Value::Array(elements) => !elements.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+    }
+}
+
 /// A JSON value with its name. Each conversion returns a default if it is absent.
 #[derive(Clone, Copy)]
 pub(crate) struct Field<'a> {

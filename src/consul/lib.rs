@@ -10,12 +10,15 @@
 
 mod action;
 mod api;
+mod directories;
 pub mod dns;
 mod fields;
 pub mod filter;
+mod grpc;
 pub mod probe;
 mod request;
 mod response;
+pub mod servers;
 pub mod target;
 mod waits;
 

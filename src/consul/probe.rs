@@ -1,4 +1,4 @@
-//! The request of an HTTP check, the meaning of its response, and the outputs in Consul's words.
+//! The request of a check, the meaning of its response, and the outputs in Consul's words.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use kvorum_protocol::limits::CONSUL_OUTPUT_BYTES_MAX;
 use kvorum_state::consul::{Probe, Status};
 use percent_encoding::percent_decode_str;
 
+use crate::grpc;
 use crate::target::Target;
 
 /// The rest of a longer response is not read.
@@ -104,7 +105,11 @@ impl Dialogue {
     #[must_use]
     pub fn server_name(&self) -> Option<&str> {
         let name = Some(&self.probe.server_name).filter(|it| !it.is_empty());
-        let is_secure = self.target.url.as_ref()?.scheme_str() == Some("https");
+        let is_secure = self
+            .target
+            .url
+            .as_ref()
+            .map_or(self.probe.uses_tls, |it| it.scheme_str() == Some("https"));
         is_secure.then_some(name.unwrap_or(&self.target.host))
     }
 
@@ -114,8 +119,11 @@ impl Dialogue {
 
     /// Returns the request for the current target. That of a TCP check is empty.
     #[must_use]
-    pub fn request(&self) -> String {
-        let Some(url) = &self.target.url else { return String::new() };
+    pub fn request(&self) -> Vec<u8> {
+        if self.probe.is_grpc {
+            return grpc::request(&self.probe.target, self.probe.uses_tls);
+        }
+        let Some(url) = &self.target.url else { return Vec::new() };
         let body = if self.is_rewritten { "" } else { &self.probe.body };
         let has_length = !body.is_empty() || !matches!(self.method(), "GET" | "HEAD");
         let length = has_length.then(|| body.len().to_string());
@@ -134,12 +142,21 @@ impl Dialogue {
             }
         }
         let (method, resource, headers) = (self.method(), resource(url), lines.join("\r\n"));
-        format!("{method} {resource} HTTP/1.1\r\n{headers}\r\n\r\n{body}")
+        format!("{method} {resource} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()
     }
 
     /// Judges all `input` of an established connection. `end` is the reason why no more follows. As
     /// in Consul, a complete head decides the status even if the body is cut off.
     pub fn receive(&mut self, mut input: &[u8], end: Option<&str>) -> Progress {
+        if self.probe.is_grpc {
+            let (status, result) = match grpc::judge(input).or(end.map(Err)) {
+                None => return Progress::Pending,
+                Some(Ok(())) => (Status::Passing, "success"),
+                Some(Err(cause)) => (Status::Critical, cause),
+            };
+            let output = format!("gRPC check {}: {result}", self.probe.target);
+            return Progress::Done(Verdict { status, output });
+        }
         let Some(url) = self.target.url.clone() else {
             let output = format!("TCP connect {}: Success", self.probe.target);
             return Progress::Done(Verdict { status: Status::Passing, output });

@@ -21,7 +21,10 @@ pub struct Request {
     pub token: String,
     /// The body, as far as it has arrived.
     pub body: Vec<u8>,
-    pub(crate) is_from_patroni: bool,
+    /// Whether the client prefers plain text, where a route has both forms.
+    pub(crate) wants_text: bool,
+    /// The redirect for a path with repeated slashes.
+    pub(crate) redirect: Option<Box<Response>>,
     pub(crate) parameters: Vec<(String, String)>,
 }
 
@@ -50,8 +53,8 @@ impl Request {
             [request.get("token"), head.header("x-consul-token"), bearer.map(|it| it.1.trim())];
         let token = tokens.into_iter().flatten().find(|it| !it.is_empty()).map(str::to_owned);
         request.token = token.unwrap_or_default();
-        request.is_from_patroni =
-            head.header("user-agent").is_some_and(|it| it.starts_with("Patroni/"));
+        let accepts_text = head.header("accept").is_some_and(|it| it.starts_with("text/plain"));
+        request.wants_text = request.given("format").map_or(accepts_text, |it| it == "text");
         Ok(request)
     }
 
@@ -109,7 +112,9 @@ impl Request {
             Response::invalid("Invalid wait time: expected a duration such as 30s")
         })?;
         let wait = if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) };
-        let index = if self.given("index").is_some() { self.number("index")? } else { None };
+        // kvorum's content hash is an index too.
+        let hash = || self.given("hash")?.parse().ok();
+        let index = if self.given("index").is_some() { self.number("index")? } else { hash() };
         Ok(index.filter(|index| *index > 0).map(|index| (index, wait)))
     }
 

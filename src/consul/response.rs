@@ -30,6 +30,8 @@ pub struct Response {
     pub has_leader: bool,
     /// `X-Consul-LastContact`, which is sent with the index: the age of a stale result.
     pub age_ms: u64,
+    /// A further header line.
+    pub(crate) header: Option<Box<str>>,
     /// A short body. A long one is in `pieces`, which the clones of a response share.
     body: Vec<u8>,
     pieces: Vec<Bytes>,
@@ -44,6 +46,7 @@ impl Response {
             index: None,
             has_leader: false,
             age_ms: 0,
+            header: None,
             body: body.into(),
             pieces: Vec::new(),
             is_json: false,
@@ -129,6 +132,7 @@ impl Response {
             put(&["\r\nX-Consul-LastContact: ", digits.format(self.age_ms)]);
             put(&["\r\nX-Consul-KnownLeader: ", if self.has_leader { "true" } else { "false" }]);
         }
+        self.header.iter().for_each(|line| put(&["\r\n", line]));
         put(&["\r\nConnection: ", if keeps_alive { "keep-alive" } else { "close" }, "\r\n\r\n"]);
         out.extend_from_slice(&self.body);
         self.pieces

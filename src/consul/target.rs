@@ -87,7 +87,12 @@ impl Target {
         if probe.is_http {
             return Target::of_url(&probe.target);
         }
-        let (host, port) = probe.target.rsplit_once(':')?;
+        let address = match probe.is_grpc {
+            true if probe.target.len() > crate::grpc::TARGET_BYTES_MAX => return None,
+            true => probe.target.split('/').next()?,
+            false => &probe.target,
+        };
+        let (host, port) = address.rsplit_once(':')?;
         Some(Target {
             host: host.trim_matches(['[', ']']).into(),
             port: port.parse().ok()?,

@@ -1,18 +1,25 @@
 //! Decides when a blocking query returns, and with which index.
 //!
-//! An existing key and a topic of the registry have an index of their own. A prefix and a missing
-//! key have none: they report the applied index, and the history shows whether they have changed
-//! since.
+//! An existing key and a topic of the registry have an index of their own. A missing key reports
+//! the applied index, and the history shows whether it has changed since. The index of a prefix
+//! starts at the bound from its [`Directories`], and then follows only its own changes.
 //!
 //! Each subject remembers its last change for a while after its queries have ended. So a client
 //! that asks again causes no search, and its index stays valid after the history has dropped it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
 
 use kvorum_protocol::{Event, LogIndex, What};
 use kvorum_state::State;
 use kvorum_state::consul::{Change, Keys};
 use kvorum_state::history::{Notification, Position, Step};
+
+use crate::directories::Directories;
+
+/// A prefix keeps its index for this many sweeps after its last query. Clients wait on several
+/// prefixes in turn, or poll.
+const PREFIX_SWEEPS: u8 = 120;
 
 /// The most entries that a search reads in one step.
 const SEARCHED_MAX: usize = 8192;
@@ -35,6 +42,7 @@ pub enum Subject {
 }
 
 /// The known changes of a subject, and its queries.
+#[derive(Default)]
 struct Watched {
     /// Every change after this index is reflected in `changed`, or will be.
     since: u64,
@@ -45,10 +53,12 @@ struct Watched {
     pass: u64,
     /// No known change is later.
     changed: u64,
+    /// The first value of `since`.
+    bound: u64,
     /// The connections that wait.
     waiters: BTreeSet<u64>,
-    /// Whether it has had a query since the last sweep.
-    is_used: bool,
+    /// The number of sweeps since its last query.
+    idle_sweeps: u8,
 }
 
 impl Watched {
@@ -69,6 +79,9 @@ pub struct Waits {
     keys: Table,
     prefixes: Table,
     topics: Table,
+    directories: Directories,
+    /// The connections that the next [`follow`](Waits::follow) wakes.
+    woken: Vec<u64>,
     /// Includes the lengths of all `prefixes`.
     lengths: BTreeSet<usize>,
     bytes: usize,
@@ -100,7 +113,7 @@ impl Waits {
     /// Whether [`follow`](Waits::follow) has work without further entries.
     #[must_use]
     pub fn is_searching(&self) -> bool {
-        self.search.is_some() || self.next_search.is_some()
+        self.search.is_some() || self.next_search.is_some() || !self.woken.is_empty()
     }
 
     fn table<'s>(&mut self, subject: &'s Subject) -> (&mut Table, &'s [u8]) {
@@ -124,12 +137,40 @@ impl Waits {
 
     /// Returns the index of a response. `unchanged` is the index of a query whose wait has timed
     /// out.
-    #[must_use]
-    pub fn index(&self, state: &State, subject: &Subject, unchanged: Option<u64>) -> u64 {
-        let own = self.own_index(state, subject);
+    pub fn index(&mut self, state: &State, subject: &Subject, unchanged: Option<u64>) -> u64 {
+        let mut own = self.own_index(state, subject);
+        if let Subject::Prefix(_) = subject {
+            let watched = self.watch(state, subject, None);
+            own = Some(watched.changed.max(watched.bound));
+            self.release(subject);
+        }
         let index =
             if let Subject::Key(_) = subject { own.or(unchanged) } else { unchanged.or(own) };
         index.unwrap_or(state.store.applied().0).max(1)
+    }
+
+    /// Returns the entry of a subject, which reflects all applied entries.
+    fn watch(&mut self, state: &State, subject: &Subject, initial: Option<u64>) -> &mut Watched {
+        let mut woken = std::mem::take(&mut self.woken);
+        self.catch_up(state, &mut woken);
+        self.woken = woken;
+        let mut since = self.followed.0;
+        if let Subject::Prefix(prefix) = subject {
+            self.lengths.insert(prefix.len());
+            since = self.directories.bound(prefix.as_bytes());
+        }
+        if !matches!(subject, Subject::Topic(_)) {
+            state.history.expect_watches();
+        }
+        let (table, name) = self.table(subject);
+        if !table.contains_key(name) {
+            table.insert(
+                name.to_vec(),
+                Watched { since, bound: since, initial, ..Watched::default() },
+            );
+            self.bytes += SUBJECT_BYTES + name.len();
+        }
+        self.table(subject).0.get_mut(name).expect("it was added")
     }
 
     /// Returns whether a query must wait, because no change after `index` is known. Its connection
@@ -143,27 +184,8 @@ impl Waits {
         connection: u64,
     ) -> bool {
         let (applied, own) = (state.store.applied(), self.own_index(state, subject));
-        if self.bytes == 0 {
-            (self.followed, self.position) = (applied, None);
-        }
-        if let Subject::Prefix(prefix) = subject {
-            self.lengths.insert(prefix.len());
-        }
-        let (table, name) = self.table(subject);
-        if !table.contains_key(name) {
-            let new = Watched {
-                since: applied.0,
-                initial: own,
-                pass: 0,
-                changed: 0,
-                waiters: BTreeSet::new(),
-                is_used: true,
-            };
-            table.insert(name.to_vec(), new);
-            self.bytes += SUBJECT_BYTES + name.len();
-        }
         let (next_pass, mut search) = (self.pass + 1, None);
-        let watched = self.table(subject).0.get_mut(name).expect("it was added");
+        let watched = self.watch(state, subject, own);
         if own != Some(index) {
             if index > applied.0 || watched.changed > index {
                 return false;
@@ -179,7 +201,6 @@ impl Waits {
         }
         watched.waiters.insert(connection);
         if !matches!(subject, Subject::Topic(_)) {
-            state.history.expect_watches();
             self.next_search =
                 self.next_search.into_iter().chain(search).min_by_key(Position::delivered);
         }
@@ -195,23 +216,31 @@ impl Waits {
 
     /// Ends the query of a connection.
     pub fn leave(&mut self, subject: &Subject, connection: u64) {
+        let (table, name) = self.table(subject);
+        table.get_mut(name).into_iter().for_each(|it| _ = it.waiters.remove(&connection));
+        self.release(subject);
+    }
+
+    /// Starts the time for which a subject is kept, unless the memory is needed.
+    fn release(&mut self, subject: &Subject) {
         let is_full = self.bytes > BYTES_SOFT;
         let (table, name) = self.table(subject);
         let Some(watched) = table.get_mut(name) else { return };
-        watched.waiters.remove(&connection);
-        watched.is_used = true;
+        watched.idle_sweeps = 0;
         if is_full && watched.waiters.is_empty() {
             table.remove(name);
             self.bytes -= SUBJECT_BYTES + name.len();
         }
     }
 
-    /// Drops the subjects that have had no query since the last call.
+    /// Drops the subjects that have had no query for a while.
     pub fn sweep(&mut self) {
-        self.bytes = 0;
-        for table in [&mut self.keys, &mut self.prefixes, &mut self.topics] {
+        let is_crowded = std::mem::take(&mut self.bytes) > BYTES_SOFT / 2;
+        let prefixes = (&mut self.prefixes, if is_crowded { 1 } else { PREFIX_SWEEPS });
+        for (table, sweeps_max) in [(&mut self.keys, 1), prefixes, (&mut self.topics, 1)] {
             table.retain(|_, it| {
-                std::mem::replace(&mut it.is_used, !it.waiters.is_empty()) || it.is_used
+                it.idle_sweeps = if it.waiters.is_empty() { it.idle_sweeps + 1 } else { 0 };
+                it.idle_sweeps <= sweeps_max
             });
             self.bytes += table.keys().map(|name| SUBJECT_BYTES + name.len()).sum::<usize>();
         }
@@ -221,23 +250,25 @@ impl Waits {
     /// Marks the changes of the new entries, continues the search, and adds the connections whose
     /// subjects have changed to `woken`.
     pub fn follow(&mut self, state: &State, woken: &mut Vec<u64>) {
+        woken.append(&mut self.woken);
+        self.catch_up(state, woken);
+        self.continue_search(state, woken);
+    }
+
+    fn catch_up(&mut self, state: &State, woken: &mut Vec<u64>) {
         let applied = state.store.applied();
         let followed = std::mem::replace(&mut self.followed, applied);
-        if followed != applied && !self.topics.is_empty() {
-            self.follow_topics(state, followed, woken);
-        }
-        if self.keys.is_empty() && self.prefixes.is_empty() {
-            (self.position, self.search, self.next_search) = (None, None, None);
+        if followed == applied {
             return;
         }
-        if followed != applied {
-            let position = self.position.or_else(|| state.history.position(followed, applied));
-            self.position = position.and_then(|it| self.read(state, it, usize::MAX, woken));
-            if self.position.is_none() {
-                self.mark_all_keys(applied, woken);
-            }
+        if !self.topics.is_empty() {
+            self.follow_topics(state, followed, woken);
         }
-        self.continue_search(state, woken);
+        let position = self.position.or_else(|| state.history.position(followed, applied));
+        self.position = position.and_then(|it| self.read(state, it, usize::MAX, woken));
+        if self.position.is_none() {
+            self.mark_all_keys(applied, woken);
+        }
     }
 
     fn continue_search(&mut self, state: &State, woken: &mut Vec<u64>) {
@@ -297,8 +328,13 @@ impl Waits {
             return;
         };
         let Some(key) = key else { return self.mark_all_keys(version, woken) };
+        self.directories.mark(version.0, Some(key));
         self.keys.get_mut(key).into_iter().for_each(|it| it.mark(version, woken));
-        for length in self.lengths.range(..=key.len()) {
+        // Each prefix of the key is also a prefix of the last name that does not sort after it.
+        let nearest = self.prefixes.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        let Some((nearest, _)) = nearest else { return };
+        let common = nearest.iter().zip(key).take_while(|(one, other)| one == other).count();
+        for length in self.lengths.range(..=common) {
             self.prefixes
                 .get_mut(&key[..*length])
                 .into_iter()
@@ -307,6 +343,7 @@ impl Waits {
     }
 
     fn mark_all_keys(&mut self, version: LogIndex, woken: &mut Vec<u64>) {
+        self.directories.mark(version.0, None);
         self.keys
             .values_mut()
             .chain(self.prefixes.values_mut())

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kvorum_commands::DatabaseLimits;
+pub use kvorum_commands::EvictionPolicy as Evict;
 use kvorum_protocol::{MemberList, NodeId, Quorum};
 
 use crate::raft::RaftConfig;
@@ -24,20 +26,6 @@ pub const CHECKPOINT_ENTRIES: u64 = 4096;
 
 /// A few milliseconds of work, which is short compared with the heartbeat interval.
 const SLICE_STEPS: u64 = 250_000;
-
-/// The eviction policy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Evict {
-    /// No eviction: writes are refused.
-    #[default]
-    None,
-    /// The keys that expire first. Keys without a TTL stay.
-    Ttl,
-    /// The least recently used keys.
-    Lru,
-    /// The least frequently used keys.
-    Lfu,
-}
 
 /// A memory limit that a node shares with members of other groups.
 #[derive(Clone, Debug)]
@@ -74,6 +62,8 @@ pub struct NodeConfig {
     pub memory_pool: Option<MemoryPool>,
     /// The policy for evicting keys at the memory limit.
     pub evict: Evict,
+    /// The limits and policies of single databases.
+    pub database_limits: DatabaseLimits,
     /// Maximum size of the watch history in bytes.
     pub history_bytes: usize,
     /// Maximum age of the watch history, in log time.
@@ -122,6 +112,7 @@ impl NodeConfig {
             memory_max: None,
             memory_pool: None,
             evict: Evict::None,
+            database_limits: DatabaseLimits::default(),
             history_bytes: HISTORY_BYTES_DEFAULT,
             history_ms: None,
             etcd_retention: Some(Duration::MAX),
@@ -167,7 +158,8 @@ impl NodeConfig {
     /// Whether the eviction policy may remove any key.
     #[must_use]
     pub fn evicts_any(&self) -> bool {
-        matches!(self.evict, Evict::Lru | Evict::Lfu)
+        let own = self.database_limits.iter().map(|(_, limit)| limit.policy);
+        own.chain([self.evict]).all(|policy| matches!(policy, Evict::Lru | Evict::Lfu))
     }
 
     /// Returns the limit within which slots from the group `source` must fit. In a pool, that group

@@ -32,6 +32,8 @@ pub enum Refusal {
     MemoryLimit,
     /// The data that cannot be cold exceeds `--resident-max`; not applied.
     ResidentLimit,
+    /// The database has reached its size in `--database-limits`.
+    DatabaseLimit,
     /// The disk is full; not applied.
     DiskFull,
     /// The node has had too much in flight for too long; not applied.
@@ -105,7 +107,9 @@ impl Refusal {
             }
             Refusal::SessionExpired => ErrorCode::SessionExpired,
             Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
-            Refusal::MemoryLimit | Refusal::ResidentLimit => ErrorCode::MemoryLimit,
+            Refusal::MemoryLimit | Refusal::ResidentLimit | Refusal::DatabaseLimit => {
+                ErrorCode::MemoryLimit
+            }
             Refusal::DiskFull => ErrorCode::DiskFull,
             Refusal::ReplyTooLarge | Refusal::RequestTooLarge => ErrorCode::TooLarge,
         }
@@ -128,6 +132,10 @@ impl Refusal {
             Refusal::QuorumTooLarge { .. } => "the quorum is larger than the number of voters",
             Refusal::MemoryLimit => {
                 "the memory limit (--memory-max) is reached, not applied; delete keys or raise it"
+            }
+            Refusal::DatabaseLimit => {
+                "the limit of the database (--database-limits) is reached, not applied; delete \
+                 keys or raise it"
             }
             Refusal::ResidentLimit => {
                 "the data that must stay in memory exceeds --resident-max, not applied; \
@@ -180,7 +188,10 @@ impl From<Refusal> for kvorum_etcd::Error {
         match refusal {
             Refusal::NoLeader | Refusal::NotLeader { .. } | Refusal::Behind => Self::NoLeader,
             Refusal::LeaderChanged => Self::LeaderChanged,
-            Refusal::MemoryLimit | Refusal::ResidentLimit | Refusal::DiskFull => Self::NoSpace,
+            Refusal::MemoryLimit
+            | Refusal::ResidentLimit
+            | Refusal::DatabaseLimit
+            | Refusal::DiskFull => Self::NoSpace,
             Refusal::Denied => Self::PermissionDenied,
             Refusal::Busy => Self::TooManyRequests,
             Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Self::NotCapable,

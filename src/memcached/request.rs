@@ -138,6 +138,12 @@ impl<'a> Iterator for Keys<'a> {
     }
 }
 
+/// Splits `user password`.
+pub(crate) fn credentials(value: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (user, rest) = first_word(value)?;
+    Some((user, rest.get(1..).filter(|password| !password.is_empty())?))
+}
+
 /// Splits a line after its first word.
 #[inline(always)]
 pub(crate) fn first_word(line: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -217,6 +223,13 @@ impl<'a> Operation<'a> {
     #[must_use]
     pub fn as_read(&self) -> Operation<'a> {
         Operation { verb: Verb::Get, options: Options::default(), ..*self }
+    }
+
+    /// Returns the user and the password, if this write has the form of a text client's login.
+    #[must_use]
+    pub fn credentials(&self, style: Style) -> Option<(&'a [u8], &'a [u8])> {
+        let is_set = matches!((self.options.mode, self.options.token), (Mode::Set, None));
+        credentials(self.value).filter(|_| is_set && matches!(style.form, Form::Word(_)))
     }
 
     /// Encodes its call in `scratch`.

@@ -5,7 +5,7 @@ use kvorum_protocol::limits::MEMCACHED_KEY_BYTES_MAX;
 
 use crate::line::{BAD_FORMAT, Line, Stop, checked_key, number, put, put_failure, put_number};
 use crate::outcome::{Failure, Outcome, VERSION};
-use crate::request::{Action, Form, Keys, Verb, first_word};
+use crate::request::{Action, Form, Keys, Verb, credentials, first_word};
 
 /// One more than the arguments of the longest command, `cas`.
 const WORDS_MAX: usize = 7;
@@ -134,12 +134,9 @@ pub(crate) fn decode_login<'a>(
     line.style.form = Form::Word("STORED");
     let size = Keys::Words(rest).nth(3).filter(|_| name == b"set");
     let size = size.and_then(|size| line.announce(size).ok()).ok_or(Failure::Unauthenticated)?;
-    match first_word(line.block(size, "bad command line termination")?) {
-        Some((user, [_, password @ ..])) if !password.is_empty() => {
-            Ok(Action::LogIn(user, password))
-        }
-        _ => Err(Failure::Invalid("bad authentication token format").into()),
-    }
+    let (user, password) = credentials(line.block(size, "bad command line termination")?)
+        .ok_or(Failure::Invalid("bad authentication token format"))?;
+    Ok(Action::LogIn(user, password))
 }
 
 #[inline]

@@ -91,6 +91,7 @@ impl Port {
 /// Checks that the target has this many bytes of free memory.
 pub(crate) fn check_memory(
     target: &Target,
+    database: u8,
     needed: u64,
     options: Options,
     notify: Notify<'_>,
@@ -98,12 +99,12 @@ pub(crate) fn check_memory(
     if target.capacity().memory.is_none() {
         notify("cannot check --memory-max, because the user may not run INFO");
     }
-    for memory in target.capacity().limited() {
+    for memory in target.capacity().limits_of(|it| it == database) {
         let free = memory.max.saturating_sub(memory.used);
         if needed > free && !options.ignores_memory_max {
-            let (needed, free) = (Bytes(needed), Bytes(free));
+            let (needed, free, flag) = (Bytes(needed), Bytes(free), memory.flag());
             return Err(Error::fatal(format!(
-                "the items may need {needed}, but only {free} of --memory-max are free; raise \
+                "the items may need {needed}, but only {free} of {flag} are free; raise \
                  it, or use --ignore-memory-max if the target already has most of them"
             )));
         }

@@ -19,6 +19,7 @@ use kvorum_commands::keyspace::{Lease, LeaseOwner};
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use crate::metadata::StateMetadata;
 use crate::store::leases::{OUTAGES, Outages, Terms};
 use crate::store::{Item, Store};
 
@@ -70,8 +71,9 @@ pub fn owner(store: &Store, id: LogIndex) -> Option<LeaseOwner<'_>> {
 }
 
 /// Returns the keys of a lease, and the key that it waits for.
-pub fn keys(store: &Store, id: LogIndex) -> Vec<Box<[u8]>> {
+pub fn keys(store: &Store, metadata: &StateMetadata, id: LogIndex) -> Vec<(u8, Box<[u8]>)> {
     let lock = store.lease(id).and_then(|item| terms(item).lock);
-    let attached = store.leased_keys().of(id).into_iter().map(|(_, key)| key);
-    attached.chain(lock.map(|lock| lock.key.into())).collect()
+    let attached = store.leased_keys().of(id).into_iter();
+    let all = attached.chain(lock.map(|lock| (lock.db_index, lock.key.into())));
+    all.map(|(db_index, key)| (metadata.database_at(db_index).unwrap_or(db_index), key)).collect()
 }

@@ -40,7 +40,7 @@ fn the_source_address_is_the_same_node_at_every_member() {
 fn members_appear_as_servers() {
     let (_cluster, [api, ..]) = cluster(&["--consul-datacenter=east"]);
     assert_eq!(column(&api, "agent/members?dc=east", "Status"), [1, 1, 1]);
-    let tags = json!({ "role": "consul", "dc": "east", "build": "1.7.3:kvorum", "vsn": "2" });
+    let tags = json!({ "role": "consul", "dc": "east", "build": "1.8.0:kvorum", "vsn": "2" });
     assert_eq!(column(&api, "agent/members", "Tags")[0], tags);
     let peers = api.get("status/peers").json();
     until("all routes name the same leader", || {
@@ -133,8 +133,19 @@ fn a_check_is_critical_from_its_expiry_to_its_next_renewal() {
 }
 
 #[test]
-fn only_an_instance_that_stays_critical_is_deregistered() {
+fn by_default_sessions_and_critical_instances_get_the_grace_periods_of_consul() {
     let (_server, api) = node(&[]);
+    let check = json!({ "TTL": "1ms", "DeregisterCriticalServiceAfter": "1ms" });
+    api.put(REGISTER, json!({ "Name": "critical", "Check": check }));
+    api.put(REGISTER, web("1500ms"));
+    api.session(json!({ "TTL": "1s" }));
+    until("the session expires", || (api.get("session/list").body == "[]").then_some(()));
+    assert_eq!(column(&api, "health/state/critical", "ServiceID"), ["critical", "web"]);
+}
+
+#[test]
+fn only_an_instance_that_stays_critical_is_deregistered() {
+    let (_server, api) = node(&["--consul-exact-timers"]);
     let register = |name, mut check: Value| {
         check["DeregisterCriticalServiceAfter"] = json!("500ms");
         api.put(REGISTER, json!({ "Name": name, "Check": check }));
@@ -204,7 +215,7 @@ fn a_mistaken_request_removes_nothing_and_names_the_remedy() {
     let body = json!({ "Node": "ip-127-0-0-1", "Service": "db", "Name": "disk" });
     for (path, status, remedy) in [
         ("catalog/deregister", 400, "use ServiceID"),
-        ("agent/check/register", 400, "TTL, HTTP and TCP"),
+        ("agent/check/register", 400, "TTL, HTTP, TCP and GRPC"),
         ("agent/force-leave/ip-127-0-0-1", 501, "/v1/catalog/deregister"),
         ("operator/autopilot/configuration", 501, "/readyz"),
     ] {

@@ -9,6 +9,7 @@ mod differential;
 mod dns;
 mod guarantees;
 mod harness;
+mod hosts;
 mod import;
 mod keys;
 mod locks;

@@ -184,7 +184,7 @@ fn metrics_count_requests_by_route_and_the_records_by_kind() {
     member.api.call("UNKNOWN", "unknown", "");
     for name in [
         r#"requests_total{method="GET",route="kv",code="404"}"#,
-        r#"requests_total{method="",route="",code="404"}"#,
+        r#"requests_total{method="",route="",code="501"}"#,
         r#"checks{status="critical"}"#,
         "instances",
         "sessions",

@@ -158,8 +158,9 @@ fn the_catalog_has_its_own_permission_and_its_keys_protect_a_session() {
         let status = |user: &Api| user.call(method, path, json!({ "Name": "web" })).status;
         assert_eq!([&reader, &app, &agent].map(status), statuses, "{path}");
     }
-    for (key, status) in [("foreign", 403), ("app", 200)] {
-        let session = api.session("");
+    let peer = add_user(&mut admin, &api, "peer", "~app +@write");
+    for (owner, key, status) in [(&peer, "foreign", 403), (&peer, "app", 200), (&api, "app", 403)] {
+        let session = owner.session(json!({ "LockDelay": "0s" }));
         api.put(&format!("kv/{key}?acquire={session}"), "");
         assert_eq!(app.call("PUT", &format!("session/destroy/{session}"), "").status, status);
         assert_eq!(api.get(&format!("kv/{key}")).body.contains(&session), status == 403);
@@ -229,4 +230,40 @@ fn the_client_port_creates_neither_probes_nor_sessions() {
         assert!(reply.contains("database"), "{reply}");
     }
     assert_eq!(["session/list", "health/state/any"].map(|it| api.get(it).body), ["[]"; 2]);
+}
+
+#[test]
+fn no_change_of_the_catalog_ends_the_lock_of_another_user() {
+    let (server, api) = node(&[]);
+    let mut admin = Resp::connect(server.address());
+    let [app, vault] =
+        ["app", "vault"].map(|it| add_user(&mut admin, &api, it, &format!("~{it}* +@all -@admin")));
+    vault.put(
+        "agent/service/register",
+        json!({ "Name": "vault", "Check": { "TTL": "1h", "Status": "passing" } }),
+    );
+    let checks = json!({ "Checks": ["serfHealth", "service:vault"] });
+    let (session, node) = (vault.session(&checks), "ip-127-0-0-1");
+    assert_eq!(app.put(&format!("kv/app1?acquire={session}"), ""), true);
+    assert_eq!(app.call("PUT", &format!("session/destroy/{session}"), "").status, 403);
+    assert_eq!(vault.put(&format!("kv/vault?acquire={session}"), ""), true);
+    for (path, body) in [
+        ("catalog/deregister", json!({ "Node": node })),
+        ("catalog/deregister", json!({ "Node": node, "CheckID": "serfHealth" })),
+        (
+            "catalog/register",
+            json!({ "Node": node, "SkipNodeUpdate": true, "Check": { "CheckID": "serfHealth" } }),
+        ),
+        ("agent/check/fail/service:vault", json!(null)),
+        ("agent/check/register", json!({ "Name": "c", "ServiceID": "vault", "TTL": "1s" })),
+        ("agent/service/register?replace-existing-checks", json!({ "Name": "vault" })),
+        ("agent/service/deregister/vault", json!(null)),
+        (&format!("session/renew/{session}"), json!(null)),
+    ] {
+        assert_eq!(app.call("PUT", path, &body).status, 403, "{path} {body}");
+    }
+    // Neither a key on its session nor a session on its check obstructs the owner.
+    assert_eq!(app.put(&format!("kv/app2?acquire={}", app.session(&checks)), ""), true);
+    assert_eq!(vault.put(&format!("session/destroy/{session}"), ""), true);
+    vault.put("agent/service/deregister/vault", "");
 }

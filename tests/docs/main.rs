@@ -228,7 +228,7 @@ fn each_block_is_run_or_states_why_not() {
     for page in pages() {
         for block in page.blocks() {
             let is_known = ["sh", "rust", "toml", "text", "yaml", "json"].contains(&block.info);
-            let reason = block.info.strip_prefix("sh shown: ").unwrap_or_default();
+            let reason = block.info.split_once(" shown: ").unwrap_or_default().1;
             assert!(is_known || !reason.is_empty(), "{}:{}", page.path, block.line);
         }
     }

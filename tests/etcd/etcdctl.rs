@@ -179,10 +179,20 @@ fn user_role_and_auth_commands_work() {
         run(&format!("user grant-role {name} root"));
         output(server::kvorum().args(["user", "set", "--servers", &servers, name, rule]));
     }
-    output(server::kvorum().args(["set", "redis", "key", "--servers", &kvorum.cluster.servers()]));
-    fails(at, "auth enable", "kvorum user set default off");
+    let is_redis_open =
+        || server::kvorum().args(["set", "k", "v", "--servers", &servers]).run().status.success();
+    assert!(is_redis_open());
+    run("auth enable");
+    assert!(is_redis_open());
+    fails(at, "user add mallory:m", "user name is empty");
+    fails(at, "--user=default:any get k", "permission denied");
     output(server::kvorum().args(["user", "set", "--servers", &servers, "default", "off"]));
-    fails(at, "--user=root:r auth disable", "would also open the Redis keys");
+    root("auth disable");
+    assert_eq!(run(&format!("put k {}", "v".repeat(100_000))), "OK\n");
+    assert!(!is_redis_open());
+    fails(at, "user add mallory:m", "permission denied");
+    run("auth enable");
+    fails(at, "get k", "user name is empty");
     for (name, _) in revoked {
         fails(at, &format!("--user={name}:b user grant-role {name} root"), "permission denied");
     }

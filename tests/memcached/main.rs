@@ -8,5 +8,6 @@ mod import;
 mod monitoring;
 mod port;
 mod state;
+mod users;
 
 use kvorum_test_support as support;

@@ -291,7 +291,7 @@ fn a_user_whose_rules_cannot_be_enforced_is_disabled() {
     let files = Files::new("aclfile users.acl\nrequirepass hunter2");
     files.write(
         "users.acl",
-        "user default off\r\nuser admin on >a ~* +@all +json.get\nuser tenant on >t db=1 ~* +@all",
+        "user default off\r\nuser admin on >a ~* +@all +json.get\nuser tenant on >t db=16 ~* +@all",
     );
     let Converted { toml, report } = files.convert();
     assert!(toml.contains("password_file"), "{toml}");

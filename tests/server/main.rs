@@ -5,6 +5,7 @@ mod cache;
 mod console;
 mod contract_text;
 mod crowds;
+mod databases;
 mod faults;
 mod field;
 mod hostile;

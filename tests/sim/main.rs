@@ -33,7 +33,7 @@ use std::ops::Range;
 
 use kvorum::crash::injected_bugs::Bug;
 
-use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, SICK_SEEDS, USER_SEEDS};
+use crate::cluster::{BLOCKING_SEEDS, CONSUL_SEEDS, ETCD_SEEDS, SICK_SEEDS, USER_SEEDS};
 use crate::world::COLD_SEEDS;
 
 /// The short form.
@@ -44,6 +44,9 @@ const SEEDS_WITH_ETCD: Range<u64> = ETCD_SEEDS..ETCD_SEEDS + 30;
 
 /// The seeds of the short form that also revoke permissions.
 const SEEDS_WITH_USERS: Range<u64> = USER_SEEDS..USER_SEEDS + 12;
+
+/// The seeds of the short form that also have Consul clients.
+const SEEDS_WITH_CONSUL: Range<u64> = CONSUL_SEEDS..CONSUL_SEEDS + 8;
 
 /// The seeds of the short form that also have blocked commands.
 const SEEDS_WITH_BLOCKING: Range<u64> = BLOCKING_SEEDS..BLOCKING_SEEDS + 20;
@@ -120,6 +123,11 @@ fn etcd_clients_see_every_revision_once() {
 #[test]
 fn no_write_follows_the_revocation_of_its_user() {
     run(SEEDS_WITH_USERS, |_| {});
+}
+
+#[test]
+fn consuls_records_are_consistent_and_equal_on_all_nodes() {
+    run(SEEDS_WITH_CONSUL, |_| {});
 }
 
 #[test]

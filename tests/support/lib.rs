@@ -16,6 +16,7 @@ pub mod browser;
 pub mod certificates;
 pub mod client;
 pub mod cluster;
+pub mod consul;
 pub mod counters;
 pub mod disk;
 pub mod driver;

@@ -381,7 +381,11 @@ impl<'o> Reply<'o> {
             // A read is always safe to retry.
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged => "TRYAGAIN",
             // Redis's text would name the wrong limit.
-            ErrorCode::MemoryLimit if message.contains("--resident-max") => "OOM",
+            ErrorCode::MemoryLimit
+                if message.contains("--resident-max") || message.contains("--database-limits") =>
+            {
+                "OOM"
+            }
             ErrorCode::MemoryLimit => return self.error(OUT_OF_MEMORY.as_bytes()),
             ErrorCode::DiskFull => "MISCONF",
         };

@@ -110,7 +110,9 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     import.run(input)?;
     import.progress.end();
     if let Some(capacity) = capacity {
-        capacity.check_evictions(&import.groups, true, warn).expect("evictions are allowed");
+        capacity
+            .check_evictions(&import.groups, |_| true, true, warn)
+            .expect("evictions are allowed");
     }
     if import.stored + import.kept == 0 {
         warn("the input contains no pairs");

@@ -10,8 +10,10 @@ const COMMON: [&str; 4] =
 
 /// Returns the warnings that `of_machines` does not have.
 pub(super) fn warnings(rows: &[Row], of_machines: &[String]) -> Vec<String> {
-    let mut lines = Vec::from_iter(COMMON.into_iter().filter_map(|name| difference(rows, name)));
+    let mut lines =
+        Vec::from_iter(COMMON.into_iter().filter_map(|name| difference(rows, name, None)));
     let has_difference = !lines.is_empty();
+    lines.extend(difference(rows, "database_limits", Some("none")));
     for row in rows {
         // The machines' warnings have only the conditions that reach a leader.
         let is_listed = |condition: Condition| {
@@ -30,8 +32,11 @@ pub(super) fn warnings(rows: &[Row], of_machines: &[String]) -> Vec<String> {
     lines
 }
 
-fn difference(rows: &[Row], name: &str) -> Option<String> {
-    let mut values = rows.iter().filter_map(|row| Some((&row.server, row.field(name)?)));
+/// Compares a field of the members that respond. Those without it have the `default`, if any.
+fn difference(rows: &[Row], name: &str, default: Option<&str>) -> Option<String> {
+    let mut values = rows.iter().filter_map(|row| {
+        Some((&row.server, row.field(name).or(row.field("cluster_version").and(default))?))
+    });
     let (server, value) = values.next()?;
     let (other, other_value) = values.find(|it| it.1 != value)?;
     Some(format!(

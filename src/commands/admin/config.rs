@@ -14,9 +14,9 @@ use super::server::SERVER;
 use super::unsupported::CONFIG_REWRITE;
 use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::connection::Mode;
+use crate::database_limits::EvictionPolicy;
 use crate::effects::{
-    After, EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect,
-    Setting,
+    After, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
 };
 use crate::glob;
 use crate::keyspace::{KeyspaceMut, within};
@@ -229,6 +229,12 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
             Ok(bytes) => Setting::ClientOutputMax(bytes),
             Err(_) => return Err("argument must be a memory value"),
         },
+        "database-limits" if facts.settings.machine_memory.is_some() => {
+            return Err("restart each machine with the new --database-limits");
+        }
+        "database-limits" => Setting::DatabaseLimits(String::from_utf8_lossy(value).parse().or(
+            Err("argument must be a list such as 1=512mb:lru,2=1gb, with sizes of at least 1mb"),
+        )?),
         "latency-monitor-threshold" => Setting::LatencyThreshold(count(value)?),
         "loglevel" => {
             Setting::LogLevel(LogLevel::read(value).ok_or(
@@ -288,6 +294,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         ("client-output-max", facts.client_output_max.to_string()),
         ("cluster-enabled", if facts.mode == Mode::Cluster { "yes" } else { "no" }.to_owned()),
         ("daemonize", "no".to_owned()),
+        ("database-limits", facts.database_limits.to_string()),
         ("databases", DATABASES.to_string()),
         ("dir", server.data_dir.to_owned()),
         ("io-threads", "1".to_owned()),

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD, RELEASE_0_1_3, Rules};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, RELEASE_0_1_3, RELEASE_0_1_4, Rules};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -40,6 +40,8 @@ pub enum Record {
     MemberChange,
     /// The reason why the leader has refused such a request.
     MemberRefusal,
+    /// The leader's `--database-limits`.
+    DatabaseLimits,
 }
 
 impl Record {
@@ -55,9 +57,14 @@ impl Record {
         match name.split_once(':') {
             Some(("addresses", member)) => Some(Record::Addresses(NodeId(member.parse().ok()?))),
             Some(("token-key", member)) => Some(Record::TokenKey(NodeId(member.parse().ok()?))),
-            _ => [Record::Transfer, Record::MemberChange, Record::MemberRefusal]
-                .into_iter()
-                .find(|record| record.to_string() == name),
+            _ => [
+                Record::Transfer,
+                Record::MemberChange,
+                Record::MemberRefusal,
+                Record::DatabaseLimits,
+            ]
+            .into_iter()
+            .find(|record| record.to_string() == name),
         }
     }
 
@@ -67,6 +74,7 @@ impl Record {
             Record::Addresses(_) | Record::Transfer => COMMANDS,
             Record::TokenKey(_) => ETCD,
             Record::MemberChange | Record::MemberRefusal => RELEASE_0_1_3,
+            Record::DatabaseLimits => RELEASE_0_1_4,
         }
     }
 }
@@ -80,6 +88,7 @@ impl fmt::Display for Record {
             Record::TokenKey(member) => write!(f, "token-key:{}", member.0),
             Record::MemberChange => f.write_str("member-change"),
             Record::MemberRefusal => f.write_str("member-refusal"),
+            Record::DatabaseLimits => f.write_str("database-limits"),
         }
     }
 }
@@ -96,6 +105,7 @@ fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     }
     let key = record.to_string();
     within(keys, SETTINGS, |records| records.set(key.as_bytes(), args.get(3), None));
+    keys.reload_settings();
     reply.simple("OK");
     Ok(())
 }

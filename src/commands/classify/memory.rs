@@ -2,7 +2,7 @@
 
 use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::limits::DATABASES;
-use kvorum_protocol::resp::Args;
+use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::data::shrinking::shortens_keys;
 use crate::keyspace::Keyspace;
@@ -56,14 +56,29 @@ impl MemoryNeed {
         }
     }
 
+    /// Returns the need of a write within one of [its databases](has_database). Commands without
+    /// keys, such as `ACL SETUSER`, store nothing there.
+    #[must_use]
+    pub fn in_database(op: &Op<'_>, database: u8, version: u16, keys: &dyn Keyspace) -> MemoryNeed {
+        let of_call = |call: Call<'_>| match effective(call, version, &mut Args::new()) {
+            Some((row, _)) if call.database() == database && !row.about.keys.is_empty() => {
+                MemoryNeed::of_row(row)
+            }
+            _ => MemoryNeed::None,
+        };
+        let own = match *op {
+            Op::Call(call) => Some(of_call(call)),
+            Op::Transaction(all) => all.calls(true).chain(all.calls(false)).map(of_call).max(),
+            _ => None,
+        };
+        own.unwrap_or(MemoryNeed::Always).min(MemoryNeed::of(op, version, Some(keys)))
+    }
+
     fn of_call(call: Call<'_>, cluster_version: u16, keys: Option<&dyn Keyspace>) -> MemoryNeed {
         let mut args = Args::new();
-        let mut args = args.load(call);
-        // `ACL RUN user COMMAND ...` needs what COMMAND needs.
-        if resolve_in(args, cluster_version).is_ok_and(|row| row.about.role == Role::RunsAsUser) {
-            args = args.rest(3);
-        }
-        let Ok(row) = resolve_in(args, cluster_version) else { return MemoryNeed::None };
+        let Some((row, args)) = effective(call, cluster_version, &mut args) else {
+            return MemoryNeed::None;
+        };
         match (row.about.growth, keys) {
             (Growth::Unless(shrinks), Some(keys)) if shrinks(args, &*keys.of(call.database())) => {
                 MemoryNeed::None
@@ -84,6 +99,33 @@ impl MemoryNeed {
             Growth::ByKeys if !stores || only_deletes() => MemoryNeed::None,
             _ => MemoryNeed::Reserve,
         }
+    }
+}
+
+/// Returns the command of a call. `ACL RUN user COMMAND ...` needs what COMMAND needs.
+fn effective<'a>(
+    call: Call<'a>,
+    cluster_version: u16,
+    args: &'a mut Args,
+) -> Option<(&'static CommandSpec, Arguments<'a>)> {
+    let mut args = args.load(call);
+    if resolve_in(args, cluster_version).is_ok_and(|row| row.about.role == Role::RunsAsUser) {
+        args = args.rest(3);
+    }
+    Some((resolve_in(args, cluster_version).ok()?, args))
+}
+
+/// Whether a write that may store data has selected a database.
+#[inline]
+#[must_use]
+pub fn has_database(op: &Op<'_>, database: u8) -> bool {
+    match *op {
+        Op::Set { .. } | Op::SetMany(_) => database == 0,
+        Op::Call(call) => call.database() == database,
+        Op::Transaction(all) => {
+            all.calls(true).chain(all.calls(false)).any(|call| call.database() == database)
+        }
+        _ => false,
     }
 }
 

@@ -176,6 +176,13 @@ impl ConnectionState {
         self.database
     }
 
+    /// Returns the database of the next command, after any `SELECT` in an open transaction.
+    #[inline]
+    #[must_use]
+    pub fn next_database(&self) -> u8 {
+        self.queue.as_ref().and_then(|queue| queue.database()).unwrap_or(self.database)
+    }
+
     pub(crate) fn select(&mut self, database: u8) {
         self.database = database;
     }

@@ -197,7 +197,7 @@ fn run<'a>(
     if let Some(user) =
         user.filter(|_| row.is_for_scripts() || row.about.role == Role::SelectsDatabase)
     {
-        let permitted = user.permits_in(args, reply.cluster_version);
+        let permitted = user.permits_in(args, keys.database(), reply.cluster_version);
         permitted.map_err(|denial| CommandError::Words(denial.to_script()))?;
     }
     check_slots(row, keys, args)?;

@@ -13,6 +13,7 @@ use super::slow_log::SlowLog;
 use super::topology::{MemberFacts, Topology};
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::{ConnectionState, Mode};
+use crate::database_limits::{DatabaseLimits, DatabaseUse};
 use crate::denials::Denials;
 use crate::effects::LogLevel;
 use crate::keyspace::KeyCount;
@@ -84,6 +85,10 @@ pub struct Facts<'a> {
     pub tiering: &'a dyn Fn() -> Vec<(&'static str, String)>,
     /// The key counts of each database.
     pub databases: &'a [KeyCount],
+    /// The sizes of the databases that have keys or limits.
+    pub database_use: &'a [DatabaseUse],
+    /// This node's `--database-limits`.
+    pub database_limits: &'a DatabaseLimits,
     /// User information, and the result of checking the command's password.
     pub users: UserFacts<'a>,
     /// The slow log.

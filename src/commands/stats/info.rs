@@ -10,6 +10,7 @@ use super::commands::CommandUse;
 use super::facts::{Facts, Fsync, REDIS_VERSION, other_sentinels};
 use crate::command_error::host_and_port;
 use crate::connection::Mode;
+use crate::database_limits::DatabaseUse;
 use crate::keyspace::KeyCount;
 
 type Print = fn(&mut String, &Facts<'_>) -> fmt::Result;
@@ -144,6 +145,12 @@ fn memory(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     if let Some(machine) = facts.settings.machine_memory {
         write!(text, "machine_used_memory:{}\r\n", machine.used)?;
         write!(text, "machine_maxmemory:{}\r\n", machine.max.unwrap_or(0))?;
+    }
+    // Tools take every field whose name starts with `db` for a line of the keyspace section.
+    for DatabaseUse { number, bytes, limit, evicted } in facts.database_use {
+        let (max, policy) = (limit.bytes_max.unwrap_or(0), limit.policy.word());
+        write!(text, "memory_db{number}:")?;
+        write!(text, "used={bytes},max={max},policy={policy},evicted={evicted}\r\n")?;
     }
     let ratio = stats.resident_memory as f64 / stats.used_memory.max(1) as f64;
     write!(text, "mem_fragmentation_ratio:{ratio:.2}\r\n")?;

@@ -309,7 +309,7 @@ fn is_administrator(user: &User) -> bool {
     let mut command = Args::new();
     ["ACL", "SETUSER", DEFAULT].into_iter().for_each(|word| command.add(word.as_bytes()));
     let can_authenticate = user.needs_no_password() || user.passwords().len() > 0;
-    user.is_on() && can_authenticate && user.permits(command.of(&[])).is_ok()
+    user.is_on() && can_authenticate && user.permits(command.of(&[]), 0).is_ok()
 }
 
 /// Quotes a word for `redis-cli`, if it needs quotes.

@@ -19,9 +19,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvorum_commands::Observed;
-use kvorum_commands::acl::User;
 use kvorum_http::Request;
-use kvorum_protocol::limits::KEY_BYTES_MAX;
+use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX};
 use kvorum_protocol::resp::Args;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -54,8 +53,7 @@ pub struct Session {
 
 #[derive(Deserialize)]
 struct Target {
-    #[serde(default)]
-    database: u8,
+    database: Option<u8>,
     /// The group for a request that describes only one.
     group: Group,
 }
@@ -73,12 +71,6 @@ struct Poll {
 pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(body)
         .map_err(|error| Error::Invalid(format!("invalid request: {error}")))
-}
-
-/// Whether the node would authorize a command. The console asks so that it can hide a feature
-/// without causing a denial in `ACL LOG`.
-pub fn permits(user: &User, command: &[&[u8]]) -> bool {
-    user.permits(arguments(command.iter().copied()).of(&[])).is_ok()
 }
 
 fn arguments<'a>(words: impl Iterator<Item = &'a [u8]>) -> Args {
@@ -109,7 +101,8 @@ impl Session {
     pub fn execute(&mut self, request: &Request) -> Result<Value, Error> {
         let Target { database, group } = parse(&request.body)?;
         self.missing.clear();
-        self.store.begin(database)?;
+        let first = self.readable_databases().first().copied().unwrap_or(0);
+        self.store.begin(database.unwrap_or(first))?;
         if let Some(group) = group
             && self.store.map.as_ref().is_none_or(|map| map.group(group).is_none())
         {
@@ -133,7 +126,11 @@ impl Session {
         let body = &request.body;
         match request.path.trim_start_matches("/api/") {
             "session" => Ok(self.describe()),
-            "databases" => self.databases(),
+            "databases" => self.databases(b"keyspace", "db", "keys="),
+            "database-sizes" => Ok(json!({
+                "used": self.databases(b"memory", "memory_db", "used=")?,
+                "max": self.databases(b"memory", "memory_db", "max=")?,
+            })),
             "changes" => self.changes(parse(body)?),
             "tree" => self.tree(&parse(body)?),
             "search" => self.search(parse(body)?),
@@ -161,8 +158,10 @@ impl Session {
         }
     }
 
+    /// Whether the node would authorize a command. The console asks so that it can hide a feature
+    /// without causing a denial in `ACL LOG`.
     fn permits(&self, command: &[&[u8]]) -> bool {
-        permits(&self.profile.user, command)
+        self.profile.user.permits_words(command, self.store.database()).is_ok()
     }
 
     /// Executes a command that the page can do without. Returns null if the user may not run it.
@@ -172,7 +171,7 @@ impl Session {
 
     /// Returns the prefixes for which the user may run `command`, sorted and without overlaps.
     fn prefixes(&self, command: &[u8]) -> Vec<Vec<u8>> {
-        let prefixes = self.profile.user.read_patterns().map(literal_prefix);
+        let prefixes = self.profile.user.read_patterns(self.store.database()).map(literal_prefix);
         let prefixes = prefixes.filter(|prefix| prefix.len() <= KEY_BYTES_MAX);
         let prefixes = prefixes.filter(|prefix| self.permits(&[command, prefix]));
         let mut prefixes: Vec<_> = prefixes.map(<[u8]>::to_vec).collect();
@@ -182,28 +181,35 @@ impl Session {
         prefixes
     }
 
+    fn readable_databases(&self) -> Vec<u8> {
+        (0..DATABASES).filter(|it| self.profile.user.read_patterns(*it).next().is_some()).collect()
+    }
+
     fn describe(&self) -> Value {
         let prefixes: Vec<_> = self.prefixes(b"LIST").iter().map(|it| encode(it)).collect();
-        let patterns: Vec<_> = self.profile.user.read_patterns().map(encode).collect();
+        let patterns: Vec<_> =
+            self.profile.user.read_patterns(self.store.database()).map(encode).collect();
         json!({
             "user": self.name,
             "needs_password": !self.profile.is_open,
             "prefixes": prefixes,
             "patterns": patterns,
+            "databases": self.readable_databases(),
             "etcd": self.store.network.etcd.is_some(),
             "services": self.store.network.has_catalog && self.permits(services::LIST),
         })
     }
 
-    /// Returns the number of keys in each database that has any, or null.
-    fn databases(&mut self) -> Result<Value, Error> {
-        if self.prefixes(b"LIST") != [b""] || !self.permits(&[b"INFO", b"keyspace"]) {
+    /// Returns a field of each database's line in a section of `INFO`, or null.
+    fn databases(&mut self, section: &[u8], start: &str, field: &str) -> Result<Value, Error> {
+        if self.prefixes(b"LIST") != [b""] || !self.permits(&[b"INFO", section]) {
             return Ok(Value::Null);
         }
-        let infos = self.each_group(|it, _| Ok(it.store.call(&[b"INFO", b"keyspace"])?.text()))?;
+        let infos = self.each_group(|it, _| Ok(it.store.call(&[b"INFO", section])?.text()))?;
         let counts = infos.iter().flat_map(|info| info.lines()).filter_map(|line| {
-            let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-            Some((database, rest.split(',').next()?.parse::<u64>().ok()?))
+            let (database, rest) = line.strip_prefix(start)?.split_once(':')?;
+            let value = rest.split(',').find_map(|it| it.strip_prefix(field))?;
+            Some((database, value.parse::<u64>().ok()?))
         });
         let mut sums = BTreeMap::new();
         counts.for_each(|(database, count)| *sums.entry(database).or_insert(0) += count);
@@ -248,8 +254,11 @@ const ACTIVITY_COUNT: &[u8] = b"100";
 impl Session {
     fn hot_keys(&mut self) -> Result<Value, Error> {
         let reply = self.store.call(&[b"HOTKEYS", ACTIVITY_COUNT])?;
-        let keys =
-            reply.elements().iter().filter(|it| self.profile.user.may_read(it.at(0).bytes()));
+        let may_read = |hot: &&Reply| {
+            let database = hot.at(1).number().and_then(|it| it.try_into().ok()).unwrap_or(0);
+            self.profile.user.may_read(database, hot.at(0).bytes())
+        };
+        let keys = reply.elements().iter().filter(may_read);
         let keys = keys.map(|hot| {
             let (database, rate) = (hot.at(1).number(), hot.at(2).number());
             json!({ "name": encode(hot.at(0).bytes()), "database": database, "rate": rate })
@@ -275,11 +284,16 @@ impl Session {
     /// not read all keys gets only the command's name and those of its keys that it may read.
     fn visible_words(&self, words: &[Reply]) -> Vec<String> {
         let user = &self.profile.user;
-        if words.is_empty() || user.read_patterns().any(|pattern| pattern == b"*") {
+        if words.is_empty()
+            || user.read_patterns(self.store.database()).any(|pattern| pattern == b"*")
+        {
             return words.iter().map(|word| encode(word.bytes())).collect();
         }
         let args = arguments(words.iter().map(Reply::bytes));
-        let keys = Observed::new(args.of(&[])).keys().into_iter().filter(|key| user.may_read(key));
+        let keys = Observed::new(args.of(&[]))
+            .keys()
+            .into_iter()
+            .filter(|key| user.may_read(self.store.database(), key));
         std::iter::once(words[0].bytes()).chain(keys).map(encode).collect()
     }
 }

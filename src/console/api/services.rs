@@ -56,7 +56,11 @@ fn tags<'a>(all: impl IntoIterator<Item = &'a String>) -> Value {
 }
 
 fn check_row(check: &Check) -> Value {
-    let kind = check.probe.as_ref().map(|it| if it.is_http { "HTTP" } else { "TCP" });
+    let kind = check.probe.as_ref().map(|it| match it.kind() {
+        "http" => "HTTP",
+        "grpc" => "gRPC",
+        _ => "TCP",
+    });
     json!({
         "name": shorten(if check.name.is_empty() { &check.id } else { &check.name }),
         "status": check.status().name(),

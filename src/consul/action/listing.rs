@@ -18,10 +18,10 @@ use kvorum_state::store::Item;
 use kvorum_state::store::tier::{Waiter, fetch};
 use serde::Serialize;
 
+use super::Context;
 use super::elements::Elements;
 use super::estimate::Estimate;
 use super::rendering::{Budget, ELEMENT_BYTES, SLICE_BYTES, Slice, Stage};
-use super::{Context, listable_parts};
 use crate::response::{Checked, Response, Sequence, to_json};
 use crate::waits::key_change;
 
@@ -87,13 +87,13 @@ pub struct Listing {
 }
 
 impl Listing {
-    pub fn new(&Context { request, rules, state, free, .. }: &Context<'_>) -> Listing {
+    pub fn new(context @ &Context { request, state, free, .. }: &Context<'_>) -> Listing {
         let only_names = request.has("keys");
         // Consul accepts both spellings.
         let separator = request.given("separator").or(request.given("seperator"));
         Listing {
             prefix_len: request.argument.len(),
-            parts: listable_parts(&request.argument, rules).into_iter().map(String::from).collect(),
+            parts: context.listable_parts().into_iter().map(String::from).collect(),
             only_names,
             separator: separator.filter(|_| only_names).map(String::from),
             slice_bytes: SLICE_BYTES,

@@ -36,6 +36,8 @@ pub struct Settings {
     pub datacenter: String,
     /// The networks that any check may connect to.
     pub check_networks: Networks,
+    /// Whether sessions and critical instances end without Consul's grace periods.
+    pub has_exact_timers: bool,
     /// The member's own address, which its loopback clients share.
     pub address: IpAddr,
     /// The limits of keys and values.
@@ -70,6 +72,8 @@ pub struct Context<'a> {
     pub settings: &'a Settings,
     /// The member's state.
     pub state: &'a State,
+    /// Whether writes get the rules of cluster version 10.
+    pub is_extended: bool,
     /// All members.
     pub members: &'a MemberList,
     /// The leader, if it is known.
@@ -90,6 +94,17 @@ impl<'a> Context<'a> {
     pub(crate) fn keys(&self) -> Checked<Keys<'a>> {
         let db_index = self.state.metadata.db_index(self.settings.database);
         Keys::new(&self.state.store, db_index).map_err(Response::of_error)
+    }
+
+    /// Refuses an option that older members would ignore.
+    pub(crate) fn require_extended(&self, option: &str) -> Checked<()> {
+        let cause = || format!("{option} needs cluster version 10; upgrade all nodes");
+        if self.is_extended { Ok(()) } else { Err(Response::invalid(cause())) }
+    }
+
+    /// Returns the [parts](listable_parts) of the prefix in the argument.
+    fn listable_parts(&self) -> Vec<&'a str> {
+        listable_parts(self.settings.database, &self.request.argument, self.rules)
     }
 
     /// Checks the memory of an incomplete response.
@@ -124,9 +139,9 @@ pub enum Need {
     Listing(String),
 }
 
-fn watch(key: &str, is_whole_key: bool) -> kvorum_protocol::Request<'_> {
+fn watch(database: u8, key: &str, is_whole_key: bool) -> kvorum_protocol::Request<'_> {
     kvorum_protocol::Request::Watch(Watch {
-        database: 0,
+        database,
         prefix: key.as_bytes(),
         is_whole_key,
         from: None,
@@ -145,27 +160,33 @@ impl Need {
 
     /// Returns a request of kvorum's own protocol that needs the same permission of a user.
     #[must_use]
-    pub fn request<'a>(&'a self, rules: Option<&'a User>) -> kvorum_protocol::Request<'a> {
+    pub fn request<'a>(
+        &'a self,
+        database: u8,
+        rules: Option<&'a User>,
+    ) -> kvorum_protocol::Request<'a> {
         match self {
             Need::Catalog => kvorum_protocol::Request::Read(kvorum_protocol::Read::Call(
                 Call::written(CATALOG_LIST),
             )),
-            Need::Key(key) => watch(key, true),
-            Need::Tree(prefix) => watch(prefix, false),
+            Need::Key(key) => watch(database, key, true),
+            Need::Tree(prefix) => watch(database, prefix, false),
             Need::Listing(prefix) => {
-                watch(listable_parts(prefix, rules).first().unwrap_or(&prefix.as_str()), false)
+                let parts = listable_parts(database, prefix, rules);
+                watch(database, parts.first().unwrap_or(&prefix.as_str()), false)
             }
         }
     }
 }
 
 /// Returns the disjoint prefixes within `prefix` that a user may list, in order.
-fn listable_parts<'a>(prefix: &'a str, rules: Option<&'a User>) -> Vec<&'a str> {
+fn listable_parts<'a>(database: u8, prefix: &'a str, rules: Option<&'a User>) -> Vec<&'a str> {
     let Some(user) = rules else { return vec![prefix] };
-    let starts = user.read_patterns().filter_map(|it| str::from_utf8(it).ok()?.strip_suffix('*'));
+    let starts =
+        user.read_patterns(database).filter_map(|it| str::from_utf8(it).ok()?.strip_suffix('*'));
     let mut parts: Vec<_> =
         starts.filter(|start| start.starts_with(prefix)).chain([prefix]).collect();
-    parts.retain(|part| user.permits_request(&watch(part, false)).is_ok());
+    parts.retain(|part| user.permits_request(&watch(database, part, false)).is_ok());
     parts.sort_unstable();
     parts.dedup_by(|part, earlier| part.starts_with(*earlier));
     parts

@@ -11,7 +11,7 @@ use std::task::{self, Poll, Waker};
 
 use kvorum_state::store::tier::{Waiter, fetch};
 
-use super::{Context, Listing, Read, listable_parts};
+use super::{Context, Listing, Read};
 use crate::response::{Checked, Response};
 
 /// The work of one slice, in bytes of JSON. It takes less than a millisecond.
@@ -58,8 +58,8 @@ impl Rendering {
 
     /// Whether it must start again, because the user's permissions have changed.
     #[must_use]
-    pub fn is_outdated(&self, Context { request, rules, .. }: &Context<'_>) -> bool {
-        self.parts.as_deref().is_some_and(|it| it != listable_parts(&request.argument, *rules))
+    pub fn is_outdated(&self, context: &Context<'_>) -> bool {
+        self.parts.as_deref().is_some_and(|it| it != context.listable_parts())
     }
 
     /// Returns the memory that it will probably need.

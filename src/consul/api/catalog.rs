@@ -1,18 +1,17 @@
-//! The reads of `/v1/catalog/`, `/v1/health/` and `/v1/agent/`.
+//! The reads of `/v1/catalog/` and `/v1/health/`.
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use kvorum_state::consul::{
-    Check, Node, Registry, SERF_HEALTH, Service, Status, Topic, Versioned, resolve_service,
-};
+use kvorum_state::consul::{Check, Node, Registry, Service, Status, Topic, Versioned};
 use serde::Serialize;
 
 use super::views;
 use crate::action::{Action, Budget, Context, Need, Stage};
 use crate::filter::Filter;
 use crate::response::{Checked, Response, Sequence, object, to_json};
+use crate::servers;
 use crate::waits::Subject;
 
 /// A snapshot of the registry, with the parameters that narrow the result of a read.
@@ -31,6 +30,15 @@ fn invalid_filter(cause: String) -> Response {
     Response::invalid(format!("Invalid filter: {cause}"))
 }
 
+/// Returns a registry with the members, unless clients have registered their own `consul`.
+fn servers(context: &Context<'_>) -> Option<Registry> {
+    let records = context.members.members().iter().flat_map(|member| {
+        let (node, service) = servers::describe(member, context.settings.address);
+        [node.serf_health().into(), node.into(), service.into()]
+    });
+    context.registry().instances(servers::NAME).next().is_none().then(|| Registry::of(records))
+}
+
 /// Returns a read whose result changes only with `topic`.
 pub fn query(
     context: &Context<'_>,
@@ -40,9 +48,11 @@ pub fn query(
     let filter = context.request.given("filter").map(Filter::parse).transpose();
     let (filter, subject) =
         (filter.map_err(invalid_filter)?.map(Rc::new), Subject::Topic(topic.name()));
+    let lists_servers = matches!(topic, Topic::Service(servers::NAME));
     Action::sliced(context.request, vec![Need::Catalog], Some(subject), move |context| {
+        let servers = lists_servers.then(|| servers(context)).flatten();
         let query = Query {
-            registry: context.registry().snapshot(),
+            registry: servers.unwrap_or_else(|| context.registry().snapshot()),
             argument: context.request.argument.clone(),
             filter: filter.clone(),
             tags: context
@@ -67,7 +77,7 @@ impl Query {
     }
 
     /// Appends an element if it passes the filter. In an object, it has an id.
-    async fn push(
+    pub async fn push(
         &self,
         sequence: &mut Sequence,
         id: Option<&str>,
@@ -100,7 +110,7 @@ impl Query {
     }
 
     /// Returns the name of the client's node.
-    fn agent(&self) -> String {
+    pub fn agent(&self) -> String {
         self.registry.agent_at(&self.caller.to_string())
     }
 
@@ -116,14 +126,6 @@ impl Query {
     fn node_of(&self, service: &Service) -> Option<Versioned<&Node>> {
         let has = |tag: &String| service.tags.iter().any(|it| it.eq_ignore_ascii_case(tag));
         self.node(&service.node).filter(|_| self.tags.iter().all(has))
-    }
-
-    /// Appends the instances of a node to an object.
-    async fn services_on(&self, node: &str, mut object: Sequence) -> Checked<Sequence> {
-        for service in self.registry.on::<Service>(node) {
-            self.push(&mut object, Some(&service.id), Some(views::service(service))).await?;
-        }
-        Ok(object)
     }
 
     fn check<'a>(&'a self, check: Versioned<&'a Check>) -> Option<impl Serialize> {
@@ -146,14 +148,22 @@ pub fn nodes(context: &Context<'_>) -> Checked<Action> {
     })
 }
 
-pub fn node(context: &Context<'_>) -> Checked<Action> {
-    query(context, named_node(context)?, async |query| {
+/// Returns a node with its instances: `by_id` in an object, or else in an array.
+pub fn node(context: &Context<'_>, by_id: bool) -> Checked<Action> {
+    query(context, named_node(context)?, async move |query| {
         let Some(node) = query.registry.node(&query.argument) else {
             return Ok(Response::json(()));
         };
         let node = to_json(views::node(node, &query.datacenter));
-        let start = Sequence::new([br#"{"Node":"#, &node[..], br#","Services":{"#].concat());
-        Ok(query.services_on(&query.argument, start).await?.finish("}}"))
+        let (start, end) = if by_id { (b"{", "}}") } else { (b"[", "]}") };
+        let mut all =
+            Sequence::new([br#"{"Node":"#, &node[..], br#","Services":"#, start].concat());
+        for service in query.registry.on::<Service>(&query.argument) {
+            query
+                .push(&mut all, by_id.then_some(&service.id), Some(views::service(service)))
+                .await?;
+        }
+        Ok(all.finish(end))
     })
 }
 
@@ -223,33 +233,5 @@ pub fn checks_by_status(context: &Context<'_>) -> Checked<Action> {
         let has_status = |it: &Check| ["any", it.status().name()].contains(&&*query.argument);
         let checks = query.registry.all::<Check>();
         query.list(checks.map(|it| query.check(has_status(&it).then_some(it)?))).await
-    })
-}
-
-pub fn agent_services(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Services, async |query| {
-        Ok(query.services_on(&query.agent(), Sequence::new("{")).await?.finish("}"))
-    })
-}
-
-pub fn agent_service(context: &Context<'_>) -> Checked<Action> {
-    context.request.required("service ID")?;
-    let subject = Subject::Topic(Topic::Services.name());
-    Action::read(context.request, vec![Need::Catalog], Some(subject), |context| {
-        let id = &context.request.argument;
-        let service = resolve_service(&context.state.store, &context.node(), id);
-        let unknown = || Response::text(404, format!("unknown service ID: {id}"));
-        service.map(views::service).map(Response::json).ok_or_else(unknown)
-    })
-}
-
-pub fn agent_checks(context: &Context<'_>) -> Checked<Action> {
-    query(context, Topic::Checks, async |query| {
-        let mut object = Sequence::new("{");
-        for check in query.registry.on::<Check>(&query.agent()).filter(|it| it.id != SERF_HEALTH) {
-            let view = views::check(check, &query.registry);
-            query.push(&mut object, Some(&check.id), Some(view)).await?;
-        }
-        Ok(object.finish("}"))
     })
 }

@@ -1,5 +1,7 @@
 //! `/v1/kv/` and `/v1/txn`.
 
+use std::ops::ControlFlow;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_commands::consul::{Operation, Verb};
@@ -32,6 +34,19 @@ pub fn get(&Context { request, .. }: &Context<'_>) -> Checked<Action> {
             Some(item) => Response::json([entry(key, item.value(), &keys.facts(item))]),
         })
     })
+}
+
+/// Whether the key of a request exists, or any key with its prefix.
+pub fn exist(context @ &Context { request, .. }: &Context<'_>) -> Checked<bool> {
+    let keys = context.keys()?;
+    let mut is_found = keys.get(&request.argument).is_some();
+    if request.has("recurse") || request.has("keys") {
+        keys.range(&request.argument, None, |_, _| {
+            is_found = true;
+            ControlFlow::Break(())
+        });
+    }
+    Ok(is_found)
 }
 
 /// Returns the verb of the only one of these parameters that is present.

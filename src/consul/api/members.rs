@@ -3,23 +3,17 @@
 use core::net::SocketAddr;
 
 use kvorum_protocol::{Member, Role};
-use kvorum_state::consul::{Check, SERF_HEALTH, Service};
+use kvorum_state::consul::{Check, Node, SERF_HEALTH, Service};
 use serde_json::{Value, json};
 
-use super::uuid;
+use super::{uuid, views};
 use crate::action::Context;
 use crate::response::{Checked, Response};
+use crate::servers::{SERVER_PORT, node_name as name};
 
-/// The release of Consul whose API is served. Clients select features by it.
-const VERSION: &str = "1.7.3";
+/// The release of Consul whose API is served. Clients select features by it, and Nomad needs 1.8.
+const VERSION: &str = "1.8.0";
 const REVISION: &str = concat!("kvorum-", env!("CARGO_PKG_VERSION"));
-
-/// Stands for the peer port of a single node, which has none.
-const SERVER_PORT: u16 = 8300;
-
-fn name(member: &Member) -> String {
-    format!("kvorum-{}", member.id)
-}
 
 fn address(context: &Context<'_>, member: &Member) -> String {
     match member.peer.as_str() {
@@ -67,17 +61,24 @@ fn leader_address(context: &Context<'_>) -> String {
 pub fn own(context: &Context<'_>) -> Checked {
     let node = context.node();
     let member = describe(context, &node, &format!("{}:0", context.caller), "node");
+    let implicit = Node { name: node.clone(), is_agent: true, ..Node::default() };
+    let record = context.registry().node(&node).map_or(&implicit, |it| it.record);
     let config = json!({
         "Datacenter": context.settings.datacenter,
         "NodeName": node,
-        "NodeID": "",
+        "NodeID": views::node_id(record),
         "Revision": REVISION,
         "Server": false,
         "Version": VERSION,
     });
     Ok(Response::json(json!({
-        "Config": config, "Member": member, "DebugConfig": {}, "Meta": {}, "Stats": stats(context),
+        "Config": config, "Member": member, "DebugConfig": {}, "Meta": record.meta,
+        "Stats": stats(context),
     })))
+}
+
+pub fn version(_: &Context<'_>) -> Checked {
+    Ok(Response::json(json!({ "SHA": REVISION, "HumanVersion": VERSION, "FIPS": "" })))
 }
 
 pub fn list(context: &Context<'_>) -> Checked {

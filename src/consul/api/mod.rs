@@ -1,7 +1,9 @@
-//! The routes. `keys`, `sessions`, `catalog` and `members` each serve one part of the API;
-//! `registration` has the writes of the catalog, and `views` its JSON.
+//! The routes. `keys`, `sessions`, `catalog`, `agent` and `members` each serve one part of the API;
+//! `registration` and `checks` have the writes of the catalog, and `views` its JSON.
 
+mod agent;
 mod catalog;
+mod checks;
 mod keys;
 mod members;
 mod registration;
@@ -60,9 +62,13 @@ const ROUTES: &[Route] = &[
         it.request.required("service ID").and_then(|_| registration::maintain(it))
     }),
     put("agent/maintenance", registration::maintain),
-    get("agent/service/", catalog::agent_service),
-    get("agent/services", catalog::agent_services),
-    get("agent/checks", catalog::agent_checks),
+    get("agent/service/", agent::service),
+    get("agent/services", agent::services),
+    get("agent/checks", agent::checks),
+    get("agent/health/service/id/", agent::health_by_id),
+    get("agent/health/service/name/", agent::health_by_name),
+    get("agent/version", |_| Action::local(members::version)),
+    put("agent/self", registration::name_node),
     get("agent/self", |_| Action::local(members::own)),
     get("agent/members", |_| Action::local(members::list)),
     put("catalog/register", registration::register),
@@ -71,7 +77,8 @@ const ROUTES: &[Route] = &[
         Action::local(|it| Ok(Response::json([&it.settings.datacenter])))
     }),
     get("catalog/nodes", catalog::nodes),
-    get("catalog/node/", catalog::node),
+    get("catalog/node/", |it| catalog::node(it, true)),
+    get("catalog/node-services/", |it| catalog::node(it, false)),
     get("catalog/services", catalog::services),
     get("catalog/service/", catalog::instances),
     get("health/service/", catalog::health),
@@ -84,7 +91,11 @@ const ROUTES: &[Route] = &[
 ];
 
 /// The parts of Consul that kvorum lacks, by the starts of their paths.
-const ABSENT: [(&[&str], &str); 8] = [
+const ABSENT: [(&[&str], &str); 9] = [
+    (
+        &["agent/metrics", "agent/monitor", "agent/host"],
+        "an agent's diagnostics; use --http-listen",
+    ),
     (&["operator/autopilot"], "Autopilot; use kvorum status, or /readyz of --http-listen"),
     (
         &["agent/join", "agent/leave", "agent/force-leave", "coordinate", "operator/keyring"],
@@ -95,7 +106,9 @@ const ABSENT: [(&[&str], &str); 8] = [
             "connect",
             "agent/connect",
             "catalog/connect",
+            "catalog/gateway-services",
             "health/connect",
+            "health/ingress",
             "config",
             "discovery-chain",
         ],
@@ -108,6 +121,19 @@ const ABSENT: [(&[&str], &str); 8] = [
     (&["internal"], "Consul's web page; use --console-listen"),
 ];
 
+/// Returns the redirect that removes repeated slashes. With the status 301, as in Consul, no client
+/// repeats a recursive delete of `/` for the empty prefix.
+fn redirect(head: &kvorum_http::Request) -> Option<Response> {
+    let mut path = Vec::from_iter(head.path.contains("//").then(|| head.path.chars())?);
+    path.dedup_by(|next, last| [*next, *last] == ['/'; 2]);
+    // A browser reads a backslash as a slash, and so as the start of another host.
+    let path = String::from_iter(path).replace('\\', "%5C");
+    let mut response = Response::text(301, format!("Moved Permanently: use {path}"));
+    let separator = if head.query.is_empty() { "" } else { "?" };
+    response.header = Some(format!("Location: {path}{separator}{}", head.query).into());
+    Some(response)
+}
+
 fn unknown(path: &str) -> Response {
     let path = if path == "/" || path.starts_with("/ui") {
         "internal"
@@ -117,7 +143,11 @@ fn unknown(path: &str) -> Response {
     match ABSENT.iter().find(|(starts, _)| starts.iter().any(|start| path.starts_with(start))) {
         Some((_, what)) => Response::text(501, format!("kvorum does not support {what}")),
         None if path.starts_with("acl/") => Response::text(401, "ACL support disabled"),
-        None => Response::text(404, "Invalid URL path: kvorum does not support this endpoint"),
+        None if path.starts_with('/') => {
+            Response::text(404, "Invalid URL path: the API is at /v1/")
+        }
+        // Clients take a 404 to mean that a key or a service does not exist.
+        None => Response::text(501, "Invalid URL path: kvorum does not support this endpoint"),
     }
 }
 
@@ -138,15 +168,18 @@ impl Route {
         }
         let path = head.path.strip_prefix("/v1/").unwrap_or_default();
         let path = if path == "kv" && head.method == "GET" { "kv/" } else { path };
+        let mut redirect = redirect(head);
+        redirect.take_if(|_| !path.starts_with("kv/")).map_or(Ok(()), Err)?;
         let matches =
             |it: &&Route| path == it.path || it.path.ends_with('/') && path.starts_with(it.path);
         let found = ROUTES.iter().find(matches).ok_or_else(|| unknown(&head.path))?.path;
         let route = ROUTES.iter().find(|it| it.path == found && it.method == head.method);
         let route = route
             .ok_or_else(|| Response::text(405, format!("method {} not allowed", head.method)))?;
-        let request = Request::new(head, &path[found.len()..])?;
+        let mut request = Request::new(head, &path[found.len()..])?;
+        request.redirect = redirect.map(Box::new);
         check_datacenter(request.get("dc").unwrap_or_default(), settings)?;
-        if ["ns", "partition", "peer"]
+        if ["ns", "partition", "peer", "sameness-group"]
             .iter()
             .any(|name| request.given(name).is_some_and(|it| it != "default"))
         {
@@ -213,6 +246,12 @@ impl Route {
         if !has_catalog(&context.state.store) {
             let cause = "only group 1 of a sharded store serves Consul's API; use its members";
             return Err(Response::text(500, cause));
+        }
+        // Other protocols and earlier releases can store keys with repeated slashes.
+        if let Some(redirect) = &context.request.redirect
+            && !keys::exist(context)?
+        {
+            return Err(Response::clone(redirect));
         }
         (self.handler)(context)
     }

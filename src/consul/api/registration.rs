@@ -2,48 +2,21 @@
 
 use core::net::IpAddr;
 
-use http::{HeaderName, HeaderValue, Method};
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::CONSUL_CHECKS_MAX;
 use kvorum_state::consul::Action::{
-    EndMaintenance, RemoveCheck, RemoveNode, RemoveService, Renew, StartMaintenance,
+    EndMaintenance, NameNode, RemoveCheck, RemoveNode, RemoveService, Renew, StartMaintenance,
 };
 use kvorum_state::consul::{
-    Check, Node, Probe, Registration, SERF_HEALTH, Service, Status, TaggedAddress, Update,
+    Check, Node, Registration, SERF_HEALTH, Service, Status, TaggedAddress, Update,
 };
 use prost::Message;
-use serde_json::Value;
 
 use super::check_datacenter;
+use super::checks::{active_check, listed_checks, status, stored_check};
 use crate::action::{Action, Context};
-use crate::fields::{self, Field};
+use crate::fields::{self, Field, is_set, require};
 use crate::response::{Checked, Response};
-use crate::target::{Target, is_own_machine};
-
-/// Consul's shortest interval, and its default timeout.
-const INTERVAL_MS_MIN: u64 = 1000;
-const TIMEOUT_MS_DEFAULT: u64 = 10_000;
-
-/// Consul keeps a critical instance for at least this long.
-const CONSUL_DEREGISTER_MS_MIN: u64 = 60_000;
-
-/// The fields of the checks that need an agent on the client's machine, or another protocol.
-const UNSUPPORTED_CHECKS: [&str; 10] = [
-    "Script",
-    "Args",
-    "ScriptArgs",
-    "DockerContainerID",
-    "GRPC",
-    "H2PING",
-    "UDP",
-    "OSService",
-    "AliasNode",
-    "AliasService",
-];
-
-fn require(holds: bool, cause: &str) -> Checked<()> {
-    if holds { Ok(()) } else { Err(Response::invalid(cause)) }
-}
+use crate::target::is_own_machine;
 
 fn submit(subcommand: &[u8], message: &impl Message, caller: &str, name: &str) -> Checked<Action> {
     let is_agent = !caller.is_empty();
@@ -53,7 +26,8 @@ fn submit(subcommand: &[u8], message: &impl Message, caller: &str, name: &str) -
     })
 }
 
-fn submit_registration(it: &Registration) -> Checked<Action> {
+fn submit_registration(context: &Context<'_>, it: Registration) -> Checked<Action> {
+    let it = &Registration { user: context.user.to_owned(), ..it };
     let id = it.service.as_ref().map(|it| &it.id).or(it.checks.first().map(|it| &it.id));
     let is_reserved = !it.caller.is_empty() && it.checks.iter().any(|it| it.id == SERF_HEALTH);
     require(!is_reserved, "Invalid check: the id serfHealth is reserved")?;
@@ -67,7 +41,8 @@ fn submit_update(
     update: Update,
 ) -> Checked<Action> {
     let (caller, id) = (context.caller.to_string(), context.request.argument.clone());
-    let update = Update { action: action.into(), caller, id, ..update };
+    let update =
+        Update { action: action.into(), caller, id, user: context.user.to_owned(), ..update };
     submit(b"UPDATE", &update, &update.caller, &update.id)
 }
 
@@ -77,7 +52,13 @@ fn of_agent(context: &Context<'_>, checks: Vec<Check>) -> Registration {
 
 /// Reads an instance, whose name is in the field `name`.
 fn service(it: Field<'_>, name: &'static str) -> Checked<Service> {
-    let has_proxy = it.get("Connect")?.get("SidecarService")?.exists();
+    for name in ["Namespace", "Partition"] {
+        let cause = "kvorum does not support namespaces or partitions";
+        require(matches!(it.text(name)?.as_str(), "" | "default"), cause)?;
+    }
+    require(!is_set(it.get("Ports")?), "kvorum does not support Ports; use Port")?;
+    let connect = it.get("Connect")?;
+    let has_proxy = connect.get("SidecarService")?.exists() || connect.flag("Native")?;
     require(
         !has_proxy && matches!(it.text("Kind")?.as_str(), "" | "typical"),
         "kvorum does not support Connect",
@@ -97,6 +78,8 @@ fn service(it: Field<'_>, name: &'static str) -> Checked<Service> {
         name: it.text(name)?,
         address: it.text("Address")?,
         port: it.short("Port")?,
+        socket_path: it.text("SocketPath")?,
+        callers: Vec::new(),
         tags: it.texts("Tags")?,
         meta: it.labels("Meta")?,
         // Go's client sends zeros for the weights that its caller has not set.
@@ -115,135 +98,6 @@ fn service(it: Field<'_>, name: &'static str) -> Checked<Service> {
         "Invalid service address",
     )?;
     Ok(service)
-}
-
-fn status(name: &str) -> Checked<i32> {
-    let invalid = || {
-        Response::invalid(format!(
-            "Invalid check status: '{name}'; use passing, warning or critical"
-        ))
-    };
-    Status::parse(name).map(i32::from).ok_or_else(invalid)
-}
-
-/// Whether a field has anything but Go's zero values.
-fn is_set(it: Field<'_>) -> bool {
-    match it.value {
-        Value::Null => false,
-        Value::Bool(flag) => *flag,
-        Value::Number(number) => number.as_u64() != Some(0),
-        Value::String(text) => !text.is_empty(),
-        Value::Array(elements) => !elements.is_empty(),
-        Value::Object(fields) => !fields.is_empty(),
-    }
-}
-
-/// Returns the objects in `Check` and `Checks`, except for empty ones.
-fn listed_checks(body: Field<'_>) -> Checked<Vec<Field<'_>>> {
-    if body.get("Checks")?.elements()?.nth(CONSUL_CHECKS_MAX).is_some() {
-        return Err(Response::text(
-            413,
-            format!("the body has more than {CONSUL_CHECKS_MAX} checks"),
-        ));
-    }
-    let all = [body.get("Check")?].into_iter().chain(body.get("Checks")?.elements()?);
-    Ok(all.filter(|it| it.fields().map_or(true, |mut fields| fields.any(is_set))).collect())
-}
-
-/// Reads a check whose status is only stored.
-fn stored_check(it: Field<'_>) -> Checked<Check> {
-    Ok(Check {
-        id: it.first_text(&["CheckID", "ID", "Name"])?,
-        name: it.text("Name")?,
-        service: it.text("ServiceID")?,
-        status: match it.text("Status")?.as_str() {
-            "" => Status::Critical.into(),
-            name => status(name)?,
-        },
-        output: it.text("Output")?,
-        notes: it.text("Notes")?,
-        ..Check::default()
-    })
-}
-
-/// Reads a TTL, HTTP or TCP check.
-fn active_check(context: &Context<'_>, it: Field<'_>) -> Checked<Check> {
-    for name in UNSUPPORTED_CHECKS {
-        if is_set(it.get(name)?) {
-            return Err(Response::invalid(format!(
-                "Invalid check: kvorum does not support {name}; use TTL, HTTP or TCP"
-            )));
-        }
-    }
-    let (ttl_ms, probe) = (it.ms("TTL")?, probe(context, it)?);
-    require(
-        ttl_ms > 0 || probe.is_some(),
-        "Invalid check: TTL must be > 0 for TTL checks; set one of TTL, HTTP and TCP",
-    )?;
-    require(
-        ttl_ms == 0 || probe.is_none(),
-        "Invalid check: Interval and TTL cannot both be specified",
-    )?;
-    let deregister_ms = match (it.ms("DeregisterCriticalServiceAfter")?, &probe) {
-        // Clients rely on Consul's minimum, and send less than the interval. A single failure, as
-        // during their startup, must not remove them.
-        (ms @ 1.., Some(probe)) => {
-            let attempts = 2 + u64::from(probe.successes_before_passing.max(1));
-            ms.max(CONSUL_DEREGISTER_MS_MIN.min(attempts * probe.interval_ms))
-        }
-        (ms, _) => ms,
-    };
-    Ok(Check { ttl_ms, probe, deregister_ms, ..stored_check(it)? })
-}
-
-fn probe(context: &Context<'_>, it: Field<'_>) -> Checked<Option<Probe>> {
-    let target = it.first_text(&["HTTP", "TCP"])?;
-    if target.is_empty() {
-        return Ok(None);
-    }
-    require(it.ms("Interval")? > 0, "Invalid check: Interval must be > 0 for HTTP or TCP checks")?;
-    let probe = Probe {
-        target,
-        is_http: is_set(it.get("HTTP")?),
-        source: context.caller.to_string(),
-        interval_ms: it.ms("Interval")?.max(INTERVAL_MS_MIN),
-        timeout_ms: Some(it.ms("Timeout")?).filter(|ms| *ms > 0).unwrap_or(TIMEOUT_MS_DEFAULT),
-        method: Some(it.text("Method")?).filter(|it| !it.is_empty()).unwrap_or("GET".into()),
-        headers: headers(it.get("Header")?)?,
-        body: it.text("Body")?,
-        skips_verification: it.flag("TLSSkipVerify")?,
-        server_name: it.text("TLSServerName")?,
-        successes_before_passing: it.short("SuccessBeforePassing")?,
-        failures_before_critical: it.short("FailuresBeforeCritical")?,
-        ignores_redirects: it.flag("DisableRedirects")?,
-    };
-    require(probe.method.parse::<Method>().is_ok(), "Invalid check: Method is not an HTTP method")?;
-    let target = Target::of(&probe).ok_or_else(|| {
-        Response::invalid("Invalid check: HTTP must be a URL, and TCP must be HOST:PORT")
-    })?;
-    // The addresses of a host name are checked before each connection.
-    if let Some(address) = target.address(context.caller) {
-        let permitted = context.settings.check_networks.permit(context.caller, address);
-        permitted.map_err(|cause| Response::invalid(format!("Invalid check: {cause}")))?;
-    }
-    Ok(Some(probe))
-}
-
-fn headers(all: Field<'_>) -> Checked<Vec<String>> {
-    let mut lines = Vec::new();
-    for header in all.fields()? {
-        for value in header.elements()? {
-            let (name, value) = (header.name, value.to_text()?);
-            let is_valid =
-                name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok();
-            require(
-                is_valid && lines.len() < 100,
-                "Invalid check: a header is malformed, or there are more than 100",
-            )?;
-            lines.push(format!("{name}: {value}"));
-        }
-    }
-    Ok(lines)
 }
 
 /// Adds the tagged addresses that Consul's agent derives from an IP address.
@@ -265,7 +119,9 @@ pub fn add_service(context: &Context<'_>) -> Checked<Action> {
     let body = fields::parse(&context.request.body)?;
     let (mut service, listed) =
         (service(Field::root(&body), "Name")?, listed_checks(Field::root(&body))?);
-    if !service.address.is_empty() && is_own_machine(&service.address) {
+    // An instance that listens only on IPv6 cannot be reached at an IPv4 address.
+    let is_other_family = service.address.contains(':') && context.caller.is_ipv4();
+    if !service.address.is_empty() && is_own_machine(&service.address) && !is_other_family {
         service.address = context.caller.to_string();
     }
     tag_address(&mut service);
@@ -283,17 +139,19 @@ pub fn add_service(context: &Context<'_>) -> Checked<Action> {
         checks.push(check);
     }
     let replaces_checks = context.request.boolean("replace-existing-checks")?.unwrap_or(false);
-    submit_registration(&Registration {
-        service: Some(service),
-        replaces_checks,
-        ..of_agent(context, checks)
-    })
+    submit_registration(
+        context,
+        Registration { service: Some(service), replaces_checks, ..of_agent(context, checks) },
+    )
 }
 
 pub fn add_check(context: &Context<'_>) -> Checked<Action> {
     let body = fields::parse(&context.request.body)?;
     require(is_set(Field::root(&body).get("Name")?), "Missing check name")?;
-    submit_registration(&of_agent(context, vec![active_check(context, Field::root(&body))?]))
+    submit_registration(
+        context,
+        of_agent(context, vec![active_check(context, Field::root(&body))?]),
+    )
 }
 
 pub fn remove(context: &Context<'_>, action: kvorum_state::consul::Action) -> Checked<Action> {
@@ -336,6 +194,19 @@ pub fn maintain(context: &Context<'_>) -> Checked<Action> {
     submit_update(context, StartMaintenance, Update { output, ..Update::default() })
 }
 
+/// Names the client's node, which in Consul is a setting of its agent.
+pub fn name_node(context: &Context<'_>) -> Checked<Action> {
+    context.require_extended("NodeName")?;
+    let id = Field::root(&fields::parse(&context.request.body)?).text("NodeName")?;
+    require(!id.is_empty(), r#"Missing NodeName: send {"NodeName": "NAME"}"#)?;
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |it: &str| (1..64).contains(&it.len()) && it.bytes().all(is_plain);
+    require(id.split('.').all(is_label), "Invalid NodeName: use a DNS name, such as web1")?;
+    let (caller, user) = (context.caller.to_string(), context.user.to_owned());
+    let update = Update { action: NameNode.into(), caller, id, user, ..Update::default() };
+    submit(b"UPDATE", &update, &update.caller, &update.id)
+}
+
 fn node_name(context: &Context<'_>, body: Field<'_>) -> Checked<String> {
     check_datacenter(&body.text("Datacenter")?, context.settings)?;
     require(is_set(body.get("Node")?), "Must provide node")?;
@@ -369,13 +240,10 @@ pub fn register(context: &Context<'_>) -> Checked<Action> {
         require(owner.is_empty() || owner == node.name, "Invalid check: Node names another node")?;
         checks.push(check);
     }
-    submit_registration(&Registration {
-        node,
-        keeps_node,
-        service,
-        checks,
-        ..Registration::default()
-    })
+    submit_registration(
+        context,
+        Registration { node, keeps_node, service, checks, ..Registration::default() },
+    )
 }
 
 pub fn deregister(context: &Context<'_>) -> Checked<Action> {
@@ -392,6 +260,7 @@ pub fn deregister(context: &Context<'_>) -> Checked<Action> {
         let cause = format!("{name} selects nothing; use ServiceID or CheckID, or only Node");
         require(!id.is_empty() || !is_set(it.get(name)?), &cause)?;
     }
-    let update = Update { action: action.into(), node, id, ..Update::default() };
+    let user = context.user.to_owned();
+    let update = Update { action: action.into(), node, id, user, ..Update::default() };
     submit(b"UPDATE", &update, "", if update.id.is_empty() { &update.node } else { &update.id })
 }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use kvorum_protocol::command::Call;
-use kvorum_state::consul::{SERF_HEALTH, Session, SessionCheck, Topic, Versioned};
+use kvorum_state::consul::{Author, SERF_HEALTH, Session, SessionCheck, Topic, Versioned};
 use prost::Message;
 use serde::Serialize;
 
@@ -57,9 +57,9 @@ pub fn create(context: &Context<'_>) -> Checked<Action> {
         name: it.text("Name")?,
         node: it.text("Node")?,
         ttl,
-        // Patroni halves its TTL because Consul waits twice as long. With the half, the lock could
-        // pass on before the old primary has stopped.
-        ttl_ms: if context.request.is_from_patroni { 2 * ttl_ms } else { ttl_ms },
+        // Patroni and libkv halve their TTL, because Consul waits twice as long.
+        ttl_ms: if context.settings.has_exact_timers { ttl_ms } else { 2 * ttl_ms },
+        owner: context.user.to_owned(),
         lock_delay_ns: lock_delay_ns(it)?,
         deletes_keys: match it.text("Behavior")?.as_str() {
             "" | "release" => false,
@@ -102,6 +102,11 @@ pub fn destroy(context: &Context<'_>) -> Checked<Action> {
 
 pub fn renew(context: &Context<'_>) -> Checked<Action> {
     let id = context.request.required("session")?;
+    // Another user's renewals would keep the lock of a dead holder.
+    if let Some(session) = context.rules.and(context.registry().session(id)) {
+        let author = Author::new(&context.state.store, &context.state.metadata, context.user);
+        author.and_then(|it| it.may_control(&session)).map_err(Response::of_error)?;
+    }
     Action::write(
         Call::encode_consul(&[b"CONSUL", b"RENEW", id.as_bytes()]),
         vec![id.into()],

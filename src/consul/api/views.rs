@@ -2,19 +2,33 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_state::consul::{Check, Node, Registry, Service, Versioned, maintenance_id};
+use kvorum_state::consul::{Check, Node, Registry, Service, Versioned};
 use serde::Serialize;
+use serde_json::{Map, Value};
+use siphasher::sip128::SipHasher13;
 
+use super::uuid;
 use crate::response::object;
 
 /// Serializes as `{}`.
 #[derive(Serialize)]
 pub struct Empty {}
 
+/// Returns the id of a node. That of a host is derived from its name, unless a client has set it.
+pub fn node_id(node: &Node) -> String {
+    let derived = || uuid(SipHasher13::new().hash(node.name.as_bytes()).as_u128());
+    if node.is_agent && node.id.is_empty() { derived() } else { node.id.clone() }
+}
+
+/// Formats a duration of a probe in Go's syntax.
+pub fn duration(ms: u64) -> String {
+    if ms.is_multiple_of(1000) { format!("{}s", ms / 1000) } else { format!("{ms}ms") }
+}
+
 pub fn node<'a>(node: Versioned<&'a Node>, datacenter: &'a str) -> impl Serialize {
     let it = node.record;
     object! {
-        ID: &it.id,
+        ID: node_id(it),
         Node: &it.name,
         Address: &it.address,
         Datacenter: datacenter,
@@ -45,6 +59,7 @@ pub fn service(service: Versioned<&Service>) -> impl Serialize {
         TaggedAddresses: tagged_addresses(it),
         Meta: &it.meta,
         Port: it.port,
+        SocketPath: &it.socket_path,
         Weights: weights(it),
         EnableTagOverride: it.enables_tag_override,
         Proxy: Empty {},
@@ -62,7 +77,7 @@ pub fn instance<'a>(
 ) -> impl Serialize {
     let it = service.record;
     object! {
-        ID: &node.id,
+        ID: node_id(node),
         Node: &node.name,
         Address: &node.address,
         Datacenter: datacenter,
@@ -77,6 +92,7 @@ pub fn instance<'a>(
         ServiceWeights: weights(it),
         ServiceMeta: &it.meta,
         ServicePort: it.port,
+        ServiceSocketPath: &it.socket_path,
         ServiceEnableTagOverride: it.enables_tag_override,
         ServiceProxy: Empty {},
         ServiceConnect: Empty {},
@@ -89,10 +105,9 @@ pub fn check<'a>(check: Versioned<&'a Check>, registry: &'a Registry) -> impl Se
     let it = check.record;
     let service = registry.get::<Service>(&it.node, &it.service).map(|it| it.record);
     let kind = match &it.probe {
-        Some(probe) if probe.is_http => "http",
-        Some(_) => "tcp",
+        Some(probe) => probe.kind(),
         None if it.ttl_ms > 0 => "ttl",
-        None if it.id == maintenance_id(&it.service) => "maintenance",
+        None if it.is_maintenance() => "maintenance",
         None => "",
     };
     object! {
@@ -106,7 +121,12 @@ pub fn check<'a>(check: Versioned<&'a Check>, registry: &'a Registry) -> impl Se
         ServiceName: service.map_or("", |it| &it.name),
         ServiceTags: service.map_or(&[][..], |it| &it.tags),
         Type: kind,
-        Definition: Empty {},
+        Interval: it.probe.as_ref().map(|it| duration(it.interval_ms)).unwrap_or_default(),
+        Timeout: it.probe.as_ref().map(|it| duration(it.timeout_ms)).unwrap_or_default(),
+        Definition: match it.definition.as_str() {
+            "" => Map::<String, Value>::new(),
+            json => serde_json::from_str(json).unwrap_or_default(),
+        },
         CreateIndex: check.created,
         ModifyIndex: check.modified,
     }

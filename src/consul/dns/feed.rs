@@ -33,6 +33,8 @@ pub struct Update {
     pub(super) slice: Option<(Bound<String>, Bound<String>)>,
     /// By their names in the registry. A removed or critical one has no contents.
     pub(super) sources: BTreeMap<String, Option<Contents>>,
+    /// The [members](crate::servers), if they have changed.
+    pub(super) servers: Option<Vec<Contents>>,
 }
 
 /// The progress of the updates for one zone.
@@ -46,9 +48,28 @@ pub struct Feed {
     needs_scan: bool,
     has_scanned: bool,
     is_loaded: bool,
+    servers: Vec<(Node, Service)>,
+    has_new_servers: bool,
 }
 
 impl Feed {
+    /// Sets the [members](crate::servers) that `consul.service.consul` resolves to.
+    pub fn set_servers(&mut self, servers: Vec<(Node, Service)>) {
+        self.has_new_servers |= servers != self.servers;
+        self.servers = servers;
+    }
+
+    fn server_contents(&self) -> Vec<Contents> {
+        let contents = self.servers.iter().flat_map(|(Node { name, address, .. }, service)| {
+            [None, Some((service.clone(), 1))].map(|instance| Contents {
+                node: name.clone(),
+                address: address.clone(),
+                instance,
+            })
+        });
+        contents.collect()
+    }
+
     /// Whether it has further updates without further entries.
     #[must_use]
     pub fn is_scanning(&self) -> bool {
@@ -75,7 +96,8 @@ impl Feed {
         let is_loaded = self.has_scanned && has_catalog(store);
         let was_loaded = std::mem::replace(&mut self.is_loaded, is_loaded);
         let is_new = is_loaded != was_loaded || slice.is_some() || !sources.is_empty();
-        is_new.then_some(Update { is_loaded, slice, sources })
+        let servers = std::mem::take(&mut self.has_new_servers).then(|| self.server_contents());
+        (is_new || servers.is_some()).then_some(Update { is_loaded, slice, sources, servers })
     }
 
     /// Copies the next slice, and returns its range.

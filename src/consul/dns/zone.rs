@@ -31,7 +31,7 @@ fn push_kind(path: &mut Vec<u8>, kind: u16) {
 
 /// Returns the A, AAAA or CNAME record for an IP address or a host name.
 fn address_record(address: &str) -> Option<Record> {
-    match address.parse::<IpAddr>() {
+    match address.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) => Some(address.into()),
         Err(_) => Some(Record { kind: CNAME, data: encode_name(address)?, additional: None }),
     }
@@ -78,13 +78,20 @@ impl Zone {
             self.remove(&source);
         }
         for (source, contents) in update.sources {
-            self.remove(&source);
-            let Some(entries) = contents.and_then(|it| self.entries_of(&it)) else { continue };
-            for (key, record) in entries.iter().cloned() {
-                *self.sets.entry(key).or_default().entry(record).or_default() += 1;
-            }
-            self.sources.insert(source, entries);
+            self.replace(source, contents.as_slice());
         }
+        // No slice includes the empty name.
+        update.servers.into_iter().for_each(|all| self.replace(String::new(), &all));
+    }
+
+    fn replace(&mut self, source: String, contents: &[Contents]) {
+        self.remove(&source);
+        let entries =
+            Entries::from_iter(contents.iter().filter_map(|it| self.entries_of(it)).flatten());
+        for (key, record) in entries.iter().cloned() {
+            *self.sets.entry(key).or_default().entry(record).or_default() += 1;
+        }
+        self.sources.extend((!entries.is_empty()).then_some((source, entries)));
     }
 
     fn remove(&mut self, source: &str) {

@@ -7,7 +7,7 @@ pub mod limits;
 mod snapshots;
 mod versions;
 
-use kvorum_commands::lists_keys;
+use kvorum_commands::{DatabaseLimits, lists_keys};
 use kvorum_crash::inject_bug;
 use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
@@ -85,6 +85,16 @@ impl Machine {
     pub fn set_memory_max(&mut self, bytes: Option<u64>) {
         self.config.memory_max = bytes;
         self.state.history.set_bytes_max(self.config.history_bytes_max());
+    }
+
+    /// Sets the `--database-limits` of a majority, if there is one. A leader logs them.
+    pub fn set_agreed_limits(&mut self, limits: Option<DatabaseLimits>) {
+        self.limits.databases.agreed = limits;
+    }
+
+    /// Sets this node's own `--database-limits`.
+    pub fn set_database_limits(&mut self, limits: DatabaseLimits) {
+        self.config.database_limits = limits;
     }
 
     /// Sets a shared memory limit, and the part of it that this node may use now.

@@ -135,7 +135,7 @@ impl Node {
             Transition::Elected => {
                 let first_index = self.machine.push_first_entry();
                 self.expiry.begin_leadership();
-                self.evictor.begin_leadership();
+                self.evictor.begin_leadership(&mut self.machine);
                 self.compactor.begin_leadership();
                 self.shards.begin_leadership(&mut self.machine, first_index);
                 self.requests.begin_leadership(&self.machine);

@@ -130,6 +130,7 @@ impl Admission {
             return Ok(None);
         }
         let index = machine.raft.log_mut().push(command);
+        machine.limits.databases.add(&machine.state.store.limits, index, command);
         if changes_users(command) {
             self.last_user_change = index;
         }

@@ -23,7 +23,7 @@ const OWN_FIELDS: &str =
 pub enum Dialect {
     /// kvorum's JSON, or no JSON at all.
     Kvorum,
-    /// Lines as `kvorum export` writes them, all of whose values are text in base64.
+    /// Lines as `kvorum export` writes them, all of whose values look like base64.
     ProbablyKvorum,
     /// The output of `consul kv export`, or of Consul's HTTP API.
     Consul,
@@ -69,6 +69,7 @@ fn examine(start: &[u8]) -> (Dialect, bool) {
     let has_consul_order = all(|it| it.names == ["key", "flags", "value"]);
     let has_consul_flags = any(|it| it.has_zero_flags || it.has_early_flags());
     let is_text = any(|it| it.is_text) && !any(|it| it.is_binary);
+    let looks_encoded = is_text || any(|it| it.is_padded);
     let is_literal = any(|it| it.is_literal);
     let dialect = if any(|it| it.has_own_field) {
         Dialect::Kvorum
@@ -80,9 +81,9 @@ fn examine(start: &[u8]) -> (Dialect, bool) {
         && (all(Object::has_early_flags) || is_text && all(Object::has_flags))
     {
         Dialect::Consul
-    } else if has_consul_flags || is_array && (is_text || any(|it| it.is_text && it.is_padded)) {
+    } else if has_consul_flags || is_array && looks_encoded {
         Dialect::Ambiguous
-    } else if is_text {
+    } else if looks_encoded {
         Dialect::ProbablyKvorum
     } else {
         Dialect::Kvorum

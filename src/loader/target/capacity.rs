@@ -2,6 +2,7 @@
 
 use kvorum_client::{Client, Error};
 use kvorum_protocol::Limits;
+use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::SLOTS;
 
 use super::TargetError;
@@ -14,6 +15,8 @@ pub struct Capacity {
     pub limits: Limits,
     /// The memory of each group that has a limit. `None` if the user may not run `INFO`.
     pub memory: Option<Vec<Memory>>,
+    /// The databases that `--database-limits` gives a size or a policy, in each group.
+    pub databases: Vec<Memory>,
 }
 
 /// One group's memory for keys and values, in bytes.
@@ -23,7 +26,9 @@ pub struct Memory {
     pub position: usize,
     /// ` in group N` for messages, or empty if the target is not sharded.
     pub place: String,
-    /// `--memory-max`.
+    /// The database, unless this is the memory of the whole group.
+    pub database: Option<u8>,
+    /// Its limit.
     pub max: u64,
     /// The amount that counts against it.
     pub used: u64,
@@ -54,7 +59,7 @@ impl Capacity {
             value_bytes_max: self.limits.value_bytes_max.min(other.limits.value_bytes_max),
         };
         let memory = self.memory.zip(other.memory).map(|(one, other)| [one, other].concat());
-        Capacity { limits, memory }
+        Capacity { limits, memory, databases: [self.databases, other.databases].concat() }
     }
 
     fn of_group(groups: &Groups, position: usize) -> Result<Capacity, Error> {
@@ -67,10 +72,12 @@ impl Capacity {
             key_bytes_max: limit("key_bytes_max=").unwrap_or(default.key_bytes_max),
             value_bytes_max: limit("value_bytes_max=").unwrap_or(default.value_bytes_max),
         };
+        let mut databases = Vec::new();
         let memory = if_permitted(info(client, &leader))?.and_then(|info| {
             let group = groups.map().map(|map| map.groups[position].number);
             let memory = Memory {
                 position,
+                database: None,
                 place: group.map(|number| format!(" in group {number}")).unwrap_or_default(),
                 max: number(info.lines(), "maxmemory:").unwrap_or(0),
                 used: number(info.lines(), "used_memory_dataset:")?,
@@ -79,9 +86,17 @@ impl Capacity {
                 server: leader,
                 evicted: number(info.lines(), "evicted_keys:").unwrap_or(0),
             };
+            let all = (0..DATABASES).filter_map(|number| memory.of_database(&info, number));
+            databases.extend(all.filter(|it| it.max < u64::MAX || it.evicts && !memory.evicts));
             Some(if memory.max > 0 { vec![memory] } else { Vec::new() })
         });
-        Ok(Capacity { limits, memory })
+        Ok(Capacity { limits, memory, databases })
+    }
+
+    /// Returns the limits that apply to some databases: those of the groups, and their own.
+    pub fn limits_of(&self, is_written: impl Fn(u8) -> bool) -> impl Iterator<Item = &Memory> {
+        let own = self.databases.iter().filter(move |it| it.database.is_some_and(&is_written));
+        self.limited().iter().chain(own)
     }
 
     /// Returns the memory of each group that is known to have a limit.
@@ -90,22 +105,23 @@ impl Capacity {
         self.memory.as_deref().unwrap_or_default()
     }
 
-    /// Checks that no group has evicted keys since this report.
+    /// Checks that no group, and no database that `is_written`, has evicted keys since this report.
     ///
     /// # Errors
     /// A group has. If that `is_allowed`, it causes only a warning.
     pub fn check_evictions(
         &self,
         groups: &Groups,
+        is_written: impl Fn(u8) -> bool,
         is_allowed: bool,
         mut warn: impl FnMut(String),
     ) -> Result<(), TargetError> {
-        for memory in self.limited().iter().filter(|memory| memory.evicts) {
-            let place = memory.place.clone();
+        for memory in self.limits_of(is_written).filter(|memory| memory.evicts) {
+            let (place, flag) = (memory.place.clone(), memory.flag());
             warn(match memory.evicted_since(groups) {
                 Some(0) => continue,
-                Some(keys) if is_allowed => TargetError::Evicted { place, keys }.to_string(),
-                Some(keys) => return Err(TargetError::Evicted { place, keys }),
+                Some(keys) if is_allowed => TargetError::Evicted { place, flag, keys }.to_string(),
+                Some(keys) => return Err(TargetError::Evicted { place, flag, keys }),
                 None => format!("cannot check whether keys were evicted{place} during the import"),
             });
         }
@@ -114,6 +130,28 @@ impl Capacity {
 }
 
 impl Memory {
+    /// Returns the part of a group's memory that one database has, according to its `INFO`.
+    fn of_database(&self, info: &str, database: u8) -> Option<Memory> {
+        let start = format!("memory_db{database}:");
+        let line = info.lines().find_map(|line| line.strip_prefix(&start))?;
+        let field = |name| number(line.split(','), name);
+        Some(Memory {
+            database: Some(database),
+            place: format!(" in database {database}{}", self.place),
+            max: field("max=").filter(|max| *max > 0).unwrap_or(u64::MAX),
+            used: field("used=")?,
+            evicts: !line.contains("policy=noeviction"),
+            evicted: field("evicted=")?,
+            ..self.clone()
+        })
+    }
+
+    /// Returns the flag that sets its limit.
+    #[must_use]
+    pub fn flag(&self) -> &'static str {
+        self.database.map_or("--memory-max", |_| "--database-limits")
+    }
+
     /// Returns the group's part of data that is spread evenly over all slots.
     #[must_use]
     pub fn share(&self, bytes: u64) -> u64 {
@@ -124,7 +162,11 @@ impl Memory {
     /// or was restarted.
     fn evicted_since(&self, groups: &Groups) -> Option<u64> {
         let info = info(&groups.clients()[self.position], &self.server).ok()?;
-        number::<u64>(info.lines(), "evicted_keys:")?.checked_sub(self.evicted)
+        let evicted = match self.database {
+            Some(database) => self.of_database(&info, database)?.evicted,
+            None => number(info.lines(), "evicted_keys:")?,
+        };
+        evicted.checked_sub(self.evicted)
     }
 }
 

@@ -36,6 +36,8 @@ pub enum TargetError {
     Evicted {
         /// The group, as in [`Memory::place`](super::Memory::place).
         place: String,
+        /// The flag of the limit.
+        flag: &'static str,
         /// The number of keys.
         keys: u64,
     },
@@ -65,10 +67,10 @@ impl fmt::Display for TargetError {
             TargetError::Key { offset, name, message } => {
                 write!(f, "offset {offset}, key {}: {message}", Name(name))
             }
-            TargetError::Evicted { place, keys } => write!(
+            TargetError::Evicted { place, flag, keys } => write!(
                 f,
                 "{keys} keys were evicted{place} during the import, so data may be missing; raise \
-                 --memory-max"
+                 {flag}"
             ),
             TargetError::Refused(what) => f.write_str(what),
             TargetError::NeedsEmpty => f.write_str(
@@ -93,7 +95,7 @@ pub fn with_remedy(error: &kvorum_client::Error) -> String {
             let rule = message.split('\'').nth(1).map_or("~*".into(), |name| format!("+{name}"));
             format!("{error}; grant it with `kvorum user set USER '{rule}'` or ACL SETUSER")
         }
-        Cause::MemoryLimit if !message.contains("-max") => {
+        Cause::MemoryLimit if !message.contains("--") => {
             format!("{error}; raise --memory-max")
         }
         _ => error.to_string(),

@@ -93,6 +93,8 @@ pub struct Target {
     /// The beginning of every batch.
     empty: Batch,
     warnings: Vec<String>,
+    /// Whether each database may have received keys.
+    written: [bool; DATABASES as usize],
     /// The effect of the keys that it receives.
     pub mode: Mode,
     checker: Option<Box<Checker>>,
@@ -115,6 +117,7 @@ impl Target {
             capacity,
             empty,
             warnings: Vec::new(),
+            written: Default::default(),
             mode,
             checker: None,
             counts,
@@ -241,6 +244,7 @@ impl Target {
         let has_expired = || key.expires_at.is_some_and(|at| at <= unix_time_ms());
         let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
         self.checker.as_mut().map_or(Ok(()), |checker| checker.rehearse_key(&key, false))?;
+        self.note_database(key.database);
         match self.mode {
             Mode::DryRun { .. } => {
                 self.checker.as_mut().map_or(Ok(()), |it| it.check_key(key, false).map(drop))?
@@ -251,6 +255,23 @@ impl Target {
         }
         self.counts.keys += 1;
         Ok(())
+    }
+
+    /// Warns at the first key of a database that has a size limit.
+    fn note_database(&mut self, database: u8) {
+        if self.written.get_mut(usize::from(database)).is_none_or(|it| std::mem::replace(it, true))
+        {
+            return;
+        }
+        for it in self
+            .capacity
+            .databases
+            .iter()
+            .filter(|it| it.database == Some(database) && it.max < u64::MAX)
+        {
+            let (free, place) = (it.max.saturating_sub(it.used), &it.place);
+            self.warnings.push(format!("--database-limits leaves only {free} bytes free{place}"));
+        }
     }
 
     fn store(&mut self, key: Key<'_>) -> Result<(), Error> {
@@ -271,6 +292,7 @@ impl Target {
     /// An earlier write failed, or this one would be denied.
     pub fn key_command(&mut self, database: u8, words: &[&[u8]]) -> Result<(), TargetError> {
         self.counts.keys += 1;
+        self.note_database(database);
         if matches!(self.mode, Mode::DryRun { .. }) {
             return self.command(database, words);
         }
@@ -383,6 +405,7 @@ impl Target {
     /// # Errors
     /// An earlier write failed, and the batch is not sent.
     pub fn submit(&mut self, group: usize, batch: Batch) -> Result<(), TargetError> {
+        self.written.fill(true);
         self.writers[group].submit(batch)
     }
 
@@ -401,7 +424,9 @@ impl Target {
     /// # Errors
     /// A group has. If that `is_allowed`, it causes only a warning.
     pub fn check_evictions(&mut self, is_allowed: bool) -> Result<(), TargetError> {
-        self.capacity.check_evictions(&self.groups, is_allowed, |it| self.warnings.push(it))
+        let is_written = |database| self.written[usize::from(database)];
+        self.capacity
+            .check_evictions(&self.groups, is_written, is_allowed, |it| self.warnings.push(it))
     }
 
     /// Returns the warnings since the last call.

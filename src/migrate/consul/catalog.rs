@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use kvorum_client::{Cause, Client};
 use kvorum_core::state::consul::{
     Catalog as Existing, Check, Node, Registration, SERF_HEALTH, Service, Status, TaggedAddress,
-    maintenance_id,
 };
 use prost::Message as _;
 use serde_json::Value;
@@ -62,8 +61,17 @@ impl Catalog {
                 continue;
             }
             node.is_agent = serf.is_some();
+            // No application registers these again, and their status would apply to all services.
+            for it in
+                checks.extract_if(.., |it| node.is_agent && it.service.is_empty() && it.is_frozen())
+            {
+                let [check, node] = [&it.id, &node.name].map(|it| Name(it.as_bytes()));
+                notify(&format!(
+                    "skipped: check {check} of the whole node {node}; register it there again"
+                ));
+            }
             for check in &mut checks {
-                if node.is_agent && check.id != maintenance_id(&check.service) {
+                if node.is_agent && check.is_frozen() {
                     check.output.insert_str(0, IMPORTED);
                 }
             }
@@ -189,6 +197,8 @@ fn service(it: &Value) -> Service {
         name: text(&it["Service"]),
         address: text(&it["Address"]),
         port: number(&it["Port"]).unwrap_or(0),
+        socket_path: text(&it["SocketPath"]),
+        callers: Vec::new(),
         tags: it["Tags"].as_array().into_iter().flatten().map(text).collect(),
         meta: labels(&it["Meta"]),
         passing_weight: number(&it["Weights"]["Passing"]).unwrap_or(1),
@@ -206,6 +216,10 @@ fn check(it: &Value) -> Check {
         status: Status::parse(&text(&it["Status"])).unwrap_or(Status::Critical).into(),
         output: text(&it["Output"]),
         notes: text(&it["Notes"]),
+        definition: fields(&it["Definition"])
+            .next()
+            .map(|_| it["Definition"].to_string())
+            .unwrap_or_default(),
         ..Check::default()
     }
 }

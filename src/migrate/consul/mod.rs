@@ -83,13 +83,16 @@ pub fn copy(
             keys.read(&source, prefix, &mut summary, progress)?;
         }
     }
-    check_memory(&target, keys.memory + catalog.memory, options, notify)?;
+    check_memory(&target, database, keys.memory + catalog.memory, options, notify)?;
     keys.store(client, database, options, &mut summary, progress)
         .and_then(|()| catalog.store(client, options))
         .map_err(|error| Error::fatal(format!("the import is incomplete: {error}")))?;
-    target
-        .capacity()
-        .check_evictions(target.groups(), options.ignores_memory_max, |it| notify(&it))?;
+    target.capacity().check_evictions(
+        target.groups(),
+        |it| it == database,
+        options.ignores_memory_max,
+        |it| notify(&it),
+    )?;
     Ok(summary)
 }
 

@@ -57,7 +57,7 @@ pub fn copy(
         target.rehearse(false)?;
     }
     let database = PORT.database(client, options.database, notify)?;
-    let (list, total) = list(&mut source, &target, options, notify)?;
+    let (list, total) = list(&mut source, &target, database, options, notify)?;
     if options.replaces {
         target.command(database, &[b"MCFLUSH"])?;
     }
@@ -65,9 +65,12 @@ pub fn copy(
         store(list, &mut source, &mut target, database, notify, &mut |at| progress(at, total));
     let summary =
         stored.map_err(|error| Error::fatal(format!("the import is incomplete: {error}")))?;
-    target
-        .capacity()
-        .check_evictions(target.groups(), options.ignores_memory_max, |it| notify(&it))?;
+    target.capacity().check_evictions(
+        target.groups(),
+        |it| it == database,
+        options.ignores_memory_max,
+        |it| notify(&it),
+    )?;
     if source.writes()? != writes {
         notify(
             "the source took writes during the copy, which may be missing; for an exact copy, \
@@ -81,6 +84,7 @@ pub fn copy(
 fn list(
     source: &mut Source,
     target: &Target,
+    database: u8,
     options: Options,
     notify: Notify<'_>,
 ) -> Result<(File, u64), Error> {
@@ -94,7 +98,7 @@ fn list(
         }
         writeln!(file, "{line}").map_err(spool_error)
     })?;
-    check_memory(target, needed, options, notify)?;
+    check_memory(target, database, needed, options, notify)?;
     // Seeking flushes the buffer.
     file.rewind().map_err(spool_error)?;
     Ok((file.into_parts().0, items))

@@ -308,7 +308,7 @@ extern "C-unwind" fn acl_check_cmd(mut lua: Lua) -> c_int {
     }
     let is_permitted = lua.run(|run| {
         let keys = run.keys.as_ref().expect("a script that runs has keys");
-        check_command(run.script.user, run.args.of(&[]), keys.cluster_version())
+        check_command(run.script.user, run.args.of(&[]), keys.database(), keys.cluster_version())
     });
     match is_permitted {
         Some(is_permitted) => lua.push_boolean(is_permitted),

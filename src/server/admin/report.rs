@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::{MachineMemory, VersionFacts};
+use kvorum_commands::{DatabaseUse, MachineMemory, VersionFacts};
 use kvorum_core::NodeStatus;
 use kvorum_core::conditions::Conditions;
 use kvorum_core::limits::Gauge;
@@ -45,6 +45,12 @@ pub struct Report {
     pub memory_max: Option<u64>,
     /// The limits of the data, and their use.
     pub limits: Vec<Gauge>,
+    /// The databases that have keys or limits.
+    pub databases: Vec<DatabaseUse>,
+    /// The size of the databases with an eviction policy of their own.
+    pub cache_bytes: u64,
+    /// Whether this node's `--database-limits` differ from those in effect.
+    pub has_other_limits: bool,
     /// The free space and the size of the data disk.
     pub disk_space: Option<(u64, u64)>,
     /// The memory of the whole machine; `None` without `--groups`.
@@ -143,6 +149,10 @@ impl Report {
             memory: bytes.map(|(kind, bytes)| (kind, bytes as u64)),
             memory_max: server.config.memory_bytes_max,
             limits: node.machine().gauges().own().collect(),
+            databases: node.machine().gauges().databases().collect(),
+            cache_bytes: node.machine().gauges().cache_bytes(),
+            has_other_limits: node.leader().is_some()
+                && node.config().database_limits != node.store().limits,
             disk_space: turn.group.disk.map(|disk| (disk.free, disk.size)),
             machine: server.control.settings.machine_memory,
             tiering: tiering_stats(turn),

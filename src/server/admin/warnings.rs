@@ -105,12 +105,27 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     let own = (report.memory[0].1 + report.memory[1].1, report.memory_max);
     if let (used, Some(max)) = report.machine.map_or(own, |it| (it.used, it.max))
         && !report.evicts
-        && used > max / 100 * USAGE_PERCENT_MAX
+        && used.saturating_sub(report.cache_bytes) > max / 100 * USAGE_PERCENT_MAX
     {
         warn(
             format!("Memory use is near the --memory-max limit of {}", size(max)),
             "Delete keys, set TTLs, enable --evict, or raise --memory-max on all nodes. At the \
              limit, writes are rejected.",
+        );
+    }
+    for it in report.databases.iter().filter(|it| !it.limit.evicts()) {
+        if let Some(max) = it.limit.bytes_max.filter(|max| it.bytes > max / 100 * USAGE_PERCENT_MAX)
+        {
+            warn(
+                format!("Database {} is near its limit of {}", it.number, size(max)),
+                "Delete keys, or raise --database-limits. At the limit, its writes are rejected.",
+            );
+        }
+    }
+    if report.has_other_limits {
+        warn(
+            "The --database-limits of this node are not in effect".into(),
+            "Set the same value on all nodes. It needs cluster version 10.",
         );
     }
     if let Some(disk) = report.limits.iter().find(|it| it.resource == Resource::Disk)

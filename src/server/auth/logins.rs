@@ -1,18 +1,21 @@
 //! Password checks and their throttling. A correct password is hashed once and then cached, so
 //! clients that reconnect after a failover are admitted at once.
 //!
-//! Each address has one new password checked at a time. Every new wrong password closes the address
-//! for a delay that doubles. A repeat of a wrong password is not a guess: it is refused without
-//! closing anything, so a client with an outdated password does not delay others at its address.
+//! A *throttle* has one new password checked at a time. Every new wrong password closes it for a
+//! delay that doubles. A repeat of a wrong password is not a guess: it is refused without closing
+//! anything, so a client with an outdated password does not delay others.
 //!
-//! While an address is closed, a cached password passes only if no unchecked password was tried for
+//! An address has a throttle for each user, so one application's failures delay no other. Unknown
+//! users share one, as do those beyond [`USERS_MAX`], which keeps guessing across users slow.
+//!
+//! While a throttle is closed, a cached password passes only if no unchecked password was tried for
 //! its user. Otherwise an attacker could guess against the cache, and hang up on each delay.
 //!
 //! Before it refuses a password, the node catches up with the leader, because the user may be newer
 //! than the node's state.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -28,8 +31,11 @@ const DELAY_MAX: Duration = Duration::from_millis(3200);
 /// An address starts again at the shortest delay after this long without a new wrong password.
 const RESET_AFTER: Duration = Duration::from_secs(60);
 
-/// The most addresses that are throttled separately. All others count as one.
+/// The most throttles. All further attempts share one.
 const SOURCES_MAX: usize = 1024;
+
+/// The most users with recent failures for which an address has separate throttles.
+const USERS_MAX: usize = 8;
 
 /// The most correct passwords that are cached, and the most wrong ones.
 const KNOWN_MAX: usize = 16_384;
@@ -70,10 +76,20 @@ pub enum Answer {
     Prepared(Digest, Vec<Vec<u8>>),
 }
 
-/// The network of a client; `None` stands for all beyond [`SOURCES_MAX`].
-type Source = Option<IpAddr>;
+/// The user of an attempt.
+#[derive(Clone, Copy, Debug)]
+pub struct Target {
+    /// The digest of its name.
+    pub user: Digest,
+    /// Whether any password could be correct.
+    pub has_password: bool,
+}
 
-/// The throttling state of an address.
+/// The network of a client, with its user unless it shares a throttle. `None` stands for all beyond
+/// [`SOURCES_MAX`].
+type Source = Option<(IpAddr, Option<Digest>)>;
+
+/// The throttling state of a [`Source`].
 #[derive(Debug, Default)]
 struct Throttle {
     /// The password that is being checked.
@@ -97,7 +113,7 @@ impl Throttle {
     }
 
     fn is_idle(&self, now: Instant) -> bool {
-        !self.is_closed() && now > self.closed_until.after(RESET_AFTER)
+        !self.is_closed() && (self.failures == 0 || now > self.closed_until.after(RESET_AFTER))
     }
 
     /// Answers the attempt that closed the throttle, and wakes the connections that wait.
@@ -121,7 +137,7 @@ enum Failure {
 pub struct Logins {
     correct: HashSet<Digest>,
     wrong: HashSet<(Source, Digest)>,
-    throttles: HashMap<Source, Throttle>,
+    throttles: BTreeMap<Source, Throttle>,
     openings: BinaryHeap<Reverse<(Instant, Source)>>,
     /// Repeats of wrong passwords, with the times at which they are refused.
     repeats: VecDeque<(Instant, Ticket)>,
@@ -144,10 +160,10 @@ impl Logins {
         now: Instant,
         ticket: Ticket,
         from: IpAddr,
-        user: Digest,
+        target @ Target { user, .. }: Target,
         job: impl FnOnce() -> Job,
     ) -> bool {
-        let source = self.source(now, from);
+        let source = self.source(now, from, target);
         let throttle = self.throttles.entry(source).or_default();
         // The delay of a guess also holds for its repeats, which would reveal the verdict early.
         let is_delayed = throttle.refused.is_some_and(|refused| refused.digest == ticket.digest);
@@ -173,8 +189,14 @@ impl Logins {
         self.jobs.push(job);
     }
 
-    fn source(&mut self, now: Instant, from: IpAddr) -> Source {
-        let from = network(from);
+    fn source(&mut self, now: Instant, from: IpAddr, target: Target) -> Source {
+        let network = network(from);
+        let [first, own, last] =
+            [[0; 32], target.user, [0xff; 32]].map(|it| Some((network, Some(it))));
+        let others =
+            self.throttles.range(first..=last).filter(|it| *it.0 != own && !it.1.is_idle(now));
+        let is_separate = target.has_password && others.count() < USERS_MAX;
+        let from = (network, is_separate.then_some(target.user));
         if self.throttles.len() >= SOURCES_MAX && !self.throttles.contains_key(&Some(from)) {
             self.throttles.retain(|_, throttle| !throttle.is_idle(now));
             if self.throttles.len() >= SOURCES_MAX {
@@ -329,7 +351,7 @@ mod tests {
 
     fn ask_as(logins: &mut Logins, user: u8, now: u64, from: IpAddr, ticket: Ticket) -> bool {
         let job = || Job::Check { ticket, password: Box::default(), hashes: Vec::new() };
-        logins.check(at(now), ticket, from, [user; 32], job)
+        logins.check(at(now), ticket, from, Target { user: [user; 32], has_password: false }, job)
     }
 
     fn ask(logins: &mut Logins, now: u64, from: IpAddr, ticket: Ticket) -> bool {
@@ -379,6 +401,22 @@ mod tests {
     }
 
     #[test]
+    fn failures_delay_no_other_user_until_many_users_have_failed() {
+        let mut logins = logins();
+        ask(&mut logins, 0, HERE, ticket(2, 2));
+        turn(&mut logins, 0);
+        let is_checked_at_once = |user: u8| {
+            let (ticket, has_password) = (ticket(user.into(), user), true);
+            let job = || Job::Check { ticket, password: Box::default(), hashes: Vec::new() };
+            logins.check(at(0), ticket, HERE, Target { user: [user; 32], has_password }, job);
+            let is_checked = !logins.jobs.is_empty();
+            turn(&mut logins, 0);
+            is_checked
+        };
+        assert_eq!((10..40).map(is_checked_at_once).filter(|it| *it).count(), USERS_MAX);
+    }
+
+    #[test]
     fn repeats_of_a_wrong_password_delay_no_other_client() {
         let mut logins = logins();
         ask(&mut logins, 0, HERE, ticket(2, 2));
@@ -391,7 +429,7 @@ mod tests {
             assert_eq!(turn(&mut logins, now), []);
             assert_eq!(turn(&mut logins, now + 100), [checked(2, 2, Verdict::WrongAgain)]);
         }
-        assert_eq!(logins.throttles[&Some(HERE)].failures, 1);
+        assert_eq!(logins.throttles[&Some((HERE, None))].failures, 1);
     }
 
     #[test]
@@ -413,7 +451,7 @@ mod tests {
         logins.note_changed_users();
         logins.end_catch_up();
         assert_eq!(logins.take_answers(at(4000)), [checked(2, 2, Verdict::Wrong)]);
-        let throttle = &logins.throttles[&Some(HERE)];
+        let throttle = &logins.throttles[&Some((HERE, None))];
         assert!(throttle.failures == 0 && !throttle.is_closed());
     }
 

@@ -28,7 +28,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use confirmations::Confirmations;
 pub use hashes::{HashThread, Job, check_modifier, is_same_secret, sha256};
 use logins::Logins;
-pub use logins::{Answer, Digest, Ticket, Verdict};
+pub use logins::{Answer, Digest, Target, Ticket, Verdict};
 
 /// The start of a [delegation](Access::delegation).
 pub const DELEGATION: &str = "for ";
@@ -348,9 +348,9 @@ impl Users {
         self.accounts.values().map(|account| (&*account.name, &account.user))
     }
 
-    /// Whether this node serves clients without authentication while `default` is enabled.
-    pub fn is_default_open(&self) -> bool {
-        self.account(DEFAULT.as_bytes()).is_some_and(|account| self.is_open(account))
+    /// Whether this node has `--require-login`.
+    pub fn requires_login(&self) -> bool {
+        self.requires_login
     }
 
     /// Whether this node accepts any password for a user.
@@ -406,15 +406,38 @@ impl Users {
         (!is_another_user && !may_be_outdated && !may_leak_events).then_some(renewed)
     }
 
-    /// Returns the access with which a user makes etcd calls.
+    /// Returns the access of an etcd call without credentials.
+    pub fn anonymous_etcd_access(&self) -> Access {
+        let (anonymous, default) = (self.anonymous_access(), self.account(DEFAULT.as_bytes()));
+        let may_open = self.awaited == LogIndex(0) && !self.requires_login;
+        match default.and_then(|it| Some((it, it.user.etcd().needs_login()?))) {
+            Some((_, true)) => Access::new(None, false),
+            // It must not change users, which would give it the data of the other ports.
+            Some((default, false)) if may_open && anonymous.needs_login() => {
+                let (name, user, etcd) = (DEFAULT.into(), User::default(), EtcdGrants::all());
+                Access::new(Some(Rc::new(Account { name, user, etcd, ..**default })), false)
+            }
+            _ => anonymous,
+        }
+    }
+
+    /// Returns the access with which an authenticated user makes etcd calls.
     pub fn for_etcd(&self, access: Access) -> Access {
-        let awaits_auth = access.account.as_ref().is_some_and(|it| it.etcd.awaits_auth());
-        if awaits_auth && self.is_etcd_open() { self.anonymous_access() } else { access }
+        let Some(account) = &access.account else { return access };
+        let accepts_any_password = &*account.name == DEFAULT && self.is_open(account);
+        let is_anonymous = accepts_any_password && account.user.etcd().needs_login() == Some(true)
+            || account.etcd.awaits_auth() && self.is_etcd_open();
+        if is_anonymous { self.anonymous_etcd_access() } else { access }
+    }
+
+    /// Whether etcd clients must authenticate.
+    pub fn etcd_needs_login(&self) -> bool {
+        self.anonymous_etcd_access().needs_login()
     }
 
     /// Whether anonymous clients have the whole etcd keyspace, as in etcd without authentication.
     pub fn is_etcd_open(&self) -> bool {
-        let anonymous = self.anonymous_access();
+        let anonymous = self.anonymous_etcd_access();
         let has_all = |usage| anonymous.permits_etcd(EtcdNeed::All(usage));
         has_all(EtcdUse::Read) && has_all(EtcdUse::Write)
     }

@@ -5,6 +5,7 @@
 //! `check` derives Sentinel's events from this node's own view, so they need no log entry.
 //! `member_changes` uses records to pass the requests of etcd clients to the leader.
 
+mod limits;
 pub mod member_changes;
 mod records;
 
@@ -61,6 +62,8 @@ pub struct Discovery {
     executed_change: LogIndex,
     /// The key for tokens that this process stores if the member has none.
     token_key: Option<u128>,
+    /// When this node warns that its `--database-limits` are not in effect.
+    limits_warning_at: Option<Instant>,
     /// The member and its value in the last warning about each flag that must be equal.
     other_flags: [Option<(NodeId, String)>; 4],
 }
@@ -134,6 +137,7 @@ pub fn check(recorder: &mut Recorder<'_>) -> Vec<Event> {
     };
     discovery.leaderless_since = None;
     let previous = discovery.last_leader.replace(leader);
+    limits::agree(recorder);
     records::advertise(recorder);
     records::compare_flags(recorder);
     records::execute_transfer(recorder);

@@ -37,6 +37,8 @@ pub struct Addresses<S = String> {
     pub datacenter: Option<S>,
     /// The start of the list of networks that checks may connect to.
     pub check_networks: Option<S>,
+    /// Its `--database-limits`.
+    pub database_limits: Option<S>,
     /// The member that runs Consul's checks for this one, a leader without a Consul port.
     pub check_runner: Option<NodeId>,
     /// Whether the member's disk has recently stalled while it was the leader.
@@ -60,6 +62,7 @@ impl<'a> Addresses<&'a str> {
             consul_database: directory.discovery.own.consul_database,
             datacenter: directory.discovery.own.datacenter.as_deref(),
             check_networks: directory.discovery.own.check_networks.as_deref(),
+            database_limits: directory.discovery.own.database_limits.as_deref(),
             check_runner: directory.discovery.own.check_runner,
             has_stalled: directory.node.raft().health().is_on_probation(),
             is_full: etcd.is_some() && directory.node.machine().gauges().is_full(),
@@ -77,6 +80,7 @@ impl<'a> Addresses<&'a str> {
             consul_database: find("consul_database=").and_then(|it| it.parse().ok()),
             datacenter: find("datacenter="),
             check_networks: find("check_networks="),
+            database_limits: find("database_limits="),
             check_runner: find("check_runner=").and_then(|it| it.parse().ok()).map(NodeId),
             has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
@@ -104,6 +108,7 @@ impl<'a> Addresses<&'a str> {
             ("consul_database=", consul.as_deref()),
             ("datacenter=", self.datacenter),
             ("check_networks=", self.check_networks),
+            ("database_limits=", self.database_limits),
             ("check_runner=", check_runner.as_deref()),
             ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),

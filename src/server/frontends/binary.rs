@@ -214,8 +214,8 @@ fn fetch_values<'a>(
     let Some(tier) = &state.store.tier else { return };
     let mut args = Args::new();
     for request in frames.filter_map(|it| it.frame.request.as_ref().ok()) {
-        if let Spelled::Command(args, _) = Spelled::of(request, &mut args)
-            && client.refusal_of(args).is_none()
+        if let Spelled::Command(args, database) = Spelled::of(request, &mut args)
+            && client.refusal_of(args, database).is_none()
         {
             state.needed_items(request, &mut |item| _ = tier.fetch_ahead(&state.store, item));
         }

@@ -27,6 +27,7 @@ pub(super) fn encode(setting: &Setting) -> Option<(usize, u64)> {
         Setting::LatencyThreshold(ms) => (6, ms),
         Setting::TrackedKeysMax(count) => (7, count as u64),
         Setting::MemoryMax(_)
+        | Setting::DatabaseLimits(_)
         | Setting::Notices(_)
         | Setting::ScriptStepsMax(_)
         | Setting::Tuning(..) => return None,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvorum_commands::{
     EvictionPolicy, LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog,
 };
-use kvorum_core::{Evict, Instant, Node, Now};
+use kvorum_core::{Instant, Node, Now};
 use kvorum_replica::blocking::End;
 use log::LevelFilter;
 use rustix::process::{Signal, getpid, getppid, kill_process};
@@ -272,15 +272,15 @@ fn apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {
         Setting::TrackedKeysMax(count) => server.control.settings.tracked_keys_max = count,
         Setting::Tuning(name, value) => _ = server.control.settings.tuning.insert(name, value),
         Setting::EvictionPolicy(policy) => {
-            let in_core;
-            (server.config.evict, in_core) = match policy {
-                EvictionPolicy::None => (config::Evict::None, Evict::None),
-                EvictionPolicy::Ttl => (config::Evict::Ttl, Evict::Ttl),
-                EvictionPolicy::Lru => (config::Evict::Lru, Evict::Lru),
-                EvictionPolicy::Lfu => (config::Evict::Lfu, Evict::Lfu),
+            server.config.evict = match policy {
+                EvictionPolicy::None => config::Evict::None,
+                EvictionPolicy::Ttl => config::Evict::Ttl,
+                EvictionPolicy::Lru => config::Evict::Lru,
+                EvictionPolicy::Lfu => config::Evict::Lfu,
             };
-            node.set_eviction(in_core);
+            node.set_eviction(policy);
         }
+        Setting::DatabaseLimits(limits) => node.machine_mut().set_database_limits(limits),
         Setting::LogLevel(level) => logging::set_level(match level {
             LogLevel::Debug => LevelFilter::Trace,
             LogLevel::Verbose => LevelFilter::Debug,

@@ -77,6 +77,8 @@ pub fn with_facts<R>(
             stats,
             tiering: &|| tiering_stats(turn).map_or_else(Vec::new, |it| it.fields()),
             databases: &databases,
+            database_use: &Vec::from_iter(turn.node.machine().gauges().databases()),
+            database_limits: &turn.node.config().database_limits,
             users: UserFacts {
                 login,
                 needs_login: client.access.needs_login() && !is_anonymous,

@@ -84,7 +84,7 @@ impl Lookahead {
             let mut items = command
                 .needed_values(next.args.of(bytes))
                 .filter_map(|key| store.item(db_index, key));
-            if client.refusal_of(next.args.of(bytes)).is_none()
+            if client.refusal_of(next.args.of(bytes), database).is_none()
                 && !items.all(|item| tier.fetch_ahead(store, item))
             {
                 return;

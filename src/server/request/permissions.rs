@@ -11,7 +11,7 @@ use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 
 use crate::admission::QuotaHandle;
 use crate::auth::{
-    Access, Answer, DELEGATION, Digest, EtcdNeed, Job, Ticket, Verdict, check_modifier,
+    Access, Answer, DELEGATION, Digest, EtcdNeed, Job, Target, Ticket, Verdict, check_modifier,
     is_same_secret,
 };
 use crate::request::{ClientState, ServerContext, Turn};
@@ -87,9 +87,10 @@ impl ClientState {
         &self,
         turn: &mut Turn<'_>,
         args: Arguments<'_>,
+        database: u8,
         is_queued: bool,
     ) -> Option<Refusal> {
-        let refusal = self.refusal_of(args);
+        let refusal = self.refusal_of(args, database);
         if let Some(Refusal::Denied(denial)) = &refusal {
             let context = if is_queued { Context::Multi } else { Context::TopLevel };
             self.note_denial(turn, self.user(), denial, context);
@@ -99,8 +100,12 @@ impl ClientState {
 
     /// Like `authorize`, without an entry in `ACL LOG`.
     #[inline]
-    pub fn refusal_of(&self, args: Arguments<'_>) -> Option<Refusal> {
-        if self.access.is_restricted { acl::authorize(self.access.rules(), args) } else { None }
+    pub fn refusal_of(&self, args: Arguments<'_>, database: u8) -> Option<Refusal> {
+        if self.access.is_restricted {
+            acl::authorize(self.access.rules(), args, database)
+        } else {
+            None
+        }
     }
 
     /// Whether a command is a subscription that the user may make on a Sentinel port.
@@ -191,8 +196,9 @@ impl ClientState {
             (_, Some(hashes)) => {
                 let (now, user) = (turn.now.monotonic, users.digest([name].into_iter()));
                 let password = &password[..password.len().min(PASSWORD_BYTES_MAX)];
+                let target = Target { user, has_password: !hashes.is_empty() };
                 let job = || Job::Check { ticket, password: password.into(), hashes };
-                let is_correct = users.logins.check(now, ticket, self.peer.ip(), user, job);
+                let is_correct = users.logins.check(now, ticket, self.peer.ip(), target, job);
                 is_correct.then_some(Verdict::Correct)
             }
         };
@@ -365,6 +371,9 @@ pub fn refusal_response<'w>(refusal: &Refusal, message: &'w mut String) -> Respo
         },
         Refusal::Denied(denial) => {
             *message = denial.to_string();
+            if denial.reason == Reason::Database {
+                *message += "; the user's rule db= lacks a database that this request needs";
+            }
             Response::Error { code: ErrorCode::Denied, message }
         }
     }

@@ -151,7 +151,17 @@ fn line(turn: &Turn<'_>) -> String {
     }
     let (machine, id) = (turn.node.machine(), turn.node.config().id);
     line.extend(machine.report_of(id).capacity.host.disk_free.map(|it| format!(" disk_free={it}")));
-    line.extend(Gauge::nearest(machine.gauges().own()).map(|gauge| format!(" limit={gauge}")));
+    let gauges = machine.gauges();
+    // A cache is meant to be full.
+    let databases = || gauges.of_databases().filter(|(_, limit, _)| !limit.evicts());
+    if let Some(gauge) = Gauge::nearest(gauges.own().chain(databases().map(|it| it.2))) {
+        line += &match databases().find(|it| it.2 == gauge) {
+            Some((number, ..)) => format!(" limit=db{number}:{}%", gauge.percent()),
+            None => format!(" limit={gauge}"),
+        };
+    }
+    let own = &turn.node.config().database_limits;
+    line.extend((!own.is_empty()).then(|| format!(" database_limits={own}")));
     line
 }
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_commands::Mode;
+use kvorum_commands::{DatabaseLimits, Mode};
 use kvorum_core::{Evict, Node, NodeConfig};
 use kvorum_protocol::peer::Secret;
 use kvorum_protocol::shards::ROOT;
@@ -36,7 +36,7 @@ use crate::request::ServerContext;
 use crate::service::{Service, ServiceHandle};
 use crate::shards::machine_password;
 use crate::signals::{CertificateCheck, ControlReceiver, ControlSender, Loaded};
-use kvorum_config::{self as config, Config, Settings, TlsMode};
+use kvorum_config::{self as config, Config, ConsulSettings, MemcachedSettings, Settings, TlsMode};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -96,7 +96,15 @@ impl Prepared {
         let Opened { disk, data, start, values } = opened;
         let is_reachable = ports.are_exposed();
         let awaited = data.recovery.open_change_of_users();
-        let node_config = NodeConfig { held_version, ..node_config(&config, start) };
+        let database_limits = settings.database_limits.clone();
+        warn_of_shared_eviction(
+            &config,
+            &database_limits,
+            &settings.consul,
+            settings.memcached.as_ref(),
+        );
+        let node_config =
+            NodeConfig { held_version, database_limits, ..node_config(&config, start) };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
         match &settings.supervised {
             Some(member) if member.group != ROOT => node.await_store(),
@@ -178,7 +186,8 @@ impl Prepared {
             let service = super::consul::service(&settings.consul, &listener, &server)?;
             services.push((Rc::new(RefCell::new(service)), listener, None));
         }
-        if let Some(dns) = ports.dns {
+        if let Some(mut dns) = ports.dns {
+            dns.address = super::consul::own_address(&server.address, dns.address);
             // The reactor finds a service through its listener. This one gets no connections.
             let (listener, _) = Listener::local().map_err(ServeError::system("set up DNS"))?;
             services.push((Rc::new(RefCell::new(dns)), listener, None));
@@ -230,6 +239,31 @@ impl Prepared {
             http_port: self.ports.http.as_ref().map_or(0, |http| http.advertised(address)),
             disk: Arc::clone(disk),
         }))
+    }
+}
+
+/// Warns if eviction can delete data that is unlikely to be a cache.
+fn warn_of_shared_eviction(
+    config: &Config,
+    limits: &DatabaseLimits,
+    consul: &ConsulSettings,
+    memcached: Option<&MemcachedSettings>,
+) {
+    let evicts_all = matches!(config.evict, config::Evict::Lru | config::Evict::Lfu);
+    let own = limits.get(consul.database).map(|it| matches!(it.policy, Evict::Lru | Evict::Lfu));
+    if consul.listen.is_some() && own.unwrap_or(evicts_all) {
+        log::warn!(
+            "eviction can delete the keys of Consul clients, such as Vault's data; set \
+             --database-limits {}=none",
+            consul.database
+        );
+    }
+    if let Some(it) = memcached.filter(|_| evicts_all && limits.is_empty()) {
+        log::warn!(
+            "with --evict, Memcached's items displace the keys of all databases; to evict only \
+             items, replace it with --database-limits {}=lru",
+            it.database
+        );
     }
 }
 

@@ -10,7 +10,7 @@ use super::error::ServeError;
 use crate::frontends::consul::Consul;
 use crate::listener::Listener;
 use crate::request::ServerContext;
-use kvorum_config::{ConsulSettings, Evict};
+use kvorum_config::ConsulSettings;
 
 /// Passes the settings of the open ports to `INFO` and to the other members.
 pub fn publish(settings: &ConsulSettings, server: &mut ServerContext) {
@@ -28,27 +28,23 @@ pub fn service(
     listener: &Listener,
     server: &ServerContext,
 ) -> Result<Consul, ServeError> {
-    let ConsulSettings { database, datacenter, check_networks, .. } = settings.clone();
+    let ConsulSettings { database, datacenter, check_networks, has_exact_timers, .. } =
+        settings.clone();
     let local = listener.local_addr().map_err(ServeError::system("read the Consul port"))?;
     log::info!("Consul API at {local}, with database {database}");
-    if matches!(server.config.evict, Evict::Lru | Evict::Lfu) {
-        log::warn!(
-            "--evict can delete the keys of Consul clients, such as Vault's data; use --evict ttl \
-             or none"
-        );
-    }
     let address = own_address(&server.address, local.ip());
     Ok(Consul::new(Settings {
         database,
         datacenter,
         check_networks,
+        has_exact_timers,
         address,
         limits: server.limits(),
     }))
 }
 
 /// Returns the address under which the clients of the port at `local` can reach this machine.
-fn own_address(advertised: &str, local: IpAddr) -> IpAddr {
+pub fn own_address(advertised: &str, local: IpAddr) -> IpAddr {
     let resolved = advertised.to_socket_addrs().into_iter().flatten().map(|it| it.ip());
     let candidates =
         [resolved.min_by_key(IpAddr::is_ipv6).unwrap_or(Ipv4Addr::UNSPECIFIED.into()), local];

@@ -7,11 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_commands::MemoryNeed;
 use kvorum_commands::keyspace::Keyspace;
+use kvorum_commands::{DatabaseLimit, EvictionPolicy, MemoryNeed, has_database};
 use kvorum_protocol::Op;
 use kvorum_protocol::batch::WhenFull;
 use kvorum_protocol::command::{Reason, Removed};
+use kvorum_protocol::limits::DATABASES;
 
 use super::{Entry, Parts, remove};
 use crate::keyspace::KeyspaceReader;
@@ -19,6 +20,16 @@ use crate::store::{Fullness, Item, Size};
 
 /// Eviction here passes over all keys, so it frees this fraction of the limit at once.
 const EVICTED_PART: u64 = 8;
+
+/// The policy of each store index.
+type Policies = [EvictionPolicy; DATABASES as usize];
+
+/// Returns the size at which a database is full for an entry. With a policy, the leader normally
+/// evicts keys long before that.
+fn database_end(limit: DatabaseLimit) -> Option<u64> {
+    let max = limit.bytes_max?;
+    Some(if limit.evicts() { max.saturating_add((16 << 20) + max / 4) } else { max })
+}
 
 /// Returns the excess over a limit of the floor from which only deletions are accepted. The
 /// outcome of log entries depends on it.
@@ -31,10 +42,43 @@ pub fn floor_reserve(limit: u64) -> u64 {
 /// store records how full it is, for the commands of a script or a transaction.
 #[inline(always)]
 pub(super) fn refuses_for_memory(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
-    !parts.slice.is_midway() && has_reached_limit(parts, entry) && {
+    if parts.slice.is_midway() {
+        return false;
+    }
+    let is_refused = has_reached_limit(parts, entry) && {
         let need = need_of(parts, entry);
         refuses_at_limit(parts, entry, need)
+    };
+    is_refused || !parts.store.limits.is_empty() && refuses_in_databases(parts, entry)
+}
+
+/// Like [`refuses_for_memory`], for the limits of the databases that an entry has selected.
+#[inline(never)]
+fn refuses_in_databases(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
+    let op = &entry.command.op;
+    let excess = |parts: &Parts<'_>, (number, limit)| {
+        let bytes = parts.store.databases[parts.metadata.db_index(number)].data_bytes();
+        (bytes >= database_end(limit)?).then_some(bytes.saturating_sub(limit.bytes_max?))
+    };
+    let full = parts.store.limits.iter().filter(|it| excess(parts, *it).is_some());
+    for database @ (number, limit) in Vec::from_iter(full.filter(|it| has_database(op, it.0))) {
+        let Parts { store, metadata, scripts, .. } = &*parts;
+        let keys = KeyspaceReader::new(store, metadata, scripts, 0, store.time(), None);
+        let need = MemoryNeed::in_database(op, number, metadata.version, &keys);
+        if need < MemoryNeed::Script {
+            continue;
+        }
+        let mut policies = Policies::default();
+        policies[usize::from(metadata.db_index(number))] = limit.policy;
+        evict(parts, entry, policies, Size::Data, excess(parts, database).unwrap_or(0) + 1);
+        if excess(parts, database).is_some() {
+            parts.store.fullness.is_full = true;
+            if need == MemoryNeed::Always {
+                return true;
+            }
+        }
     }
+    false
 }
 
 /// Returns whether the memory is too full for an entry to add anything.
@@ -77,10 +121,23 @@ fn refuses_at_limit(parts: &mut Parts<'_>, entry: &Entry<'_>, need: MemoryNeed) 
     let floor = parts.store.fullness.floor_end.and(entry.memory_limit.floor()).unwrap_or(u64::MAX);
     let limits =
         [(Size::Data, data, MemoryNeed::Script), (Size::Floor, floor, MemoryNeed::Reserve)];
-    for (size, limit, need_min) in limits {
-        let may_evict = need >= need_min && when_full != WhenFull::Refuse;
-        if may_evict && parts.store.databases.size(size) >= limit {
-            evict(parts, entry, when_full, size, limit - limit / EVICTED_PART);
+    let (mut own, mut shared) = (Policies::default(), Policies::default());
+    shared.fill(match when_full {
+        WhenFull::Refuse => EvictionPolicy::None,
+        WhenFull::EvictVolatile => EvictionPolicy::Ttl,
+        WhenFull::EvictAny => EvictionPolicy::Lru,
+    });
+    for (number, limit) in parts.store.limits.iter() {
+        let at = usize::from(parts.metadata.db_index(number));
+        // If other files have filled the disk, even an empty store would take no write.
+        own[at] = if data > 0 { limit.policy } else { EvictionPolicy::None };
+        shared[at] = EvictionPolicy::None;
+    }
+    for (size, limit, _) in limits.into_iter().filter(|(.., need_min)| need >= *need_min) {
+        for policies in [own, shared] {
+            if let Some(excess) = parts.store.databases.size(size).checked_sub(limit) {
+                evict(parts, entry, policies, size, excess + limit / EVICTED_PART + 1);
+            }
         }
     }
     let (databases, fullness) = (&parts.store.databases, &mut parts.store.fullness);
@@ -101,22 +158,30 @@ fn refuses_at_limit(parts: &mut Parts<'_>, entry: &Entry<'_>, need: MemoryNeed) 
     }
 }
 
-/// Evicts keys down to `target` bytes, because commands that are already in the log have outgrown
+/// Evicts keys that hold `goal` bytes, because commands that are already in the log have outgrown
 /// the leader's eviction. Reads are not in the log, so the least recently written keys go first, or
 /// those that expire first. Keys that the entry names stay.
-fn evict(parts: &mut Parts<'_>, entry: &Entry<'_>, when_full: WhenFull, size: Size, target: u64) {
+fn evict(parts: &mut Parts<'_>, entry: &Entry<'_>, policies: Policies, size: Size, goal: u64) {
+    let has_candidates = |(db_index, policy)| {
+        let (keys, expiring) = parts.store.database(db_index).count_with_expired();
+        policy != EvictionPolicy::None
+            && 0 < if policy == EvictionPolicy::Ttl { expiring } else { keys }
+    };
+    if !(0..).zip(policies).any(has_candidates) {
+        return;
+    }
     let named: BTreeSet<&[u8]> = match entry.command.op {
         Op::Call(call) => call.iter().collect(),
         Op::Transaction(all) => all.calls(true).flat_map(|call| call.iter()).collect(),
         _ => BTreeSet::new(),
     };
-    let rank = |item: &Item| match when_full {
+    let rank = |item: &Item| match policies[usize::from(item.database())] {
+        EvictionPolicy::None => None,
         _ if named.contains(item.key()) => None,
-        WhenFull::EvictVolatile => item.deadline().map(|deadline| deadline.0),
-        WhenFull::EvictAny | WhenFull::Refuse => Some(item.version().0),
+        EvictionPolicy::Ttl => item.deadline().map(|deadline| deadline.0),
+        EvictionPolicy::Lru | EvictionPolicy::Lfu => Some(item.version().0),
     };
-    let goal_bytes = parts.store.databases.size(size) - target + 1;
-    let victims = parts.store.eviction().lowest_ranked(size, goal_bytes, rank);
+    let victims = parts.store.eviction().lowest_ranked(size, goal, rank);
     let owned = |item: &Item| (item.database(), item.version(), item.key().to_vec());
     for (database, version, key) in victims.into_iter().map(owned).collect::<Vec<_>>() {
         remove(parts, entry.index, Reason::Evicted, &Removed { database, version, key: &key });

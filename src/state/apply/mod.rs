@@ -371,6 +371,7 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
         Reason::Evicted => (&mut parts.evicted, What::Evicted(key)),
     };
     **counter += 1;
+    parts.store.usage.evicted[usize::from(db_index)] += u64::from(reason == Reason::Evicted);
     parts.writer(index).note_at(db_index, what);
 }
 

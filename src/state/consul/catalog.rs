@@ -6,10 +6,10 @@ use kvorum_protocol::limits::{
 use kvorum_protocol::shards::ROOT;
 use prost::Message;
 
-use super::tombstones::{resolve_check, resolve_service};
+use super::hosts::{resolve_check, resolve_service};
 use super::{
-    Action, Catalog, Change, Checked, NOT_FOUND, Registration, Timer, Update, Writer, check_limit,
-    check_names, copies,
+    Action, Catalog, Change, Checked, INVALID, NOT_FOUND, Registration, Timer, Update, Writer,
+    check_limit, check_names, copies,
 };
 use crate::store::Store;
 use crate::store::registry::{
@@ -18,6 +18,9 @@ use crate::store::registry::{
 
 /// The check of an agent's node. It always passes, because kvorum does not monitor hosts.
 pub const SERF_HEALTH: &str = "serfHealth";
+
+/// The most [callers](Service::callers) of an instance.
+const CALLERS_MAX: usize = 32;
 
 /// Returns the id of the check that puts an instance, or without an id its node, into maintenance.
 #[must_use]
@@ -49,13 +52,57 @@ pub fn has_catalog(store: &Store) -> bool {
     store.slots.record().is_none_or(|it| it.map.own == ROOT)
 }
 
+impl Check {
+    /// Whether it puts its instance or its node into maintenance.
+    #[must_use]
+    pub fn is_maintenance(&self) -> bool {
+        self.id == maintenance_id(&self.service)
+    }
+
+    /// Whether its status is only stored, as after an import.
+    #[must_use]
+    pub fn is_frozen(&self) -> bool {
+        self.ttl_ms == 0 && self.probe.is_none() && self.id != SERF_HEALTH && !self.is_maintenance()
+    }
+
+    /// Returns the part of an output that it stores.
+    #[must_use]
+    pub fn shorten<'o>(&self, output: &'o str) -> &'o str {
+        let own = Some(self.output_bytes_max as usize).filter(|max| *max > 0);
+        &output
+            [..output.floor_char_boundary(own.unwrap_or(usize::MAX).min(CONSUL_OUTPUT_BYTES_MAX))]
+    }
+}
+
+impl Node {
+    /// Returns its check `serfHealth`.
+    #[must_use]
+    pub fn serf_health(&self) -> Check {
+        Check {
+            node: self.name.clone(),
+            id: SERF_HEALTH.into(),
+            name: "Serf Health Status".into(),
+            status: Status::Passing.into(),
+            output: "Agent alive and reachable".into(),
+            ..Check::default()
+        }
+    }
+}
+
 impl Registry {
+    /// Whether an instance has a [frozen](Check::is_frozen) check of its own.
+    #[must_use]
+    pub fn is_frozen(&self, service: &Service) -> bool {
+        self.linked::<Check>(Link::ChecksOf(&service.node, &service.id)).any(|it| it.is_frozen())
+    }
+
     /// Returns the encoded [`Catalog`].
     pub(crate) fn encode_catalog(&self) -> Vec<u8> {
         let mut checks: Vec<Check> = copies(self.all());
         for probe in checks.iter_mut().flat_map(|check| &mut check.probe) {
             *probe = Probe {
                 is_http: probe.is_http,
+                is_grpc: probe.is_grpc,
                 interval_ms: probe.interval_ms,
                 ..Probe::default()
             };
@@ -65,30 +112,50 @@ impl Registry {
 }
 
 impl Writer<'_, '_> {
-    /// Returns the name of the node that a registration by a client of the node `own` belongs to.
-    fn node_for(&self, own: &str, Registration { service, checks, .. }: &Registration) -> String {
-        let existing = match (service, checks.first()) {
+    /// Returns the instance that a registration by a client of the node `own` continues.
+    fn instance_for(&self, own: &str, registration: &Registration) -> Option<&Service> {
+        let Registration { service, checks, caller, .. } = registration;
+        let existing = match service {
             // Many hosts use the same id, so only its address shows that an instance is the same.
-            (Some(new), _) => self
+            Some(new) => self
                 .registry()
                 .find_service(own, &new.id)
                 .filter(|old| !new.address.is_empty() && old.address == new.address),
-            (None, check) => {
-                check.and_then(|it| resolve_service(self.keys.store, own, &it.service))
+            None => {
+                resolve_service(self.keys.store, self.rules(), caller, &checks.first()?.service)
             }
         };
-        existing.map_or(own, |service| &service.record.node).to_owned()
+        existing.map(|it| it.record)
+    }
+
+    /// Selects the node of a registration, and validates and authorizes it.
+    fn prepare(&self, own: &str, it: &mut Registration) -> Checked {
+        if !it.caller.is_empty() {
+            let old = self.instance_for(own, it);
+            let (name, address) = (old.map_or(own, |old| &old.node).to_owned(), it.caller.clone());
+            if let Some((new, old)) = it.service.as_mut().zip(old) {
+                new.callers.clone_from(&old.callers);
+                if name != own && !old.callers.contains(&address) {
+                    new.callers.insert(0, address.clone());
+                    new.callers.truncate(CALLERS_MAX);
+                }
+            }
+            it.node = Node { name, address, is_agent: true, ..Node::default() };
+        }
+        if !self.rules().extends_consul {
+            it.strip_extensions();
+        }
+        self.validate(it)?;
+        self.authorize(&it.user, |author| author.may_register(it))
     }
 
     pub(super) fn register(&mut self, mut registration: Registration) -> Checked {
         let is_agent = !registration.caller.is_empty();
-        let mut own = registration.node.name.clone();
-        if is_agent {
-            own = self.registry().agent_at(&registration.caller);
-            let (name, address) = (self.node_for(&own, &registration), registration.caller.clone());
-            registration.node = Node { name, address, is_agent, ..Node::default() };
-        }
-        self.validate(&registration)?;
+        let own = match is_agent {
+            true => self.registry().agent_at(&registration.caller),
+            false => registration.node.name.clone(),
+        };
+        self.prepare(&own, &mut registration)?;
         let Registration { mut node, service, mut checks, only_adds, .. } = registration;
         let (name, registry) = (node.name.clone(), self.registry());
         if only_adds {
@@ -105,12 +172,13 @@ impl Writer<'_, '_> {
         }
         if let Some(service) = service {
             let old = self.registry().linked::<Check>(Link::ChecksOf(&name, &service.id));
-            let is_kept = |id: &String| {
-                !registration.replaces_checks
-                    || *id == maintenance_id(&service.id)
-                    || checks.iter().any(|it| it.id == *id)
+            let drops_frozen = is_agent && self.rules().extends_consul;
+            let is_kept = |old: &Check| {
+                !(registration.replaces_checks || drops_frozen && old.is_frozen())
+                    || old.is_maintenance()
+                    || checks.iter().any(|it| it.id == old.id)
             };
-            for check in copies(old.filter(|check| !is_kept(&check.id))) {
+            for check in copies(old.filter(|check| !is_kept(check))) {
                 self.remove_check(&name, &check.id);
             }
             self.remove_tombstone::<Service>(&own, &service.id);
@@ -126,7 +194,11 @@ impl Writer<'_, '_> {
                 }
             }
             self.remove_tombstone::<Check>(&own, &check.id);
-            self.define_check(Check { node: name.clone(), ..check });
+            self.define_check(Check {
+                node: name.clone(),
+                owner: registration.user.clone(),
+                ..check
+            });
         }
         Ok(())
     }
@@ -155,22 +227,49 @@ impl Writer<'_, '_> {
     }
 
     fn put_node(&mut self, node: Node) {
-        let check = node.is_agent.then(|| Check {
-            node: node.name.clone(),
-            id: SERF_HEALTH.into(),
-            name: "Serf Health Status".into(),
-            status: Status::Passing.into(),
-            output: "Agent alive and reachable".into(),
-            ..Check::default()
-        });
+        let check = node.is_agent.then(|| node.serf_health());
         self.put(node);
         check.into_iter().for_each(|check| self.define_check(check));
     }
 
+    /// Moves the node of the clients at `address`, with all its records, to another name.
+    fn rename_node(&mut self, old: &str, name: String, address: String) -> Checked {
+        check_names([&name, &address], 0)?;
+        let registry = self.registry();
+        if name == old {
+            return Ok(());
+        } else if registry.all::<Node>().any(|it| it.name.eq_ignore_ascii_case(&name)) {
+            return Err(format!("{INVALID} another node is named {name}; deregister it first"));
+        } else if name.to_ascii_lowercase().starts_with(&default_node_name(""))
+            && name != default_node_name(&address)
+        {
+            return Err(format!("{INVALID} {name} is the name of another address; choose another"));
+        }
+        let node = registry.node(old).map(|it| it.record.clone()).unwrap_or_default();
+        let (services, checks) =
+            (copies::<Service>(registry.on(old)), copies::<Check>(registry.on(old)));
+        let links = checks.iter().map(|it| Link::SessionsWith(old, &it.id));
+        let sessions = links.chain([Link::SessionsOn(old)]).flat_map(|it| registry.linked(it));
+        for mut session in copies::<Session>(sessions) {
+            let nodes = session.checks.iter_mut().map(|it| &mut it.node).chain([&mut session.node]);
+            nodes.filter(|it| *it == old).for_each(|it| it.clone_from(&name));
+            self.put(session);
+        }
+        self.remove_node(old);
+        self.put_node(Node { name: name.clone(), address, is_agent: true, ..node });
+        services.into_iter().for_each(|it| self.put(Service { node: name.clone(), ..it }));
+        checks.into_iter().for_each(|it| self.define_check(Check { node: name.clone(), ..it }));
+        self.remove_unused_node(&name);
+        Ok(())
+    }
+
     pub(super) fn update(&mut self, update: Update) -> Checked {
-        let action = Action::try_from(update.action).map_err(|_| "ERR the action is unknown")?;
+        let is_known = |it: &Action| *it != Action::NameNode || self.rules().extends_consul;
+        let action = Action::try_from(update.action).ok().filter(is_known);
+        let action = action.ok_or("ERR the action is unknown")?;
         let node = self.node_of(action, &update)?;
-        let Update { caller, id, status, output, version, .. } = update;
+        self.authorize(&update.user, |author| author.may_update(action, &node, &update))?;
+        let Update { caller, id, status, output, version, user, .. } = update;
         match action {
             Action::Renew | Action::Report => {
                 let check = self
@@ -201,6 +300,7 @@ impl Writer<'_, '_> {
                 self.register(Registration {
                     caller,
                     checks,
+                    user,
                     only_adds: true,
                     ..Registration::default()
                 })?;
@@ -208,6 +308,7 @@ impl Writer<'_, '_> {
             Action::EndMaintenance => self.remove_check(&node, &maintenance_id(&id)),
             Action::RemoveService => self.remove_service(&node, &id),
             Action::RemoveNode => self.remove_node(&node),
+            Action::NameNode => self.rename_node(&node, id, caller)?,
         }
         self.remove_unused_node(&node);
         Ok(())
@@ -220,14 +321,15 @@ impl Writer<'_, '_> {
         }
         let (store, own) = (&*self.keys.store, self.registry().agent_at(caller));
         match action {
-            Action::RemoveNode | Action::StartMaintenance => Ok(own),
+            Action::RemoveNode | Action::StartMaintenance | Action::NameNode => Ok(own),
             Action::EndMaintenance if id.is_empty() => Ok(own),
             Action::EndMaintenance | Action::RemoveService => {
-                let service = resolve_service(store, &own, id);
+                let service = resolve_service(store, self.rules(), caller, id);
                 Ok(service.ok_or_else(|| unknown("service", id))?.node.clone())
             }
             Action::Renew | Action::Report | Action::RemoveCheck => {
-                let check = resolve_check(store, &own, id).filter(|_| id != SERF_HEALTH);
+                let check =
+                    resolve_check(store, self.rules(), caller, id).filter(|_| id != SERF_HEALTH);
                 Ok(check.ok_or_else(|| unknown("check", id))?.node.clone())
             }
         }
@@ -256,7 +358,7 @@ impl Writer<'_, '_> {
 
     /// Stores a check, and ends its sessions if it is critical.
     fn put_check(&mut self, mut check: Check) {
-        check.output.truncate(check.output.floor_char_boundary(CONSUL_OUTPUT_BYTES_MAX));
+        check.output.truncate(check.shorten(&check.output).len());
         if check.status() == Status::Critical {
             self.end_sessions(Link::SessionsWith(&check.node, &check.id));
         }

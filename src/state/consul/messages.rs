@@ -26,6 +26,23 @@ pub struct Registration {
     /// Whether all existing records stay unchanged, and an existing instance gets no checks.
     #[prost(bool, tag = 7)]
     pub only_adds: bool,
+    /// The client's user. It is empty if the write needs no further authorization.
+    #[prost(string, tag = 8)]
+    pub user: String,
+}
+
+impl Registration {
+    /// Drops the fields that cluster version 9 does not have.
+    pub(super) fn strip_extensions(&mut self) {
+        self.user.clear();
+        self.service.iter_mut().for_each(|it| (it.socket_path, it.callers) = Default::default());
+        for check in &mut self.checks {
+            (check.output_bytes_max, check.definition) = Default::default();
+            if let Some(it) = &mut check.probe {
+                (it.is_grpc, it.uses_tls, it.failures_before_warning) = Default::default();
+            }
+        }
+    }
 }
 
 /// The kind of an [`Update`].
@@ -45,6 +62,8 @@ pub enum Action {
     EndMaintenance = 5,
     /// Starts it, with the output as its reason. Unlike a registration, this needs no free memory.
     StartMaintenance = 6,
+    /// Gives the caller's node the id as its name.
+    NameNode = 7,
 }
 
 /// The argument of `CATALOG UPDATE`.
@@ -71,6 +90,9 @@ pub struct Update {
     /// The version of the check that a report belongs to.
     #[prost(uint64, tag = 7)]
     pub version: u64,
+    /// See [`Registration::user`].
+    #[prost(string, tag = 8)]
+    pub user: String,
 }
 
 /// The reply of `CATALOG LIST`. Each list is sorted by node and id.

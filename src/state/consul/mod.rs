@@ -1,30 +1,34 @@
 //! Applies the writes of Consul's clients: `keys` has the transactions, `sessions` the sessions and
-//! their locks, and `catalog` the nodes, services and checks.
+//! their locks, and `catalog` the nodes, services and checks. `hosts` and `permissions` decide
+//! which records a client can change.
 //!
 //! Keys are ordinary strings. Everything else is a record of the [`Registry`]. After each entry:
 //!
 //! - an instance has its node, and a check has its node and its instance;
 //! - the holder of a lock exists, and none of its checks is critical or missing;
-//! - a timer has its session or check, or is one of the `tombstones`.
+//! - a timer has its session or check, or is a tombstone.
 //!
 //! A timer is an item of the lease database, so it expires by the rules in
 //! [`leases`](crate::leases). A write validates all its input before its first change.
 
 mod catalog;
+mod hosts;
 mod keys;
 mod messages;
+mod permissions;
 mod sessions;
-mod tombstones;
 
 pub use catalog::{SERF_HEALTH, has_catalog, maintenance_id};
+pub use hosts::resolve_service;
 pub use keys::Keys;
 use kvorum_commands::consul::Write;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{
     CONSUL_BODY_BYTES_MAX, CONSUL_CHECKS_MAX, CONSUL_NAME_BYTES_MAX, LEASES,
 };
 pub use messages::*;
+pub use permissions::Author;
 use prost::Message;
-pub use tombstones::resolve_service;
 
 use crate::keyspace::KeyspaceWriter;
 use crate::store::leases::{CONSUL_TIMER, Terms};
@@ -100,7 +104,7 @@ impl KeyspaceWriter<'_> {
                 writer.create_session(decode(session)?, &text(caller))?
             }
             Write::Renew(id) => writer.renew_session(&text(id)),
-            Write::Destroy { id, user } => writer.destroy_session(&text(id), user)?,
+            Write::Destroy { id, user } => writer.destroy_session(&text(id), &text(user))?,
             Write::Register(registration) => writer.register(decode(registration)?)?,
             Write::Update(update) => writer.update(decode(update)?)?,
         }
@@ -127,6 +131,18 @@ impl KeyspaceWriter<'_> {
 impl Writer<'_, '_> {
     fn registry(&self) -> &Registry {
         &self.keys.store.registry
+    }
+
+    fn rules(&self) -> Rules {
+        self.keys.metadata.rules()
+    }
+
+    /// Checks a write of the catalog, if it has a user.
+    fn authorize(&self, user: &str, check: impl FnOnce(&Author<'_>) -> Checked) -> Checked {
+        if user.is_empty() || !self.rules().extends_consul {
+            return Ok(());
+        }
+        check(&Author::new(self.keys.store, self.keys.metadata, user)?)
     }
 
     /// Starts a timer of a record, or stops it if the time is 0.

@@ -1,15 +1,10 @@
 //! Creates, renews and ends sessions, and maintains the records of their locks.
 
-use kvorum_commands::acl::{DEFAULT, User};
-use kvorum_commands::consul::{Operation, Verb};
 use kvorum_commands::keyspace::KeyspaceMut;
-use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::USERS;
 use kvorum_protocol::notices::Class;
-use kvorum_protocol::resp::Args;
 
-use super::tombstones::resolve_check;
-use super::{Checked, SERF_HEALTH, Timer, Writer, check_names, copies};
+use super::hosts::resolve_check;
+use super::{Author, Checked, SERF_HEALTH, Timer, Writer, check_names, copies};
 use crate::store::registry::{Check, Kind, Link, Lock, Session, Status};
 
 /// Each write of a lock examines this many others. So the records of deleted keys stay a fraction
@@ -19,6 +14,9 @@ const SWEPT_LOCKS: usize = 4;
 impl Writer<'_, '_> {
     pub(super) fn create_session(&mut self, mut session: Session, caller: &str) -> Checked {
         let (registry, own) = (self.registry(), self.registry().agent_at(caller));
+        if !self.rules().extends_consul {
+            session.owner.clear();
+        }
         if session.node.is_empty() {
             session.node.clone_from(&own);
         } else if session.node != own && registry.node(&session.node).is_none() {
@@ -31,7 +29,7 @@ impl Writer<'_, '_> {
         for check in &mut session.checks {
             let (node, id) = (&session.node, &check.id);
             let found = match *node == own && id != SERF_HEALTH {
-                true => resolve_check(self.keys.store, node, id),
+                true => resolve_check(self.keys.store, self.rules(), caller, id),
                 false => registry.get::<Check>(node, id),
             };
             if found.is_none() && id != SERF_HEALTH {
@@ -53,30 +51,11 @@ impl Writer<'_, '_> {
         }
     }
 
-    /// Ends a session for a user. A session has no owner: the permissions of its keys protect it.
-    pub(super) fn destroy_session(&mut self, id: &str, user: &[u8]) -> Checked {
+    pub(super) fn destroy_session(&mut self, id: &str, user: &str) -> Checked {
         let Some(session) = self.registry().session(id).map(|it| it.record.clone()) else {
             return Ok(());
         };
-        // Only the initial `default` user is not stored.
-        if let Some(user) = self.keys.store.item(USERS, user).map(|it| User::parse(it.value())) {
-            let locks = self.registry().linked::<Lock>(Link::LocksOf(id));
-            for lock in locks.filter(|lock| lock.item(self.keys.store).is_some()) {
-                let unlock = Operation {
-                    verb: Verb::Unlock,
-                    key: (&lock.key).into(),
-                    ..Operation::default()
-                };
-                let call = Operation::encode_all(0, &[unlock]);
-                if user.permits(Args::new().load(Call::written(&call))).is_err() {
-                    return Err(
-                        "NOPERM the session holds a key that this user may not write".into()
-                    );
-                }
-            }
-        } else if user != DEFAULT.as_bytes() {
-            return Err("NOPERM the user has been deleted".into());
-        }
+        Author::new(self.keys.store, self.keys.metadata, user)?.may_control(&session)?;
         self.end_session(&session);
         Ok(())
     }

@@ -226,7 +226,7 @@ impl<'a> KeyspaceWriter<'a> {
     fn read(&self, key: &[u8]) -> Option<&Item> {
         let hash = self.hash(key);
         self.store.item_for_write(hash, self.db_index(), key).inspect(|item| {
-            self.store.note_use(hash);
+            self.store.note_use(hash, self.db_index());
             self.store.tier.iter().for_each(|tier| tier.note_read(hash, item));
         })
     }
@@ -410,8 +410,8 @@ impl Keyspace for KeyspaceWriter<'_> {
         crate::leases::owner(self.store, id)
     }
 
-    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
-        crate::leases::keys(self.store, id)
+    fn lease_keys(&self, id: LogIndex) -> Vec<(u8, Box<[u8]>)> {
+        crate::leases::keys(self.store, self.metadata, id)
     }
 
     fn group(&self) -> Option<&dyn ShardGroup> {
@@ -473,7 +473,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
         let (hash, mut exists) = (self.hash(key), false);
-        self.store.note_use(hash);
+        self.store.note_use(hash, self.db_index());
         self.write(key, |store, version, db_index| {
             exists = store.update_collection(hash, version, (db_index, key), kind, change);
         });
@@ -608,6 +608,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn reload_settings(&mut self) {
+        self.store.limits = settings::database_limits(self.store);
         if let Some(notices) = settings::keyspace_events(self.store) {
             self.history.set_notices(notices);
         }

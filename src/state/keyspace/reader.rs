@@ -218,8 +218,8 @@ impl Keyspace for KeyspaceReader<'_> {
         leases::owner(self.store, id)
     }
 
-    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
-        leases::keys(self.store, id)
+    fn lease_keys(&self, id: LogIndex) -> Vec<(u8, Box<[u8]>)> {
+        leases::keys(self.store, self.metadata, id)
     }
 
     fn group(&self) -> Option<&dyn ShardGroup> {

@@ -68,6 +68,13 @@ pub struct Database {
 }
 
 impl Database {
+    /// Returns the size of its data.
+    #[inline]
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.data_bytes
+    }
+
     #[inline]
     pub(super) fn add(&mut self, item: &Item) {
         self.keys += 1;

@@ -11,6 +11,7 @@
 //! ([`maintenance`]).
 
 use kvorum_collections::Kind;
+use kvorum_commands::DatabaseLimits;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -124,6 +125,8 @@ pub struct Store {
     /// Moves values between the memory and the disk, if the node has `--resident-max`.
     pub tier: Option<Box<tier::Tier>>,
     pub(super) fullness: Fullness,
+    /// The decoded record of `--database-limits`.
+    pub limits: DatabaseLimits,
     /// The slots, if the cluster is a group of a sharded store.
     pub slots: Slots,
     /// The changes during a move, at the leader of its source.
@@ -164,6 +167,7 @@ impl Store {
             usage: Usage::default(),
             tier: None,
             fullness: Fullness::default(),
+            limits: DatabaseLimits::default(),
             slots: Slots::default(),
             tracking: Tracking::default(),
             journal: Journal::default(),

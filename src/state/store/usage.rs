@@ -6,9 +6,10 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use kvorum_commands::EvictionPolicy;
 use kvorum_commands::keyspace::KeyUsage;
 use kvorum_protocol::LogTimeMs;
-use kvorum_protocol::limits::{DATABASES, REPORTED_READS_MAX};
+use kvorum_protocol::limits::{DATABASES, DB_SLOTS, REPORTED_READS_MAX};
 
 use super::databases::Size;
 use super::{Item, KeyHash, Store};
@@ -21,6 +22,10 @@ const USES_PER_TICK_MIN: usize = 16;
 /// The memory limit is divided by this to estimate the number of keys.
 const ITEM_BYTES: u64 = 128;
 
+/// A database is sparse if it has less than this fraction of a table of at least this many items.
+const SPARSE_PART: usize = 8;
+const SPARSE_ITEMS_MIN: usize = 1 << 15;
+
 /// The usage metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
@@ -30,9 +35,27 @@ pub enum Measure {
     Frequency,
 }
 
+impl Measure {
+    /// Both measures, in the order of their numbers.
+    pub const ALL: [Measure; 2] = [Measure::Recency, Measure::Frequency];
+
+    /// Returns the measure that a policy needs.
+    #[inline]
+    #[must_use]
+    pub fn of(policy: EvictionPolicy) -> Option<Measure> {
+        match policy {
+            EvictionPolicy::Lru => Some(Measure::Recency),
+            EvictionPolicy::Lfu => Some(Measure::Frequency),
+            EvictionPolicy::None | EvictionPolicy::Ttl => None,
+        }
+    }
+}
+
 /// One counter per hash slot. Keys share slots, so an unused key may look used and stay longer.
 struct Counters {
     measure: Measure,
+    /// One bit for each store index whose keys it tracks.
+    databases: u32,
     /// The length is a power of two.
     slots: Box<[Cell<u8>]>,
     /// Uses since the start for LFU, and since the last tick for LRU.
@@ -44,9 +67,6 @@ struct Counters {
     now: LogTimeMs,
     /// The time of the last use in each tick.
     used_at: [Cell<LogTimeMs>; 256],
-    /// The low 32 bits of the hashes of keys that were read and are not reported yet,
-    /// little-endian. `None` while this node does not report.
-    reads: Option<RefCell<Vec<u8>>>,
 }
 
 impl Counters {
@@ -54,21 +74,27 @@ impl Counters {
         let (slots, uses_per_tick) = (vec![Cell::new(0); slots].into(), USES_PER_TICK_MIN.into());
         let (uses, tick, now) = (0.into(), 0.into(), LogTimeMs(0));
         let used_at = std::array::from_fn(|_| now.into());
-        Counters { measure, slots, uses, tick, uses_per_tick, now, used_at, reads: None }
+        Counters { measure, databases: 0, slots, uses, tick, uses_per_tick, now, used_at }
+    }
+
+    #[inline]
+    fn tracks(&self, db_index: u8) -> bool {
+        self.databases >> db_index & 1 == 1
     }
 
     fn slot(&self, number: usize) -> &Cell<u8> {
         &self.slots[number & (self.slots.len() - 1)]
     }
 
-    #[inline(never)]
+    #[inline]
     fn note(&self, hash: u32, store: &Store) {
         let (slot, uses) = (self.slot(hash as usize), self.uses.get().wrapping_add(1));
         self.uses.set(uses);
         if self.measure == Measure::Recency {
             if uses >= self.uses_per_tick.get() {
                 self.uses.set(0);
-                self.uses_per_tick.set((store.len() / KEYS_PER_TICK_PART).max(USES_PER_TICK_MIN));
+                let keys = keys_in(store, self.databases);
+                self.uses_per_tick.set((keys / KEYS_PER_TICK_PART).max(USES_PER_TICK_MIN));
                 self.tick.update(|tick| tick.wrapping_add(1));
             }
             self.used_at[usize::from(self.tick.get())].set(self.now);
@@ -80,16 +106,10 @@ impl Counters {
             self.slot(uses / 8).update(|count| count / 2);
         }
     }
+}
 
-    #[inline(never)]
-    fn note_read(&self, hash: u32, store: &Store) {
-        self.note(hash, store);
-        if let Some(mut reads) = self.reads.as_ref().map(RefCell::borrow_mut)
-            && reads.len() < REPORTED_READS_MAX * size_of::<u32>()
-        {
-            reads.extend_from_slice(&hash.to_le_bytes());
-        }
-    }
+fn keys_in(store: &Store, databases: u32) -> usize {
+    (0..DATABASES).filter(|it| databases >> it & 1 == 1).map(|it| store.databases[it].keys).sum()
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "there are at most 2^27 slots")]
@@ -100,39 +120,70 @@ fn low_bits(hash: KeyHash) -> u32 {
 /// The use of keys. It is tracked only if eviction needs it.
 #[derive(Default)]
 pub struct Usage {
-    counters: Option<Box<Counters>>,
+    /// The number of evicted keys, by store index.
+    pub evicted: [u64; DB_SLOTS],
+    /// One for each measure in use.
+    counters: Vec<Counters>,
+    /// The low 32 bits of the hashes of keys that were read and are not reported yet,
+    /// little-endian. `None` while this node does not report.
+    reads: Option<RefCell<Vec<u8>>>,
 }
 
 impl Usage {
-    /// Tracks the use of keys for a memory limit, or stops tracking with `None`. With `reports`,
-    /// reads are also collected for [`take_reads`](Usage::take_reads).
-    pub fn track(&mut self, tracking: Option<(Measure, u64)>, reports: bool) {
-        let Some((measure, memory_max)) = tracking else {
-            self.counters = None;
-            return;
-        };
+    /// Tracks the use of keys for a memory limit. `databases` has a set of store indexes for each
+    /// measure. With `reports`, reads are also collected for [`take_reads`](Usage::take_reads).
+    pub fn track(&mut self, databases: [u32; 2], memory_max: u64, reports: bool) {
         let slots = (memory_max / ITEM_BYTES).clamp(1 << 12, 1 << 27).next_power_of_two();
         let slots = usize::try_from(slots).expect("at most 2^27");
-        self.counters.take_if(|usage| (usage.measure, usage.slots.len()) != (measure, slots));
-        let usage = self.counters.get_or_insert_with(|| Box::new(Counters::new(measure, slots)));
-        if usage.reads.is_some() != reports {
-            usage.reads = reports.then(RefCell::default);
+        self.counters.retain(|it| databases[it.measure as usize] != 0 && it.slots.len() == slots);
+        for (measure, databases) in Measure::ALL.into_iter().zip(databases).filter(|it| it.1 != 0) {
+            match self.counters.iter_mut().find(|it| it.measure == measure) {
+                Some(counters) => counters.databases = databases,
+                None => self.counters.push(Counters { databases, ..Counters::new(measure, slots) }),
+            }
+        }
+        if self.reads.is_some() != reports {
+            self.reads = reports.then(RefCell::default);
+        }
+    }
+
+    /// Stops tracking.
+    #[inline]
+    pub fn stop(&mut self) {
+        self.counters.clear();
+    }
+
+    #[inline]
+    fn of(&self, db_index: u8) -> Option<&Counters> {
+        self.counters.iter().find(|it| it.tracks(db_index))
+    }
+
+    #[inline(never)]
+    fn note(&self, hash: KeyHash, db_index: u8, is_reported: bool, store: &Store) {
+        let Some(counters) = self.of(db_index) else { return };
+        counters.note(low_bits(hash), store);
+        if let Some(mut reads) =
+            self.reads.as_ref().filter(|_| is_reported).map(RefCell::borrow_mut)
+            && reads.len() < REPORTED_READS_MAX * size_of::<u32>()
+        {
+            reads.extend_from_slice(&low_bits(hash).to_le_bytes());
         }
     }
 
     /// Sets the time of the following uses. No key is idle for longer than since the first call.
     #[inline]
     pub fn set_time(&mut self, now: LogTimeMs) {
-        let Some(usage) = &mut self.counters else { return };
-        if std::mem::replace(&mut usage.now, now) == LogTimeMs(0) {
-            usage.used_at.fill(now.into());
+        for usage in &mut self.counters {
+            if std::mem::replace(&mut usage.now, now) == LogTimeMs(0) {
+                usage.used_at.fill(now.into());
+            }
         }
     }
 
     /// Takes the collected reads in the format of a report, if there are at least `count_min`.
     #[inline]
     pub fn take_reads(&mut self, count_min: usize) -> Option<Vec<u8>> {
-        let reads = self.counters.as_mut()?.reads.as_mut()?.get_mut();
+        let reads = self.reads.as_mut()?.get_mut();
         (reads.len() >= count_min * size_of::<u32>()).then(|| std::mem::take(reads))
     }
 }
@@ -144,14 +195,39 @@ pub struct Eviction<'a> {
 }
 
 impl<'a> Eviction<'a> {
-    /// Counts the reads that another node has reported.
+    /// Counts the reads that another node has reported. A report names no databases.
     pub fn note_reported_reads(self, report: &[u8]) {
-        let Some(usage) = &self.store.usage.counters else { return };
-        report
-            .as_chunks()
-            .0
-            .iter()
-            .for_each(|hash| usage.note(u32::from_le_bytes(*hash), self.store));
+        for usage in &self.store.usage.counters {
+            for hash in report.as_chunks().0 {
+                usage.note(u32::from_le_bytes(*hash), self.store);
+            }
+        }
+    }
+
+    /// Whether a search of the table would mostly find other keys than those of `databases`, which
+    /// has one bit for each store index.
+    #[must_use]
+    pub fn is_sparse(self, databases: u32) -> bool {
+        self.store.len() > SPARSE_ITEMS_MIN.max(SPARSE_PART * keys_in(self.store, databases))
+    }
+
+    /// Returns one in `stride` items of a database in key order, from `start` around to it.
+    /// Returns `None` while the index is being built.
+    #[must_use]
+    pub fn in_key_order<'k>(
+        self,
+        db_index: u8,
+        start: &'k [u8],
+        stride: usize,
+    ) -> Option<impl Iterator<Item = &'a Item> + use<'a, 'k>>
+    where
+        'a: 'k,
+    {
+        let store = self.store;
+        store.orders.request(db_index);
+        let keys = store.orders.complete(db_index)?;
+        let keys = keys.from(start).chain(keys.from(b"").take_while(move |key| *key < start));
+        Some(keys.step_by(stride).filter_map(move |key| store.item(db_index, key)))
     }
 
     /// Returns whether an item may be evicted. A key of a lease may not, which covers locks, and
@@ -202,7 +278,7 @@ impl<'a> Eviction<'a> {
     /// Returns the use of an item, if it is tracked.
     #[must_use]
     pub fn usage_of(self, item: &Item) -> Option<KeyUsage> {
-        let usage = self.store.usage.counters.as_ref()?;
+        let usage = self.store.usage.of(item.database())?;
         let counter = usage.slot(low_bits(self.store.table.hash_of(item)) as usize).get();
         Some(match usage.measure {
             Measure::Recency => {
@@ -216,7 +292,7 @@ impl<'a> Eviction<'a> {
     /// Rates an item for eviction: the higher the score, the sooner it is evicted.
     #[must_use]
     pub fn idleness(self, item: &Item) -> u8 {
-        let Some(usage) = &self.store.usage.counters else { return 0 };
+        let Some(usage) = self.store.usage.of(item.database()) else { return 0 };
         let counter = usage.slot(low_bits(self.store.table.hash_of(item)) as usize).get();
         match usage.measure {
             Measure::Recency => usage.tick.get().wrapping_sub(counter),
@@ -228,9 +304,9 @@ impl<'a> Eviction<'a> {
 impl Store {
     /// Counts a use of a key by a log entry. Every node applies the entry, so it is not reported.
     #[inline]
-    pub fn note_use(&self, hash: KeyHash) {
-        if let Some(usage) = &self.usage.counters {
-            usage.note(low_bits(hash), self);
+    pub fn note_use(&self, hash: KeyHash, database: u8) {
+        if !self.usage.counters.is_empty() {
+            self.usage.note(hash, database, false, self);
         }
     }
 
@@ -239,10 +315,8 @@ impl Store {
     #[must_use]
     pub fn read(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
         let item = self.item_hashed(hash, database, key)?;
-        if let Some(usage) = &self.usage.counters
-            && database < DATABASES
-        {
-            usage.note_read(low_bits(hash), self);
+        if !self.usage.counters.is_empty() {
+            self.usage.note(hash, database, true, self);
         }
         self.tier.iter().for_each(|tier| tier.note_read(hash, item));
         Some(item)
@@ -257,7 +331,7 @@ mod tests {
 
     fn store_of_1000_keys(measure: Measure, reports: bool) -> Store {
         let mut store = Store::new(1);
-        store.usage.track(Some((measure, 1 << 20)), reports);
+        store.usage.track(Measure::ALL.map(|it| (it == measure).into()), 1 << 20, reports);
         (0..1000u32).for_each(|key| store.set(LogIndex(1), &key.to_le_bytes(), b"v"));
         store
     }

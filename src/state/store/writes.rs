@@ -127,7 +127,7 @@ impl Store {
         source @ (value, buffer): Source<'_>,
         attributes: PackedAttributes,
     ) {
-        self.note_use(hash);
+        self.note_use(hash, database);
         if self.watches_changes() {
             self.before_change(hash, database, key);
         }
@@ -286,7 +286,7 @@ impl Store {
         patches: &[(usize, &[u8])],
         retime: &dyn Fn(Option<LogTimeMs>) -> Option<LogTimeMs>,
     ) -> bool {
-        self.note_use(hash);
+        self.note_use(hash, database);
         let apply = |item: &mut Item| patches.iter().for_each(|(at, bytes)| item.patch(*at, bytes));
         let has_grown = self.modify(hash, version, (database, key), |item, fields, _| {
             assert!(item.is_string(), "the caller checks the type of the key");
@@ -343,7 +343,7 @@ impl Store {
         collection: CollectionRef<'_>,
     ) -> bool {
         assert!(!collection.is_empty(), "a collection disappears with its last element");
-        self.note_use(hash);
+        self.note_use(hash, database);
         let before = self.take(hash, database, key);
         let fields = self.fields(version, database, before.as_ref(), deadline);
         self.insert(hash, Item::of_collection(version, &fields, key, collection));

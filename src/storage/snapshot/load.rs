@@ -10,6 +10,7 @@ use std::thread;
 
 use kvorum_core::state::State;
 use kvorum_core::state::consul::Registry;
+use kvorum_core::state::settings::database_limits;
 use kvorum_core::state::store::tier::{Tier, Tiering};
 use kvorum_core::state::store::{BucketLoader, HashSecret, Loaded};
 use kvorum_core::{SessionBounds, SnapshotHead};
@@ -96,6 +97,7 @@ pub fn load_with(
         let fault = Fault::Body(DecodeError::Invalid("record of Consul's API"));
         corrupt(disk, &name, &last, fault)
     })?;
+    state.store.limits = database_limits(&state.store);
     if !state.store.load_record() {
         let fault = Fault::Body(DecodeError::Invalid("record of the shards"));
         return Err(corrupt(disk, &name, &last, fault));

@@ -164,3 +164,22 @@ fn a_wait_ends_at_a_member_that_has_its_read_quorum_but_no_leader() {
         (answer.status == 200).then(|| assert!(answer.head.contains("KnownLeader: false")))
     });
 }
+
+#[test]
+fn the_index_of_a_prefix_changes_only_with_its_keys() {
+    let (_cluster, apis) = crate::harness::cluster(&["--history-bytes=64kb"]);
+    let mut last = 0;
+    for (method, key) in [("PUT", "a"), ("PUT", "b"), ("DELETE", "a")] {
+        apis[0].call(method, &format!("kv/config/app/{key}"), "");
+        let index = apis[0].get("kv/config/app/?recurse").index;
+        assert!(std::mem::replace(&mut last, index) < index);
+        for (api, letter) in apis.iter().zip(["x", "y", "z"]) {
+            (0..30).for_each(|at| _ = api.put(&format!("kv/config/{at}"), letter.repeat(1000)));
+            assert_eq!(api.get("kv/config/app/?keys").index, index);
+            assert_eq!(
+                api.get(&format!("kv/config/app/?keys&index={index}&wait=1ms")).index,
+                index
+            );
+        }
+    }
+}

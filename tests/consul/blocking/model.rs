@@ -117,7 +117,7 @@ fn run(mut workload: Workload) {
     }
     for waits in &mut members {
         clients.iter_mut().for_each(|client| client.leave(waits));
-        (0..2).for_each(|_| waits.sweep());
+        (0..=u8::MAX).for_each(|_| waits.sweep());
         assert_eq!(waits.bytes(), 0);
     }
 }

@@ -16,6 +16,7 @@ use crate::support::cluster::Cluster;
 use crate::support::http::metric;
 use crate::support::ports::free_address;
 use crate::support::process::Process;
+use crate::support::production::Production;
 use crate::support::server::{Server, kvorum};
 use crate::support::{PATIENCE, until};
 
@@ -84,7 +85,7 @@ fn wait_for(api: &Api, name: &str, status: &str, text: &str) -> Value {
 }
 
 #[test]
-fn only_changes_of_status_are_stored() {
+fn a_repeated_result_and_a_tolerated_failure_are_not_stored() {
     let (monitor, app) = (free_address(), Application::start());
     let (_server, api) = node(&["--http-listen", &monitor]);
     let (url, headers) = (app.url().replace("//", "//ada:p%40ss@"), json!({ "accept": ["a/b"] }));
@@ -101,7 +102,8 @@ fn only_changes_of_status_are_stored() {
     answer(app.accept(), "200 OK");
     let first =
         wait_for(&api, "web", "passing", &format!("HTTP GET {}/: 200 OK Output: body", app.url()));
-    answer(app.accept(), "202 Accepted");
+    answer(app.accept(), "302 Found\r\nLocation: /health/");
+    answer(app.accept(), "200 OK");
     answer(app.accept(), "500 First");
     let second_failure = app.accept();
     assert_eq!(api.get("health/checks/web").json()[0], first);
@@ -113,7 +115,7 @@ fn only_changes_of_status_are_stored() {
 
 #[test]
 fn a_tcp_check_follows_its_port_and_deregisters_its_service() {
-    let (_server, api) = node(&[]);
+    let (_server, api) = node(&["--consul-exact-timers"]);
     // The port is bound, and refuses connections until it listens.
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
@@ -233,4 +235,42 @@ fn another_member_runs_the_checks_of_a_leader_without_the_port() {
     app.answer_until("200 OK", &three, "passing");
     cluster.pause(2);
     app.answer_until("503 Down", &three, "critical");
+}
+
+#[test]
+fn failures_warn_before_they_are_critical_and_the_output_follows_them() {
+    let ((_server, api), app) = (node(&[]), Application::start());
+    let check = json!({
+        "HTTP": app.url(), "Status": "passing", "FailuresBeforeWarning": 1,
+        "FailuresBeforeCritical": 2,
+    });
+    register(&api, "web", check);
+    for (response, status) in [("500 A", "warning"), ("501 B", "critical"), ("502 C", "critical")] {
+        answer(app.accept(), response);
+        if response == "502 C" {
+            // A change after two others is stored once it has repeated.
+            answer(app.accept(), response);
+        }
+        wait_for(&api, "web", status, response);
+    }
+}
+
+#[test]
+fn grpc_and_tcp_checks_work_with_and_without_tls() {
+    let (etcd, production) = (free_address(), Production::default());
+    let flags = [production.node_flags(), vec![format!("--etcd-listen={etcd}")]].concat();
+    let _secure = Server::start(&Vec::from_iter(flags.iter().map(String::as_str)));
+    let plain = free_address();
+    let (_server, api) = node(&["--etcd-listen", &plain]);
+    for (name, (check, status, output)) in ('a'..).map(String::from).zip([
+        (json!({ "GRPC": plain }), "passing", "success"),
+        (json!({ "GRPC": format!("{plain}/unknown") }), "critical", "the call failed"),
+        (json!({ "GRPC": api.address }), "critical", "does not use HTTP/2"),
+        (json!({ "GRPC": etcd, "GRPCUseTLS": true, "TLSSkipVerify": true }), "passing", "success"),
+        (json!({ "TCP": etcd, "TCPUseTLS": true, "TLSSkipVerify": true }), "passing", "Success"),
+        (json!({ "TCP": etcd, "TCPUseTLS": true }), "critical", "certificate"),
+    ]) {
+        register(&api, &name, check);
+        wait_for(&api, &name, status, output);
+    }
 }

@@ -67,7 +67,7 @@ fn redirects_stay_on_the_host() {
     ] {
         let mut dialogue = start(probe());
         assert_eq!(redirect(&mut dialogue, code, location), Progress::Redirected);
-        let request = dialogue.request();
+        let request = String::from_utf8(dialogue.request()).unwrap();
         assert!(request.starts_with(line), "{request}");
         assert_eq!((dialogue.target.port, request.ends_with("ping")), (port, code >= 307));
     }

@@ -66,17 +66,17 @@ wait_for_primary("db/b")
 
 # A failure: the leader moves its lock to a short session, and does not renew that.
 assert b.get_cluster().leader.name == "b"
-shorter = requests.put(
-    f"{CONFIG['url']}/v1/session/create?token={CONFIG['token']}",
-    json={"TTL": "3s"},
+requests.put(
+    f"{CONFIG['url']}/v1/agent/check/register?token={CONFIG['token']}",
+    json={"Name": "shorter", "TTL": "3s", "Status": "passing"},
     verify=CONFIG["cacert"],
-).json()["ID"]
+).raise_for_status()
 b.set_ttl(4)
 assert b.update_leader(None)
 while not a.attempt_to_acquire_leader():
     if leader := a.get_cluster().leader:
         a.watch(leader.index, 60)
 assert b.get_cluster().leader.name == "a"
-# Patroni asks for 2 s, half of its TTL. The server recognizes its User-Agent, and doubles that.
-assert a._client.session.info(shorter)[1] is None
+# Patroni asks for 2 s, half of its TTL. The server doubles that.
+assert a._client.agent.checks()["shorter"]["Status"] == "critical"
 print("done")

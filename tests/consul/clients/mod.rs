@@ -5,7 +5,9 @@
 
 mod command_line;
 mod deployment;
+mod nomad;
 mod programs;
+mod shared_store;
 
 use std::env;
 use std::path::PathBuf;

@@ -22,6 +22,9 @@ const IGNORED: [&str; 9] = [
     "Namespace",
 ];
 
+/// Fields that this release of Consul omits when they are empty, or does not have yet.
+const LATER_FIELDS: [&str; 4] = ["Kind", "SocketPath", "Interval", "Timeout"];
+
 pub struct Pair {
     sides: [Side; 2],
     _servers: (Consul, Server),
@@ -77,7 +80,7 @@ fn compare(path: &str, consul: &Value, kvorum: &Value) {
             (0..one.len()).for_each(|at| compare(&format!("{path}[{at}]"), &one[at], &other[at]));
         }
         (Value::Null, _) if [json!([]), json!({})].contains(kvorum) => {}
-        (Value::Null, _) if path.ends_with("Kind") && kvorum == "" => {}
+        (Value::Null, _) if LATER_FIELDS.iter().any(|it| path.ends_with(it)) && kvorum == "" => {}
         _ => assert!(consul == kvorum, "{path}\nConsul: {consul}\nkvorum: {kvorum}"),
     }
 }

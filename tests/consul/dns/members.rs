@@ -76,3 +76,14 @@ fn the_root_member_of_a_machine_serves_the_ports() {
     let _sharded = Machines::start(1, &format!("--groups 2 --dns-listen {}", two.0));
     assert_eq!(two.first_answer().code, RCODE::NameError);
 }
+
+#[test]
+fn the_service_consul_has_the_reachable_members() {
+    let (mut cluster, [(api, dns), ..]) = super::cluster();
+    api.put("agent/service/register", r#"{"Name": "six", "Address": "::1"}"#);
+    let count = |name, kind| dns.udp(name, kind).answers.len();
+    assert_eq!([TYPE::A, TYPE::AAAA].map(|kind| count("six.service.consul", kind)), [0, 1]);
+    until("all are listed", || (count("consul.service.consul", TYPE::SRV) == 3).then_some(()));
+    cluster.kill(3);
+    until("two are left", || (count("consul.service.consul", TYPE::SRV) == 2).then_some(()));
+}

@@ -2,65 +2,24 @@
 
 pub mod workload;
 
-use std::collections::BTreeSet;
-
 use kvorum::core::state::State;
-use kvorum::core::state::consul::{
-    Check, Kind, Lock, Registration, SERF_HEALTH, Service, Session, Status,
-};
-use kvorum::core::state::store::leases::CONSUL_TIMER;
+use kvorum::core::state::consul::{Check, Lock, Registration, SERF_HEALTH, Service, Session};
 use kvorum::disk::FileDisk;
 use kvorum::snapshot::{Downgrade, verify_backup};
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::LEASES;
 use prost::Message;
 use serde_json::json;
 
 use crate::harness::{monitored, node};
+use crate::support::consul::{Writes, assert_consistent};
 use crate::support::process::succeeds;
 use crate::support::replica::Replica;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
 use crate::support::until;
 use workload::{QUERIES, Workload, install_snapshot, read};
-
-/// Asserts the invariants that `kvorum_state::consul` documents.
-fn assert_consistent(State { store, .. }: &State, entry: &str) {
-    let (registry, mut timed) = (&store.registry, BTreeSet::new());
-    for service in registry.all::<Service>() {
-        assert!(registry.node(&service.node).is_some(), "{service:?} after {entry}");
-    }
-    for check in registry.all::<Check>() {
-        let has_instance = check.service.is_empty()
-            || registry.get::<Service>(&check.node, &check.service).is_some();
-        assert!(has_instance && registry.node(&check.node).is_some(), "{check:?} after {entry}");
-        timed.insert(Check::name_of(&check.node, &check.id).into_bytes());
-    }
-    for session in registry.all::<Session>() {
-        for check in &session.checks {
-            let found = registry.get::<Check>(&check.node, &check.id);
-            let passes =
-                found.map_or(check.id == SERF_HEALTH, |it| it.status() != Status::Critical);
-            assert!(passes, "{session:?} after {entry}");
-        }
-        timed.insert(Session::name_of("", &session.id).into_bytes());
-    }
-    for lock in registry.all::<Lock>().filter(|it| !it.session.is_empty()) {
-        assert!(registry.session(&lock.session).is_some(), "{lock:?} after {entry}");
-    }
-    store.database(LEASES).each(|item| {
-        if let Some([_, name @ ..]) = item.key().strip_prefix(CONSUL_TIMER) {
-            let is_tombstone = name.starts_with(b"x");
-            assert!(
-                is_tombstone || timed.contains(name),
-                "the timer of {} after {entry}",
-                name.escape_ascii()
-            );
-        }
-    });
-}
 
 #[test]
 fn random_entries_keep_the_invariants_and_replay_from_snapshots() {
@@ -81,6 +40,42 @@ fn random_entries_keep_the_invariants_and_replay_from_snapshots() {
             let [one, other] = replicas.each_ref().map(|it| &it.state);
             assert_eq!(one.hash(), one.hash_from_scratch());
             QUERIES.iter().for_each(|path| assert_eq!(read(one, path).1, read(other, path).1));
+        }
+    }
+}
+
+#[test]
+fn random_writes_of_a_limited_user_leave_other_services_and_locks_alone() {
+    let others = |state: &State| {
+        let registry = &state.store.registry;
+        // Any other session may depend on a check of the user.
+        let is_independent = |id: &str| {
+            registry.session(id).is_some_and(|it| {
+                it.owner != "app" && it.checks.iter().all(|it| it.id == SERF_HEALTH)
+            })
+        };
+        let locks = registry.all::<Lock>().filter(|it| is_independent(&it.session));
+        let instances = registry.instances("db").map(|it| {
+            let checks = Vec::from_iter(registry.checks_of(&it).map(|it| it.record));
+            format!("{:?} {:?} {checks:?}", it.record, registry.node(&it.node).unwrap().address)
+        });
+        Vec::from_iter(instances.chain(locks.map(|it| it.key.clone())))
+    };
+    for mut workload in Workload::all() {
+        let (mut replicas, mut call) = ([Replica::at_version(NEWEST)], Vec::new());
+        let words = ["ACL", "SETUSER", "app", "on", "+consul", "+catalog", "service~web"];
+        Call::encode(0, words.into_iter().map(str::as_bytes), &mut call);
+        replicas[0].apply(Op::Call(Call::written(&call)));
+        for _ in 0..3000 {
+            workload.step(&mut replicas);
+            let state = &replicas[0].state;
+            let call = Writes { rng: &mut workload.rng, state, database: 0, user: "app" }.draw();
+            // The user may write no key.
+            if Call::trusted(&call).database() != 0 {
+                let before = others(state);
+                replicas[0].apply(Op::Call(Call::trusted(&call)));
+                assert_eq!(others(&replicas[0].state), before, "{}", call.escape_ascii());
+            }
         }
     }
 }

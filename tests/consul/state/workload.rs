@@ -3,35 +3,23 @@
 use std::net::Ipv4Addr;
 
 use kvorum::core::state::State;
-use kvorum::core::state::consul::{
-    Check, Node, Registration, SERF_HEALTH, Service, Session, SessionCheck, Update,
-};
 use kvorum::core::state::store::tier::Waiter;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, SnapshotWriter};
-use kvorum_commands::consul::{Operation, Verb};
 use kvorum_consul::target::Networks;
 use kvorum_consul::{Action, Context, Rendering, Route, Settings, Slice, Subject};
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, Limits, LogIndex, MemberList, NodeId, Op, Term};
-use prost::Message;
 use rand::rngs::SmallRng;
-use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 
+use crate::support::consul::{KEYS, Writes};
 use crate::support::is_exhaustive;
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::replica::Replica;
 
 pub const RESPONSE_BYTES_MAX: usize = 2 << 20;
-
-const KEYS: &[&str] = &["a", "a/1", "a/2", "b"];
-const NODES: &[&str] = &["host", "ip-127-0-0-1"];
-const CALLERS: &[&str] = &["", "", "127.0.0.1", "127.0.0.2"];
-/// The ids of instances and of checks.
-const IDS: &[&str] = &["x", "x", "y", "y", SERF_HEALTH];
-const TIMES_MS: &[u64] = &[0, 0, 500, 3000, u64::MAX];
 
 /// `K` stands for a key.
 const REDIS: &[&str] = &[
@@ -90,24 +78,8 @@ impl Workload {
     pub fn step(&mut self, replicas: &mut [Replica]) -> String {
         let state = &replicas[0].state;
         let call = match self.rng.random_range(0..20) {
-            0..6 => {
-                let count = self.pick(&[1, 1, 2, 3]);
-                Operation::encode_all(
-                    0,
-                    &(0..count).map(|_| self.operation(state)).collect::<Vec<_>>(),
-                )
-            }
-            6..9 => self.redis(),
-            9..11 => Call::encode_consul(&[b"CONSUL", b"CREATE", &self.session(), b"127.0.0.1"]),
-            11 => Call::encode_consul(&[b"CONSUL", b"RENEW", self.session_id(state).as_bytes()]),
-            12 => Call::encode_consul(&[
-                b"CONSUL",
-                b"DESTROY",
-                self.session_id(state).as_bytes(),
-                b"default",
-            ]),
-            13..16 => Call::encode_consul(&[b"CATALOG", b"REGISTER", &self.registration()]),
-            16..19 => Call::encode_consul(&[b"CATALOG", b"UPDATE", &self.update()]),
+            0..3 => self.redis(),
+            3..19 => Writes { rng: &mut self.rng, state, database: 0, user: "default" }.draw(),
             _ => {
                 replicas.iter_mut().for_each(pass_a_second);
                 return "expiry".into();
@@ -121,99 +93,11 @@ impl Workload {
         choices[self.rng.random_range(0..choices.len())]
     }
 
-    fn session_id(&mut self, state: &State) -> String {
-        let sessions = state.store.registry.all::<Session>();
-        sessions.choose(&mut self.rng).map_or("unknown".into(), |it| it.id.clone())
-    }
-
-    fn operation(&mut self, state: &State) -> Operation<'static> {
-        let (key, (any, _)) = (self.pick(KEYS), self.pick(&Verb::ALL));
-        Operation {
-            verb: self.pick(&[Verb::Lock, any, any]),
-            key: key.into(),
-            value: self.pick(&["", "v"]).as_bytes().into(),
-            flags: self.pick(&[0, u64::MAX]),
-            index: state.get(key.as_bytes()).map_or(0, |(version, _)| version.0),
-            session: self.session_id(state).into(),
-        }
-    }
-
     fn redis(&mut self) -> Vec<u8> {
         let (words, mut call) = (self.pick(REDIS).split(' '), Vec::new());
         let words: Vec<_> = words.map(|it| if it == "K" { self.pick(KEYS) } else { it }).collect();
         Call::encode(0, words.into_iter().map(str::as_bytes), &mut call);
         call
-    }
-
-    fn session(&mut self) -> Vec<u8> {
-        let check = SessionCheck { id: self.pick(IDS).into(), ..SessionCheck::default() };
-        let session = Session {
-            id: self.rng.random::<u32>().to_string(),
-            node: self.pick(NODES).into(),
-            ttl_ms: self.pick(TIMES_MS),
-            lock_delay_ns: self.pick(&[0, 1_000_000_000]),
-            deletes_keys: self.rng.random(),
-            checks: vec![check; self.pick(&[0, 1, 2])],
-            ..Session::default()
-        };
-        self.encode(&session)
-    }
-
-    fn check(&mut self) -> Check {
-        Check {
-            id: self.pick(IDS).into(),
-            service: self.pick(&["", "x", "y"]).into(),
-            status: self.pick(&[0, 1, 2, 2]),
-            ttl_ms: self.pick(TIMES_MS),
-            deregister_ms: self.pick(TIMES_MS),
-            ..Check::default()
-        }
-    }
-
-    fn registration(&mut self) -> Vec<u8> {
-        let registration = Registration {
-            caller: self.pick(CALLERS).into(),
-            node: Node {
-                name: self.pick(NODES).into(),
-                address: self.pick(CALLERS).into(),
-                is_agent: self.rng.random(),
-                ..Node::default()
-            },
-            keeps_node: self.rng.random(),
-            service: self.rng.random_bool(0.7).then(|| Service {
-                id: self.pick(IDS).into(),
-                name: self.pick(&["web", "Web", "db"]).into(),
-                address: self.pick(CALLERS).into(),
-                tags: vec![self.pick(IDS).into()],
-                ..Service::default()
-            }),
-            checks: (0..self.pick(&[0, 1, 2])).map(|_| self.check()).collect(),
-            replaces_checks: self.rng.random(),
-            only_adds: self.rng.random_bool(0.1),
-        };
-        self.encode(&registration)
-    }
-
-    fn update(&mut self) -> Vec<u8> {
-        let update = Update {
-            action: self.rng.random_range(0..7),
-            caller: self.pick(CALLERS).into(),
-            node: self.pick(NODES).into(),
-            id: self.pick(IDS).into(),
-            status: self.rng.random_range(0..4),
-            ..Update::default()
-        };
-        self.encode(&update)
-    }
-
-    /// Encodes a message, and sometimes replaces one of its bytes.
-    fn encode(&mut self, message: &impl Message) -> Vec<u8> {
-        let mut bytes = message.encode_to_vec();
-        if self.rng.random_bool(0.1) {
-            let (at, any) = (self.rng.random_range(0..bytes.len()), self.rng.random());
-            bytes[at] = self.pick(&[0, any]);
-        }
-        bytes
     }
 }
 
@@ -259,6 +143,7 @@ pub fn read_slice(
         database: 0,
         datacenter: "dc1".into(),
         check_networks: Networks::default(),
+        has_exact_timers: true,
         address: caller,
         limits: Limits::MAX,
     };
@@ -269,6 +154,7 @@ pub fn read_slice(
         caller,
         user: "default",
         rules: None,
+        is_extended: true,
         settings,
         state,
         members: &members(),

@@ -1,5 +1,6 @@
 //! Generates a random log with every kind of entry that a leader can create.
 
+use crate::support::consul::Writes;
 use kvorum::core::state::State;
 use kvorum::core::state::store::leases::id_of;
 use kvorum::core::state::store::{HashSecret, Size};
@@ -62,6 +63,9 @@ const COMMANDS: &[&str] = &[
     "MCGETADD K CREATE D CLAIM",
     "MCDEL K INVALIDATE",
     "MCINCR K",
+    "MCFLUSH EXPIRY D MATCH key1* K",
+    "CONFIG RECORD database-limits 0=none,1=lru",
+    "CONFIG RECORD database-limits none",
     "RANDOMKEY",
     "KEYS *",
     "LIST key LIMIT N",
@@ -353,6 +357,11 @@ pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
             let (rng, revision) = (&mut draw.rng, state.etcd().revision());
             let write = crate::etcd::draw::Draw { rng, revision }.write();
             builder.push(&write.command(&mut Vec::new()));
+        }
+        for _ in 0..if number > raised_at { 2 } else { 0 } {
+            let call =
+                Writes { rng: &mut draw.rng, state: &state, database: 0, user: "default" }.draw();
+            builder.push(&Command::new(Op::Call(Call::trusted(&call))));
         }
         if number > upgraded_at && number % 8 == 0 {
             // The floor is at its limit, so that commands are refused or evict keys.

@@ -18,7 +18,7 @@ use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
+use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::{
     Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, MemberList, NodeId, Op, Term,
 };
@@ -58,7 +58,7 @@ struct Seen {
 
 fn keys_of(state: &State) -> Vec<Key> {
     let mut keys = Vec::new();
-    for place in (0..DB_SLOTS).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD]) {
+    for place in (0..DB_SLOTS).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD, CONSUL]) {
         state.store.database(place).each(|item| {
             let (key, value) = (item.key().to_vec(), contents(item));
             keys.push((place, key, item.version(), item.fields(), value));

@@ -81,6 +81,7 @@ fn serve(cluster: &mut Cluster, line: &[u8]) -> Option<Response> {
         database: 0,
         datacenter: "dc1".into(),
         check_networks: Default::default(),
+        has_exact_timers: true,
         address: [127, 0, 0, 1].into(),
         limits: LIMITS,
     };
@@ -96,6 +97,7 @@ fn serve(cluster: &mut Cluster, line: &[u8]) -> Option<Response> {
                 caller: settings.address,
                 user: "default",
                 rules: None,
+                is_extended: true,
                 settings: &settings,
                 state: cluster.state(),
                 members: &members,

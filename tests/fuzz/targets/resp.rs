@@ -271,6 +271,8 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
         },
         stats: StatsFacts::default(),
         databases: &[],
+        database_use: &[],
+        database_limits: &Default::default(),
         users: UserFacts {
             login: Some(true),
             needs_login: false,

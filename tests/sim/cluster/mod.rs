@@ -6,11 +6,12 @@
 //! - [`clients`]: reads and writes, which [`frontend`] passes to the nodes; [`commands`]: expiry,
 //!   counters and transactions; [`locks`]: leases and locks; [`sessions`]: retries; [`forwarding`].
 //! - [`watchers`]: watches; [`etcd`]: the etcd keyspace; [`users`]: revocations; [`blocking`]:
-//!   blocked commands.
+//!   blocked commands; [`consul`]: Consul's writes.
 
 mod blocking;
 mod clients;
 mod commands;
+mod consul;
 mod ending;
 mod etcd;
 mod forwarding;
@@ -48,6 +49,7 @@ use users::Users;
 use watchers::Watchers;
 
 pub use blocking::BLOCKING_SEEDS;
+pub use consul::CONSUL_SEEDS;
 pub use etcd::ETCD_SEEDS;
 pub use sickness::SICK_SEEDS;
 pub use users::USER_SEEDS;
@@ -65,6 +67,7 @@ pub struct Cluster {
     watchers: Watchers,
     etcd: Etcd,
     users: Users,
+    consul: Option<rand::rngs::SmallRng>,
     consumers: Vec<Consumer>,
     checks: Invariants,
     leader_times: LeaderTimes,
@@ -115,6 +118,7 @@ impl Test for Cluster {
             forwarding: Forwarding::new(seed),
             watchers: Watchers::new(seed),
             etcd: Etcd::new(seed),
+            consul: consul::random_numbers(seed),
             users: Users::new(seed, options.holds_version),
             consumers: Vec::new(),
             checks: Invariants::new(nodes, &options),
@@ -234,6 +238,7 @@ impl Test for Cluster {
         world.serve_clients(place, node, now)?;
         world.serve_etcd(place, node, now)?;
         world.serve_users(place, node, now);
+        world.serve_consul(node, now);
         for change in std::mem::take(&mut world.test.frontends[place].changes) {
             world.change_members(place, node, now, &change);
         }

@@ -99,7 +99,8 @@ pub(crate) fn list(
         let is_visible = only_owner.is_none() || only_owner == keys.lease_owner(id);
         let Some(lease) = is_visible.then(|| keys.lease(id)).flatten() else { continue };
         let mut sample = directory.some_keys(id, SAMPLE_MAX);
-        sample.retain(|(_, key)| sender.is_none_or(|(_, user)| user.may_read(key)));
+        sample
+            .retain(|(database, key)| sender.is_none_or(|(_, user)| user.may_read(*database, key)));
         sample.sort_unstable();
         count += 1;
         let page = &mut Reply::new(&mut page, Version::Resp3);

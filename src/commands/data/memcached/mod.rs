@@ -7,7 +7,8 @@
 mod item;
 mod options;
 
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::LogTimeMs;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, RELEASE_0_1_4, Rules};
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -17,6 +18,7 @@ use super::keys::delete_one;
 use super::string::VALUE;
 use crate::command_error::{Checked, CommandError};
 use crate::data::shrinking::shortens_key;
+use crate::glob;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -25,7 +27,7 @@ use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
     word,
 };
-use crate::words::{integer, number};
+use crate::words::{integer, is, number};
 use item::REPLY_OVERHEAD_BYTES;
 pub use item::{Item, Stored, Winner};
 pub use options::{Expiry, Mode, Options, Step};
@@ -134,10 +136,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Changes an unsigned Memcached counter.")
         .arguments(INCREMENT),
     row("mcflush", -1, Handler::Write(flush), FLUSH)
-        .summary("Removes all keys of the database, now or later.")
+        .summary("Removes all or the matching keys of the database, now or later.")
+        .options_version(|args| patterns_at(args).map_or(RELEASE_0_1_3, |_| RELEASE_0_1_4))
         .flags(&[Flag::Write, Flag::NoScript])
         .cluster_version(RELEASE_0_1_3)
-        .arguments(&[EXPIRY]),
+        .arguments(&[EXPIRY, optional(many(token("MATCH", "pattern", Kind::Pattern)))]),
 ];
 
 fn get(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
@@ -342,12 +345,42 @@ fn count(old: &Stored<'_>, options: &Options) -> Result<u64, &'static str> {
     Ok(if options.decrements { counter.saturating_sub(delta) } else { counter.wrapping_add(delta) })
 }
 
+/// Returns the position of the first pattern of an `MCFLUSH`.
+fn patterns_at(args: Arguments<'_>) -> Option<usize> {
+    let at = if args.len() > 1 && is(args.get(1), "EXPIRY") { 4 } else { 2 };
+    (args.len() > at && is(args.get(at - 1), "MATCH")).then_some(at)
+}
+
+/// Deletes the matching keys, or lets them expire by `time`.
+fn flush_matching(patterns: Arguments<'_>, time: Option<LogTimeMs>, keys: &mut dyn KeyspaceMut) {
+    let mut names: Vec<Box<[u8]>> = Vec::new();
+    let mut is_match = |key: &[u8]| patterns.from(0).any(|pattern| glob::matches(pattern, key));
+    keys.each_matching(&mut is_match, &mut |key| names.push(key.into()));
+    names.sort_unstable();
+    for key in names {
+        if time.is_none() {
+            delete_one(keys, &key);
+        } else if keys.find(&key).is_some_and(|it| it.deadline.is_none() || it.deadline > time) {
+            keys.set_deadline(&key, time);
+        }
+    }
+}
+
 fn flush(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
-    let (expiry, now) = (Options::parse(args, 1, &[EXPIRY])?.expiry(), keys.time());
+    let at = patterns_at(args).filter(|_| Rules::of(keys.cluster_version()).isolates_applications);
+    let expiry = match at {
+        None => Options::parse(args, 1, &[EXPIRY])?.expiry(),
+        Some(at) => (at > 2).then(|| integer(args.get(2)).map(Expiry)).transpose()?,
+    };
+    let now = keys.time();
     let time = expiry.and_then(|expiry| expiry.deadline(now)).filter(|time| *time > now);
-    keys.schedule_flush(time);
-    if time.is_none() {
-        keys.flush(keys.database());
+    if let Some(at) = at {
+        flush_matching(args.rest(at), time, keys);
+    } else {
+        keys.schedule_flush(time);
+        if time.is_none() {
+            keys.flush(keys.database());
+        }
     }
     reply.simple(OK);
     Ok(())

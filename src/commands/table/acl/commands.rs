@@ -294,7 +294,9 @@ fn get_user(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
         reply.null();
         return Ok(());
     };
-    reply.map(6);
+    let mut selectors = user.selectors();
+    let root = selectors.next().expect("there is a first one");
+    reply.map(3 + root.len());
     reply.bulk(b"flags");
     let flags = user.flags();
     reply.set(flags.len());
@@ -302,19 +304,18 @@ fn get_user(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     reply.bulk(b"passwords");
     reply.array(user.passwords().len());
     user.passwords().for_each(|hash| reply.bulk(hash.as_bytes()));
-    let mut selectors = user.selectors();
-    put_selector(&selectors.next().expect("there is a first one"), reply);
+    put_selector(&root, reply);
     reply.bulk(b"selectors");
     reply.array(selectors.len());
     for selector in selectors {
-        reply.map(3);
+        reply.map(selector.len());
         put_selector(&selector, reply);
     }
     Ok(())
 }
 
-fn put_selector(parts: &[Vec<u8>; 3], reply: &mut Reply<'_>) {
-    for (name, part) in ["commands", "keys", "channels"].iter().zip(parts) {
+fn put_selector(parts: &[Vec<u8>], reply: &mut Reply<'_>) {
+    for (name, part) in ["commands", "keys", "channels", "databases"].iter().zip(parts) {
         reply.bulk(name.as_bytes());
         reply.bulk(part);
     }
@@ -327,7 +328,7 @@ fn dry_run<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) 
         CommandError::WrongArity(name) => CommandError::WrongArity(name),
         _ => CommandError::Missing("Command", call.get(0)),
     })?;
-    match user.permits_row(row, call, reply.cluster_version) {
+    match user.permits_row(row, call, keys.database(), reply.cluster_version) {
         Ok(()) => reply.simple("OK"),
         Err(_) if row.is_for_all() => reply.simple("OK"),
         Err(denial) => denial.explain(reply),

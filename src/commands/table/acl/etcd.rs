@@ -8,6 +8,9 @@
 //! grant and revoke a role. A role is a disabled user, whose patterns its users have too.
 //! `etcdauth` marks a user that etcd's tools have created: as in etcd, it is restricted only once
 //! authentication is required.
+//!
+//! From cluster version 10 on, `etcdlogin` and `etcdnologin` on the `default` user decide whether
+//! the etcd port serves anonymous clients, whatever the other ports do.
 
 use super::user::ModifierError;
 
@@ -121,11 +124,14 @@ pub struct EtcdGrants {
     roles: Vec<String>,
     /// `etcdauth`.
     pub(super) awaits_auth: bool,
+    /// `etcdlogin` or `etcdnologin`.
+    pub(super) needs_login: Option<bool>,
 }
 
 impl EtcdGrants {
     /// Returns the permission to read and write all keys.
-    pub(super) fn all() -> EtcdGrants {
+    #[must_use]
+    pub fn all() -> EtcdGrants {
         let all = Grant { start: [].into(), is_prefix: true, reads: true, writes: true };
         EtcdGrants { grants: vec![all], ..EtcdGrants::default() }
     }
@@ -146,6 +152,12 @@ impl EtcdGrants {
     #[must_use]
     pub fn awaits_auth(&self) -> bool {
         self.awaits_auth
+    }
+
+    /// Returns whether etcd's authentication is enabled, if that differs from the other ports.
+    #[must_use]
+    pub fn needs_login(&self) -> Option<bool> {
+        self.needs_login
     }
 
     /// Adds the permissions of the roles. `of_user` returns those of the user with a name.
@@ -224,6 +236,7 @@ impl EtcdGrants {
             .map(Grant::rule)
             .chain(roles)
             .chain(self.awaits_auth.then(|| b"etcdauth".into()))
+            .chain(self.needs_login.map(|it| if it { "etcdlogin" } else { "etcdnologin" }.into()))
     }
 
     /// Whether at least one key is granted for `usage`.

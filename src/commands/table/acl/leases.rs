@@ -7,7 +7,7 @@
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Command, Op, Transaction};
 use kvorum_protocol::request::{Read, Request};
-use kvorum_protocol::resp::{Args, Arguments, Reply};
+use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogIndex;
 
 use super::User;
@@ -115,21 +115,19 @@ impl<'a> Owned<'a> {
         match keys.lease_owner(id) {
             None => true,
             Some(LeaseOwner::User(owner)) => owner == self.name,
-            Some(LeaseOwner::Unknown) => keys.lease_keys(id).iter().all(|key| may_lease(user, key)),
+            Some(LeaseOwner::Unknown) => {
+                keys.lease_keys(id).iter().all(|(database, key)| may_lease(user, *database, key))
+            }
         }
     }
 }
 
 /// Whether the user has a command with which it could attach this key to a lease.
-fn may_lease(user: &User, key: &[u8]) -> bool {
+fn may_lease(user: &User, database: u8, key: &[u8]) -> bool {
     let commands: [&[&[u8]]; 3] = [
         &[b"LEASE", b"SET", b"0", key, b""],
         &[b"LEASE", b"ATTACH", b"0", key],
         &[b"LOCK", key, b"0", b""],
     ];
-    commands.into_iter().any(|words| {
-        let mut args = Args::new();
-        words.iter().for_each(|word| args.add(word));
-        user.permits(args.of(&[])).is_ok()
-    })
+    commands.into_iter().any(|words| user.permits_words(words, database).is_ok())
 }

@@ -9,7 +9,9 @@
 //! apply to them. Scripts run with their sender's permissions ([`in_name_of`]).
 
 pub(crate) mod commands;
+mod databases;
 mod etcd;
+mod internal;
 pub(crate) mod leases;
 mod requests;
 mod selector;
@@ -69,13 +71,13 @@ fn categories_in(cluster_version: u16) -> Vec<&'static str> {
 /// Authorizes a RESP command, and returns the refusal, if any. `user` is `None` if the connection
 /// must still authenticate. Unknown commands pass here and fail in dispatch.
 #[must_use]
-pub fn authorize(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
+pub fn authorize(user: Option<&User>, args: Arguments<'_>, database: u8) -> Option<Refusal> {
     let row = resolve(args).ok()?;
     if row.is_for_all() {
         return None;
     }
     let Some(user) = user else { return Some(Refusal::LoginRequired) };
-    user.permits_row(row, args, NEWEST).err().map(Refusal::Denied)
+    user.permits_row(row, args, database, NEWEST).err().map(Refusal::Denied)
 }
 
 /// Answers `redis.acl_check_cmd`: whether the user of a script may run a command, or `None` if the
@@ -84,6 +86,7 @@ pub fn authorize(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
 pub fn check_command(
     user: Option<&dyn Permissions>,
     args: Arguments<'_>,
+    database: u8,
     cluster_version: u16,
 ) -> Option<bool> {
     let row = match named(args, cluster_version) {
@@ -91,7 +94,7 @@ pub fn check_command(
         Err(_) => absent_row(args, cluster_version)?,
     };
     let Some(user) = user else { return Some(true) };
-    let is_permitted = user.permits_in(args, cluster_version).is_ok();
+    let is_permitted = user.permits_in(args, database, cluster_version).is_ok();
     Some(match Rules::of(cluster_version).has_redis_acl {
         true => is_permitted || row.is_for_all(),
         false => is_permitted && row.takes(args.len()),
@@ -113,8 +116,13 @@ fn absent_row(args: Arguments<'_>, cluster_version: u16) -> Option<CommandSpec> 
 }
 
 impl Permissions for User {
-    fn permits_in(&self, args: Arguments<'_>, cluster_version: u16) -> Result<(), Denial> {
-        let check = |row: &CommandSpec| self.permits_row(row, args, cluster_version);
+    fn permits_in(
+        &self,
+        args: Arguments<'_>,
+        database: u8,
+        cluster_version: u16,
+    ) -> Result<(), Denial> {
+        let check = |row: &CommandSpec| self.permits_row(row, args, database, cluster_version);
         match named(args, cluster_version) {
             Ok((_, row)) => check(row),
             Err(_) => absent_row(args, cluster_version).as_ref().map_or(Ok(()), check),
@@ -125,7 +133,7 @@ impl Permissions for User {
         self.permits_administration().is_ok()
     }
 
-    fn may_read(&self, key: &[u8]) -> bool {
-        User::may_read(self, key)
+    fn may_read(&self, database: u8, key: &[u8]) -> bool {
+        User::may_read(self, database, key)
     }
 }

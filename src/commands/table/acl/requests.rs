@@ -18,9 +18,7 @@ impl User {
     /// Checks the permission to change users. It lets a user grant itself any other, so
     /// cluster-wide operations require it.
     pub(crate) fn permits_administration(&self) -> Result<(), Denial> {
-        let mut args = Args::new();
-        [&b"ACL"[..], b"SETUSER", b"*"].iter().for_each(|word| args.add(word));
-        self.permits(args.of(&[]))
+        self.permits_words(&[b"ACL", b"SETUSER", b"*"], 0)
     }
 
     /// Checks that the user may execute the whole request.
@@ -28,37 +26,36 @@ impl User {
     /// # Errors
     /// The missing permission.
     pub fn permits_request(&self, request: &Request<'_>) -> Result<(), Denial> {
-        let permits = |name: &[u8], word: Option<&[u8]>| {
-            let mut args = Args::new();
-            args.add(name);
-            word.into_iter().for_each(|word| args.add(word));
-            self.permits(args.of(&[]))
-        };
         match request {
             // Opening a session stores no data.
             Request::Write(Command { op: Op::OpenSession { .. }, .. }) => Ok(()),
             Request::Read(_) | Request::Write(_) | Request::Ping => {
                 match Spelled::of(request, &mut Args::new()) {
-                    Spelled::Command(args, _) => self.permits(args),
-                    Spelled::Transaction(transaction) => {
-                        self.permits_transaction(transaction, |args| self.permits(args))
-                    }
+                    Spelled::Command(args, database) => self.permits(args, database),
+                    Spelled::Transaction(transaction) => self
+                        .permits_transaction(transaction, |args, database| {
+                            self.permits(args, database)
+                        }),
                     // No client can ask for the other operations of the log.
                     Spelled::Nothing => self.permits_administration(),
                 }
             }
-            Request::Watch(watch) if watch.is_whole_key => permits(b"GET", Some(watch.prefix)),
-            Request::Watch(watch) => permits(b"LIST", Some(watch.prefix)),
-            Request::Status => permits(b"INFO", None),
+            Request::Watch(watch) => {
+                let name: &[u8] = if watch.is_whole_key { b"GET" } else { b"LIST" };
+                self.permits_words(&[name, watch.prefix], watch.database)
+            }
+            Request::Status => self.permits_words(&[b"INFO"], 0),
             Request::Transfer { .. } | Request::ChangeMembers { .. } => {
                 self.permits_administration()
             }
             Request::Snapshot | Request::SnapshotRead(_) => {
                 // Backups needed `acl|setuser` before `backup` existed, and those users keep them.
                 let is_refused = || self.rules().split(|b| *b == b' ').any(|it| it == b"-backup");
-                permits(b"BACKUP", None).or_else(|denial| match is_refused() {
-                    true => Err(denial),
-                    false => self.permits_administration().or(Err(denial)),
+                self.permits_words(&[b"BACKUP"], 0).or_else(|denial| {
+                    match is_refused() || denial.reason == Reason::Database {
+                        true => Err(denial),
+                        false => self.permits_administration().or(Err(denial)),
+                    }
                 })
             }
             // Every authenticated client must be able to find the leader and set its quorums.
@@ -74,9 +71,9 @@ impl User {
     /// against its earlier rules, and has passed [`in_name_of`].
     #[must_use]
     pub fn still_permits(&self, name: &[u8], request: &Request<'_>) -> bool {
-        let permits = |args: Arguments<'_>| match resolve(args) {
+        let permits = |args: Arguments<'_>, database| match resolve(args) {
             Ok(row) if row.about.role == Role::RunsAsUser && args.get(2) == name => {
-                self.permits(args.rest(3))
+                self.permits(args.rest(3), database)
             }
             // Without a user's name, these run with all permissions.
             Ok(row)
@@ -84,11 +81,11 @@ impl User {
             {
                 Err(Denial { reason: Reason::Command, object: row.name.as_bytes().into() })
             }
-            _ => self.permits(args),
+            _ => self.permits(args, database),
         };
         self.is_on()
             && match Spelled::of(request, &mut Args::new()) {
-                Spelled::Command(args, _) => permits(args).is_ok(),
+                Spelled::Command(args, database) => permits(args, database).is_ok(),
                 Spelled::Transaction(all) => self.permits_transaction(all, permits).is_ok(),
                 Spelled::Nothing => self.permits_request(request).is_ok(),
             }
@@ -98,17 +95,14 @@ impl User {
     fn permits_transaction(
         &self,
         transaction: Transaction<'_>,
-        permits: impl Fn(Arguments<'_>) -> Result<(), Denial>,
+        permits: impl Fn(Arguments<'_>, u8) -> Result<(), Denial>,
     ) -> Result<(), Denial> {
-        let mut args = Args::new();
         for check in transaction.checks() {
-            args.clear();
-            [b"WATCH", check.key].into_iter().for_each(|word| args.add(word));
-            self.permits(args.of(&[]))?;
+            self.permits_words(&[b"WATCH", check.key], check.database)?;
         }
         let mut args = Args::new();
         let mut calls = transaction.calls(true).chain(transaction.calls(false));
-        calls.try_for_each(|call| permits(args.load(call)))
+        calls.try_for_each(|call| permits(args.load(call), call.database()))
     }
 }
 

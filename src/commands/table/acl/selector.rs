@@ -4,6 +4,7 @@ use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Arguments;
 
 use super::CATEGORIES;
+use super::databases::{Databases, changes_shared_code};
 use super::user::ModifierError;
 use crate::consul::Verb;
 use crate::denials::Reason;
@@ -33,6 +34,7 @@ pub(super) struct Selector {
     keys: Vec<KeyPattern>,
     all_channels: bool,
     channels: Vec<Box<[u8]>>,
+    pub(super) databases: Databases,
     /// Allows all commands, including those of later releases, unless `rules` override it.
     all_commands: bool,
     /// `+get`, `-@write`, `+config|get`, `+select|0`. The last matching rule wins.
@@ -50,7 +52,12 @@ impl Selector {
 
     /// Returns whether the selector allows everything, so that checks can be skipped.
     pub(super) fn allows_all(&self) -> bool {
-        self.all_keys && self.all_channels && self.all_commands && self.rules.is_empty()
+        self.has_all_keys() && self.all_channels && self.all_commands && self.rules.is_empty()
+    }
+
+    /// Whether it has all keys of all databases.
+    pub(super) fn has_all_keys(&self) -> bool {
+        self.all_keys && self.databases.has_all()
     }
 
     /// Applies one modifier, as Redis does. A rule may only name what `cluster_version` has.
@@ -74,7 +81,11 @@ impl Selector {
         } else if is(&["nocommands", "-@all"]) {
             (self.all_commands, self.rules) = (false, Vec::new());
         } else if is(&["alldbs"]) && Rules::of(cluster_version).has_redis_acl {
-            // Valkey prints this for every user. Users here always have all databases.
+            self.databases = Databases::default();
+        } else if Rules::of(cluster_version).isolates_applications
+            && let Some(databases) = Databases::parse(word)
+        {
+            self.databases = databases?;
         } else {
             match word {
                 [b'~' | b'%', ..] => self.add_keys(word)?,
@@ -151,6 +162,7 @@ impl Selector {
         &self,
         row: &CommandSpec,
         args: Arguments<'a>,
+        database: u8,
         cluster_version: u16,
     ) -> Result<(), Obstacle<'a>> {
         if !self.permits_command(row, args) {
@@ -159,9 +171,14 @@ impl Selector {
         if row.about.role == Role::UsesKeysByVerb {
             row.keys(args).try_for_each(|(at, _)| self.permits_read(args.rest(at - 1)))?;
         }
+        if !self.databases.has_all() {
+            self.databases.permit(row, args, database).map_err(|it| (Reason::Database, 0, it))?;
+            if changes_shared_code(row, args) && !self.grants_by_name(row) {
+                return Err((Reason::Command, 0, row.name.as_bytes()));
+            }
+        }
         // `+backup` suffices alone. A category such as `+@admin` must not reveal further keys.
-        let names_it = |rule: &str| rule.strip_prefix('+') == Some(row.name);
-        if row.has(Flag::GrantedByName) && self.rules.iter().any(|rule| names_it(rule)) {
+        if row.has(Flag::GrantedByName) && self.grants_by_name(row) {
             return Ok(());
         }
         if !self.all_keys {
@@ -193,6 +210,12 @@ impl Selector {
         Ok(())
     }
 
+    /// Whether a rule allows this command or its parent, and not just its category.
+    fn grants_by_name(&self, row: &CommandSpec) -> bool {
+        let mut names = self.rules.iter().filter_map(|rule| rule.strip_prefix('+'));
+        names.any(|name| name == row.name || Some(name) == row.parent_name())
+    }
+
     /// Whether a rule denies exactly this command or subcommand, and not its category.
     pub(super) fn denies_by_name(&self, name: &str) -> bool {
         self.rules.iter().any(|rule| rule.strip_prefix('-') == Some(name))
@@ -219,7 +242,16 @@ impl Selector {
 
     /// Returns the patterns of the keys that may be read.
     pub(super) fn read_patterns(&self) -> impl Iterator<Item = &[u8]> {
-        let patterns = self.keys.iter().filter(|known| known.reads).map(|known| &*known.pattern);
+        self.patterns(|known| known.reads)
+    }
+
+    /// Returns the patterns of the keys that may be written.
+    pub(super) fn write_patterns(&self) -> impl Iterator<Item = &[u8]> {
+        self.patterns(|known| known.writes)
+    }
+
+    fn patterns(&self, is_wanted: fn(&&KeyPattern) -> bool) -> impl Iterator<Item = &[u8]> {
+        let patterns = self.keys.iter().filter(is_wanted).map(|known| &*known.pattern);
         patterns.chain(self.all_keys.then_some(&b"*"[..]))
     }
 
@@ -296,16 +328,23 @@ impl Selector {
         patterns.collect::<Vec<_>>().join(&b' ')
     }
 
+    /// `db=1,2`. Returns `None` for all databases, because Redis has no such rule.
+    pub(super) fn database_rule(&self) -> Option<Vec<u8>> {
+        (!self.databases.has_all()).then(|| self.databases.to_string().into())
+    }
+
     /// Returns the modifiers that recreate this selector.
     pub(super) fn text(&self) -> Vec<u8> {
         let resets: &[u8] = if self.all_channels { b"" } else { b"resetchannels" };
-        let parts = [self.keys(), resets.into(), self.channels(), self.commands().into_bytes()];
+        let databases = self.database_rule().unwrap_or_default();
+        let parts =
+            [self.keys(), resets.into(), self.channels(), databases, self.commands().into_bytes()];
         let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         parts.join(&b' ')
     }
 }
 
-fn check_pattern(pattern: &[u8]) -> Result<(), ModifierError> {
+pub(super) fn check_pattern(pattern: &[u8]) -> Result<(), ModifierError> {
     let is_plain = |byte: &u8| !byte.is_ascii_whitespace() && *byte != 0 && *byte != 0x0b;
     if pattern.iter().all(is_plain) { Ok(()) } else { Err(ModifierError::Syntax) }
 }

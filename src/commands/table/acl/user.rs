@@ -4,12 +4,13 @@ use std::fmt;
 
 use kvorum_protocol::cluster_version::{COMMANDS, ETCD, NEWEST, Rules};
 use kvorum_protocol::request::Request;
-use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::resp::{Args, Arguments};
 
 use super::EtcdGrants;
 use super::etcd::ROOT_ROLE;
-use super::selector::{STORED, Selector};
+use super::selector::{STORED, Selector, check_pattern};
 use crate::denials::{Denial, Reason};
+use crate::glob::matches_ignore_case;
 use crate::spec::CommandSpec;
 use crate::table::resolve;
 
@@ -25,6 +26,9 @@ const HASH_BYTES_MAX: usize = 256;
 
 /// The most passwords per user, because authentication may have to check all of them.
 const PASSWORDS_MAX: usize = 8;
+
+/// The start of a rule that adds a pattern for the names of Consul's services.
+const SERVICE: &[u8] = b"service~";
 
 /// Why an `ACL SETUSER` modifier is rejected. Displays as Redis's error text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +51,8 @@ pub enum ModifierError {
     TooManyPasswords,
     /// A pattern for etcd keys that is neither a key nor a prefix.
     EtcdPattern,
+    /// A database that does not exist.
+    Database,
 }
 
 impl fmt::Display for ModifierError {
@@ -70,6 +76,7 @@ impl fmt::Display for ModifierError {
                 "The password hash must be exactly 64 characters and contain only lowercase \
                  hexadecimal characters"
             }
+            ModifierError::Database => "The provided database ID is out of range",
             ModifierError::FirstArgument => "Allowing first-arg of a subcommand is not supported",
             ModifierError::TooManyPasswords => {
                 "A user has at most 8 passwords; remove one that is not used any more"
@@ -91,6 +98,8 @@ pub struct User {
     root: Selector,
     others: Vec<Selector>,
     etcd: EtcdGrants,
+    /// The rules that limit its changes of Consul's catalog to some services.
+    services: Vec<Vec<u8>>,
 }
 
 /// Shows the permissions and omits the password hashes.
@@ -149,13 +158,25 @@ impl User {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         let is_root = |user: &User| user.etcd.roles().iter().any(|role| role == ROOT_ROLE);
         let was_root = is_root(self);
+        let isolates = Rules::of(cluster_version).isolates_applications;
         match word {
             b"" => {}
             // kvorum always validates a dump that it restores.
             _ if is("sanitize-payload") => {}
             _ if is("skip-sanitize-payload") && Rules::of(cluster_version).has_redis_acl => {}
             _ if is("on") => self.is_on = true,
-            _ if is("off") => self.is_on = false,
+            _ if is("off") => {
+                self.is_on = false;
+                self.etcd.needs_login.take_if(|needs_login| !*needs_login);
+            }
+            _ if isolates && is("etcdlogin") => self.etcd.needs_login = Some(true),
+            _ if isolates && is("etcdnologin") => self.etcd.needs_login = Some(false),
+            _ if isolates && is("allservices") => self.services.clear(),
+            _ if isolates && word.to_ascii_lowercase().starts_with(SERVICE) => {
+                let rule = check_pattern(word).map(|()| word.to_ascii_lowercase())?;
+                self.services.retain(|known| *known != rule);
+                self.services.push(rule);
+            }
             _ if is("nopass") => (self.needs_no_password, self.passwords) = (true, Vec::new()),
             _ if is("resetpass") => (self.needs_no_password, self.passwords) = (false, Vec::new()),
             _ if is("clearselectors") => self.others.clear(),
@@ -228,11 +249,35 @@ impl User {
             text.extend_from_slice(&selector.text());
             text.push(b')');
         }
-        for rule in self.etcd.rules() {
+        for rule in self.further_rules() {
             text.push(b' ');
             text.extend(rule);
         }
         text
+    }
+
+    /// Returns the rules for etcd and Consul.
+    fn further_rules(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.etcd.rules().chain(self.services.iter().cloned())
+    }
+
+    /// Returns the root selector, and then the others.
+    #[inline]
+    pub(super) fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
+        [&self.root].into_iter().chain(&self.others)
+    }
+
+    /// Whether no rule limits it to some of Consul's services.
+    #[must_use]
+    pub fn has_all_services(&self) -> bool {
+        self.services.is_empty() || self.services.iter().any(|rule| &rule[SERVICE.len()..] == b"*")
+    }
+
+    /// Whether its rules include a service of Consul's catalog.
+    #[must_use]
+    pub fn has_service(&self, name: &str) -> bool {
+        let matches = |rule: &Vec<u8>| matches_ignore_case(&rule[SERVICE.len()..], name.as_bytes());
+        self.services.is_empty() || self.services.iter().any(matches)
     }
 
     /// Replaces `nopass` with [`LOCAL_PASSWORD`].
@@ -247,12 +292,15 @@ impl User {
         flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect()
     }
 
-    /// Returns the commands, keys and channels of each selector for `ACL GETUSER`, root first.
-    pub(crate) fn selectors(&self) -> impl ExactSizeIterator<Item = [Vec<u8>; 3]> {
-        let shown = |of: &Selector| [of.commands().into_bytes(), of.keys(), of.channels()];
-        let mut all: Vec<_> = std::iter::once(&self.root).chain(&self.others).map(shown).collect();
+    /// Returns the commands, keys, channels and databases of each selector for `ACL GETUSER`.
+    pub(crate) fn selectors(&self) -> impl ExactSizeIterator<Item = Vec<Vec<u8>>> {
+        let shown = |of: &Selector| {
+            let parts = [of.commands().into_bytes(), of.keys(), of.channels()];
+            Vec::from_iter(parts.into_iter().chain(of.database_rule()))
+        };
+        let mut all: Vec<_> = self.all_selectors().map(shown).collect();
         let keys = Some(self.root.keys()).filter(|keys| !keys.is_empty());
-        all[0][1] = keys.into_iter().chain(self.etcd.rules()).collect::<Vec<_>>().join(&b' ');
+        all[0][1] = keys.into_iter().chain(self.further_rules()).collect::<Vec<_>>().join(&b' ');
         all.into_iter()
     }
 
@@ -300,7 +348,7 @@ impl User {
     /// Returns whether the user is unrestricted, so that checks can be skipped.
     #[must_use]
     pub fn is_unrestricted(&self) -> bool {
-        self.root.allows_all()
+        self.root.allows_all() && self.has_all_services()
     }
 
     /// Checks that the user may run a command, which has at least a name. Unknown commands pass,
@@ -308,31 +356,42 @@ impl User {
     ///
     /// # Errors
     /// The missing permission.
-    pub fn permits(&self, args: Arguments<'_>) -> Result<(), Denial> {
-        resolve(args).map_or(Ok(()), |row| self.permits_row(row, args, NEWEST))
+    pub fn permits(&self, args: Arguments<'_>, database: u8) -> Result<(), Denial> {
+        resolve(args).map_or(Ok(()), |row| self.permits_row(row, args, database, NEWEST))
     }
 
-    /// Returns the patterns of the keys that the user may read, in all its selectors.
-    pub fn read_patterns(&self) -> impl Iterator<Item = &[u8]> {
-        std::iter::once(&self.root).chain(&self.others).flat_map(Selector::read_patterns)
+    /// Like [`permits`](User::permits), for the words of a command.
+    ///
+    /// # Errors
+    /// The missing permission.
+    pub fn permits_words(&self, words: &[&[u8]], database: u8) -> Result<(), Denial> {
+        let mut args = Args::new();
+        words.iter().for_each(|word| args.add(word));
+        self.permits(args.of(&[]), database)
+    }
+
+    /// Returns the patterns of the keys that the user may read in a database.
+    pub fn read_patterns(&self, database: u8) -> impl Iterator<Item = &[u8]> {
+        let selectors = self.all_selectors().filter(move |it| it.databases.has(database));
+        selectors.flat_map(Selector::read_patterns)
     }
 
     /// Returns whether a key matches one of the user's [read patterns](User::read_patterns).
     #[must_use]
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        self.read_patterns().any(|pattern| crate::glob::matches(pattern, key))
+    pub fn may_read(&self, database: u8, key: &[u8]) -> bool {
+        self.read_patterns(database).any(|pattern| crate::glob::matches(pattern, key))
     }
 
     /// Returns whether the user may subscribe to a channel or pattern.
     #[must_use]
     pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        let mut selectors = std::iter::once(&self.root).chain(&self.others);
+        let mut selectors = self.all_selectors();
         selectors.any(|selector| selector.permits_channel(channel, is_pattern))
     }
 
     /// Whether a selector allows a command, whatever its keys and channels are.
     pub(super) fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
-        std::iter::once(&self.root).chain(&self.others).any(|it| it.permits_command(row, args))
+        self.all_selectors().any(|it| it.permits_command(row, args))
     }
 
     /// Whether a rule of the root selector denies exactly this command or subcommand.
@@ -344,11 +403,10 @@ impl User {
         &self,
         row: &CommandSpec,
         args: Arguments<'_>,
+        database: u8,
         cluster_version: u16,
     ) -> Result<(), Denial> {
-        if Rules::of(cluster_version).guards_internal_commands && needs_administration(row, args) {
-            self.permits_administration()?;
-        }
+        self.permits_effects(row, args, database, Rules::of(cluster_version))?;
         match row.name {
             // Every client must be able to find the group of its keys.
             "shard|map" | "shard|slots" | "shard|aware" => return Ok(()),
@@ -361,8 +419,10 @@ impl User {
         }
         // Report the denial of the selector that got furthest.
         let mut furthest = (Reason::Command, 0, row.name.as_bytes());
-        for selector in std::iter::once(&self.root).chain(&self.others) {
-            let Err(obstacle) = selector.permits(row, args, cluster_version) else { return Ok(()) };
+        for selector in self.all_selectors() {
+            let Err(obstacle) = selector.permits(row, args, database, cluster_version) else {
+                return Ok(());
+            };
             if (obstacle.0, obstacle.1) > (furthest.0, furthest.1) {
                 furthest = obstacle;
             }
@@ -397,26 +457,9 @@ fn is_hash(word: &str) -> bool {
         || word.starts_with(ARGON2) && word.len() <= HASH_BYTES_MAX && word.bytes().all(is_plain)
 }
 
-/// Whether a command affects other users although it names no key: an import can delete all keys,
-/// a step can replace the users, a member's token key can sign an etcd token for any user, and a
-/// record, a placement or a rebuild can remove a member.
-#[inline]
-fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
-    match row.name {
-        "import|advance" | "import|end" | "import|flushslots" | "import|prune" => true,
-        "shard|step" | "shard|piece" | "shard|place" | "shard|rebuild" => true,
-        "config|record" => {
-            args.len() > 2
-                && (args.get(2).starts_with(b"token-key:") || args.get(2) == b"member-change")
-        }
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use kvorum_protocol::command::{Call, Command, Op};
-    use kvorum_protocol::resp::Args;
 
     use super::*;
 
@@ -431,7 +474,7 @@ mod tests {
     fn permits(user: &User, command: &str) -> bool {
         let mut args = Args::new();
         command.split(' ').for_each(|word| args.add(word.as_bytes()));
-        user.permits(args.of(&[])).is_ok()
+        user.permits(args.of(&[]), 0).is_ok()
     }
 
     #[test]

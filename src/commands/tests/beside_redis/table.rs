@@ -178,7 +178,7 @@ fn rules_may_name_every_command_of_redis() {
 pub fn check(rules: &str, call: &str, cluster_version: u16) -> Option<bool> {
     let mut args = Args::new();
     call.split(' ').for_each(|word| args.add(word.as_bytes()));
-    check_command(Some(&User::parse(rules.as_bytes())), args.of(&[]), cluster_version)
+    check_command(Some(&User::parse(rules.as_bytes())), args.of(&[]), 0, cluster_version)
 }
 
 #[test]

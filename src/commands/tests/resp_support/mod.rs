@@ -98,6 +98,8 @@ pub fn facts() -> Facts<'static> {
             ..StatsFacts::default()
         },
         databases: &[KeyCount { keys: 3, with_deadline: 0 }],
+        database_use: &[],
+        database_limits: Box::leak(Box::default()),
         users: UserFacts {
             login: Some(true),
             needs_login: false,

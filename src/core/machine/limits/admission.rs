@@ -14,7 +14,7 @@ use kvorum_protocol::{Command, Request};
 use kvorum_state::store::Size;
 use kvorum_state::store::tier::Pressure;
 
-use super::{Gauge, Refused, Resource, full_log};
+use super::{Gauge, Refused, Resource, databases, full_log};
 use crate::config::Evict;
 use crate::machine::Machine;
 use crate::refusal::Refusal;
@@ -29,7 +29,8 @@ pub(crate) fn admits(
     may_wait: bool,
     command: &Command<'_>,
 ) -> Result<bool, Refusal> {
-    Ok(has_space(machine, Resource::Memory, may_wait, command)?
+    Ok((machine.state.store.limits.is_empty() || databases::admits(machine, command)?)
+        && has_space(machine, Resource::Memory, may_wait, command)?
         && (!machine.limits.is_near
             || has_space(machine, Resource::Floor, may_wait, command)?
                 && has_space(machine, Resource::Disk, may_wait, command)?
@@ -50,10 +51,7 @@ fn has_space(
     if pending >= gauge.window() && may_wait {
         return Ok(false);
     }
-    let fits = match gauges.can_evict(gauge) {
-        true => gauge.projected(pending) < gauge.max.saturating_add(gauge.margin()),
-        false => gauge.projected(pending + command.encoded_len() as u64) <= gauge.max,
-    };
+    let fits = gauge.fits(gauges.can_evict(gauge), pending, || command.encoded_len() as u64);
     if fits { Ok(true) } else { admits_at_limit(machine, gauge, command) }
 }
 
@@ -158,6 +156,9 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> MemoryLimit {
     }
     let when_full = match machine.config.evict {
         _ if !can_evict => WhenFull::Refuse,
+        // The entries would evict from databases that only this node's list protects.
+        _ if machine.config.database_limits != machine.state.store.limits => WhenFull::Refuse,
+        Evict::None => WhenFull::Refuse,
         Evict::Ttl => WhenFull::EvictVolatile,
         _ => WhenFull::EvictAny,
     };

@@ -7,6 +7,7 @@
 use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
 
+use super::databases::Accounts;
 use super::full_log::UNIT_BYTES;
 use super::{Capacity, Gauge, HostLimits, Resource};
 use crate::config::Evict;
@@ -47,6 +48,7 @@ pub(crate) struct GroupLimits {
     /// This member's [`Capacity::disk`].
     pub(crate) own_disk: Option<u64>,
     pub(crate) host: HostLimits,
+    pub(crate) databases: Accounts,
     quorum_disk: Option<u64>,
     pub(super) disk: Option<u64>,
     pub(super) floor: Option<u64>,

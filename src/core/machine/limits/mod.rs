@@ -2,9 +2,10 @@
 //!
 //! Each limit is a [`Gauge`], and the leader treats all gauges alike. At a limit it evicts keys, or
 //! without a policy it refuses the writes that grow the data (`admission`). The members report what
-//! they can hold, and the limits are those of a `majority`.
+//! they can hold, and the limits are those of a `majority`. Single `databases` can have limits too.
 
 pub(crate) mod admission;
+mod databases;
 pub(crate) mod full_log;
 mod majority;
 
@@ -148,6 +149,15 @@ impl Gauge {
         self.used + if self.resource == Resource::Floor { 0 } else { pending_bytes }
     }
 
+    /// Whether a write is admitted without a look at its command.
+    #[inline(always)]
+    fn fits(self, can_evict: bool, pending_bytes: u64, bytes: impl Fn() -> u64) -> bool {
+        match can_evict {
+            true => self.projected(pending_bytes) < self.max.saturating_add(self.margin()),
+            false => self.projected(pending_bytes + bytes()) <= self.max,
+        }
+    }
+
     /// Returns the use from which only deletions are accepted. `--memory-max` has an unlimited
     /// reserve, as in Redis.
     fn reserve_end(self) -> u64 {
@@ -222,7 +232,9 @@ impl Gauges<'_> {
     #[inline(always)]
     #[must_use]
     pub fn are_checked(self) -> bool {
-        self.0.config.memory_max.is_some() || self.0.limits.is_near
+        self.0.config.memory_max.is_some()
+            || self.0.limits.is_near
+            || !self.0.state.store.limits.is_empty()
     }
 
     /// Returns the gauges that writes may reach before the next [`update`].
@@ -244,10 +256,17 @@ impl Gauges<'_> {
         gauge.used >= gauge.max && !self.can_evict(gauge)
     }
 
+    /// Whether any database has an eviction policy.
+    #[inline]
+    pub(crate) fn has_policy(self) -> bool {
+        self.0.config.evict != Evict::None
+            || self.0.state.store.limits.iter().any(|it| it.1.evicts())
+    }
+
     /// Whether eviction is expected to free enough for further writes.
     #[inline]
     pub(crate) fn can_evict(self, gauge: Gauge) -> bool {
-        self.0.config.evict != Evict::None
+        self.has_policy()
             && !(self.0.exhausted_until.is_some() && gauge.used > gauge.max)
             && !gauge.has_no_space()
     }
@@ -271,6 +290,11 @@ impl Gauges<'_> {
     /// so it is the limit that this node has nearly reached, or else the leader's `--memory-max`.
     #[cold]
     pub(crate) fn refusal(self) -> Refusal {
+        if self.of_databases().any(|(.., it)| it.used >= it.max)
+            && self.checked().all(|it| it.percent() < 90)
+        {
+            return Refusal::DatabaseLimit;
+        }
         let is_likely = |it: &Gauge| it.resource != Resource::Disk || it.percent() >= 90;
         Gauge::nearest(Resource::ALL.into_iter().filter_map(|it| self.get(it)).filter(is_likely))
             .map_or(Resource::Memory, |it| it.resource)

@@ -22,7 +22,7 @@ use crate::shards::{LOST, OUTDATED, REBUILT, REMOVED, RESTORED, Shards};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 11] = [
+const REFUSALS: [Refusal; 12] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -34,6 +34,7 @@ const REFUSALS: [Refusal; 11] = [
     Refusal::Sharded(LOST),
     Refusal::ResidentLimit,
     Refusal::Sharded(REBUILT),
+    Refusal::DatabaseLimit,
 ];
 
 /// Returns the refusal that a report's code stands for.

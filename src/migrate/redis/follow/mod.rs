@@ -167,12 +167,15 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
              members must support, and a kvorum user with +import +acl|setuser"
         ))
     })?;
-    let evicts = Capacity::of(&Groups::one(client))?.limited().iter().any(|it| it.evicts);
-    if evicts && !options.ignores_memory_max {
-        return Err(Error::fatal(
-            "kvorum evicts keys at --memory-max, and a later write to an evicted key would store \
-             a wrong value; use --evict none until the switch, or pass --ignore-memory-max",
-        ));
+    let capacity = Capacity::of(&Groups::one(client))?;
+    let evicting = capacity.limits_of(|_| true).find(|it| it.evicts);
+    if let Some(memory) = evicting.filter(|_| !options.ignores_memory_max) {
+        let remedy = memory.database.map_or("use --evict none", |_| "remove the policies");
+        return Err(Error::fatal(format!(
+            "kvorum evicts keys at {}, and a later write to an evicted key would store a wrong \
+             value; {remedy} until the switch, or pass --ignore-memory-max",
+            memory.flag()
+        )));
     }
     Ok(())
 }

@@ -388,7 +388,7 @@ const MEMORY: [Metric; 6] = [
     }),
 ];
 
-const DISK: [Metric; 16] = [
+const DISK: [Metric; 18] = [
     histogram(
         "kvorum_log_sync_duration_seconds",
         "Latency of writing records to the log and syncing them.",
@@ -428,6 +428,15 @@ const DISK: [Metric; 16] = [
             gauges.for_each(|it| out.labeled("resource", it.resource.name(), it.used));
         },
     ),
+    gauge("kvorum_database_bytes", "Size of the keys and values, by `database`.", |source, out| {
+        let all = source.report().flat_map(|report| &report.databases);
+        all.for_each(|it| out.labeled("database", it.number, it.bytes));
+    }),
+    gauge("kvorum_database_limit_bytes", "The sizes in --database-limits.", |source, out| {
+        let all = source.report().flat_map(|report| &report.databases);
+        let all = all.filter_map(|it| Some((it.number, it.limit.bytes_max?)));
+        all.for_each(|(number, max)| out.labeled("database", number, max));
+    }),
     gauge("kvorum_disk_size_bytes", "Size of the data disk.", |source, out| {
         source.view.disk_space.iter().for_each(|(_, all)| out.one(all));
     }),

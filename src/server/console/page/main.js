@@ -9,7 +9,7 @@ import { clientsView } from "./clients.js";
 import { commandView } from "./command.js";
 import { $, make, put, render } from "./dom.js";
 import { etcdView } from "./etcd.js";
-import { count } from "./format.js";
+import { bytes, count } from "./format.js";
 import { keysView } from "./keys.js";
 import { largestView } from "./largest.js";
 import { locksView } from "./locks.js";
@@ -58,7 +58,12 @@ if (session.etcd) views.set("etcd", etcdView);
 if (session.services) views.set("services", servicesView);
 let view;
 
+const isDenied = database => session.databases.length > 0 && !session.databases.includes(database);
+
 function openView() {
+  if (isDenied(route().database)) {
+    history.replaceState(null, "", href({ view: route().view, database: session.databases[0] }));
+  }
   const target = route();
   view = views.get(target.view) ?? views.get("keys");
   for (const link of document.querySelectorAll("nav a")) {
@@ -86,11 +91,16 @@ async function listGroups() {
 }
 
 async function countKeys() {
-  const counts = await call("databases");
+  const [counts, { used, max }] = [await call("databases"), await call("database-sizes")];
   for (const option of $("database").options) {
     const keys = counts?.[option.value];
-    const suffix = keys ? ` · ${count(keys)} ${keys === 1 ? "key" : "keys"}` : "";
-    put(option, `db ${option.value}${suffix}`);
+    const [size, limit] = [used?.[option.value], max?.[option.value]];
+    const parts = [
+      `db ${option.value}`,
+      keys && `${count(keys)} ${keys === 1 ? "key" : "keys"}`,
+      limit ? `${bytes(size)} of ${bytes(limit)}` : size && bytes(size),
+    ];
+    put(option, parts.filter(Boolean).join(" · "));
   }
 }
 
@@ -132,7 +142,7 @@ async function poll() {
 }
 
 for (let value = 0; value < DATABASES; value++) {
-  $("database").append(make("option", { value }, `db ${value}`));
+  $("database").append(make("option", { value, disabled: isDenied(value) }, `db ${value}`));
 }
 $("database").onchange = () => go({ view: route().view, database: $("database").value });
 $("group").onchange = () => view.open(route());

@@ -108,7 +108,7 @@ impl Render {
 
     fn render_slice(&mut self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Option<Response> {
         if !self.rendering.has_version() {
-            let (node, waits) = (scope.host.node(), &scope.shared.waits);
+            let (node, waits) = (scope.host.node(), &mut scope.shared.waits);
             let index = read.subject.as_ref().map(|it| waits.index(node.state(), it, None));
             (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
         }

@@ -9,6 +9,7 @@ use kvorum_commands::AuditClass;
 use kvorum_commands::acl::{Denial, Reason};
 use kvorum_consul::{Action, Context, Request, Response, Route, Settings, Waits};
 use kvorum_core::Instant;
+use kvorum_protocol::cluster_version::RELEASE_0_1_4;
 use kvorum_protocol::{Command, Op};
 
 use super::cache::Cache;
@@ -68,6 +69,7 @@ impl Scope<'_, '_, '_> {
             rules: self.access.rules().filter(|_| self.access.is_restricted),
             settings: &self.shared.settings,
             state: node.state(),
+            is_extended: node.machine().supports(RELEASE_0_1_4),
             members: node.members(),
             leader: node.leader(),
             random: rand::random,
@@ -90,20 +92,20 @@ impl Scope<'_, '_, '_> {
     }
 
     pub fn authorize(&mut self, action: &Action) -> Result<(), Response> {
-        let access = self.access;
+        let (access, database) = (self.access, self.shared.settings.database);
         let mut check = |request| match self.client.authorize(self.host, access, &request) {
             true => Ok(()),
             false => Err(Response::denied(
                 &access
                     .denial_of(&request)
-                    .map(|it| explain(access.user(), &it))
+                    .map(|it| explain(access.user(), database, &it))
                     .unwrap_or_default(),
             )),
         };
         match action {
             _ if !access.is_restricted => Ok(()),
             Action::Read(read) => {
-                read.needs.iter().try_for_each(|need| check(need.request(access.rules())))
+                read.needs.iter().try_for_each(|need| check(need.request(database, access.rules())))
             }
             Action::Write(write) => {
                 check(kvorum_protocol::Request::Write(Command::new(Op::Call(write.call()))))
@@ -142,10 +144,11 @@ impl Scope<'_, '_, '_> {
     }
 }
 
-fn explain(user: &str, denial: &Denial) -> String {
+fn explain(user: &str, database: u8, denial: &Denial) -> String {
     let object = String::from_utf8_lossy(&denial.object);
     match denial.reason {
         Reason::Command => format!("user {user} needs the ACL rule +{object}"),
+        Reason::Database => format!("user {user} needs database {database} in its ACL rule db="),
         _ => format!("the key patterns of user {user} do not permit this use of {object:?}"),
     }
 }

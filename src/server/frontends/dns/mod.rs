@@ -10,13 +10,14 @@ mod udp;
 mod worker;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use kvorum_consul::dns::{Code, Feed, Update};
+use kvorum_consul::servers;
 use kvorum_core::{Instant, Node, ReadOutcome, Refusal};
 use kvorum_http::Listen;
 use kvorum_protocol::Response;
@@ -30,6 +31,9 @@ const UPDATES_MAX: usize = 1024;
 
 /// The longest pause after a refused barrier or a full queue.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The interval at which the reachable members are listed. Heartbeats wake the reactor for that.
+const SERVERS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The zone is first sent after a barrier, because a node that starts with an old or empty state
 /// would deny that services exist.
@@ -49,6 +53,9 @@ pub struct Dns {
     unsent: Option<Update>,
     progress: Progress,
     retry_at: Instant,
+    /// The address of this machine, for a single node.
+    pub address: IpAddr,
+    list_servers_at: Instant,
     /// Always empty: the thread owns the connections.
     woken: Vec<u64>,
 }
@@ -72,6 +79,8 @@ impl Dns {
             unsent: None,
             progress: Progress::Starting,
             retry_at: Instant::default(),
+            address: addresses[0].ip(),
+            list_servers_at: Instant::default(),
             woken: Vec::new(),
         })
     }
@@ -111,6 +120,13 @@ impl Service for Dns {
                 Ok(ReadOutcome::Waiting { .. }) => Progress::AwaitingBarrier,
                 Ok(ReadOutcome::Later) | Err(_) => Progress::Starting,
             };
+        }
+        if host.now() >= self.list_servers_at {
+            self.list_servers_at = host.now().after(SERVERS_INTERVAL);
+            let members = host.node().members().members().iter();
+            let reachable = members.filter(|it| host.node().raft().is_reachable(it.id));
+            self.feed
+                .set_servers(reachable.map(|it| servers::describe(it, self.address)).collect());
         }
         self.on_applied(host.node());
         let is_following =

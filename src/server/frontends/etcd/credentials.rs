@@ -51,7 +51,11 @@ impl Credentials {
         let (users, generation) = (host.users(), host.users().generation());
         let Some(token) = token else {
             let Some(access) = self.certified.as_ref().and_then(|name| users.admit(name)) else {
-                let anonymous = Some(users.anonymous_access()).filter(|it| !it.needs_login());
+                let anonymous = Some(users.anonymous_etcd_access()).filter(|it| !it.needs_login());
+                // This lifts the limits of a connection that has yet to authenticate.
+                if let Some(access) = anonymous.as_ref().filter(|_| client.access().needs_login()) {
+                    count_connection(access, client, host)?;
+                }
                 let error = if self.certified.is_some() {
                     Error::PermissionDenied
                 } else {
@@ -63,7 +67,7 @@ impl Credentials {
             if !client.access().has_logged_in() {
                 count_connection(&access, client, host)?;
             }
-            return Ok(Rc::new(host.users().for_etcd(access)));
+            return for_etcd(access, host);
         };
         if let Some((known, checked, access)) = &self.verified
             && *checked == generation
@@ -74,9 +78,14 @@ impl Credentials {
         let access = users.verify_token(token, |member| host.token_key(member));
         let access = access.ok_or(Error::InvalidAuthToken)?;
         count_connection(&access, client, host)?;
-        let access = host.users().for_etcd(access);
-        Ok(Rc::clone(&self.verified.insert((token.into(), generation, Rc::new(access))).2))
+        let access = for_etcd(access, host)?;
+        Ok(Rc::clone(&self.verified.insert((token.into(), generation, access)).2))
     }
+}
+
+fn for_etcd(access: Access, host: &Host<'_>) -> Result<Rc<Access>, Error> {
+    let access = host.users().for_etcd(access);
+    if access.needs_login() { Err(Error::PermissionDenied) } else { Ok(Rc::new(access)) }
 }
 
 /// Applies the quotas of a user to the connection, and makes CLIENT LIST show that user.

@@ -2,23 +2,23 @@
 //!
 //! An operation is a call of the command table, so it is authorized, forwarded and observed like a
 //! Redis command. `reads` answers most reads without a call, `values` fetches their cold values,
-//! and `stats` describes the node.
+//! `users` has the logins, and `stats` describes the node.
 
 mod reads;
 mod stats;
+mod users;
 mod values;
 
 use std::rc::Rc;
 
-use kvorum_commands::acl::DEFAULT;
 use kvorum_commands::{CommandNumber, command_of};
 use kvorum_memcached::{
     Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, Outcome, Statistics,
     Style, Verb,
 };
 use kvorum_protocol::catalog::check_call;
-use kvorum_protocol::command::{Command, Op};
-use kvorum_protocol::request::{Password, Read};
+use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::request::Read;
 use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
 use kvorum_state::store::Item;
 use slab::Slab;
@@ -64,6 +64,8 @@ pub struct MemcachedFrontend {
     barrier: Barrier,
     /// A write with `noreply` has failed.
     has_failed: bool,
+    /// The client has logged in or sent an item, so a `set` is normally no login.
+    is_past_login: bool,
 }
 
 /// The data that the reply to a call needs.
@@ -227,6 +229,7 @@ impl MemcachedFrontend {
             unconsumed: 0,
             barrier: Barrier::default(),
             has_failed: false,
+            is_past_login: false,
         }
     }
 
@@ -239,6 +242,13 @@ impl MemcachedFrontend {
         scratch: &mut Vec<u8>,
     ) -> Result<(), Pause> {
         match action {
+            Action::Operate(it)
+                if self.may_log_in(it)
+                    && it.verb == Verb::Set
+                    && self.try_login(exchange, it)? =>
+            {
+                Ok(())
+            }
             Action::Operate(_) if exchange.turn.server.shards.is_split() => {
                 self.refuse(exchange, ErrorCode::BadRequest, SPLIT)
             }
@@ -259,7 +269,11 @@ impl MemcachedFrontend {
             // These depend on the effects of all earlier requests.
             Action::Stats(_) | Action::LogIn(..) if !self.replies.is_empty() => Err(Pause::Replies),
             Action::Stats(words) => self.stats(exchange, *words, scratch),
-            Action::LogIn(user, password) => log_in(exchange, user, password),
+            Action::LogIn(user, password) => {
+                self.log_in(exchange, user, password)?;
+                self.is_past_login |= !exchange.client.access.needs_login();
+                Ok(())
+            }
         }
     }
 
@@ -297,6 +311,9 @@ impl MemcachedFrontend {
         scratch: &mut Vec<u8>,
     ) -> Result<(), Pause> {
         let call = operation.call(self.port.database, scratch);
+        let flush = (operation.verb == Verb::Flush).then(|| users::authorize_flush(exchange, call));
+        let flush = flush.flatten();
+        let (call, is_authorized) = (flush.as_deref().map_or(call, Call::written), flush.is_some());
         if let Err(error) = check_call(call, &exchange.turn.server.limits()) {
             return self.refuse(exchange, ErrorCode::TooLarge, &error.to_string());
         }
@@ -309,8 +326,11 @@ impl MemcachedFrontend {
         let (kind, keys) = (Kind::of(operation), operation.keys.count());
         let mut pending = Pending { style: *style, kind, keys, echo: None };
         let observation = Observation::begin(turn, client, command_of(&request), &request);
-        let options =
-            RequestOptions { is_timed: observation.is_timed, ..RequestOptions::default() };
+        let options = RequestOptions {
+            is_timed: observation.is_timed,
+            is_authorized,
+            ..RequestOptions::default()
+        };
         let tag = self.replies.next_tag();
         let (statistics, mut stays_open) = (&self.port.statistics, true);
         let outcome = client.execute(turn, tag, &request, &options, |response, _| {
@@ -335,30 +355,6 @@ impl Drop for MemcachedFrontend {
     fn drop(&mut self) {
         self.port.statistics.connections.update(|count| count - 1);
     }
-}
-
-/// Authenticates a client that has no pending request.
-fn log_in(exchange: &mut Exchange<'_, '_>, user: &[u8], password: &[u8]) -> Result<(), Pause> {
-    // A client without credentials sends its first value here, which must stay out of the logs.
-    let exists = |name| name == DEFAULT || exchange.turn.server.users.get(name).is_some();
-    let user = if str::from_utf8(user).is_ok_and(exists) { user } else { b"an unknown user" };
-    let request = Request::Auth { user, password: Password(password) };
-    let encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
-    let emit = |response: &Response<'_>, _: Option<&Item>| {
-        encoder.finish(match response {
-            Response::Error { code: ErrorCode::Denied, .. } => {
-                Outcome::Failed(Failure::WrongPassword)
-            }
-            _ => Outcome::of(response, |_| {}),
-        });
-    };
-    let outcome =
-        exchange.client.execute(exchange.turn, 0, &request, &RequestOptions::default(), emit);
-    if outcome == request::Outcome::Password {
-        return Err(Pause::Password);
-    }
-    exchange.observe(command_of(&request), &request, false);
-    Ok(())
 }
 
 /// Encodes the error for a connection that is rejected before its first request.

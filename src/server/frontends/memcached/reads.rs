@@ -77,7 +77,12 @@ impl MemcachedFrontend {
     ) -> bool {
         let (client, args) = (&*exchange.client, &mut exchange.turn.server.scratch.args);
         !client.access.is_restricted
-            || client.refusal_of(args.load(operation.call(self.port.database, scratch))).is_none()
+            || client
+                .refusal_of(
+                    args.load(operation.call(self.port.database, scratch)),
+                    self.port.database,
+                )
+                .is_none()
     }
 
     /// Like `read`, for `mg`.

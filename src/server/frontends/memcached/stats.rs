@@ -1,5 +1,6 @@
 //! The `stats` command, which describes this node under memcached's names.
 
+use kvorum_commands::acl::User;
 use kvorum_commands::keyspace::Keyspace;
 use kvorum_memcached::{Encoder, Failure, Keys, Outcome, VERSION};
 use kvorum_protocol::command::CallBuilder;
@@ -25,8 +26,11 @@ impl MemcachedFrontend {
         scratch: &mut Vec<u8>,
     ) -> Result<(), Pause> {
         let group = words.next().unwrap_or_default();
-        let mut call =
-            CallBuilder::new(0, if group == b"cachedump" { b"SCAN" } else { b"INFO" }, scratch);
+        let mut call = CallBuilder::new(
+            self.port.database,
+            if group == b"cachedump" { b"SCAN" } else { b"INFO" },
+            scratch,
+        );
         call.push(b"0");
         let request = Request::Read(Read::Call(call.finish()));
         let mut message = String::new();
@@ -42,15 +46,29 @@ impl MemcachedFrontend {
         match group {
             b"" => self.describe_node(turn, &mut encoder),
             b"settings" => {
-                encoder.statistic("maxbytes", memory_max(turn));
+                encoder.statistic("maxbytes", self.memory_max(turn));
                 encoder.statistic("maxconns", turn.server.config.connections_max);
                 encoder.statistic("item_size_max", turn.server.limits().value_bytes_max);
                 encoder.statistic("cas_enabled", "yes");
             }
             // All items are in the first slab class.
+            b"items" if self.item_count(turn) > 0 => {
+                encoder.statistic("items:1:number", self.item_count(turn));
+                encoder.statistic("items:1:age", 0);
+                encoder.statistic("items:1:evicted", turn.node.status().evicted);
+            }
+            b"slabs" if self.item_count(turn) > 0 => {
+                encoder.statistic("1:used_chunks", self.item_count(turn));
+                encoder.statistic("active_slabs", 1);
+            }
             b"cachedump" if words.next() == Some(b"1") => {
                 let count = words.next().and_then(parse_integer).filter(|count| *count > 0);
-                self.list_keys(turn, count.unwrap_or(i64::MAX), &mut encoder);
+                self.list_keys(
+                    turn,
+                    client.access.rules(),
+                    count.unwrap_or(i64::MAX),
+                    &mut encoder,
+                );
             }
             b"reset" => self.port.statistics.reset(),
             b"items" | b"slabs" | b"sizes" | b"conns" | b"extstore" | b"detail" | b"cachedump" => {}
@@ -60,12 +78,19 @@ impl MemcachedFrontend {
         Ok(())
     }
 
-    fn list_keys(&self, turn: &Turn<'_>, mut count: i64, encoder: &mut Encoder<'_>) {
+    fn list_keys(
+        &self,
+        turn: &Turn<'_>,
+        user: Option<&User>,
+        mut count: i64,
+        encoder: &mut Encoder<'_>,
+    ) {
         let (view, end) =
             (turn.node.state().view(self.port.database), encoder.out.len() + DUMP_BYTES_SOFT);
         view.scan(0, KEYS_PER_REQUEST_MAX, &mut |key, found| {
             if let Some(len) = found.value.string_len()
                 && count > 0
+                && user.is_some_and(|user| user.may_read(self.port.database, key))
                 && encoder.out.len() < end
             {
                 encoder.listed_key(key, len, found.deadline.map_or(0, |it| it.0 / 1000));
@@ -87,13 +112,20 @@ impl MemcachedFrontend {
         self.port.statistics.list(|name, count| encoder.statistic(name, count));
         encoder.statistic("bytes_read", turn.server.counters.input_bytes);
         encoder.statistic("bytes_written", turn.server.counters.output_bytes);
-        encoder.statistic("limit_maxbytes", memory_max(turn));
-        encoder.statistic("bytes", status.memory_bytes);
-        encoder.statistic("curr_items", turn.node.state().view(database).count(database).keys);
+        encoder.statistic("limit_maxbytes", self.memory_max(turn));
+        let own = turn.node.machine().gauges().database(database);
+        let bytes = own.limit.bytes_max.map_or(status.memory_bytes as u64, |_| own.bytes);
+        encoder.statistic("bytes", bytes);
+        encoder.statistic("curr_items", self.item_count(turn));
         encoder.statistic("evictions", status.evicted);
     }
-}
 
-fn memory_max(turn: &Turn<'_>) -> u64 {
-    turn.node.config().memory_total().unwrap_or_default()
+    fn item_count(&self, turn: &Turn<'_>) -> usize {
+        turn.node.state().reported_count(self.port.database).keys
+    }
+
+    fn memory_max(&self, turn: &Turn<'_>) -> u64 {
+        let own = turn.node.machine().gauges().database(self.port.database).limit.bytes_max;
+        own.or(turn.node.config().memory_total()).unwrap_or_default()
+    }
 }

@@ -47,7 +47,10 @@ impl MemcachedFrontend {
             if let Action::Operate(operation) = &request.action
                 && is_read(operation)
                 && client
-                    .refusal_of(args.load(operation.call(self.port.database, &mut call)))
+                    .refusal_of(
+                        args.load(operation.call(self.port.database, &mut call)),
+                        self.port.database,
+                    )
                     .is_none()
                 && !self.items(state, operation).all(|item| tier.fetch_ahead(&state.store, item))
             {

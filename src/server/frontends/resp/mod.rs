@@ -361,7 +361,12 @@ impl RespFrontend {
             Mode::Sentinel if turn.server.redis.sentinel_anonymous && is_sentinel_query(args) => {
                 None
             }
-            _ => client.authorize(turn, args, self.state.is_in_transaction()),
+            _ => client.authorize(
+                turn,
+                args,
+                self.state.next_database(),
+                self.state.is_in_transaction(),
+            ),
         };
         let refusal = refusal.as_ref();
         if self.state.is_in_transaction() {

@@ -33,7 +33,7 @@ impl RespFrontend {
         if self.exec.is_some()
             || turn.server.control.is_paused(turn.now.monotonic)
             || !self.state.is_plain()
-            || client.refusal_of(args).is_some()
+            || client.refusal_of(args, self.state.database()).is_some()
         {
             return None;
         }

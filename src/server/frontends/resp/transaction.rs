@@ -152,7 +152,7 @@ impl RespFrontend {
         let (mut args, start, mut done) = (Args::new(), out.len(), Ok(()));
         let (args, number) = (args.load(command.call()), CommandNumber::of_call(command.call()));
         let mut reply = Reply::new(out, self.state.version());
-        if client.authorize(turn, args, true).is_some() {
+        if client.authorize(turn, args, command.call().database(), true).is_some() {
             reply.error(b"NOPERM the user has lost the permission for this command since MULTI");
         } else if is_reply_full {
             let text = format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes");

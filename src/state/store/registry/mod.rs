@@ -38,7 +38,7 @@ pub enum Topic<'a> {
     Checks,
     /// All sessions.
     Sessions,
-    /// One session. It never changes, so its own record has the index.
+    /// One session. Its own record has the index.
     Session(&'a str),
     /// A node with its instances and checks.
     Node(&'a str),
@@ -251,6 +251,13 @@ impl Registry {
             }
         });
         is_valid.then_some(registry)
+    }
+
+    /// Creates a registry of records that are not stored.
+    pub fn of(records: impl Iterator<Item = Record>) -> Registry {
+        let mut registry = Registry::default();
+        records.for_each(|record| registry.insert(record.name(), record, 1, 1));
+        registry
     }
 
     /// Returns a copy without the journal, in constant time.

@@ -61,6 +61,12 @@ pub struct Service {
     /// Its further addresses.
     #[prost(message, repeated, tag = 11)]
     pub tagged_addresses: Vec<TaggedAddress>,
+    /// The path of its Unix socket, if any.
+    #[prost(string, tag = 12)]
+    pub socket_path: String,
+    /// The addresses of other nodes that have registered it too, as those of a load balancer do.
+    #[prost(string, repeated, tag = 13)]
+    pub callers: Vec<String>,
 }
 
 /// A further address of an instance.
@@ -138,12 +144,21 @@ pub struct Check {
     /// The connection that determines its status.
     #[prost(message, optional, tag = 10)]
     pub probe: Option<Probe>,
+    /// The user that has registered it, if that is known.
+    #[prost(string, tag = 11)]
+    pub owner: String,
+    /// The longest output; 0 for the default.
+    #[prost(uint32, tag = 12)]
+    pub output_bytes_max: u32,
+    /// The JSON with which another program runs it, if any.
+    #[prost(string, tag = 13)]
+    pub definition: String,
 }
 
-/// The definition of an HTTP or TCP check.
+/// The definition of an HTTP, TCP or gRPC check.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Probe {
-    /// The URL, or else `HOST:PORT`.
+    /// The URL, or else `HOST:PORT`, which for gRPC may be followed by `/SERVICE`.
     #[prost(string, tag = 1)]
     pub target: String,
     /// Whether the target is a URL.
@@ -182,6 +197,27 @@ pub struct Probe {
     /// Whether a redirect is a failure.
     #[prost(bool, tag = 13)]
     pub ignores_redirects: bool,
+    /// Whether the target is a gRPC server.
+    #[prost(bool, tag = 14)]
+    pub is_grpc: bool,
+    /// Whether a TCP or gRPC check uses TLS.
+    #[prost(bool, tag = 15)]
+    pub uses_tls: bool,
+    /// The number of consecutive failures after which a passing check warns; 0 for never.
+    #[prost(uint32, tag = 16)]
+    pub failures_before_warning: u32,
+}
+
+impl Probe {
+    /// Returns the name of its protocol.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Probe { is_http: true, .. } => "http",
+            Probe { is_grpc: true, .. } => "grpc",
+            _ => "tcp",
+        }
+    }
 }
 
 /// The owner of locks.
@@ -211,6 +247,9 @@ pub struct Session {
     /// It ends when one of these becomes critical or is removed.
     #[prost(message, repeated, tag = 8)]
     pub checks: Vec<SessionCheck>,
+    /// The user that has created it, if that is known.
+    #[prost(string, tag = 9)]
+    pub owner: String,
 }
 
 /// A check that a session depends on.

@@ -9,6 +9,7 @@ use kvorum::core::SessionBounds;
 use kvorum::core::state::sessions::Sessions;
 use kvorum::core::state::store::Store;
 use kvorum_protocol::command::{Call, Expected};
+use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, cluster_version};
 
 use super::etcd::EtcdModel;
@@ -16,7 +17,7 @@ use super::keys::Keys;
 use super::locks::Locks;
 use crate::cluster::commands::{Check, is_gone};
 use crate::cluster::frontend::Outcome;
-use crate::cluster::{blocking, locks, users};
+use crate::cluster::{blocking, consul, locks, users};
 use crate::world::{Checked, ensure};
 
 /// An open session.
@@ -122,7 +123,12 @@ impl Effects {
                 self.etcd.apply(index, call, &mut self.locks);
                 return None;
             }
-            Op::Call(call) if matches!(call.database(), users::DATABASE | blocking::DATABASE) => {
+            Op::Call(call)
+                if matches!(
+                    call.database(),
+                    users::DATABASE | blocking::DATABASE | consul::DATABASE | CONSUL
+                ) =>
+            {
                 return None;
             }
             Op::Call(call) => Outcome::Reply(index, self.run(index, call)),

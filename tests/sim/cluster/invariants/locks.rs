@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum::core::state::store::Store;
-use kvorum::core::state::store::leases::etcd_id_of;
+use kvorum::core::state::store::leases::{CONSUL_TIMER, etcd_id_of};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Removal;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
@@ -108,7 +108,7 @@ impl Locks {
                     Some(lease) => _ = self.etcd.insert(id, lease),
                     None => ended.push(id),
                 }
-            } else {
+            } else if !removed.key.starts_with(CONSUL_TIMER) {
                 let id = u64::from_be_bytes(removed.key.try_into().expect("an id"));
                 let lease = self.leases.remove(&id).and_then(|lease| self.extended(lease));
                 self.leases.extend(lease.map(|lease| (id, lease)));

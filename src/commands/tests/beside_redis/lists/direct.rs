@@ -167,7 +167,7 @@ fn sort_needs_permission_for_the_keys_of_its_options() {
         ("%R~*", "SORT l GET STORE BY STORE", true),
     ] {
         let user = User::parse(format!("on +@all {rules}").as_bytes());
-        let permitted = with_args(command, |args| user.permits(args));
+        let permitted = with_args(command, |args| user.permits(args, 0));
         assert_eq!(permitted.is_ok(), is_permitted, "{rules}: {command}");
         let (mut node, mut reply) = (Node::new(), Vec::new());
         let keys = &mut ScriptKeys::Write(&mut node.model, Writes::All);

@@ -29,15 +29,21 @@ pub struct Context {
     pub poll: Poll,
     pub resolver: Resolver,
     pub networks: Networks,
-    /// By `TLSSkipVerify`. Each is loaded at its first use.
-    pub tls: [Option<Arc<ClientConfig>>; 2],
+    /// By `TLSSkipVerify`, and by whether it is for gRPC. Each is loaded at its first use.
+    pub tls: [[Option<Arc<ClientConfig>>; 2]; 2],
 }
 
 impl Context {
-    fn session(&mut self, name: &str, skips_verification: bool) -> io::Result<Session> {
-        let config = match &mut self.tls[usize::from(skips_verification)] {
+    fn session(&mut self, name: &str, probe: &Probe) -> io::Result<Session> {
+        let Probe { skips_verification, is_grpc, .. } = *probe;
+        let config = match &mut self.tls[usize::from(skips_verification)][usize::from(is_grpc)] {
             Some(config) => config,
-            none => none.insert(health_check_config(skips_verification).map_err(io::Error::other)?),
+            none => {
+                let mut config =
+                    health_check_config(skips_verification).map_err(io::Error::other)?;
+                Arc::make_mut(&mut config).alpn_protocols.extend(is_grpc.then(|| b"h2".to_vec()));
+                none.insert(config)
+            }
         };
         Ok(Session::client(config, name)?)
     }
@@ -142,12 +148,12 @@ impl Attempt {
     }
 
     fn on_connected(&mut self, context: &mut Context, socket: TcpStream) -> Step {
-        let secure = |name| context.session(name, self.dialogue.probe.skips_verification);
+        let secure = |name| context.session(name, &self.dialogue.probe);
         let stream = match self.dialogue.server_name().map(secure).transpose() {
             Ok(session) => Stream::new(socket, session),
             Err(error) => return self.fail_unless_exhausted(&error.to_string()),
         };
-        let unsent = self.dialogue.request().into_bytes();
+        let unsent = self.dialogue.request();
         self.phase = Phase::Connected { stream, unsent, received: Vec::new() };
         self.transfer(context)
     }
@@ -170,6 +176,9 @@ impl Attempt {
             unsent.drain(..count);
         }
         let _ = stream.flush();
+        if stream.session().is_some_and(Session::is_handshaking) {
+            return Ok(end.map(|cause| self.dialogue.failure(&cause)));
+        }
         match self.dialogue.receive(received, end.as_deref()) {
             Progress::Pending => Ok(None),
             Progress::Redirected => self.start(context),
@@ -182,6 +191,11 @@ impl Attempt {
         let cause = match &self.phase {
             Phase::Resolving => format!("dial tcp: lookup {}: i/o timeout", dialogue.target.host),
             Phase::Connecting(_, address) => format!("dial tcp {address}: i/o timeout"),
+            Phase::Connected { stream, .. }
+                if stream.session().is_some_and(Session::is_handshaking) =>
+            {
+                "TLS handshake timeout".into()
+            }
             Phase::Connected { received, .. } => {
                 match dialogue.receive(received, Some(TIMED_OUT)) {
                     Progress::Done(verdict) => return verdict,

@@ -1,4 +1,4 @@
-//! Runs the HTTP and TCP checks of the catalog, on one member.
+//! Runs the HTTP, TCP and gRPC checks of the catalog, on one member.
 //!
 //! [`Checks`] schedules them in the reactor, and turns changes of status into entries. The thread
 //! of the `prober` drives each `attempt` on a non-blocking socket, and the `resolver` looks up
@@ -46,6 +46,10 @@ const SPREAD_MAX: Duration = Duration::from_secs(30);
 /// The delay after a failure of this member.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The longest delay of a new output. Each stored one wakes the watchers of its service, so the
+/// delay doubles while every result has another output, such as one with a timestamp.
+const OUTPUT_DELAY_MAX: Duration = Duration::from_mins(1);
+
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Returns the number of descriptors to reserve for checks: at most a quarter of the hard limit.
@@ -62,23 +66,39 @@ struct Task {
     start_at: Instant,
     /// Whether its last attempt has timed out.
     is_slow: bool,
-    /// Whether the stored output belongs to an earlier definition.
-    is_redefined: bool,
+    /// The last output, the earliest time at which another one is stored, and the next delay.
+    output: String,
+    output_at: Instant,
+    output_delay: Duration,
     /// Whether the last result is a failure, and the number of such results in a row.
     streak: (bool, u32),
 }
 
 impl Task {
-    /// Counts a result, and returns whether the catalog must store it.
-    fn count(&mut self, status: Status, stored: &Check) -> bool {
-        let has_failed = status == Status::Critical;
+    /// Counts a result, and returns the status with which the catalog must store it, if any.
+    fn count(&mut self, now: Instant, verdict: &Verdict, stored: &Check) -> Option<Status> {
+        let has_failed = verdict.status == Status::Critical;
         let earlier = if self.streak.0 == has_failed { self.streak.1 } else { 0 };
         self.streak = (has_failed, earlier.saturating_add(1));
-        match has_failed {
-            _ if status == stored.status() => self.is_redefined || stored.output.is_empty(),
-            true => self.streak.1 >= self.probe.failures_before_critical,
-            false => self.streak.1 >= self.probe.successes_before_passing,
+        let (probe, streak) = (&self.probe, self.streak.1);
+        let may_warn = stored.status() != Status::Critical && probe.failures_before_warning > 0;
+        let status = match has_failed {
+            _ if verdict.status == stored.status() => verdict.status,
+            true if streak >= probe.failures_before_critical => Status::Critical,
+            true if may_warn && streak >= probe.failures_before_warning => Status::Warning,
+            false if streak >= probe.successes_before_passing => verdict.status,
+            _ => return None,
+        };
+        let output = stored.shorten(&verdict.output);
+        if std::mem::replace(&mut self.output, output.to_owned()) == output {
+            (self.output_at, self.output_delay) = Default::default();
         }
+        if status == stored.status() && (output == stored.output || now < self.output_at) {
+            return None;
+        }
+        self.output_at = now.after(self.output_delay);
+        self.output_delay = (2 * self.output_delay).clamp(Duration::from_secs(1), OUTPUT_DELAY_MAX);
+        Some(status)
     }
 }
 
@@ -173,7 +193,10 @@ impl Checks {
         let start_at = monotonic().after(spread.mul_f64(rand::random()));
         let (probe, is_slow, streak) = (Arc::new(probe.clone()), false, (false, 0));
         self.waiting[usize::from(is_slow)].insert((start_at, key.clone()));
-        self.tasks.insert(key, Task { probe, created, start_at, is_slow, is_redefined, streak });
+        let (output, output_at, output_delay) = Default::default();
+        let task =
+            Task { probe, created, start_at, is_slow, output, output_at, output_delay, streak };
+        self.tasks.insert(key, task);
     }
 
     /// Returns the earliest waiting task for which the prober has capacity.
@@ -200,20 +223,19 @@ impl Checks {
         let (mut delay, (node, id)) =
             (Duration::from_millis(job.probe.interval_ms), job.key.clone());
         match result {
-            Ok(Verdict { status, output }) => {
-                self.results[status as usize] += 1;
-                let stored = host.node().store().registry.get::<Check>(&node, &id);
-                if let Some(version) =
-                    stored.filter(|it| task.count(status, it)).map(|it| it.modified)
+            Ok(verdict) => {
+                self.results[verdict.status as usize] += 1;
+                if let Some(stored) = host.node().store().registry.get::<Check>(&node, &id)
+                    && let Some(status) = task.count(host.now(), &verdict, &stored)
                 {
-                    let (action, status, caller) =
-                        (Action::Report.into(), status.into(), String::new());
-                    let update = Update { action, caller, node, id, status, output, version };
+                    let (action, status) = (Action::Report.into(), status.into());
+                    let (output, version) = (verdict.output, stored.modified);
+                    let update =
+                        Update { action, node, id, status, output, version, ..Update::default() };
                     let call =
                         Call::encode_consul(&[b"CATALOG", b"UPDATE", &update.encode_to_vec()]);
-                    match queue.write(host, None, Call::trusted(&call), None) {
-                        Ok(true) => task.is_redefined = false,
-                        _ => delay = RETRY_DELAY,
+                    if queue.write(host, None, Call::trusted(&call), None) != Ok(true) {
+                        delay = RETRY_DELAY;
                     }
                 }
             }

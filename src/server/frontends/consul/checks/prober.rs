@@ -52,7 +52,8 @@ impl Prober {
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let ((jobs, inbox), (outbox, finished)) = (channel(), channel());
         let resolver = Resolver::new(Arc::clone(&waker), lookups_max);
-        let context = Context { poll, resolver, networks: networks.clone(), tls: [None, None] };
+        let context =
+            Context { poll, resolver, networks: networks.clone(), tls: Default::default() };
         let (attempts, deadlines) = Default::default();
         let worker = Worker { context, outbox, attempts, deadlines, last_token: WAKER };
         spawn_thread("kvorum-checks", move || worker.run(&inbox))?;

@@ -1,8 +1,8 @@
 //! The users and roles of the Auth service, on top of kvorum's users.
 //!
 //! An etcd user is a kvorum user. A role is a disabled user whose name has [`ROLE_PREFIX`]. The
-//! role `root` also makes its users administrators. Authentication is enabled while the `default`
-//! user does not serve anonymous clients.
+//! role `root` also makes its users administrators. Authentication is enabled while the other ports
+//! need it, unless a rule of the `default` user decides that for the etcd port alone.
 
 use kvorum_commands::acl::{DEFAULT, EtcdUse, Grant, ROLE_PREFIX, ROOT_ROLE, User};
 use kvorum_core::Instant;
@@ -12,6 +12,7 @@ use kvorum_etcd::messages::{
     RevokePermissionRequest, RoleRequest, RolesResponse, UserRequest, UserRoleRequest,
     UsersResponse,
 };
+use kvorum_protocol::cluster_version::RELEASE_0_1_4;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 
@@ -20,7 +21,7 @@ use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{
     Advanced, Context, Response, Step, Task, task, with_same_users,
 };
-use crate::service::{ACCEPTED, EtcdNeed, Host, Unhashed, sha256};
+use crate::service::{ACCEPTED, Host, Unhashed, sha256};
 
 /// The user that etcd requires before it enables authentication.
 const ROOT_USER: &str = "root";
@@ -52,7 +53,7 @@ fn has_role(user: &User, role: &str) -> bool {
 
 /// Refuses a change that would take away `root` while authentication is enabled, if it `does`.
 fn protect_root(host: &Host<'_>, does: bool) -> Result<(), Error> {
-    let is_enabled = !host.users().allows_anonymous();
+    let is_enabled = host.users().etcd_needs_login();
     if does && is_enabled { Err(Error::InvalidAuthManagement) } else { Ok(()) }
 }
 
@@ -81,50 +82,60 @@ fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
 
 pub fn status(context: &mut Context<'_, '_>) -> Advanced {
     context.after_barrier(task(|context| {
-        let enabled = !context.host.users().allows_anonymous();
+        let enabled = context.host.users().etcd_needs_login();
         // Clients store it as a signed number.
         let auth_revision = context.host.node().machine().users_print() >> 1;
         context.respond(AuthStatusResponse { header: None, enabled, auth_revision })
     }))
 }
 
-/// Disables the `default` user, who could otherwise grant itself the keyspace on the Redis port.
+fn check_version(host: &Host<'_>) -> Result<(), Status> {
+    if host.node().machine().supports(RELEASE_0_1_4) {
+        return Ok(());
+    }
+    Err(Status::refused(
+        "this needs cluster version 10; until then, `kvorum user set default off` or `on` closes \
+         or opens all ports",
+    ))
+}
+
 pub fn enable(context: &mut Context<'_, '_>) -> Advanced {
-    change(context, DEFAULT, |host| {
-        if !host.users().allows_anonymous() {
+    // As in etcd, any client may end the open access.
+    let check = |context: &mut Context<'_, '_>| match context.host.users().is_etcd_open() {
+        true if !context.host.users().allows_anonymous() => Ok(()),
+        _ => context.check_administrator(),
+    };
+    change_if(check, context, DEFAULT, |host| {
+        if host.users().etcd_needs_login() {
             return Ok(Words::new());
         }
         if !has_role(user(host, ROOT_USER).map_err(|_| Error::RootUserNotFound)?, ROOT_ROLE) {
             return Err(Error::RootRoleNotFound.into());
         }
-        if host.node().status().keys > 0 {
-            return Err(Status::refused(
-                "this would also lock out the Redis clients that do not authenticate; give them \
-                 users, and then run `kvorum user set default off`",
-            ));
+        check_version(host)?;
+        if host.users().allows_anonymous() {
+            log::warn!(
+                "etcd clients must now authenticate, but the client port still serves the default \
+                 user without a password; to close it, run `kvorum user set default off`"
+            );
         }
-        Ok(set_user(DEFAULT, ["off"]))
+        Ok(set_user(DEFAULT, ["etcdlogin"]))
     })
 }
 
 pub fn disable(context: &mut Context<'_, '_>) -> Advanced {
     change(context, DEFAULT, |host| {
         let users = host.users();
-        if !users.is_default_open() {
+        if users.requires_login() {
             return Err(Status::refused(
-                "the default user needs a password; remove --password-file and --require-login, \
-                 and run `kvorum user set default on nopass`",
+                "this node requires authentication; remove --require-login",
             ));
         }
-        let opens_redis = users.get(DEFAULT).is_some_and(|it| !it.is_on() && it.has_redis_rules());
-        if opens_redis && host.node().status().keys > 0 {
-            return Err(Status::refused(
-                "this would also open the Redis keys to clients that do not authenticate; if that \
-                 is intended, run `kvorum user set default on`",
-            ));
-        }
-        let is_open = users.anonymous_access().permits_etcd(EtcdNeed::All(EtcdUse::Write));
-        Ok(if is_open { Words::new() } else { set_user(DEFAULT, ["on", "etcd~*"]) })
+        Ok(match users.allows_anonymous() {
+            _ if users.is_etcd_open() => Words::new(),
+            true => set_user(DEFAULT, ["resetetcd", "etcd~*"]),
+            false => check_version(host).map(|()| set_user(DEFAULT, ["etcdnologin"]))?,
+        })
     })
 }
 
@@ -327,17 +338,35 @@ fn change(
     name: &str,
     plan: impl Fn(&Host<'_>) -> Result<Words, Status> + 'static,
 ) -> Advanced {
-    if let Err(denied) = context.check_administrator() {
+    change_if(|context| context.check_administrator(), context, name, plan)
+}
+
+/// Checks the permission of a call.
+type Check = fn(&mut Context<'_, '_>) -> Result<(), Status>;
+
+fn change_if(
+    check: Check,
+    context: &mut Context<'_, '_>,
+    name: &str,
+    plan: impl Fn(&Host<'_>) -> Result<Words, Status> + 'static,
+) -> Advanced {
+    if let Err(denied) = check(context) {
         context.audit_check(&[], Err(denied))?;
     }
     context.audit(&[name.as_bytes()], false, ACCEPTED);
     if context.host.is_split() {
         return Err(Status::refused("in a sharded store, change users with `kvorum user`"));
     }
-    context.after_barrier(Box::new(Changing { plan, planned_for: None, admission_deadline: None }))
+    context.after_barrier(Box::new(Changing {
+        check,
+        plan,
+        planned_for: None,
+        admission_deadline: None,
+    }))
 }
 
 struct Changing<P> {
+    check: Check,
     plan: P,
     /// The fingerprint of the users, while the command is in the core.
     planned_for: Option<u64>,
@@ -356,7 +385,7 @@ impl<P: Fn(&Host<'_>) -> Result<Words, Status>> Task for Changing<P> {
             }
             self.planned_for = None;
         }
-        context.check_administrator()?;
+        (self.check)(context)?;
         if !context.rules().administers_etcd {
             return Err(Status::refused("before cluster version 9, use `kvorum user`"));
         }

@@ -1,0 +1,241 @@
+//! Eviction at the leader (`--evict` and `--database-limits`).
+//!
+//! The leader chooses keys and names them in a log entry, so all nodes remove the same ones. A key
+//! that was written after it was chosen stays. Followers report their reads to the leader, so that
+//! LRU and LFU see the reads of all nodes.
+
+mod victims;
+
+use std::cmp::Reverse;
+
+use kvorum_commands::{DatabaseLimits, Record};
+use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_4, Rules};
+use kvorum_protocol::command::{Reason, Removal};
+use kvorum_protocol::limits::REPORTED_READS_MAX;
+use kvorum_protocol::peer::Message;
+use kvorum_protocol::{Command, LogIndex, Op};
+use kvorum_state::store::{Measure, Size};
+
+use crate::config::Evict;
+use crate::machine::Machine;
+use crate::machine::limits::Gauge;
+use crate::time::Instant;
+
+/// The progress of eviction on this node.
+#[derive(Debug, Default)]
+pub struct Evictor {
+    /// This leader's last eviction entry.
+    last_entry: LogIndex,
+    /// The applied index at the last search for keys.
+    searched_at: LogIndex,
+    /// When a follower next reports its reads, however few they are.
+    report_at: Instant,
+    /// The memory for which key usage is tracked without `--memory-max`.
+    tracked_bytes: u64,
+    cursors: victims::Cursors,
+}
+
+impl Evictor {
+    /// Forgets the entries of an earlier leadership, which may have been truncated.
+    pub(crate) fn begin_leadership(&mut self, machine: &mut Machine) {
+        self.last_entry = LogIndex(0);
+        machine.limits.databases = Default::default();
+    }
+
+    /// Changes the eviction policy.
+    pub(crate) fn set_eviction(&mut self, machine: &mut Machine, policy: Evict) {
+        if std::mem::replace(&mut machine.config.evict, policy) != policy {
+            machine.exhausted_until = None;
+            self.track_usage(machine);
+        }
+    }
+
+    /// Returns an exceeded limit, if this node may append an eviction now.
+    #[inline]
+    fn exceeded_limit(&self, machine: &Machine) -> Option<Gauge> {
+        if !machine.gauges().has_policy() || !machine.may_remove(self.last_entry) {
+            return None;
+        }
+        let (gauges, pending) = (machine.gauges(), machine.gauges().pending_bytes());
+        gauges.checked().find(|it| it.projected(pending) > it.max && !it.has_no_space())
+    }
+
+    /// Returns whether the next tick has keys to evict, so that it is due at once.
+    pub(crate) fn is_due(&self, machine: &Machine) -> bool {
+        let has_work = self.exceeded_limit(machine).is_some() && machine.exhausted_until.is_none()
+            || (overfull_databases(machine).next().is_some() || new_limits(machine).is_some())
+                && machine.may_remove(self.last_entry);
+        has_work && self.searched_at != machine.raft.log().applied()
+    }
+
+    /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
+    pub(crate) fn evict(&mut self, machine: &mut Machine) {
+        self.track_usage(machine);
+        if machine.exhausted_until.is_some() && !is_over_limit(machine) {
+            machine.exhausted_until = None;
+        }
+        machine.limits.databases.settle(machine.raft.log().applied());
+        if let Some(limits) = new_limits(machine).map(DatabaseLimits::to_string) {
+            return self.publish_limits(machine, &limits);
+        }
+        let exceeded = self.exceeded_limit(machine);
+        if !machine.state.store.limits.is_empty() && machine.may_remove(self.last_entry) {
+            for (number, gauge) in Vec::from_iter(overfull_databases(machine)) {
+                self.evict_from_database(machine, number, gauge);
+            }
+        }
+        exceeded.into_iter().for_each(|gauge| self.evict_from_store(machine, gauge));
+    }
+
+    /// Writes new `--database-limits` to the log.
+    fn publish_limits(&mut self, machine: &mut Machine, limits: &str) {
+        if machine.may_remove(self.last_entry) {
+            self.searched_at = machine.raft.log().applied();
+            if machine.need_version(|| RELEASE_0_1_4).is_ok() {
+                self.push(machine, Op::Call(Record::DatabaseLimits.call(limits, &mut Vec::new())));
+            }
+        }
+    }
+
+    fn push(&mut self, machine: &mut Machine, op: Op<'_>) {
+        self.last_entry = machine.push_own(&Command::new(op)).unwrap_or(self.last_entry);
+    }
+
+    /// Brings a database below its own limit.
+    fn evict_from_database(&mut self, machine: &mut Machine, number: u8, gauge: Gauge) {
+        self.searched_at = machine.raft.log().applied();
+        let policy = machine.gauges().database(number).limit.policy;
+        let Machine { state, raft, limits, config, .. } = machine;
+        let own = 1 << state.metadata.db_index(number);
+        let Some(all) = self.cursors.candidates(&state.store, own, policy, || raft.random()) else {
+            return;
+        };
+        // Pending writes do not count, because some store nothing, such as messages.
+        let chosen = victims::take(all, gauge, 0, |item| Size::Data.of(item));
+        limits.databases.exhausted_until[usize::from(number)] =
+            chosen.is_empty().then(|| raft.now().after(config.heartbeat));
+        if !chosen.is_empty() {
+            let mut list = Vec::new();
+            let removal = Removal::encode(Reason::Evicted, chosen.into_iter(), &mut list);
+            self.push(machine, Op::Remove(removal));
+        }
+    }
+
+    /// Brings the data below a limit that all databases share.
+    fn evict_from_store(&mut self, machine: &mut Machine, gauge: Gauge) {
+        let is_early = machine.exhausted_until.is_some_and(|until| machine.raft.now() < until);
+        if is_early || machine.state.store.eviction().is_reclaiming() {
+            return;
+        }
+        self.searched_at = machine.raft.log().applied();
+        let mut list = Vec::new();
+        let Some(removal) = self.choose_victims(machine, gauge, &mut list) else { return };
+        let may_evict =
+            removal.iter().next().is_some() && machine.need_version(|| COMMANDS).is_ok();
+        let is_exhausted = !may_evict && is_over_limit(machine);
+        machine.exhausted_until =
+            is_exhausted.then(|| machine.raft.now().after(machine.config.heartbeat));
+        if may_evict {
+            self.push(machine, Op::Remove(removal));
+        }
+    }
+
+    /// Encodes the victims for a shared limit. The databases with a policy of their own go first,
+    /// and the largest of them. Returns `None` if the search must be repeated.
+    fn choose_victims<'a>(
+        &mut self,
+        machine: &mut Machine,
+        gauge: Gauge,
+        list: &'a mut Vec<u8>,
+    ) -> Option<Removal<'a>> {
+        let (state, pending) = (&machine.state, machine.gauges().pending_bytes());
+        let take = |all| victims::take(all, gauge, pending, |it| gauge.resource.bytes_of(it));
+        let (store, mut chosen) = (&state.store, Vec::new());
+        let mut caches = Vec::from_iter(store.limits.iter());
+        caches.sort_by_key(|it| Reverse(machine.gauges().database(it.0).bytes));
+        let caches =
+            caches.iter().map(|(number, it)| (1 << state.metadata.db_index(*number), it.policy));
+        let others = (machine.gauges().unlisted_databases(), machine.config.evict);
+        for (databases, policy) in caches.chain([others]).filter(|it| it.1 != Evict::None) {
+            chosen =
+                take(self.cursors.candidates(store, databases, policy, || machine.raft.random())?);
+            if !chosen.is_empty() {
+                break;
+            }
+        }
+        Some(Removal::encode(Reason::Evicted, chosen.into_iter(), list))
+    }
+
+    /// Keeps the store's usage tracking in line with the settings, also after a snapshot has
+    /// replaced the store, and sends the collected reads to a leader that understands them.
+    fn track_usage(&mut self, machine: &mut Machine) {
+        let others = machine.gauges().unlisted_databases();
+        let (state, mut databases) = (&mut machine.state, [0; Measure::ALL.len()]);
+        for (number, limit) in state.store.limits.iter() {
+            let bit = 1 << state.metadata.db_index(number);
+            Measure::of(limit.policy).into_iter().for_each(|it| databases[it as usize] |= bit);
+        }
+        Measure::of(machine.config.evict)
+            .into_iter()
+            .for_each(|it| databases[it as usize] |= others);
+        if databases == [0, 0] {
+            return state.store.usage.stop();
+        }
+        let leader = machine.raft.leader().filter(|leader| {
+            *leader != machine.config.id
+                && machine.raft.version_of(*leader).is_some_and(|it| Rules::of(it).shares_key_usage)
+        });
+        match machine.config.memory_share().or_else(|| self.estimate_memory(machine)) {
+            Some(max) => machine.state.store.usage.track(databases, max, leader.is_some()),
+            None => machine.state.store.usage.stop(),
+        }
+        machine.state.store.usage.set_time(machine.state.read_time);
+        let count_min =
+            if machine.raft.now() >= self.report_at { 1 } else { REPORTED_READS_MAX / 2 };
+        if let Some(leader) = leader
+            && let Some(hashes) = machine.state.store.usage.take_reads(count_min)
+        {
+            self.report_at = machine.raft.now().after(machine.config.heartbeat);
+            machine.raft.send(
+                leader,
+                Message::KeysRead { term: machine.raft.term(), hashes: hashes.into() },
+            );
+        }
+    }
+
+    /// Returns the memory that the keys can reach under the other limits. It only grows, and in
+    /// large steps, because a change resets the tracked usage.
+    fn estimate_memory(&mut self, machine: &Machine) -> Option<u64> {
+        let of_databases = machine.gauges().of_databases().filter(|it| it.1.evicts());
+        let of_databases = of_databases.map(|it| it.2.max).fold(0, u64::saturating_add);
+        let max = machine.gauges().checked().map(|it| it.max).min().unwrap_or(of_databases);
+        if max / 4 > self.tracked_bytes {
+            self.tracked_bytes = max;
+        }
+        Some(self.tracked_bytes).filter(|bytes| *bytes > 0)
+    }
+}
+
+/// Returns the `--database-limits` of a majority, if the log has others and can take these.
+#[inline]
+fn new_limits(machine: &Machine) -> Option<&DatabaseLimits> {
+    let own = machine.raft.membership().is_alone().then_some(&machine.config.database_limits);
+    let limits = own.or(machine.limits.databases.agreed.as_ref())?;
+    (*limits != machine.state.store.limits && machine.supports(RELEASE_0_1_4)).then_some(limits)
+}
+
+/// Returns the databases that must be searched for victims now.
+#[inline]
+fn overfull_databases(machine: &Machine) -> impl Iterator<Item = (u8, Gauge)> {
+    let (accounts, now) = (&machine.limits.databases, machine.raft.now());
+    machine.gauges().of_databases().filter_map(move |(number, limit, gauge)| {
+        let is_due = limit.evicts()
+            && gauge.used > gauge.max
+            && accounts.exhausted_until[usize::from(number)].is_none_or(|until| now >= until);
+        is_due.then_some((number, gauge))
+    })
+}
+
+fn is_over_limit(machine: &Machine) -> bool {
+    machine.gauges().checked().any(|it| it.used > it.max)
+}

@@ -1,0 +1,143 @@
+//! The limits of single databases (`--database-limits`).
+//!
+//! The leader writes the setting of a majority to the log, and all checks use that copy. So the
+//! nodes agree on the limits while they apply an entry (`state/apply/limits.rs`). A full database
+//! delays or refuses only its own writes.
+
+use std::collections::VecDeque;
+
+use kvorum_commands::{DatabaseLimit, DatabaseLimits, DatabaseUse, MemoryNeed, has_database};
+use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::{Command, LogIndex, Op};
+
+use super::{Gauge, Gauges, Resource};
+use crate::config::Evict;
+use crate::machine::Machine;
+use crate::refusal::Refusal;
+use crate::time::Instant;
+
+/// The leader's accounts of the limited databases.
+#[derive(Default)]
+pub(crate) struct Accounts {
+    /// The setting of most voters.
+    pub(crate) agreed: Option<DatabaseLimits>,
+    /// The entries that are not applied yet, each with a database and its size.
+    pending: VecDeque<(LogIndex, u8, u64)>,
+    pending_bytes: [u64; DATABASES as usize],
+    /// Set while a database is over its limit and has no key to evict: when to search again.
+    pub(crate) exhausted_until: [Option<Instant>; DATABASES as usize],
+}
+
+impl Accounts {
+    /// Counts an entry for each limited database that it writes.
+    #[inline]
+    pub(crate) fn add(&mut self, limits: &DatabaseLimits, index: LogIndex, command: &Command<'_>) {
+        for (database, _) in limits.iter().filter(|it| has_database(&command.op, it.0)) {
+            let bytes = bytes_in(command, database);
+            self.pending.push_back((index, database, bytes));
+            self.pending_bytes[usize::from(database)] += bytes;
+        }
+    }
+
+    /// Drops the applied entries.
+    #[inline]
+    pub(crate) fn settle(&mut self, applied: LogIndex) {
+        while let Some(&(index, database, bytes)) = self.pending.front()
+            && index <= applied
+        {
+            self.pending.pop_front();
+            self.pending_bytes[usize::from(database)] -= bytes;
+        }
+    }
+}
+
+/// Returns the size of the part of a write that has selected one of its databases.
+fn bytes_in(command: &Command<'_>, database: u8) -> u64 {
+    let Op::Transaction(all) = command.op else { return command.encoded_len() as u64 };
+    let calls = all.calls(true).filter(|call| call.database() == database);
+    calls.flat_map(|call| call.iter()).map(|word| word.len() as u64).sum()
+}
+
+impl Gauges<'_> {
+    /// Returns the databases that `--evict` applies to, as one bit for each store index. It spares
+    /// those in this node's own list, even before that takes effect.
+    pub(crate) fn unlisted_databases(self) -> u32 {
+        let Machine { state, config, .. } = self.0;
+        let listed = state.store.limits.iter().chain(config.database_limits.iter());
+        listed.fold((1 << DATABASES) - 1, |all, it| all & !(1 << state.metadata.db_index(it.0)))
+    }
+
+    /// Returns the size and the settings of a database.
+    #[must_use]
+    pub fn database(self, number: u8) -> DatabaseUse {
+        let Machine { state, config, .. } = self.0;
+        let default = DatabaseLimit { bytes_max: None, policy: config.evict };
+        let limit = state.store.limits.get(number).unwrap_or(default);
+        let evicted = state.store.usage.evicted[usize::from(state.metadata.db_index(number))];
+        DatabaseUse { number, bytes: self.database_bytes(number), limit, evicted }
+    }
+
+    /// Returns the databases that have keys or settings.
+    pub fn databases(self) -> impl Iterator<Item = DatabaseUse> {
+        let all = (0..DATABASES).map(move |number| self.database(number));
+        all.filter(move |it| it.bytes > 0 || self.0.state.store.limits.get(it.number).is_some())
+    }
+
+    #[inline]
+    fn database_bytes(self, number: u8) -> u64 {
+        self.0.state.store.databases[self.0.state.metadata.db_index(number)].data_bytes()
+    }
+
+    /// Returns the gauge of each database that has a size limit.
+    #[inline]
+    pub fn of_databases(self) -> impl Iterator<Item = (u8, DatabaseLimit, Gauge)> {
+        self.0.state.store.limits.iter().filter_map(move |(number, limit)| {
+            let (used, max) = (self.database_bytes(number), limit.bytes_max?);
+            Some((number, limit, Gauge { resource: Resource::Memory, used, max }))
+        })
+    }
+
+    /// Returns the size of the databases whose own policy can evict any key.
+    #[inline]
+    #[must_use]
+    pub fn cache_bytes(self) -> u64 {
+        let caches = self
+            .0
+            .state
+            .store
+            .limits
+            .iter()
+            .filter(|it| matches!(it.1.policy, Evict::Lru | Evict::Lfu));
+        caches.map(|(number, _)| self.database_bytes(number)).sum()
+    }
+}
+
+/// Returns whether a write is within the limits of its databases. If not, it waits for eviction.
+#[inline(never)]
+pub(super) fn admits(machine: &mut Machine, command: &Command<'_>) -> Result<bool, Refusal> {
+    machine.limits.databases.settle(machine.raft.log().applied());
+    let (accounts, op) = (&machine.limits.databases, &command.op);
+    for (number, limit, gauge) in machine.gauges().of_databases() {
+        if !has_database(op, number) {
+            continue;
+        }
+        let (pending, bytes) =
+            (accounts.pending_bytes[usize::from(number)], bytes_in(command, number));
+        let is_exhausted = accounts.exhausted_until[usize::from(number)].is_some();
+        let can_evict = limit.evicts() && !(is_exhausted && gauge.used > gauge.max);
+        // A value that can never fit would only empty the cache.
+        let can_evict = can_evict && bytes <= gauge.max;
+        if gauge.fits(can_evict, pending, || bytes) {
+            continue;
+        }
+        match MemoryNeed::in_database(op, number, NEWEST, &machine.state.view(0)) {
+            MemoryNeed::Always | MemoryNeed::Script if can_evict => return Ok(false),
+            // The pending writes may only replace values.
+            MemoryNeed::Always if gauge.fits(false, 0, || bytes) => return Ok(false),
+            MemoryNeed::Always => return Err(Refusal::DatabaseLimit),
+            _ => {}
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,40 @@
+//! Finds the `--database-limits` of a majority. If the leader's own applied, one node with a
+//! mistake in its list would evict permanent data after a failover.
+
+use std::time::Duration;
+
+use kvorum_core::Instant;
+
+use super::{Addresses, Recorder};
+
+/// The time in which a new list normally takes effect.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
+
+/// Updates this node's record, and passes the list of most voters to the core.
+pub(super) fn agree(recorder: &mut Recorder<'_>) {
+    let own = &recorder.node.config().database_limits;
+    recorder.discovery.own.database_limits = (!own.is_empty()).then(|| own.to_string());
+    let voters = recorder.node.raft().voters();
+    let list_of = |id| Addresses::of(recorder.directory(), id).database_limits.unwrap_or_default();
+    let agreed = recorder.node.leads().then(|| {
+        let lists = || voters.iter().copied().map(list_of);
+        let is_common = |list: &&str| 2 * lists().filter(|it| it == list).count() > voters.len();
+        lists().find(is_common)?.parse().ok()
+    });
+    recorder.node.machine_mut().set_agreed_limits(agreed.flatten());
+    warn_if_overruled(recorder);
+}
+
+fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>) {
+    let (own, logged) = (&node.config().database_limits, &node.store().limits);
+    let warn_at = &mut discovery.limits_warning_at;
+    if own == logged {
+        *warn_at = None;
+    } else if now.monotonic >= *warn_at.get_or_insert(now.monotonic.after(WARNING_DELAY)) {
+        *warn_at = Some(Instant::NEVER);
+        log::warn!(
+            "this node has --database-limits {own}, but the cluster uses {logged}; a list takes \
+             effect once most voters have it, and all members support cluster version 10"
+        );
+    }
+}

@@ -1,0 +1,94 @@
+//! The requests that depend on the client's user: logins and `flush_all`.
+
+use kvorum_commands::command_of;
+use kvorum_memcached::{Encoder, Failure, Keys, Operation, Outcome};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::request::Password;
+use kvorum_protocol::{ErrorCode, Request, Response};
+use kvorum_state::store::Item;
+
+use super::{Exchange, MemcachedFrontend};
+use crate::request::{self, Pause, RequestOptions};
+
+/// The key with which text clients commonly log in.
+const LOGIN_KEY: &[u8] = b"auth";
+
+impl MemcachedFrontend {
+    /// Authenticates a client that has no pending request. Returns false for a wrong password.
+    pub(super) fn log_in(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        user: &[u8],
+        password: &[u8],
+    ) -> Result<bool, Pause> {
+        // A client without credentials sends its first value here, which must stay out of the logs.
+        let user = if exchange.turn.server.users.has(user) { user } else { b"an unknown user" };
+        let request = Request::Auth { user, password: Password(password) };
+        let encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
+        let mut is_wrong = false;
+        let emit = |response: &Response<'_>, _: Option<&Item>| {
+            is_wrong = matches!(response, Response::Error { code: ErrorCode::Denied, .. });
+            encoder.finish(match is_wrong {
+                true => Outcome::Failed(Failure::WrongPassword),
+                false => Outcome::of(response, |_| {}),
+            });
+        };
+        let outcome =
+            exchange.client.execute(exchange.turn, 0, &request, &RequestOptions::default(), emit);
+        if outcome == request::Outcome::Password {
+            return Err(Pause::Password);
+        }
+        exchange.observe(command_of(&request), &request, false);
+        Ok(!is_wrong)
+    }
+
+    /// Whether a `set` needs [`try_login`](Self::try_login).
+    #[inline]
+    pub(super) fn may_log_in(&self, operation: &Operation<'_>) -> bool {
+        !self.is_past_login || matches!(operation.keys, Keys::One(LOGIN_KEY))
+    }
+
+    /// Answers a `set` that is a login, although the connection needs none. Returns false for an
+    /// item. Only a correct password or the usual key can distinguish the two.
+    #[cold]
+    pub(super) fn try_login(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        operation: &Operation<'_>,
+    ) -> Result<bool, Pause> {
+        let users = &exchange.turn.server.users;
+        let credentials = operation.credentials(exchange.style).filter(|_| users.is_configured());
+        if let Some((user, password)) = credentials {
+            let is_declared = !self.is_past_login
+                && (operation.keys.eq([LOGIN_KEY]) || users.has(user) && operation.keys.eq([user]));
+            if is_declared || users.hashes(user, password).is_some_and(|all| !all.is_empty()) {
+                if !self.replies.is_empty() {
+                    return Err(Pause::Replies);
+                }
+                let start = exchange.out.len();
+                if self.log_in(exchange, user, password)? || is_declared {
+                    self.is_past_login = exchange.client.access.has_logged_in();
+                    return Ok(true);
+                }
+                exchange.out.truncate(start);
+            }
+        }
+        self.is_past_login = true;
+        Ok(false)
+    }
+}
+
+/// Limits an `MCFLUSH` to the keys that the client may write. Returns `None` if the usual
+/// authorization applies.
+#[cold]
+pub(super) fn authorize_flush(exchange: &Exchange<'_, '_>, call: Call<'_>) -> Option<Vec<u8>> {
+    let mut patterns = exchange.client.access.rules()?.flushed_patterns(call.database())?;
+    if patterns.contains(&&b"*"[..]) {
+        patterns.clear();
+    } else {
+        patterns.insert(0, b"MATCH");
+    }
+    let (words, mut encoded) = (Vec::from_iter(call.iter().chain(patterns)), Vec::new());
+    Call::encode(call.database(), words.into_iter(), &mut encoded);
+    Some(encoded)
+}
