@@ -98,7 +98,7 @@ impl Recovery {
     /// Lets an empty state have cold values.
     #[must_use]
     pub fn with_tiering(mut self, tiering: Option<Tiering>) -> Recovery {
-        self.state.store.tier = tiering.map(Tier::new);
+        tier::enable(&mut self.state.store, tiering);
         self
     }
 
@@ -229,8 +229,8 @@ impl Recovery {
 
     fn apply(&mut self, header: &BatchHeader, bytes: &[u8]) {
         let (offset, first) = (batch::BATCH_HEADER_BYTES, header.first_index);
-        if let Some(tier) = &self.state.store.tier {
-            tier::load_now(tier, &|each| {
+        if let Some(tier) = Tier::of(&self.state.store) {
+            tier.load_now(&|each| {
                 for (_, command) in batch::entries(first, bytes) {
                     self.state.needed_items(&Request::Write(command), each);
                 }

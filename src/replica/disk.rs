@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kvorum_core::state::store::Size;
 use kvorum_core::{Instant, Node};
+use kvorum_state::store::tier::Tier;
 use kvorum_storage::budget::{Budget, Usage, Volumes, rounded};
 use kvorum_storage::wal::LogBudget;
 use kvorum_storage::{Snapshots, session_bytes};
@@ -61,14 +62,14 @@ impl DiskBudget {
         let store = node.store();
         let usage = Usage {
             data: store.databases.data_bytes(),
-            floor: store.tier.as_ref().map(|_| store.databases.size(Size::Floor)),
+            floor: Tier::of(store).map(|_| store.databases.size(Size::Floor)),
             sessions: session_bytes(node),
             open_segments: self.open_segment_bytes,
             evicts: node.config().evicts_any(),
         };
         let budget = self.budget.insert(Budget::of(volumes, usage));
-        if let Some(tier) = &store.tier {
-            tier.settings.files.set_quota(budget.values.try_into().unwrap_or(usize::MAX));
+        if let Some(tier) = Tier::of(store) {
+            tier.files().set_quota(budget.values.try_into().unwrap_or(usize::MAX));
         }
         let log = snapshots.set_budget(now, node, budget, self.open_segment_bytes / 2);
         let limit = budget.data_max.min(snapshots.data_bytes_max(node));

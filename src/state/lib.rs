@@ -262,6 +262,17 @@ impl State {
         self.read_args.set(args);
     }
 
+    /// Returns the items of those keys that exist in a database.
+    #[inline]
+    pub fn items<'k>(
+        &self,
+        database: u8,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> impl Iterator<Item = &Item> {
+        let db_index = self.metadata.db_index(database);
+        keys.filter_map(move |key| self.store.item(db_index, key))
+    }
+
     /// Returns a read-only view of a database.
     #[inline]
     #[must_use]

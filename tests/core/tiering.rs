@@ -33,18 +33,18 @@ impl Node {
         let (mut replica, volume) =
             (Replica::at_version(cluster_version::NEWEST), MemoryVolume::default());
         let tiering = volume.tiering(RESIDENT_MAX, SIZES);
-        replica.state.store.tier = Some(Tier::new(tiering.clone()));
+        tier::enable(&mut replica.state.store, Some(tiering.clone()));
         let mut node = Node { replica, volume, files: tiering.files };
         node.set(0..KEYS);
         node
     }
 
-    fn tier(&self) -> &Tier {
-        self.replica.state.store.tier.as_ref().unwrap()
+    fn tier(&self) -> Tier<'_> {
+        Tier::of(&self.replica.state.store).unwrap()
     }
 
     fn resident_bytes(&self) -> usize {
-        self.tier().resident_bytes(&self.replica.state.store)
+        self.tier().resident_bytes()
     }
 
     /// Runs turns and jobs until a reactor would sleep.
@@ -54,7 +54,7 @@ impl Node {
             store.do_maintenance();
             spill(store);
             let is_woken = self.volume.take_wake_up() && !self.files.has_failed();
-            let has_work = store.tier.as_ref().is_some_and(|tier| tier.has_work(store));
+            let has_work = Tier::of(store).is_some_and(Tier::has_work);
             if !(is_woken || has_work || store.needs_maintenance()) {
                 return;
             }
@@ -102,7 +102,7 @@ impl Node {
 #[test]
 fn the_floor_follows_each_write() {
     let mut node = Node::loaded();
-    let floor = |node: &Node| node.tier().floor_bytes(&node.replica.state.store);
+    let floor = |node: &Node| node.tier().floor_bytes();
     let (before, key) = (floor(&node), "k".repeat(10_000));
     node.replica.call(&format!("SET {key} v"));
     assert!(floor(&node) > before + key.len());
@@ -185,7 +185,7 @@ fn a_stalled_read_delays_only_its_client() {
     assert!(!node.fetch(1, stalled) && !node.fetch(2, other));
     assert!(node.files.run_job(1));
     tier::maintain(&mut node.replica.state.store, |_| Vec::new());
-    assert_eq!(node.tier().fetches.borrow().ready, [Waiter::Connection(2)]);
+    assert_eq!(*node.tier().ready_waiters(), [Waiter::Connection(2)]);
     assert!(!node.fetch(1, stalled) && node.fetch(2, other));
 
     // The late result must not replace a newer value.
@@ -215,12 +215,12 @@ fn reads_keep_the_memory_bounded_while_the_disk_is_full() {
     node.set(KEYS..4 * KEYS);
     node.volume.set_fault(Some(Fault::Full));
     node.set(4 * KEYS..11 * KEYS / 2);
-    assert_eq!(node.tier().pressure, Some(Pressure::DiskFull));
+    assert_eq!(node.tier().pressure(), Some(Pressure::DiskFull));
     node.get(0..11 * KEYS / 2);
     assert!(node.resident_bytes() <= RESIDENT_MAX + 4 * STEP_BYTES);
 
     node.volume.set_fault(None);
     node.settle();
-    assert_eq!(node.tier().pressure, None);
+    assert_eq!(node.tier().pressure(), None);
     assert!(node.resident_bytes() <= RESIDENT_MAX);
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvorum_core::state::store::Store;
-use kvorum_core::state::store::tier::{self, Tiering};
+use kvorum_core::state::store::tier::{self, Tier, Tiering};
 use kvorum_values::{ALIGNMENT, Damage, Host, SegmentFile, Sizes, ValueFiles, Volume};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl Drop for File {
 /// Does the tiering work of one turn, and runs its jobs. The next call takes their results.
 pub fn spill(store: &mut Store) {
     tier::maintain(store, |_| Vec::new());
-    if let Some(tier) = &store.tier {
-        while tier.settings.files.run_job(0) || tier.settings.files.write_block() {}
+    if let Some(tier) = Tier::of(store) {
+        while tier.files().run_job(0) || tier.files().write_block() {}
     }
 }

@@ -19,7 +19,7 @@ use kvorum_state::outcome::Outcome;
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
 use kvorum_state::store::Store;
-use kvorum_state::store::tier::{Pressure, Tier};
+use kvorum_state::store::tier::{self, Pressure, Tier};
 use kvorum_state::{State, settings};
 
 use crate::config::{MemoryPool, NodeConfig};
@@ -138,16 +138,16 @@ impl Machine {
         Answer::of(outcome, &self.state.reply, values, || self.gauges().refusal())
     }
 
-    /// Returns the state of tiering, for a change of its limits.
-    pub fn tier_mut(&mut self) -> Option<&mut Tier> {
-        self.state.store.tier.as_deref_mut()
+    /// Changes the limits of tiering; see [`tier::set_limits`].
+    pub fn set_tier_limits(&mut self, resident_max: usize, floor_max: usize) {
+        tier::set_limits(&mut self.state.store, resident_max, floor_max);
     }
 
     /// Returns the pressure on the value files, as of the last tick.
     #[inline]
     #[must_use]
     pub fn tier_pressure(&self) -> Option<Pressure> {
-        self.state.store.tier.as_ref()?.pressure
+        Tier::of(&self.state.store)?.pressure()
     }
 
     /// Starts to move the items closer together in memory, in the following ticks.

@@ -9,7 +9,7 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;
 use kvorum_state::State;
 use kvorum_state::sessions::{SessionBounds, SessionSlice};
-use kvorum_state::store::tier::Tier;
+use kvorum_state::store::tier::{self, Tier};
 use kvorum_state::store::{ColdItems, WalkSlice};
 
 use crate::machine::Machine;
@@ -98,8 +98,8 @@ impl Machine {
     pub(crate) fn unload(&mut self) -> State {
         let State { store, metadata, .. } = &self.state;
         let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
-        rest.store.tier = store.tier.as_ref().map(|tier| Tier::new(tier.settings.clone()));
-        rest.store.tier.iter().for_each(|tier| tier.inherit(store));
+        tier::enable(&mut rest.store, Tier::of(store).map(Tier::settings));
+        tier::inherit(&mut rest.store, store);
         rest.history = self.state.history.restarted();
         rest.scripts.inherit(&mut self.state.scripts);
         rest.has_local_password = self.state.has_local_password;
@@ -120,7 +120,7 @@ impl Machine {
         state.history = std::mem::take(&mut self.state.history);
         // All nodes must order their keys identically, so that a SCAN can resume on any of them.
         state.store.rekey(self.state.store.secret());
-        state.store.tier.iter().for_each(|tier| tier.inherit(&self.state.store));
+        tier::inherit(&mut state.store, &self.state.store);
         self.state = state;
         inject_bug!(self, EtcdIndexLostAtInstall, self.state.store.etcd = Default::default());
         self.set_notices(self.notices());

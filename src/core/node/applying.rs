@@ -11,6 +11,7 @@ use kvorum_crash as crash;
 use kvorum_crash::{Suspect, inject_bug};
 use kvorum_protocol::Request;
 use kvorum_state::apply::{Entry, apply, for_each_entry};
+use kvorum_state::store::tier::Tier;
 
 use super::Node;
 use crate::machine::applying::KEY_STEPS;
@@ -68,7 +69,7 @@ impl Node {
                 self,
                 |this| &this.machine.state.store,
                 |this, entry| {
-                    if this.store().tier.is_some() && this.awaits_values(entry) {
+                    if Tier::of(this.store()).is_some() && this.awaits_values(entry) {
                         return ControlFlow::Break(());
                     }
                     let role = match this.requests.forwarding.has_sent() {

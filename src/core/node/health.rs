@@ -6,6 +6,7 @@ use crate::conditions::Condition;
 use crate::machine::Machine;
 use crate::machine::limits::{self, Refused, Resource};
 use crate::shards::{Shards, is_joining};
+use kvorum_state::store::tier::Tier;
 
 /// A limit counts as reached for this long after a refused write, unless there is space again.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(30);
@@ -28,11 +29,11 @@ impl Probe {
             let is_full = is_full(machine, resource);
             machine.raft.health_mut().set_cause(resource.condition(), is_full);
         }
-        let tier = machine.state.store.tier.as_ref();
-        let progress = tier.map(|tier| tier.pending_progress()).unwrap_or_default();
+        let tier = Tier::of(&machine.state.store);
+        let progress = tier.map(Tier::pending_progress).unwrap_or_default();
         let before = std::mem::replace(&mut self.value_progress, progress);
         let is_stalled = progress.iter().zip(&before).any(|(now, was)| now.is_some() && now == was);
-        let has_failed = tier.is_some_and(|tier| tier.settings.files.has_failed());
+        let has_failed = tier.is_some_and(|tier| tier.files().has_failed());
         let suspension = shards.suspension(machine);
         let is_joining = suspension.is_some_and(is_joining);
         // A member that lags or is cut off may only be older than its own group.

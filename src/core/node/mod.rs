@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{LogIndex, Lsn};
+use kvorum_state::store::tier::Tier;
 
 use crate::config::{Evict, NodeConfig};
 use crate::duties::compaction::Compactor;
@@ -138,7 +139,7 @@ impl Node {
         self.expiry.remove_expired(&mut self.machine, now);
         self.evictor.evict(&mut self.machine);
         self.compactor.compact_etcd(&mut self.machine);
-        if self.store().tier.is_some() {
+        if Tier::of(self.store()).is_some() {
             self.maintain_values();
         }
         self.shards.tick(&mut self.machine);
@@ -215,7 +216,7 @@ impl Node {
     pub fn deadline(&self) -> Instant {
         if self.machine.state.store.needs_maintenance()
             || self.machine.applying.is_due()
-            || self.store().tier.as_ref().is_some_and(|tier| tier.has_work(self.store()))
+            || Tier::of(self.store()).is_some_and(Tier::has_work)
             || self.evictor.is_due(&self.machine)
             || self.requests.has_answerable_read(&self.machine)
         {

@@ -7,7 +7,7 @@ use kvorum_protocol::{LogIndex, Request};
 use kvorum_state::State;
 use kvorum_state::apply::Entry;
 use kvorum_state::store::needed_items;
-use kvorum_state::store::tier::{self, Pressure, Waiter};
+use kvorum_state::store::tier::{self, Pressure, Tier, Waiter};
 
 use super::Node;
 use crate::machine::limits::admission::needs_no_memory;
@@ -61,7 +61,7 @@ impl Node {
     fn fetch_ahead(&mut self) {
         let (state, log, ahead) =
             (&self.machine.state, self.machine.raft.log(), &mut self.lookahead);
-        let Some(tier) = &state.store.tier else { return };
+        let Some(tier) = Tier::of(&state.store) else { return };
         if ahead.next <= log.applied().next() {
             let (batch, next) = (log.next_to_apply(), log.applied().next());
             *ahead = Lookahead { batch, next, window_bytes: 0 };
@@ -76,7 +76,7 @@ impl Node {
             let (command, end) = batch::entry_at(batch.bytes(), *offset);
             let (mut has_begun, mut bytes) = (ahead.window_bytes < WINDOW_BYTES_MAX, 0);
             state.needed_items(&Request::Write(command), &mut |item| {
-                has_begun = has_begun && tier.fetch_ahead(&state.store, item);
+                has_begun = has_begun && tier.fetch_ahead(item);
                 bytes += if item.is_absent() { item.value_len() } else { 0 };
             });
             if !has_begun {
@@ -93,10 +93,9 @@ impl Node {
         let (machine, state) = (&self.machine, &self.machine.state);
         // On a full disk, deletions are the way out, and a leader admits no other writes.
         let must_apply = || machine.raft.is_leader() || needs_no_memory(machine, &entry.command);
-        let lacks_memory = state.store.tier.as_ref().is_some_and(|tier| {
-            tier.holds_entries(&state.store)
-                && !(tier.settings.files.has_failed()
-                    && (tier.can_overflow(&state.store) || must_apply()))
+        let lacks_memory = Tier::of(&state.store).is_some_and(|tier| {
+            tier.holds_entries()
+                && !(tier.files().has_failed() && (tier.can_overflow() || must_apply()))
         });
         let waits = !machine.is_midway()
             && (lacks_memory || !state.fetch(Waiter::Entry, &Request::Write(entry.command)));

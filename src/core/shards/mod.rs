@@ -41,7 +41,7 @@ use kvorum_protocol::{ClusterId, Command, LogIndex, Op};
 use kvorum_state::shards::holds_data;
 use kvorum_state::store::extension::ExtraEnvelope;
 use kvorum_state::store::published::Published;
-use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::tier::{Tier, Waiter};
 
 use crate::machine::Machine;
 use crate::shards::announcer::{Announcer, Description};
@@ -236,9 +236,9 @@ impl Shards {
         if !self.may_work(machine) {
             return Instant::NEVER;
         }
-        let tier = machine.state.store.tier.as_ref();
+        let tier = Tier::of(&machine.state.store);
         let has_news = leader.seen != self.shard_versions(machine)
-            || tier.is_some_and(|tier| tier.fetches.borrow().ready.contains(&Waiter::Move))
+            || tier.is_some_and(|tier| tier.ready_waiters().contains(&Waiter::Move))
             || leader.own_entry.is_some_and(|index| index <= machine.applied())
             || self.description.has_other_users(&machine.state.store)
             || !machine.state.store.published.is_empty();

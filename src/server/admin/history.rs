@@ -136,7 +136,7 @@ fn sample(before: &Reading, now: &Reading) -> Sample {
     let quantile = |histogram: &Histogram, part| histogram.quantile_us(part).unwrap_or_default();
     let report = &now.status.report;
     let memory: u64 = report.memory.iter().map(|(_, bytes)| bytes).sum();
-    let memory = memory.saturating_sub(report.tiering.map_or(0, |it| it.cold_bytes as u64));
+    let memory = memory.saturating_sub(report.tiering.map_or(0, |it| it.tier.cold_bytes as u64));
     let tiering = report.tiering.as_ref().zip(before.status.report.tiering.as_ref());
     let replicas = report.members.iter().filter_map(|member| member.copy);
     let lag = replicas.map(|replica| report.node.last.0.saturating_sub(replica.durable)).max();

@@ -78,10 +78,10 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
     }
     if let Some(tiering) = &report.tiering {
         node["tiering"] = json!({
-            "resident_max": tiering.resident_max,
-            "resident": tiering.resident_bytes,
-            "floor": tiering.floor_bytes,
-            "cold": tiering.cold_bytes,
+            "resident_max": tiering.tier.resident_max,
+            "resident": tiering.tier.resident_bytes,
+            "floor": tiering.tier.floor_bytes,
+            "cold": tiering.tier.cold_bytes,
         });
     }
     if let Some(status @ Status { map: Some(map), .. }) = &report.shards {

@@ -155,8 +155,8 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
 }
 
 fn warn_about_tiering(tiering: &TieringStats, warn: &mut impl FnMut(String, &str)) {
-    let floor = tiering.floor_bytes as u64;
-    if floor > tiering.resident_max as u64 / 100 * USAGE_PERCENT_MAX {
+    let floor = tiering.tier.floor_bytes as u64;
+    if floor > tiering.tier.resident_max as u64 / 100 * USAGE_PERCENT_MAX {
         warn(
             format!("--resident-max is nearly full: {} cannot move to the disk", size(floor)),
             "Keys, small values and large collections stay in memory. Delete some, or raise \

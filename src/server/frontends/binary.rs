@@ -210,14 +210,12 @@ fn fetch_values<'a>(
     turn: &Turn<'_>,
     frames: impl Iterator<Item = &'a Ahead<'a>>,
 ) {
-    let state = turn.node.state();
-    let Some(tier) = &state.store.tier else { return };
-    let mut args = Args::new();
+    let (state, mut args) = (turn.node.state(), Args::new());
     for request in frames.filter_map(|it| it.frame.request.as_ref().ok()) {
         if let Spelled::Command(args, database) = Spelled::of(request, &mut args)
-            && client.refusal_of(args, database).is_none()
+            && !client.fetch_ahead(turn, args, database, &|each| state.needed_items(request, each))
         {
-            state.needed_items(request, &mut |item| _ = tier.fetch_ahead(&state.store, item));
+            return;
         }
     }
 }

@@ -6,6 +6,7 @@
 use std::io;
 
 use kvorum_core::Node;
+use kvorum_state::store::tier::Tier;
 
 use super::division::{Figures, Residency, Usage, scale};
 use super::table::MemoryTable;
@@ -23,13 +24,13 @@ pub fn claim_resident_share(member: &Supervised, total: usize) -> io::Result<usi
 /// Returns a node's figures. `uncounted` is the size of its second copy of moving keys.
 pub(super) fn measure(node: &Node, uncounted: u64) -> Residency {
     let (store, bytes) = (node.store(), node.state().bytes() as u64);
-    match &store.tier {
+    match Tier::of(store) {
         None => Residency::default(),
         Some(_) if node.machine().is_loading() => LOADING,
         Some(tier) => {
-            let floor = tier.floor_bytes(store) as u64;
+            let floor = tier.floor_bytes() as u64;
             Residency {
-                demand: store.bytes().max(tier.resident_bytes(store)) as u64,
+                demand: store.bytes().max(tier.resident_bytes()) as u64,
                 floor,
                 counted_floor: floor - scale(floor, uncounted, bytes),
             }
@@ -57,8 +58,7 @@ pub(super) fn apply(
     // A small member of a cache grows at the expense of the large ones.
     let least = if node.config().evicts_any() { total / members.len() as u64 } else { 0 };
     let floor_max = u128::from(total.saturating_sub(others).max(least)) * bytes / counted;
-    let tier = node.machine_mut().tier_mut()?;
-    tier.settings.resident_max = allowance.limit.try_into().unwrap_or(usize::MAX);
-    tier.floor_max = Some(floor_max.try_into().unwrap_or(usize::MAX));
+    let resident_max = allowance.limit.try_into().unwrap_or(usize::MAX);
+    node.machine_mut().set_tier_limits(resident_max, floor_max.try_into().unwrap_or(usize::MAX));
     Some(allowance.has_surplus)
 }

@@ -23,6 +23,7 @@ use kvorum_core::{Answer, Disagreement, Instant, Node, Now, Reply, ReplyTo};
 use kvorum_protocol::peer::Rejection;
 use kvorum_protocol::{LogIndex, Member};
 use kvorum_replica::{Host, LogJob, Origin};
+use kvorum_state::store::tier::Tier;
 use kvorum_storage::wal::WalError;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
@@ -106,8 +107,8 @@ impl Reactor {
         let health = HealthMonitor::new(EvidenceFile::load(&group.disk, &mut group.node)?);
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         server.sync_times = group.log.times();
-        if let Some(tier) = &group.replica.node.store().tier
-            && let Err(error) = tier.settings.files.open_ring()
+        if let Some(tier) = Tier::of(group.replica.node.store())
+            && let Err(error) = tier.files().open_ring()
         {
             log::info!("cannot use io_uring: {error}; threads read the cold values");
         }
@@ -226,7 +227,7 @@ impl Reactor {
     }
 
     fn value_files(&self) -> Option<&kvorum_values::ValueFiles> {
-        Some(&self.group.replica.node.store().tier.as_ref()?.settings.files)
+        Some(Tier::of(self.group.replica.node.store())?.files())
     }
 
     /// Waits for an event or a timer, and runs one turn.

@@ -13,7 +13,6 @@ use kvorum_core::{
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
-use kvorum_state::store::tier::Waiter;
 use kvorum_state::store::{Item, KeyHash};
 
 use super::backups::{SnapshotForm, version_of_old_client};
@@ -195,7 +194,7 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        if turn.node.store().tier.is_some() && !self.has_values(turn, request, options.command) {
+        if turn.has_tiering() && !self.has_values(turn, request, options.command) {
             return Outcome::Later;
         }
         let response = match request {
@@ -316,25 +315,6 @@ impl ClientState {
         emit(&response, None);
         turn.server.latencies.refuse(reason);
         Outcome::Answered
-    }
-
-    /// Whether a request can start. If not, fetches its cold values. A write waits too, because its
-    /// entry would delay all later ones.
-    #[inline(never)]
-    fn has_values(&self, turn: &Turn<'_>, request: &Request<'_>, command: CommandNumber) -> bool {
-        const MOVES: [CommandNumber; 2] =
-            [CommandNumber::of("blmove"), CommandNumber::of("brpoplpush")];
-        let state = turn.node.state();
-        // A command that is about to block would lose its place while it waits for its destination.
-        if let Request::Write(Command { op: Op::Call(call), .. }) = request
-            && MOVES.contains(&command)
-            && let Some(source) = call.iter().nth(1)
-            && state.store.item(state.metadata.db_index(call.database()), source).is_none()
-        {
-            return true;
-        }
-        !matches!(request, Request::Read(_) | Request::Write(_))
-            || state.fetch(Waiter::Connection(self.id), request)
     }
 
     /// Records an error code for the observers. Returns the refusal reason, if any.

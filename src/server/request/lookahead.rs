@@ -3,7 +3,7 @@
 
 use kvorum_commands::PlainCommand;
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
-use kvorum_state::State;
+use kvorum_state::store::tier::Tier;
 use kvorum_state::store::{KeyHash, Store};
 
 use crate::request::{ClientState, Turn};
@@ -71,22 +71,17 @@ impl Lookahead {
     pub fn fetch_values(
         &self,
         client: &ClientState,
-        state: &State,
+        turn: &Turn<'_>,
         database: u8,
         mut input: &[u8],
     ) {
-        let (store, db_index) = (&state.store, state.metadata.db_index(database));
-        let Some(tier) = &store.tier else { return };
         for next in &self.commands[self.next..self.end] {
             let Some((command, bytes)) = next.plain.zip(input.split_off(..next.length)) else {
                 continue;
             };
-            let mut items = command
-                .needed_values(next.args.of(bytes))
-                .filter_map(|key| store.item(db_index, key));
-            if client.refusal_of(next.args.of(bytes), database).is_none()
-                && !items.all(|item| tier.fetch_ahead(store, item))
-            {
+            let args = next.args.of(bytes);
+            let items = || turn.node.state().items(database, command.needed_values(args));
+            if !client.fetch_ahead(turn, args, database, &|each| items().for_each(each)) {
                 return;
             }
         }
@@ -123,11 +118,11 @@ impl Lookahead {
             return;
         }
         store.table.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
-        if let Some(tier) = &store.tier {
+        if let Some(tier) = Tier::of(store) {
             self.commands[..self.end]
                 .iter()
                 .filter_map(|next| next.hash)
-                .for_each(|hash| tier.prefetch(&store.table, hash));
+                .for_each(|hash| tier.prefetch(hash));
         }
         if has_elements {
             self.prefetch_elements(store, input);

@@ -19,6 +19,7 @@ mod status;
 mod turn;
 mod unaware;
 mod users;
+mod values;
 mod watch;
 
 pub use catch_up::{CatchUp, Step};

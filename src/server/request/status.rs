@@ -135,7 +135,7 @@ fn line(turn: &Turn<'_>) -> String {
     for (flag, value) in Addresses::of(turn.directory(), turn.node.config().id).common_flags() {
         line.extend(value.map(|value| format!(" {}={value}", flag[2..].replace('-', "_"))));
     }
-    if turn.node.store().tier.is_some() {
+    if turn.has_tiering() {
         line.extend([" tiering=", tiering::state(turn.node)]);
     }
     if turn.node.suspension().is_some() {

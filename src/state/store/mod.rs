@@ -123,7 +123,7 @@ pub struct Store {
     /// How keys are used, if eviction needs that.
     pub usage: Usage,
     /// Moves values between the memory and the disk, if the node has `--resident-max`.
-    pub tier: Option<Box<tier::Tier>>,
+    pub(crate) tier: Option<Box<tier::TierState>>,
     pub(super) fullness: Fullness,
     /// The decoded record of `--database-limits`.
     pub limits: DatabaseLimits,

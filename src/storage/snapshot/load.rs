@@ -11,7 +11,7 @@ use std::thread;
 use kvorum_core::state::State;
 use kvorum_core::state::consul::Registry;
 use kvorum_core::state::settings::database_limits;
-use kvorum_core::state::store::tier::{Tier, Tiering};
+use kvorum_core::state::store::tier::{self, Tier, Tiering};
 use kvorum_core::state::store::{BucketLoader, HashSecret, Loaded};
 use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
@@ -81,7 +81,7 @@ pub fn load_with(
         return Err(SnapshotError::OtherIndex { path: disk.path(&name), found, expected });
     }
     let mut state = State::with_metadata(head.metadata, secret, bounds);
-    state.store.tier = tiering.map(Tier::new);
+    tier::enable(&mut state.store, tiering);
     // Advance the clock first, so that expired keys do not reappear.
     state.store.clock.advance(head.end.index, head.end.time);
     source.load_sessions(&head, &locations, &mut state)?;
@@ -235,7 +235,7 @@ impl<'a> Source<'a> {
     ) -> Result<(), SnapshotError> {
         let keys = usize::try_from(head.keys).unwrap_or(usize::MAX);
         // The items that must stay in memory may come last, so none stays unless all fit.
-        let tiering = state.store.tier.as_ref().map(|tier| &tier.settings);
+        let tiering = Tier::of(&state.store).map(Tier::settings);
         let spills = tiering
             .is_some_and(|it| it.spills_everything || self.file_bytes > it.resident_max as u64 / 2);
         let mut loaders = state.store.loaders(threads, keys);

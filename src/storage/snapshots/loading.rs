@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kvorum_core::state::State;
+use kvorum_core::state::store::tier::Tier;
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::LogIndex;
 
@@ -32,7 +33,7 @@ impl Loading {
     pub fn next_job(&mut self, now: &Now, node: &Node) -> Option<SnapshotJob> {
         let (snapshot, due_at) = self.0.as_mut().filter(|(_, due_at)| *due_at <= now.monotonic)?;
         *due_at = Instant::NEVER;
-        let tiering = node.store().tier.as_ref().map(|tier| tier.settings.clone());
+        let tiering = Tier::of(node.store()).map(Tier::settings);
         Some(SnapshotJob::Load(snapshot.clone(), node.store().secret(), tiering))
     }
 

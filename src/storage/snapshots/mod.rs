@@ -14,7 +14,7 @@ mod walking;
 use std::fmt::Display;
 use std::time::Duration;
 
-use kvorum_core::state::store::tier::STEP_BYTES;
+use kvorum_core::state::store::tier::{STEP_BYTES, Tier};
 use kvorum_core::state::store::{ColdItems, Size};
 use kvorum_core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
@@ -279,8 +279,7 @@ impl Snapshots {
         let (snapshot, files) = (estimated_bytes(node), self.file_bytes());
         let (is_log_full, has_archive) =
             (node.raft().log().capacity().is_last(), self.archived.is_some());
-        let values =
-            node.store().tier.as_ref().map_or(u64::MAX, |it| it.settings.files.quota() as u64);
+        let values = Tier::of(node.store()).map_or(u64::MAX, |it| it.files().quota() as u64);
         let figures = Figures {
             share,
             segment,
@@ -418,7 +417,7 @@ impl Snapshots {
             growth > self.log_bytes_max(node) / THROTTLED_GROWTH_ONE_IN
                 || self.pauses_log(now.monotonic)
                 || queued > THROTTLED_STRAY_BYTES_MAX
-                || node.store().tier.is_some() && queued > STEP_BYTES
+                || Tier::of(node.store()).is_some() && queued > STEP_BYTES
                 || now.monotonic.since(self.begun_at) > THROTTLED_TIME_MAX
         };
         now.monotonic < self.log_idle_at && !(self.is_taking() && lags())
@@ -561,8 +560,11 @@ impl Snapshots {
         let grown = live.saturating_mul(self.trigger.log_percent) / 100;
         // With a fixed limit, the bytes written would grow with the square of data that only the
         // disk limits.
-        let max =
-            if node.store().tier.is_some() { u64::MAX } else { LOG_BYTES_BETWEEN_SNAPSHOTS_MAX };
+        let max = if Tier::of(node.store()).is_some() {
+            u64::MAX
+        } else {
+            LOG_BYTES_BETWEEN_SNAPSHOTS_MAX
+        };
         grown.min(max).max(self.trigger.log_bytes_min).min(self.log_allowance() / 2)
     }
 

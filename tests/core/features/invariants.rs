@@ -6,6 +6,7 @@ use kvorum::core::state::State;
 use kvorum::core::state::leases::look;
 use kvorum::core::state::store::Item;
 use kvorum::core::state::store::leases::id_of;
+use kvorum::core::state::store::tier::Tier;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, Export, LoadOptions};
 use kvorum_collections::CollectionRef;
@@ -133,7 +134,8 @@ pub fn the_export_is_the_state(state: &mut State, model: &Model) -> State {
     let expected = unleased.map(|(name, key)| (name.clone(), (string(&key.value), key.expires_at)));
     assert_eq!(exported, expected.collect());
     let (secret, bounds) = (state.store.secret(), SessionBounds::default());
-    let tiering = state.store.tier.is_some().then(|| MemoryVolume::default().spilling_everything());
+    let tiering =
+        Tier::of(&state.store).is_some().then(|| MemoryVolume::default().spilling_everything());
     let options = LoadOptions { tiering, ..LoadOptions::default() };
     snapshot::load_with(&*disk, &info, Some(cluster), 1, secret, bounds, options).unwrap().1
 }

@@ -13,7 +13,7 @@ mod model;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use kvorum::core::state::State;
-use kvorum::core::state::store::tier::Tier;
+use kvorum::core::state::store::tier::{self, Tier};
 use kvorum_commands::acl::{DEFAULT, User, in_name_of};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
@@ -124,8 +124,10 @@ impl World {
     fn new(seed: u64) -> World {
         let mut replica = Replica::at_version(cluster_version::NEWEST);
         if seed % 2 == 1 {
-            replica.state.store.tier =
-                Some(Tier::new(MemoryVolume::default().spilling_everything()));
+            tier::enable(
+                &mut replica.state.store,
+                Some(MemoryVolume::default().spilling_everything()),
+            );
         }
         let mirror = mirror_of(&mut replica.state);
         let model = Model { time: replica.time_ms, ..Model::default() };
@@ -325,9 +327,9 @@ fn all_features_together_behave_as_the_model() {
                 world.step();
                 world.check(seed);
             }
-            let tier = world.replica.state.store.tier.take();
-            let reads = |tier: &Tier| tier.settings.files.statistics().reads;
-            assert!(tier.is_none_or(|tier| reads(&tier) > 0), "no value was cold");
+            let tier = Tier::of(&world.replica.state.store);
+            let reads = |tier: Tier<'_>| tier.status().files.reads;
+            assert!(tier.is_none_or(|tier| reads(tier) > 0), "no value was cold");
         }));
         let last = &world.story[world.story.len().saturating_sub(40)..];
         assert!(result.is_ok(), "seed {seed} failed after these steps:\n{}", last.join("\n"));

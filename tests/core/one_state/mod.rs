@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::{Applied, Outcome};
-use kvorum::core::state::store::tier::Tier;
+use kvorum::core::state::store::tier;
 use kvorum::core::state::store::{ColdItems, Fields, HashSecret, Size};
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
@@ -177,7 +177,7 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
     let disk = MemoryDisk::new();
     let mut state = State::new(HashSecret(rng.random()), BOUNDS);
     let tiering = |is_cold: bool| is_cold.then(|| MemoryVolume::default().spilling_everything());
-    state.store.tier = tiering(seed % 2 == 1).map(Tier::new);
+    tier::enable(&mut state.store, tiering(seed % 2 == 1));
     let mut walk: Option<Walk> = None;
     let mut snapshots = 0;
     for (number, batch) in log.iter().enumerate() {

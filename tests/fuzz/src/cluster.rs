@@ -7,7 +7,7 @@ use kvorum_commands::run_read;
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
 use kvorum_core::state::apply::{apply, for_each_entry};
-use kvorum_core::state::store::tier::Tier;
+use kvorum_core::state::store::tier;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::cluster_version::HARDENED;
@@ -76,8 +76,10 @@ impl Cluster {
 
     /// Makes all values of the first replica cold after each entry.
     pub fn spill_everything(&mut self) {
-        self.replicas[0].store.tier =
-            Some(Tier::new(MemoryVolume::default().spilling_everything()));
+        tier::enable(
+            &mut self.replicas[0].store,
+            Some(MemoryVolume::default().spilling_everything()),
+        );
     }
 
     pub fn raise(&mut self, version: u16) {

@@ -12,7 +12,7 @@ use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::{Command, Request};
 use kvorum_state::store::Size;
-use kvorum_state::store::tier::Pressure;
+use kvorum_state::store::tier::{Pressure, Tier};
 
 use super::{Gauge, Refused, Resource, databases, full_log};
 use crate::config::Evict;
@@ -109,7 +109,7 @@ fn can_spill(machine: &Machine, may_wait: bool, command: &Command<'_>) -> Result
 pub(crate) fn needs_no_memory(machine: &Machine, command: &Command<'_>) -> bool {
     let (mut has_cold, store) = (false, &machine.state.store);
     machine.state.needed_items(&Request::Write(*command), &mut |item| has_cold |= item.is_cold());
-    (!has_cold || store.tier.as_ref().is_none_or(|tier| tier.has_reserve(store)))
+    (!has_cold || Tier::of(store).is_none_or(Tier::has_reserve))
         && need_of(machine, command) <= MemoryNeed::Reserve
 }
 

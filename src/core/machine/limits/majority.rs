@@ -6,6 +6,7 @@
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
+use kvorum_state::store::tier::Tier;
 
 use super::databases::Accounts;
 use super::full_log::UNIT_BYTES;
@@ -38,7 +39,7 @@ impl Capacity {
 
     #[inline]
     pub(super) fn own_floor(machine: &Machine) -> Option<u64> {
-        machine.state.store.tier.as_ref().map(|tier| tier.floor_limit() as u64)
+        Tier::of(&machine.state.store).map(|tier| tier.floor_limit() as u64)
     }
 }
 
@@ -78,8 +79,9 @@ pub(crate) fn update(machine: &mut Machine) {
     let (limits, store) = (&mut machine.limits, &machine.state.store);
     let used = store.databases.data_bytes();
     (limits.disk, limits.floor) = (disk, floor);
-    limits.is_near =
-        store.tier.is_some() || floor.is_some() || disk.is_some_and(|max| max < used + NEAR_BYTES);
+    limits.is_near = Tier::of(store).is_some()
+        || floor.is_some()
+        || disk.is_some_and(|max| max < used + NEAR_BYTES);
     // From the quorum's limit on, the leader admits only deletions, and may need this member.
     let own = limits.own_disk.map(|max| Gauge { resource: Resource::Disk, used, max });
     let start = own.map_or(u64::MAX, Gauge::reserve_end);

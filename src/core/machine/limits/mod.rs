@@ -12,6 +12,7 @@ mod majority;
 use std::fmt;
 
 use kvorum_state::apply::floor_reserve;
+use kvorum_state::store::tier::Tier;
 use kvorum_state::store::{Item, Size};
 
 use crate::conditions::Condition;
@@ -222,8 +223,8 @@ impl Gauges<'_> {
     pub fn floor_bytes(self) -> u64 {
         let store = &self.0.state.store;
         let spillable = || store.databases.data_bytes() - store.databases.size(Size::Floor);
-        match &store.tier {
-            Some(tier) => tier.floor_bytes(store) as u64,
+        match Tier::of(store) {
+            Some(tier) => tier.floor_bytes() as u64,
             None => ((store.bytes() - store.stray_bytes()) as u64).saturating_sub(spillable()),
         }
     }

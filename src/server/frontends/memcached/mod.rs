@@ -161,7 +161,7 @@ impl Protocol for MemcachedFrontend {
             match request {
                 Ok(length) => self.unconsumed = length,
                 Err(Pause::Backlog) => {
-                    self.fetch_ahead(client, turn.node.state(), &input[consumed..], context);
+                    self.fetch_ahead(client, turn, &input[consumed..], context);
                     break Pause::Backlog;
                 }
                 Err(pause) => break pause,

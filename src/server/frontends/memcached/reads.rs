@@ -199,8 +199,7 @@ impl MemcachedFrontend {
             return 0;
         }
         let (state, unapplied_bytes) = (turn.node.state(), client.largest_unapplied_value(turn));
-        let db_index = state.metadata.db_index(self.port.database);
-        let items = keys.filter_map(|key| state.store.item(db_index, key));
+        let items = state.items(self.port.database, *keys);
         let sizes = items.filter(|item| item.is_string()).map(|item| item.value_len());
         sizes.sum::<usize>() + unapplied_bytes
     }

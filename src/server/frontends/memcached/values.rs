@@ -2,11 +2,9 @@
 
 use kvorum_memcached::{Action, Context, Decoded, Decoder, Operation, Verb};
 use kvorum_protocol::resp::Args;
-use kvorum_state::State;
-use kvorum_state::store::Item;
-use kvorum_state::store::tier::{self, Waiter};
 
 use super::{Exchange, MemcachedFrontend};
+use crate::request::{ClientState, Turn};
 
 /// The requests, and their bytes, whose values are fetched ahead.
 const AHEAD_REQUESTS_MAX: usize = 16;
@@ -20,23 +18,24 @@ impl MemcachedFrontend {
         exchange: &Exchange<'_, '_>,
         operation: &Operation<'_>,
     ) -> bool {
-        let (state, waiter) = (exchange.turn.node.state(), Waiter::Connection(exchange.client.id));
-        !is_read(operation)
-            || tier::fetch(&state.store, waiter, &|each| {
-                self.items(state, operation).for_each(each)
-            })
+        let Exchange { client, turn, .. } = exchange;
+        let items = || turn.node.state().items(self.port.database, operation.keys);
+        !is_read(operation) || client.fetch(turn, &|each| items().for_each(each))
     }
 
     /// Starts to fetch the values of the pipelined reads with which `input` begins.
     #[cold]
     pub(super) fn fetch_ahead(
         &self,
-        client: &crate::request::ClientState,
-        state: &State,
+        client: &ClientState,
+        turn: &Turn<'_>,
         input: &[u8],
         context: Context,
     ) {
-        let Some(tier) = &state.store.tier else { return };
+        if !turn.has_tiering() {
+            return;
+        }
+        let (state, database) = (turn.node.state(), self.port.database);
         let (mut input, mut key) = (&input[..input.len().min(AHEAD_BYTES_MAX)], Vec::new());
         let (mut args, mut call) = (Args::new(), Vec::new());
         for _ in 0..AHEAD_REQUESTS_MAX {
@@ -46,27 +45,15 @@ impl MemcachedFrontend {
             };
             if let Action::Operate(operation) = &request.action
                 && is_read(operation)
-                && client
-                    .refusal_of(
-                        args.load(operation.call(self.port.database, &mut call)),
-                        self.port.database,
-                    )
-                    .is_none()
-                && !self.items(state, operation).all(|item| tier.fetch_ahead(&state.store, item))
             {
-                return;
+                let args = args.load(operation.call(database, &mut call));
+                let items = || state.items(database, operation.keys);
+                if !client.fetch_ahead(turn, args, database, &|each| items().for_each(each)) {
+                    return;
+                }
             }
             input = input.get(request.length..).unwrap_or_default();
         }
-    }
-
-    fn items<'s>(
-        &self,
-        state: &'s State,
-        operation: &Operation<'_>,
-    ) -> impl Iterator<Item = &'s Item> {
-        let db_index = state.metadata.db_index(self.port.database);
-        operation.keys.filter_map(move |key| state.store.item(db_index, key))
     }
 }
 

@@ -126,12 +126,8 @@ impl Protocol for RespFrontend {
                             break Pause::Close;
                         }
                         Err(Pause::Backlog) => {
-                            ahead.fetch_values(
-                                client,
-                                turn.node.state(),
-                                self.state.database(),
-                                &rest[length..],
-                            );
+                            let database = self.state.database();
+                            ahead.fetch_values(client, turn, database, &rest[length..]);
                             break Pause::Backlog;
                         }
                         Err(pause) => break pause,

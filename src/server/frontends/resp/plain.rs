@@ -8,7 +8,6 @@ use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::{LogIndex, Quorum, Response};
 use kvorum_state::store::Item;
 use kvorum_state::store::KeyHash;
-use kvorum_state::store::tier::{self, Waiter};
 
 use super::{RespFrontend, send_bulk};
 use crate::clock;
@@ -41,9 +40,7 @@ impl RespFrontend {
             Mode::Cluster => Some(self.served_slot(turn, command, args)?),
             _ => None,
         };
-        if turn.node.store().tier.is_some()
-            && command.reads()
-            && !self.fetch(client, turn, (command, args), hash)
+        if turn.has_tiering() && command.reads() && !self.fetch(client, turn, (command, args), hash)
         {
             return Some(Err(Pause::Backlog));
         }
@@ -86,20 +83,16 @@ impl RespFrontend {
         (command, args): (&PlainCommand, Arguments<'_>),
         hash: Option<KeyHash>,
     ) -> bool {
-        let (store, waiter) = (turn.node.store(), Waiter::Connection(client.id));
-        let db_index = turn.node.state().metadata.db_index(self.state.database());
+        let (state, database) = (turn.node.state(), self.state.database());
+        let db_index = state.metadata.db_index(database);
         let is_absent = |hash: KeyHash| {
-            store
-                .item_hashed(hash.in_database(db_index), db_index, args.get(1))
-                .is_some_and(Item::is_absent)
+            let item = state.store.item_hashed(hash.in_database(db_index), db_index, args.get(1));
+            item.is_some_and(Item::is_absent)
         };
         let may_be_absent = !command.has_one_key() || hash.is_none_or(is_absent);
-        tier::fetch(store, waiter, &|each| {
+        client.fetch(turn, &|each| {
             if may_be_absent {
-                command
-                    .needed_values(args)
-                    .filter_map(|key| store.item(db_index, key))
-                    .for_each(each);
+                state.items(database, command.needed_values(args)).for_each(each);
             }
         })
     }

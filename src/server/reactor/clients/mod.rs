@@ -21,7 +21,7 @@ use kvorum_commands::CLIENT_ID_BITS;
 use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedRequest};
 use kvorum_protocol::{LogIndex, Response};
 use kvorum_replica::{Origin, RETRIED_BYTES_MIN};
-use kvorum_state::store::tier::Waiter;
+use kvorum_state::store::tier::{Tier, Waiter};
 use mio::event::Event;
 use mio::net::TcpStream;
 
@@ -245,8 +245,8 @@ impl Clients {
                 self.connections.enqueue(id);
             }
         }
-        if let Some(tier) = &node.store().tier {
-            for waiter in &tier.fetches.borrow().ready {
+        if let Some(tier) = Tier::of(node.store()) {
+            for waiter in tier.ready_waiters().iter() {
                 if let Waiter::Connection(id) = *waiter {
                     self.backlog.remove(id);
                     self.connections.enqueue(id).into_iter().for_each(Connection::end_backlog);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::LogIndex;
+use kvorum_state::store::tier::Tier;
 
 use crate::stats::process::resident_bytes;
 
@@ -53,7 +54,7 @@ impl Defragmenter {
         if entries > QUIET_ENTRIES_MAX || node.store().needs_maintenance() {
             return;
         }
-        let resident = node.store().tier.as_ref().map(|tier| tier.resident_bytes(node.store()));
+        let resident = Tier::of(node.store()).map(Tier::resident_bytes);
         let data_bytes = resident.unwrap_or_else(|| node.state().bytes()) as u64;
         let caches = node.raft().log().memory_bytes().max(node.state().history.bytes()) as u64;
         let overhead_bytes = resident_bytes().unwrap_or(0).saturating_sub(data_bytes + caches);

@@ -17,6 +17,7 @@ use kvorum_protocol::limits::RETIREMENT;
 use kvorum_protocol::peer::Reason;
 use kvorum_protocol::{LogIndex, Quorum};
 use kvorum_replica::barrier_read;
+use kvorum_state::store::tier::Tier;
 use kvorum_storage::archive::ArchiveConfig;
 use kvorum_storage::budget::Volumes;
 use kvorum_storage::disk::Disk;
@@ -121,7 +122,7 @@ impl RaftGroup {
             |config| Peers::start(config, poller.registry().try_clone()?, PEER_LISTENER, waker());
         let peers = peers.map(start_peers).transpose()?;
         let links = peers.as_ref().map(Peers::shared_links);
-        let values = node.store().tier.as_ref().map(|tier| Arc::clone(&tier.settings.files));
+        let values = Tier::of(node.store()).map(|tier| Arc::clone(tier.files()));
         let watchdog = Watchdog::start(Arc::clone(&activity), links, node.config(), values)?;
         Ok(RaftGroup {
             activity,

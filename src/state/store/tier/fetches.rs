@@ -3,6 +3,7 @@
 //! A [`Waiter`] states its [`Demand`] before each attempt. While it waits, all its values are
 //! *pinned*, so that the first is not spilled before the last has arrived.
 
+use std::cell::Ref;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
@@ -50,19 +51,29 @@ struct Pins {
 
 /// The reads in progress, and their waiters.
 #[derive(Default)]
-pub struct Fetches {
+pub(super) struct Fetches {
     /// The counted size and the waiters of each read.
     reads: BTreeMap<Location, (usize, Vec<Waiter>)>,
     read_bytes: usize,
     pins: BTreeMap<Waiter, Pins>,
     pub(super) pinned_bytes: usize,
     /// The waiters whose values have arrived in this turn.
-    pub ready: Vec<Waiter>,
+    ready: Vec<Waiter>,
     /// The waiters that have yet to pin their values.
     queued: BTreeSet<Waiter>,
 }
 
 impl Fetches {
+    /// Checks the totals, and that a read in progress will wake each waiter that lacks values.
+    pub(super) fn check_invariants(&self) {
+        let (reads, pins) = (self.reads.values(), self.pins.values());
+        assert_eq!(self.read_bytes, reads.clone().map(|(bytes, _)| bytes).sum::<usize>());
+        assert_eq!(self.pinned_bytes, pins.clone().map(|pins| pins.bytes).sum::<usize>());
+        assert!(pins.clone().all(|pins| pins.reading > 0 || pins.unread.is_empty()));
+        let awaited: usize = pins.map(|pins| pins.reading).sum();
+        assert_eq!(awaited, reads.map(|(_, waiters)| waiters.len()).sum::<usize>());
+    }
+
     pub(super) fn pinned(&self) -> impl Iterator<Item = KeyHash> {
         self.pins.values().flat_map(|pins| pins.keys.iter().copied())
     }
@@ -162,7 +173,7 @@ impl Fetches {
 pub type Demand<'a, 's> = &'a dyn Fn(&mut dyn FnMut(&'s Item));
 
 /// Returns whether the values are in memory. If not, fetches them, and then lists the waiter as
-/// [ready](Fetches::ready).
+/// [ready](Tier::ready_waiters).
 #[inline]
 pub fn fetch(store: &Store, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
     let Some(tier) = &store.tier else { return true };
@@ -182,16 +193,36 @@ pub fn fetch(store: &Store, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
     is_present
 }
 
-impl Tier {
+impl<'a> Tier<'a> {
+    /// Returns the waiters that can try again in this turn.
+    #[must_use]
+    pub fn ready_waiters(self) -> Ref<'a, [Waiter]> {
+        Ref::map(self.state.fetches.borrow(), |fetches| fetches.ready.as_slice())
+    }
+
+    /// Loads values in parallel, and waits for them. For a replay of the log.
+    pub fn load_now(self, demand: Demand<'_, '_>) {
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        demand(&mut |item| {
+            if item.is_absent() && bytes < 2 * STEP_BYTES {
+                bytes += item.value_len();
+                items.push(item);
+            }
+        });
+        let extents = items.iter().filter_map(|item| item.extent().cloned());
+        self.files().read_in_parallel(extents, |position, value| items[position].install(value));
+    }
+
     /// Starts to load a value that will be needed soon. Returns false if too many reads are in
     /// progress.
     #[inline]
-    pub fn fetch_ahead(&self, store: &Store, item: &Item) -> bool {
+    #[must_use]
+    pub fn fetch_ahead(self, item: &Item) -> bool {
         let Some(extent) = item.absent_extent() else { return true };
-        let mut fetches = self.fetches.borrow_mut();
+        let mut fetches = self.state.fetches.borrow_mut();
         let has_capacity = fetches.read_bytes < AHEAD_BYTES_MAX;
         if has_capacity {
-            fetches.read(&self.settings.files, store.table.hash_of(item), extent.clone());
+            fetches.read(self.files(), self.store.table.hash_of(item), extent.clone());
         }
         has_capacity
     }

@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use super::{SLICE_ITEMS, Tier};
+use super::{SLICE_ITEMS, TierState};
 use crate::store::{BUCKETS, Item, KeyHash, Store};
 
 /// The counts of reads from which a value is hot, and at which counting stops.
@@ -74,13 +74,13 @@ pub(super) struct Sweep {
     hot_bytes: usize,
 }
 
-impl Tier {
+impl TierState {
     /// Moves the hand by one slice. It spares the keys `in_use`.
     pub(super) fn spill(&mut self, store: &mut Store, mut in_use: Vec<KeyHash>) {
         if !store.table.is_settled() {
             return;
         }
-        let Tier { settings, heat, sweep, .. } = self;
+        let TierState { settings, heat, sweep, .. } = self;
         let has_capacity = settings.files.has_capacity();
         in_use.sort_unstable();
         let (mut visited, freed_end) = (0, sweep.freed_bytes + SLICE_BYTES);
