@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::Spelled;
-use kvorum_commands::{CommandNumber, command_of};
+use kvorum_commands::{Spelled, command_of};
 use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_collection_change,
     encode_response, encode_response_at, encode_value_head,
@@ -15,7 +14,7 @@ use kvorum_state::store::{Item, KeyHash};
 use super::Protocol;
 use crate::output::Replies;
 use crate::request::{
-    ClientState, Observation, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
+    ClientState, Lifecycle, Outcome, Pause, RequestOptions, Served, ServerContext, Submitted, Turn,
     WAITING_MAX, is_node_command,
 };
 
@@ -152,14 +151,14 @@ impl BinaryFrontend {
                 let response = Response::Error { code: error.code(), message: &message };
                 encode_response(out, head.id, &response);
                 turn.server.latencies.refuse_with(error.code());
-                turn.server.count_request(CommandNumber::default());
+                turn.count_without_command();
                 return Ok(());
             }
         };
         let command = command_of(request);
-        let observation = Observation::begin(turn, client, command, request);
+        let lifecycle = Lifecycle::begin_request(turn, client, command, request);
         let options = RequestOptions {
-            is_timed: observation.is_timed,
+            is_timed: lifecycle.is_timed,
             level: head.level,
             timeout: timeout_of(head),
             min_version: head.min_version,
@@ -191,7 +190,8 @@ impl BinaryFrontend {
                 encode_response(out, head.id, &response);
             }
         }
-        observation.finish(turn, client, "binary", request, outcome == Outcome::Waiting);
+        let waits = outcome == Outcome::Waiting;
+        lifecycle.finish(turn, client, Submitted { protocol: "binary", request, waits });
         Ok(())
     }
 

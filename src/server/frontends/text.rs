@@ -12,7 +12,7 @@ use super::{KEPT_LIST_BYTES, Protocol};
 use crate::frontends::reply_queue::ReplyQueue;
 use crate::output::Replies;
 use crate::request::{
-    ClientState, Observation, Pause, RequestOptions, Served, Turn, refusal_response,
+    ClientState, Lifecycle, Pause, RequestOptions, Served, Submitted, Turn, refusal_response,
 };
 
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
@@ -159,14 +159,18 @@ impl TextFrontend {
             }
             match request {
                 Ok((request, shape)) => {
-                    let observation =
-                        Observation::begin(turn, client, command_of(&request), &request);
-                    let options = RequestOptions { is_timed: observation.is_timed, ..options };
+                    let lifecycle =
+                        Lifecycle::begin_request(turn, client, command_of(&request), &request);
+                    let options = RequestOptions { is_timed: lifecycle.is_timed, ..options };
                     if let Err(pause) = self.execute(client, turn, &request, &options, shape, out) {
                         return Served { consumed, pause };
                     }
                     let waits = self.replies.newest() == Some(None);
-                    observation.finish(turn, client, "text", &request, waits);
+                    lifecycle.finish(
+                        turn,
+                        client,
+                        Submitted { protocol: "text", request: &request, waits },
+                    );
                     consumed += length;
                     continue;
                 }
@@ -181,7 +185,7 @@ impl TextFrontend {
                     self.replies.reply(out, |out| text::encode_line_error(out, &error));
                 }
             }
-            turn.server.counters.requests += 1;
+            turn.count_without_command();
             consumed += length;
         }
     }

@@ -8,7 +8,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
 
-use super::execute::ClientState;
+use super::client::ClientState;
 use super::turn::Turn;
 use crate::shards::refuse_if_superseded;
 use crate::stats::latencies::Group;

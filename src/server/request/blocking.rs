@@ -6,7 +6,8 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, ErrorCode, Response};
 use kvorum_replica::blocking::{Admission, BlockRequest};
 
-use super::execute::{ClientState, Outcome, RequestOptions, waits};
+use super::client::ClientState;
+use super::execute::{Outcome, RequestOptions, waits};
 use super::turn::Turn;
 use crate::stats::latencies::Group;
 

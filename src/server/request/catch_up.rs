@@ -8,7 +8,8 @@ use kvorum_core::Instant;
 use kvorum_protocol::{Quorum, Request, Response};
 use kvorum_replica::barrier_read;
 
-use super::execute::{ClientState, Outcome, RequestOptions};
+use super::client::ClientState;
+use super::execute::{Outcome, RequestOptions};
 use super::turn::Turn;
 
 /// The state of that read, for one connection.

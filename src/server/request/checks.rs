@@ -14,7 +14,8 @@ use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Request, Response};
 use kvorum_state::store::Item;
 
-use super::execute::{ClientState, Outcome, RequestOptions};
+use super::client::ClientState;
+use super::execute::{Outcome, RequestOptions};
 use super::turn::Turn;
 use crate::request::refusal_response;
 use crate::shards::{self, Routing};

@@ -12,7 +12,7 @@ use kvorum_protocol::resp::encode_bulk;
 use kvorum_protocol::shards::Message as _;
 use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
 
-use super::execute::ClientState;
+use super::client::ClientState;
 use super::turn::Turn;
 use super::unaware;
 use crate::auth::Access;

@@ -123,7 +123,7 @@ impl ServerContext {
 
     /// Counts an executed request. Returns whether an observer needs to see it.
     #[inline]
-    pub fn count_request(&mut self, command: CommandNumber) -> bool {
+    pub(super) fn count_request(&mut self, command: CommandNumber) -> bool {
         self.counters.requests += 1;
         self.observers.count(self.counters.requests, command)
     }

@@ -11,8 +11,8 @@ use kvorum_replica::blocking::End;
 use log::LevelFilter;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 
+use super::client::ClientState;
 use super::context::ServerContext;
-use super::execute::ClientState;
 use super::turn::{Pause, Turn};
 use crate::logging;
 use crate::memory_pool::Update;

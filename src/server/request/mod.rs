@@ -1,17 +1,25 @@
 //! The only path from a frontend to the core.
 //!
-//! [`ClientState::execute`] executes the requests of every protocol: each is answered at once,
-//! waits under its tag, or must be retried. It reaches the node and the server through a [`Turn`].
+//! A frontend decodes a request, takes these steps, and encodes the reply:
+//!
+//! 1. [`Lifecycle::begin`] starts to time it.
+//! 2. [`ClientState::execute`] answers it, lets it wait under its tag, or asks for a retry. A read
+//!    that need not wait may take the shorter [`ClientState::read_now`] instead.
+//! 3. [`Lifecycle::finish`] counts it, and reports it to `SLOWLOG` and the observers.
+//!
+//! All steps reach the node and the server through a [`Turn`].
 
 mod backups;
 pub mod blocking;
 mod catch_up;
 mod checks;
+mod client;
 mod cluster;
 pub mod context;
 mod control;
 mod execute;
 pub mod facts;
+mod lifecycle;
 mod lookahead;
 mod observation;
 mod permissions;
@@ -23,11 +31,13 @@ mod values;
 mod watch;
 
 pub use catch_up::{CatchUp, Step};
+pub use client::ClientState;
 pub use cluster::{is_node_command, shard_status};
 pub use context::{GroupContext, ServerContext};
 pub use control::{Baseline, apply_effect, collect_script_calls};
-pub use execute::{ClientState, Outcome, RequestOptions};
+pub use execute::{Outcome, RequestOptions};
+pub use lifecycle::{Description, Lifecycle, Submitted};
 pub use lookahead::DecodedCommand;
-pub use observation::{Observation, note_duration, observe_request};
+pub use observation::{observe, observe_request};
 pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_response};
 pub use turn::{ClientList, ClientView, Pause, Served, Turn, WAITING_MAX};

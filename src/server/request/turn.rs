@@ -5,8 +5,8 @@ use kvorum_core::{Node, Now};
 use kvorum_replica::blocking::Waiters;
 use kvorum_replica::watch::Watchers;
 
+use super::client::ClientState;
 use super::context::{GroupContext, ServerContext};
-use super::execute::ClientState;
 use crate::auth::Access;
 use crate::discovery::{Directory, Recorder};
 use crate::peer::Peers;

@@ -4,7 +4,8 @@ use kvorum_core::{Node, Refusal};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Command, ErrorCode, Op, Response};
 
-use super::execute::{ClientState, Outcome, RequestOptions, waits};
+use super::client::ClientState;
+use super::execute::{Outcome, RequestOptions, waits};
 use super::turn::Turn;
 use crate::request::Unhashed;
 use crate::shards::refuse_if_superseded;

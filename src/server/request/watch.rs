@@ -8,7 +8,7 @@ use kvorum_protocol::{ErrorCode, Response, Watch};
 use kvorum_replica::slots::{Place, place};
 use kvorum_replica::watch::{Target, TooMany, WatchRequest};
 
-use super::execute::ClientState;
+use super::client::ClientState;
 use super::turn::Turn;
 
 impl ClientState {

@@ -11,7 +11,7 @@ mod values;
 
 use std::rc::Rc;
 
-use kvorum_commands::{CommandNumber, command_of};
+use kvorum_commands::command_of;
 use kvorum_memcached::{
     Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, Outcome, Statistics,
     Style, Verb,
@@ -27,7 +27,7 @@ use super::reply_queue::ReplyQueue;
 use super::{KEPT_LIST_BYTES, Protocol};
 use crate::output::Replies;
 use crate::request::{
-    self, ClientState, Observation, Pause, RequestOptions, Served, Turn, observe_request,
+    self, ClientState, Lifecycle, Pause, RequestOptions, Served, Submitted, Turn,
 };
 use reads::Barrier;
 
@@ -105,16 +105,6 @@ struct Exchange<'a, 't> {
     length: usize,
     /// The length of the input, from this request on.
     input_bytes: usize,
-}
-
-impl Exchange<'_, '_> {
-    /// Counts an executed request, and reports it to the observers.
-    #[inline]
-    fn observe(&mut self, command: CommandNumber, request: &Request<'_>, waits: bool) {
-        if self.turn.server.count_request(command) {
-            observe_request(self.turn, self.client, PROTOCOL, request, waits);
-        }
-    }
 }
 
 impl Protocol for MemcachedFrontend {
@@ -279,8 +269,8 @@ impl MemcachedFrontend {
 
     /// Answers a request that needs no call.
     fn reply(&mut self, exchange: &mut Exchange<'_, '_>, outcome: Outcome<'_>) {
+        exchange.turn.count_without_command();
         let (server, style, echo) = (&mut *exchange.turn.server, exchange.style, exchange.echo);
-        server.counters.requests += 1;
         if let Outcome::Failed(failure) = outcome {
             server.latencies.refuse_with(match failure {
                 Failure::Refused(code, _) => code,
@@ -325,9 +315,9 @@ impl MemcachedFrontend {
         let Exchange { client, turn, out, style, echo, .. } = exchange;
         let (kind, keys) = (Kind::of(operation), operation.keys.count());
         let mut pending = Pending { style: *style, kind, keys, echo: None };
-        let observation = Observation::begin(turn, client, command_of(&request), &request);
+        let lifecycle = Lifecycle::begin_request(turn, client, command_of(&request), &request);
         let options = RequestOptions {
-            is_timed: observation.is_timed,
+            is_timed: lifecycle.is_timed,
             is_authorized,
             ..RequestOptions::default()
         };
@@ -346,7 +336,7 @@ impl MemcachedFrontend {
             self.echo_bytes += echo.len();
         }
         self.replies.settle(outcome, Some(pending))?;
-        observation.finish(turn, client, PROTOCOL, &request, waits);
+        lifecycle.finish(turn, client, Submitted { protocol: PROTOCOL, request: &request, waits });
         if stays_open { Ok(()) } else { Err(Pause::Close) }
     }
 }

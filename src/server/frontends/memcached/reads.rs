@@ -17,9 +17,9 @@ use kvorum_protocol::{ErrorCode, Request, Response};
 use kvorum_replica::slots::is_fenced;
 
 use super::{Exchange, MemcachedFrontend, PROTOCOL};
-use crate::clock;
-use crate::request::{Pause, RequestOptions, note_duration, observe_request};
-use crate::stats::latencies::Group;
+use crate::request::{
+    ClientState, Description, Lifecycle, Pause, RequestOptions, Turn, observe_request,
+};
 
 const MCGET: CommandNumber = CommandNumber::of("mcget");
 
@@ -47,6 +47,28 @@ impl Barrier {
     }
 }
 
+/// A read that was answered without a call.
+struct DirectRead<'a> {
+    read: &'a Operation<'a>,
+    database: u8,
+}
+
+impl Description for DirectRead<'_> {
+    fn waits(&self) -> bool {
+        false
+    }
+
+    fn observe(&self, turn: &mut Turn<'_>, client: &mut ClientState) {
+        let mut call = Vec::new();
+        let request = Request::Read(Read::Call(self.read.call(self.database, &mut call)));
+        observe_request(turn, client, PROTOCOL, &request, false);
+    }
+
+    fn slow_command(&self) -> Option<SlowCommand> {
+        Some(SlowCommand::of(Args::new().load(self.read.call(self.database, &mut Vec::new()))))
+    }
+}
+
 impl MemcachedFrontend {
     /// Answers an operation that changes nothing. Returns false if it needs its call.
     #[inline]
@@ -60,7 +82,7 @@ impl MemcachedFrontend {
             (Verb::Get, _) => Ok(self.replies.is_empty()
                 && exchange.client.may_read_now(exchange.turn, None, None)
                 && self.permits(exchange, operation, scratch)
-                && self.answer(exchange, operation, scratch)),
+                && self.answer(exchange, operation)),
             (Verb::Fetch, Keys::One(key)) if operation.options.expiry().is_none() => {
                 self.fetch(exchange, key, operation, scratch)
             }
@@ -123,7 +145,7 @@ impl MemcachedFrontend {
         }
         match self.barrier.refusal.clone() {
             Some((code, message)) => self.refuse(exchange, code, &message).map(|()| true),
-            None => Ok(self.answer(exchange, &read, scratch)),
+            None => Ok(self.answer(exchange, &read)),
         }
     }
 
@@ -152,40 +174,30 @@ impl MemcachedFrontend {
 
     /// Appends the reply to a read. Returns false, and appends nothing, if it is too large.
     #[inline]
-    fn answer(
-        &self,
-        exchange: &mut Exchange<'_, '_>,
-        read: &Operation<'_>,
-        scratch: &mut Vec<u8>,
-    ) -> bool {
+    fn answer(&self, exchange: &mut Exchange<'_, '_>, read: &Operation<'_>) -> bool {
         let Exchange { client, turn, out, style, echo, .. } = exchange;
         let (database, statistics) = (self.port.database, &*self.port.statistics);
         let keys = read.keys.count();
-        let began = turn.server.control.slow_log.times(MCGET, 1 + keys).then(clock::monotonic);
-        let (view, start, mut hits) = (turn.node.state().view(database), out.len(), 0);
-        let mut encoder = Encoder { style: *style, echo, out };
-        for found in read.keys.filter_map(|key| Stored::find(&view, key)) {
-            if encoder.out.len() - start + found.item.value.len() > REPLY_BYTES_MAX {
-                encoder.out.truncate(start);
-                return false;
+        let lifecycle = Lifecycle::begin(turn, client, MCGET, 1 + keys, true);
+        let is_answered = client.read_now(turn, |turn| {
+            let (view, start, mut hits) = (turn.node.state().view(database), out.len(), 0);
+            let mut encoder = Encoder { style: *style, echo, out };
+            for found in read.keys.filter_map(|key| Stored::find(&view, key)) {
+                if encoder.out.len() - start + found.item.value.len() > REPLY_BYTES_MAX {
+                    encoder.out.truncate(start);
+                    return false;
+                }
+                encoder.item(&found.item, statistics);
+                hits += 1;
             }
-            encoder.item(&found.item, statistics);
-            hits += 1;
+            encoder.finish(Outcome::Found(hits));
+            statistics.count(Kind::Get, keys, Outcome::Found(hits));
+            true
+        });
+        if is_answered {
+            lifecycle.finish(turn, client, DirectRead { read, database });
         }
-        encoder.finish(Outcome::Found(hits));
-        statistics.count(Kind::Get, keys, Outcome::Found(hits));
-        client.admission_deadline = None;
-        turn.server.latencies.answer(Group::Read);
-        if turn.server.count_request(MCGET) {
-            let request = Request::Read(Read::Call(read.call(database, scratch)));
-            observe_request(turn, client, PROTOCOL, &request, false);
-        }
-        if let Some(began) = began {
-            let described =
-                || Some(SlowCommand::of(Args::new().load(read.call(database, scratch))));
-            note_duration(turn, MCGET, began, described, || client.slow_log_names());
-        }
-        true
+        is_answered
     }
 
     /// Estimates the value bytes in the reply to a write. The core does so only for reads.

@@ -7,8 +7,8 @@ use kvorum_protocol::request::Password;
 use kvorum_protocol::{ErrorCode, Request, Response};
 use kvorum_state::store::Item;
 
-use super::{Exchange, MemcachedFrontend};
-use crate::request::{self, Pause, RequestOptions};
+use super::{Exchange, MemcachedFrontend, PROTOCOL};
+use crate::request::{self, Lifecycle, Pause, RequestOptions, Submitted};
 
 /// The key with which text clients commonly log in.
 const LOGIN_KEY: &[u8] = b"auth";
@@ -33,12 +33,17 @@ impl MemcachedFrontend {
                 false => Outcome::of(response, |_| {}),
             });
         };
-        let outcome =
-            exchange.client.execute(exchange.turn, 0, &request, &RequestOptions::default(), emit);
+        let Exchange { client, turn, .. } = exchange;
+        let lifecycle = Lifecycle::begin_request(turn, client, command_of(&request), &request);
+        let outcome = client.execute(turn, 0, &request, &RequestOptions::default(), emit);
         if outcome == request::Outcome::Password {
             return Err(Pause::Password);
         }
-        exchange.observe(command_of(&request), &request, false);
+        lifecycle.finish(
+            turn,
+            client,
+            Submitted { protocol: PROTOCOL, request: &request, waits: false },
+        );
         Ok(!is_wrong)
     }
 

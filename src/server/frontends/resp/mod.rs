@@ -2,43 +2,43 @@
 //! ones.
 
 mod barrier;
+mod blocking;
 mod errors;
 mod modes;
 mod observation;
 mod plain;
+mod receivers;
 mod transaction;
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 
-use kvorum_commands::acl::is_sentinel_query;
+use kvorum_commands::acl::{Refusal, is_sentinel_query};
 use kvorum_commands::{
     Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
-    code_of_refusal, counts_as_write, dispatch, is_message, role_of,
+    code_of_refusal, counts_as_write, dispatch, role_of,
 };
 use kvorum_protocol::resp::{
-    Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Reply, Shape, Version, elements,
-    encode, encode_bulk_head,
+    Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
+    encode_bulk_head,
 };
-use kvorum_protocol::{Command, ErrorCode, Limits, LogIndex, Op, Quorum, Read, Request, Response};
-use kvorum_replica::blocking::may_wait;
+use kvorum_protocol::{ErrorCode, Limits, LogIndex, Quorum, Request, Response};
 use kvorum_state::store::{Item, KeyHash};
 use mio::net::TcpStream;
 
 use super::{KEPT_LIST_BYTES, Modes, Protocol};
 use crate::frontends::reply_queue::ReplyQueue;
+use crate::listener;
 use crate::output::{Fanout, Frames, Replies};
-use crate::request::blocking::{REDIS_PY, is_outage};
 use crate::request::{
-    CatchUp, ClientState, DecodedCommand, Outcome, Pause, RequestOptions, Served, ServerContext,
-    Turn,
+    CatchUp, ClientState, DecodedCommand, Lifecycle, Outcome, Pause, RequestOptions, Served,
+    ServerContext, Turn,
 };
-use crate::{clock, listener};
 use kvorum_config::{FollowerWrites, Fsync};
 
 use errors::{Errors, may_have_errors};
 use modes::error_in_mode;
+use receivers::Receivers;
 use transaction::{OpenExec, encode_reply};
 
 /// How a GET begins.
@@ -352,18 +352,7 @@ impl RespFrontend {
         let mut reply = std::mem::take(&mut turn.server.scratch.reply);
         reply.clear();
         let limits = turn.server.limits();
-        let refusal = match self.state.mode() {
-            Mode::Sentinel if client.may_follow_sentinel(args) => None,
-            Mode::Sentinel if turn.server.redis.sentinel_anonymous && is_sentinel_query(args) => {
-                None
-            }
-            _ => client.authorize(
-                turn,
-                args,
-                self.state.next_database(),
-                self.state.is_in_transaction(),
-            ),
-        };
+        let refusal = self.authorize(client, turn, args);
         let refusal = refusal.as_ref();
         if self.state.is_in_transaction() {
             self.limit_transaction(client, turn);
@@ -374,9 +363,9 @@ impl RespFrontend {
             false => dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply),
         };
         let command = self.state.command();
-        let is_timed = turn.server.control.slow_log.times(command, args.len());
-        let began = (is_timed && self.executes_at_once(&action)).then(clock::monotonic);
-        let (last_write, start) = (client.last_write, out.len());
+        let executes_at_once = self.executes_at_once(&action);
+        let lifecycle = Lifecycle::begin(turn, client, command, args.len(), executes_at_once);
+        let (is_timed, start) = (lifecycle.is_timed, out.len());
         if self.state.tracking().is_some()
             && let Action::Request { request, .. } = &action
         {
@@ -409,32 +398,56 @@ impl RespFrontend {
             Action::Later => Err(Pause::Replies),
             Action::Wait { wait, shape } => self.wait(client, turn, &wait, shape, out),
             Action::Reply => {
-                if let Some(code) = code_of_refusal(&reply) {
-                    self.errors.note_reply(command, &reply);
-                    turn.server.latencies.refuse_with(code);
-                }
-                if self.state.wants_reply() {
-                    if self.state.is_in_transaction() && self.replies.is_empty() {
-                        self.queued_bytes += reply.len();
-                    }
-                    self.replies.reply(out, |out| out.extend_from_slice(&reply));
-                }
+                self.reply_at_once(turn, &reply, out);
                 Ok(())
             }
             Action::Barrier => self.barrier(client, turn, args, out),
         };
         turn.server.scratch.lists = lists;
         turn.server.scratch.reply = reply;
-        if client.last_write != last_write {
-            self.note_write(client.id, turn, client.last_write, is_timed);
-        }
-        if done.is_ok() {
-            self.end_command(client, turn, args, &out[start..]);
-            if let Some(began) = began {
-                self.note_duration(turn, command, began, args);
-            }
+        self.note_own_write(client, turn, &lifecycle);
+        match done {
+            Ok(()) => self.end_command(client, turn, lifecycle, args, &out[start..]),
+            Err(_) => lifecycle.time_entry(turn, client),
         }
         done
+    }
+
+    /// Returns why the client may not run a command, if it may not.
+    #[inline]
+    fn authorize(
+        &self,
+        client: &ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+    ) -> Option<Refusal> {
+        match self.state.mode() {
+            Mode::Sentinel if client.may_follow_sentinel(args) => None,
+            Mode::Sentinel if turn.server.redis.sentinel_anonymous && is_sentinel_query(args) => {
+                None
+            }
+            _ => client.authorize(
+                turn,
+                args,
+                self.state.next_database(),
+                self.state.is_in_transaction(),
+            ),
+        }
+    }
+
+    /// Sends the reply to a command that has needed no request.
+    #[inline]
+    fn reply_at_once(&mut self, turn: &mut Turn<'_>, reply: &[u8], out: &mut Vec<u8>) {
+        if let Some(code) = code_of_refusal(reply) {
+            self.errors.note_reply(self.state.command(), reply);
+            turn.server.latencies.refuse_with(code);
+        }
+        if self.state.wants_reply() {
+            if self.state.is_in_transaction() && self.replies.is_empty() {
+                self.queued_bytes += reply.len();
+            }
+            self.replies.reply(out, |out| out.extend_from_slice(reply));
+        }
     }
 
     /// Whether an action does its command's work. A write does it when its entry is applied, and a
@@ -523,111 +536,4 @@ impl RespFrontend {
 fn send_bulk(out: &mut Replies<'_>, item: &Item) {
     encode_bulk_head(out, item.value().len());
     out.send(item, BULK_END);
-}
-
-// Counts the receivers of `PUBLISH`. The log entry replies with 0, because subscribers are not
-// replicated, and the client's node fills in the count.
-
-/// The position of each `PUBLISH` in a transaction that has receivers, and their number.
-type Counts = Vec<(usize, u32)>;
-
-/// The counts of the pending transactions, by their tags.
-#[derive(Debug, Default)]
-pub struct Receivers(VecDeque<(u32, Counts)>);
-
-impl Receivers {
-    /// Returns the reply under `tag` with its counts, or `None` if the response stays as it is.
-    #[inline]
-    pub fn fill_in(&mut self, tag: u32, response: &Response<'_>) -> Option<Vec<u8>> {
-        let (_, counts) = self.0.remove(self.0.iter().position(|(own, _)| *own == tag)?)?;
-        let Response::Reply { reply, .. } = response else { return None };
-        let (elements, mut filled) = (elements(reply)?, Vec::with_capacity(reply.len()));
-        Reply::new(&mut filled, Version::Resp3).array(elements.len());
-        let mut counts = counts.into_iter().peekable();
-        for (position, element) in elements.enumerate() {
-            match counts.next_if(|(at, _)| *at == position) {
-                Some((_, count)) if element.starts_with(b":") => {
-                    Reply::new(&mut filled, Version::Resp3).unsigned(count.into());
-                }
-                _ => filled.extend_from_slice(element),
-            }
-        }
-        Some(filled)
-    }
-}
-
-impl RespFrontend {
-    /// Returns the number of receivers in the cluster, or on this node for a cluster port.
-    fn count_receivers(&self, turn: &Turn<'_>, channel: &[u8], is_sharded: bool) -> u32 {
-        let everywhere = self.state.mode() == Mode::Standalone;
-        turn.pubsub.subscribers.presence.receivers(channel, is_sharded, everywhere)
-    }
-
-    /// Counts the receivers of the messages in a transaction that waits under `tag`.
-    fn note_messages(&mut self, turn: &Turn<'_>, tag: u32, request: &Request<'_>) {
-        let Request::Write(Command { op: Op::Transaction(transaction), .. }) = request else {
-            return;
-        };
-        if !turn.pubsub.subscribers.presence.has_subscribers() {
-            return;
-        }
-        let messages = transaction.calls(true).enumerate().filter(|(_, call)| is_message(*call));
-        let counts = messages.filter_map(|(position, call)| {
-            let mut words = call.iter();
-            let is_sharded = role_of(words.next()?) == Role::PublishesToShard;
-            let count = self.count_receivers(turn, words.next()?, is_sharded);
-            (count > 0).then_some((position, count))
-        });
-        let counts: Counts = counts.collect();
-        self.receivers.0.extend((!counts.is_empty()).then_some((tag, counts)));
-    }
-}
-
-impl RespFrontend {
-    /// Executes a command that can block, depending on its arguments.
-    fn block(
-        &mut self,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
-        request: &Request<'_>,
-        out: &mut Replies<'_>,
-    ) -> Result<(), Pause> {
-        let (call, shape) = match *request {
-            Request::Read(Read::Call(call)) => (call, Shape::Read),
-            Request::Write(Command { op: Op::Call(call), .. }) => (call, Shape::Written),
-            _ => unreachable!("a blocking command is a call"),
-        };
-        if !may_wait(call) {
-            return self.request(client, turn, request, (None, true), shape, out);
-        }
-        turn.server.has_python_workers |= self.state.uses_library(REDIS_PY);
-        // The earlier commands decide whether this one waits.
-        if !self.replies.is_empty() {
-            return Err(Pause::Replies);
-        }
-        if client.awaits_own_writes(turn) {
-            return Err(Pause::Backlog);
-        }
-        let (version, tag, command) =
-            (self.reply_version(), self.replies.next_tag(), self.state.command());
-        let level = (shape == Shape::Read && self.state.is_read_only()).then_some(Quorum::Count(1));
-        let options =
-            RequestOptions { level, command, is_authorized: true, ..RequestOptions::default() };
-        let mut closes = false;
-        let outcome = client.execute(turn, tag, request, &options, |refusal, _| {
-            closes = is_outage(refusal);
-            version.filter(|_| !closes).inspect(|version| encode(out, *version, shape, refusal));
-        });
-        if closes {
-            return Err(Pause::Close);
-        }
-        if outcome == Outcome::Waiting {
-            self.is_blocked = true;
-            client.pause_until_answered();
-            if self.state.remembers_keys() {
-                turn.waiters.track(client.id);
-            }
-        }
-        self.replies.settle(outcome, (version, shape))
-    }
 }

@@ -1,28 +1,51 @@
-//! Reports RESP commands to the statistics, the slow log, the other observers and the tracking
-//! table.
+//! Describes RESP commands for their [`Lifecycle`], and reports them to the tracking table.
 
-use kvorum_commands::{CommandNumber, Observed, SlowCommand, each_read_key, is_rejection};
-use kvorum_core::Instant;
+use kvorum_commands::{Observed, SlowCommand, each_read_key, is_rejection};
+use kvorum_protocol::Request;
 use kvorum_protocol::resp::Arguments;
-use kvorum_protocol::{LogIndex, Request};
 
 use super::RespFrontend;
-use crate::request::{ClientState, Turn, note_duration};
+use crate::request::{ClientState, Description, Lifecycle, Turn, observe};
 use crate::stats::observers::{ACCEPTED, DONE, Executed};
 
+/// The current command of a connection, as its client has sent it.
+struct CurrentCommand<'a> {
+    frontend: &'a RespFrontend,
+    args: Arguments<'a>,
+    encoded: &'a [u8],
+}
+
+impl Description for CurrentCommand<'_> {
+    fn waits(&self) -> bool {
+        self.frontend.replies.newest() == Some(None)
+    }
+
+    #[inline(always)]
+    fn observe(&self, turn: &mut Turn<'_>, client: &mut ClientState) {
+        self.frontend.observe(client, turn, self.args, self.encoded);
+    }
+
+    fn slow_command(&self) -> Option<SlowCommand> {
+        Some(SlowCommand::of(self.args))
+    }
+
+    fn slow_log_names(&self, _: &ClientState) -> [String; 2] {
+        self.frontend.slow_log_names()
+    }
+}
+
 impl RespFrontend {
-    /// Counts and ends the current command. `encoded` is its reply, if already encoded.
+    /// Finishes the current command. `encoded` is its reply, if already encoded.
     #[inline(always)]
     pub(super) fn end_command(
         &mut self,
-        client: &ClientState,
+        client: &mut ClientState,
         turn: &mut Turn<'_>,
+        lifecycle: Lifecycle,
         args: Arguments<'_>,
         encoded: &[u8],
     ) {
-        if turn.server.count_request(self.state.command()) {
-            self.observe(client, turn, args, encoded);
-        }
+        lifecycle.finish(turn, client, CurrentCommand { frontend: self, args, encoded });
         self.state.end_command();
     }
 
@@ -55,27 +78,7 @@ impl RespFrontend {
         let command = Observed::new(args);
         let database = self.state.database();
         let executed = Executed { command, database, protocol: "resp", is_refused, outcome };
-        let server = &mut *turn.server;
-        server.observers.observe(
-            turn.now,
-            server.counters.requests,
-            (client.user(), client.peer),
-            &executed,
-        );
-    }
-
-    /// Records a command's duration, unless the core executes it later, and times it then.
-    pub(super) fn note_duration(
-        &self,
-        turn: &mut Turn<'_>,
-        command: CommandNumber,
-        began: Instant,
-        args: Arguments<'_>,
-    ) {
-        if self.replies.newest() != Some(None) {
-            let described = || Some(SlowCommand::of(args));
-            note_duration(turn, command, began, described, || self.slow_log_names());
-        }
+        observe(turn, client, &executed);
     }
 
     /// Returns the client's address and name.
@@ -98,14 +101,18 @@ impl RespFrontend {
         }
     }
 
-    /// Follows up on the write that the current command has appended at `index`.
+    /// Exempts the current command's write from invalidation, for `CLIENT TRACKING ... NOLOOP`.
     #[inline]
-    pub(super) fn note_write(&self, id: u64, turn: &mut Turn<'_>, index: LogIndex, is_timed: bool) {
-        if is_timed {
-            turn.node.machine_mut().time_entry(index);
-        }
-        if self.state.tracking().is_some_and(|tracking| tracking.skips_own) {
-            turn.pubsub.trackers.note_own_write(id, index, turn.node.status().term);
+    pub(super) fn note_own_write(
+        &self,
+        client: &ClientState,
+        turn: &mut Turn<'_>,
+        lifecycle: &Lifecycle,
+    ) {
+        if self.state.tracking().is_some_and(|tracking| tracking.skips_own)
+            && let Some(index) = lifecycle.entry(client)
+        {
+            turn.pubsub.trackers.note_own_write(client.id, index, turn.node.status().term);
         }
     }
 }

@@ -6,14 +6,11 @@
 use kvorum_commands::{Action, CommandNumber, Mode, PlainCommand};
 use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::{LogIndex, Quorum, Response};
-use kvorum_state::store::Item;
-use kvorum_state::store::KeyHash;
+use kvorum_state::store::{Item, KeyHash};
 
 use super::{RespFrontend, send_bulk};
-use crate::clock;
 use crate::output::Replies;
-use crate::request::{ClientState, Pause, Turn};
-use crate::stats::latencies::Group;
+use crate::request::{ClientState, Lifecycle, Pause, Turn};
 
 const GET: CommandNumber = CommandNumber::of("get");
 
@@ -45,32 +42,26 @@ impl RespFrontend {
             return Some(Err(Pause::Backlog));
         }
         let (number, start) = (command.begin(&mut self.state), out.len());
-        let is_timed = turn.server.control.slow_log.times(number, args.len());
-        let began = (is_timed && command.reads()).then(clock::monotonic);
-        if let Some(hash) = hash
-            && self.read_now(client, turn, (command, args), hash, slot, out)
-        {
-            client.admission_deadline = None;
-            turn.server.latencies.answer(Group::Read);
-        } else {
-            let (last_write, mut lists) =
-                (client.last_write, std::mem::take(&mut turn.server.scratch.lists));
+        let lifecycle = Lifecycle::begin(turn, client, number, args.len(), command.reads());
+        let is_answered = hash.is_some_and(|hash| {
+            let level = self.state.is_read_only().then_some(Quorum::Count(1));
+            self.replies.is_empty()
+                && client.may_read_now(turn, level, slot)
+                && client.read_now(turn, |turn| self.answer(turn, (command, args), hash, out))
+        });
+        if !is_answered {
+            let mut lists = std::mem::take(&mut turn.server.scratch.lists);
             let action = command.action(&self.state, args, &turn.server.limits(), &mut lists);
             let Some(Action::Request { request, shape }) = &action else { return None };
-            let done = self.request(client, turn, request, (hash, is_timed), *shape, out);
+            let done = self.request(client, turn, request, (hash, lifecycle.is_timed), *shape, out);
             turn.server.scratch.lists = lists;
             if done.is_err() {
                 return Some(done);
             }
-            if client.last_write != last_write {
-                self.note_write(client.id, turn, client.last_write, is_timed);
-            }
+            self.note_own_write(client, turn, &lifecycle);
         }
         turn.server.scratch.reply.clear();
-        self.end_command(client, turn, args, &out[start..]);
-        if let Some(began) = began {
-            self.note_duration(turn, number, began, args);
-        }
+        self.end_command(client, turn, lifecycle, args, &out[start..]);
         Some(Ok(()))
     }
 
@@ -99,19 +90,13 @@ impl RespFrontend {
 
     /// Appends the reply to a read. Returns false, and appends nothing, if it needs a request.
     #[inline(always)]
-    fn read_now(
+    fn answer(
         &mut self,
-        client: &ClientState,
         turn: &mut Turn<'_>,
         (command, args): (&PlainCommand, Arguments<'_>),
         hash: KeyHash,
-        slot: Option<u16>,
         out: &mut Replies<'_>,
     ) -> bool {
-        let level = self.state.is_read_only().then_some(Quorum::Count(1));
-        if !self.replies.is_empty() || !client.may_read_now(turn, level, slot) {
-            return false;
-        }
         let (version, database) = (self.state.version(), self.state.database());
         // GET is counted as a hit or a miss, and sends a large value without copying it.
         if self.state.command() == GET && database == 0 {

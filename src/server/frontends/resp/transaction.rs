@@ -13,7 +13,9 @@ use kvorum_protocol::{LogIndex, Request, Response};
 use super::RespFrontend;
 use super::barrier::lists_clients;
 use super::errors::may_have_errors;
-use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn, observe_request};
+use crate::request::{
+    ClientState, Lifecycle, Outcome, Pause, RequestOptions, Turn, observe_request,
+};
 
 /// A transaction gets one more quorum timeout for each of this many bytes.
 const BYTES_PER_TIMEOUT: usize = 16 << 20;
@@ -136,7 +138,9 @@ impl RespFrontend {
         if !self.state.wants_reply() {
             out.truncate(start);
         }
-        self.end_command(client, turn, args, &out[start..]);
+        // The core has already timed the transaction.
+        let lifecycle = Lifecycle::begin(turn, client, self.state.command(), args.len(), false);
+        self.end_command(client, turn, lifecycle, args, &out[start..]);
         out.extend(self.take_held().unwrap_or_default());
         done
     }
