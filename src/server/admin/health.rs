@@ -74,6 +74,10 @@ pub fn ready(view: &View) -> Vec<Check> {
     first.into_iter().chain(conditions).chain([("read", read)]).collect()
 }
 
+/// The prefixes of the checks in a verbose answer.
+const PASSED: &str = "[+] ";
+const FAILED: &str = "[-] ";
+
 /// Returns 200 if all checks pass, else 503 with the reason in the first line. `is_verbose` lists
 /// every check.
 pub fn answer(name: &str, checks: &[Check], is_verbose: bool) -> Response {
@@ -85,8 +89,8 @@ pub fn answer(name: &str, checks: &[Check], is_verbose: bool) -> Response {
     if is_verbose {
         for (check, found) in checks {
             let line = match found {
-                Ok(detail) => writeln!(text, "[+] {check}: {detail}"),
-                Err(detail) => writeln!(text, "[-] {check}: {detail}"),
+                Ok(detail) => writeln!(text, "{PASSED}{check}: {detail}"),
+                Err(detail) => writeln!(text, "{FAILED}{check}: {detail}"),
             };
             line.expect("writing to a String cannot fail");
         }
@@ -96,6 +100,13 @@ pub fn answer(name: &str, checks: &[Check], is_verbose: bool) -> Response {
     Response::text(if failure.is_none() { "200 OK" } else { "503 Service Unavailable" }, text)
 }
 
+/// Returns the name and the finding of each check in the body of a verbose [`answer`].
+pub fn findings(body: &str) -> impl Iterator<Item = (&str, &str)> {
+    body.lines().filter_map(|line| {
+        line.strip_prefix(PASSED).or(line.strip_prefix(FAILED))?.split_once(": ")
+    })
+}
+
 fn seconds(duration: Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }
@@ -103,6 +114,14 @@ fn seconds(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_verbose_answer_is_decoded_into_its_findings() {
+        let checks = [("leader", Ok("node 2".into())), ("read", Err("[a] b: c".into()))];
+        let body = answer("readyz", &checks, true).body;
+        let found = Vec::from_iter(findings(&body));
+        assert_eq!(found, [("leader", "node 2"), ("read", "[a] b: c")]);
+    }
 
     /// Returns the view of a node whose event loop does not respond.
     fn silent_for(seconds: u64) -> View {

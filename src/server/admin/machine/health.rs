@@ -5,7 +5,7 @@ use kvorum_protocol::shards::ROOT;
 
 use super::Machine;
 use super::fetch::{Replies, Reply};
-use crate::admin::health::{Check, STUCK};
+use crate::admin::health::{Check, STUCK, findings};
 
 /// Fails only for a member that is stuck. The machine itself restarts a member that has exited.
 pub fn live(replies: &Replies) -> Vec<Check> {
@@ -44,8 +44,7 @@ pub fn ready(machine: &Machine, replies: &Replies) -> Vec<Check> {
 /// Lists the conditions in a member's reply. The member's own check decides on the readiness.
 fn conditions(group: u32, reply: &Reply) -> Vec<Check> {
     let (Reply::Ok(body) | Reply::Failed(body)) = reply else { return Vec::new() };
-    let checks = body.lines().filter_map(|line| {
-        let (name, finding) = line.split_once("] ")?.1.split_once(": ")?;
+    let checks = findings(body).filter_map(|(name, finding)| {
         let condition = Conditions::parse(name).iter().next()?;
         Some((condition.row().name, Ok(format!("group {group}: {finding}"))))
     });
