@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 13] = [
+const PURE: [&str; 14] = [
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
@@ -17,6 +17,7 @@ const PURE: [&str; 13] = [
     "src/state/",
     "src/replica/",
     "src/placement/",
+    "src/machine/shard/planner/",
     "src/memcached/",
     "src/consul/",
     "src/scripting/",
@@ -409,13 +410,13 @@ fn no_unfinished_work_remains() {
 /// Files that may sleep, because they poll another process for a change that it does not announce.
 const WAITS_FOR_TIME: [&str; 12] = [
     "src/bench/cluster.rs",
-    "src/cli/servers.rs",
     "src/client/cluster/mod.rs",
     "src/client/collections/pop.rs",
     "src/client/scan.rs",
     "src/client/calls/routed.rs",
     "src/client/watch/mod.rs",
     "src/client/watch/stream.rs",
+    "src/machine/polling.rs",
     "src/server/logging/audit.rs",
     "src/server/startup/data/join.rs",
     "src/server/startup/ports.rs",

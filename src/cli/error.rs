@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use kvorum_bench::BenchError;
 use kvorum_config::ConfigError;
+use kvorum_machine::Error as MachineError;
 use kvorum_protocol::LogIndex;
 use kvorum_server::ServeError;
 use kvorum_storage::archive::ArchiveError;
@@ -24,7 +25,7 @@ pub(super) enum Error {
     Config(#[from] ConfigError),
     #[error("{0}")]
     Serve(ServeError),
-    #[error("{}{}", .0, .0.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default())]
+    #[error("{}", .0.with_remedy())]
     Client(#[from] ClientError),
     #[error("{0}")]
     Bench(BenchError),
@@ -77,8 +78,6 @@ pub(super) enum Error {
     /// The leadership transfer timed out. Holds the last known leader.
     #[error("the leadership transfer timed out: {0}; try again")]
     TransferTimeout(String),
-    #[error("the cluster has no leader; try again")]
-    NoLeader,
     #[error("cannot {action}: {source}")]
     System { action: String, source: io::Error },
     #[error("cannot write to standard output: {0}")]
@@ -119,6 +118,18 @@ impl From<ServeError> for Error {
         match error {
             ServeError::Config(error) => Error::Config(error),
             error => Error::Serve(error),
+        }
+    }
+}
+
+impl From<MachineError> for Error {
+    fn from(error: MachineError) -> Error {
+        match error {
+            MachineError::Refused(message) => Error::Refused(message),
+            MachineError::Failed(_) | MachineError::NoLeader => Error::Shard(error.to_string()),
+            MachineError::Call(error) => Error::Client(error.into()),
+            MachineError::Serve(error) => error.into(),
+            MachineError::MemberExited(code) => Error::Exited(code),
         }
     }
 }

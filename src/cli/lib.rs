@@ -11,6 +11,7 @@ mod address;
 mod backup;
 mod certificates;
 mod client;
+mod confirmation;
 mod demo;
 mod error;
 mod list;

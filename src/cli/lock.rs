@@ -13,13 +13,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, Lock, LockOptions, WatchEvent, WatchFrom};
+use kvorum_machine::polling::pause;
 use kvorum_server::{self as server, Tone};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::Error;
 use crate::client::{LOCK_NAME, LOCK_TOKEN, time};
-use crate::servers::{ClientError, ClientFlags, pause};
+use crate::servers::{ClientError, ClientFlags};
 use crate::supervisor::{self, GraceFlag, Order, Report, Supervisor};
 
 /// The offset that a shell adds to a signal's number to form the exit code.

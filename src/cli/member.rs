@@ -4,13 +4,14 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use kvorum_client::{self as client, Cause, Client, ErrorKind};
+use kvorum_machine::polling::pause;
+use kvorum_machine::shard::store::placement_of;
 use kvorum_protocol::{Change, Member, MembersLine, NodeId, Role};
 use serde_json::json;
 
 use crate::Error;
 use crate::output::{JsonFlag, Stdout, align};
-use crate::servers::{ClientError, ClientFlags, pause};
-use crate::shard::placement_of;
+use crate::servers::{ClientError, ClientFlags};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {

@@ -8,7 +8,7 @@ use kvorum_storage::disk::{Disk, FileDisk};
 use kvorum_storage::wal::IDENTITY_NAME;
 
 use crate::Error;
-use crate::machine::directory::for_members;
+use crate::machine::for_members;
 use crate::output::Stdout;
 
 #[derive(Debug, clap::Args)]

@@ -7,12 +7,14 @@ use kvorum_client::{Cause, Client, Options};
 use kvorum_config::{
     CgroupLimits, Config, LogFormat, MachineSettings, RawConfig, SettingFlags, Settings,
 };
+use kvorum_machine::directory::check_no_machine;
+use kvorum_machine::serve as machine;
 use kvorum_protocol::MembersLine;
 use kvorum_server::{LogStyle, ServeError, serve_with, start_log};
 
+use crate::Error;
 use crate::access::{PASSWORD_FILE, access_of_node};
 use crate::servers::ClientError;
-use crate::{Error, machine};
 
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,14 +24,14 @@ pub(super) fn run(flags: &SettingFlags) -> Result<(), Error> {
     let limits = CgroupLimits::read();
     if let Some(settings) = MachineSettings::new(&raw, limits)? {
         begin_log(flags, &settings.base)?;
-        return machine::serve(settings);
+        return Ok(machine::run(settings)?);
     }
     let settings = Settings::new(&raw, limits)?;
     begin_log(flags, &settings.base)?;
     let access = match &settings.supervised {
         Some(supervised) => machine::become_member(&settings.base, supervised)?,
         None => {
-            machine::check_no_machine(&settings.base.data)?;
+            check_no_machine(&settings.base.data)?;
             access_of_node(&settings.base).map_err(ClientError::from)?
         }
     };

@@ -3,28 +3,20 @@
 use std::fmt;
 use std::io;
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use kvorum_client::{
-    CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Failure,
-    Options, Quorum,
+    CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Options,
 };
 use kvorum_config::LISTEN_DEFAULT;
+use kvorum_machine::Seeds;
+use kvorum_machine::polling::{PAUSE, ask_all, pause};
+use kvorum_machine::replies::{describe_error, describe_with_remedy};
 
 use crate::access::{AccessFlags, PasswordError};
 use crate::address::{UrlSettings, parse_servers};
-
-/// The polling interval.
-const PAUSE: Duration = Duration::from_millis(20);
-
-/// The timeout for checking that the servers belong to one cluster.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// The timeout for finding out which group a server belongs to.
-const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The same as `--servers`.
 const SERVERS: &str = "KVORUM_SERVERS";
@@ -62,8 +54,6 @@ pub(super) struct ClientFlags {
     servers: Vec<String>,
     pub timeout_ms: u64,
     access: AccessFlags,
-    /// Replaces `access` if the flags are not from a command line.
-    options: Option<Options>,
 }
 
 impl clap::Args for ClientFlags {
@@ -86,7 +76,7 @@ impl FromArgMatches for ClientFlags {
             servers = vec![port.to_string()];
         }
         (servers, access.url) = resolve(&servers, port)?;
-        Ok(ClientFlags { servers, timeout_ms, access, options: None })
+        Ok(ClientFlags { servers, timeout_ms, access })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -128,23 +118,12 @@ pub(super) enum ClientError {
 }
 
 impl ClientError {
-    /// Returns the next step after a common failure. The library's messages name no remedy.
-    pub(super) fn remedy(&self) -> Option<&'static str> {
-        let ClientError::Call(error) = self else { return None };
-        Some(match error.cause() {
-            Cause::NoServer(Failure::Io(_) | Failure::Unresolved | Failure::Silent) => {
-                "check that the server is running, and check --servers"
-            }
-            Cause::NoServer(Failure::Preface(_) | Failure::Closed) => {
-                "check that --servers is the --listen address of a kvorum node"
-            }
-            Cause::NoServer(Failure::Tls(message)) if message == kvorum_tls::NO_TLS => {
-                "enable TLS on the server, or connect with --tls=false and without rediss://"
-            }
-            Cause::NoLeader => "`kvorum status` shows which members are reachable",
-            _ if error.is_wrong_type() => "use `kvorum cli` for keys that are not strings",
-            _ => return None,
-        })
+    /// Returns the message, followed by the next step after a common failure.
+    pub(super) fn with_remedy(&self) -> String {
+        match self {
+            ClientError::Call(error) => describe_with_remedy(error),
+            error => error.to_string(),
+        }
     }
 
     /// Whether the request is invalid, according to the client or a server.
@@ -170,37 +149,17 @@ impl From<Error> for ClientError {
 
 impl std::error::Error for ClientError {}
 
-/// A server's error starts with its code, as in the text protocol.
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let error = match self {
-            ClientError::Call(error) => error,
-            ClientError::Input(error) => return write!(f, "cannot read standard input: {error}"),
-            ClientError::NoLock => {
-                return f.write_str("--if-locked works only inside `kvorum lock`");
-            }
-            ClientError::SeveralGroups => {
-                return f.write_str(
-                    "--servers names several groups of a sharded store, but this command acts on \
-                     one; name the servers of one group only",
-                );
-            }
-            ClientError::Password(error) => return error.fmt(f),
-        };
-        let Some(message) = error.message() else { return error.fmt(f) };
-        match error.cause() {
-            Cause::NoLeader => write!(f, "NO_LEADER {message}")?,
-            Cause::CommandFailed => f.write_str(message)?,
-            Cause::LoginRequired => {
-                f.write_str("LOGIN_REQUIRED log in with --user NAME or --password-file FILE")?;
-            }
-            cause => write!(f, "{cause} {message}")?,
-        }
-        match error.kind() {
-            ErrorKind::NotApplied if message.contains("not applied") => Ok(()),
-            ErrorKind::NotApplied => f.write_str("; nothing was applied"),
-            ErrorKind::OutcomeUnknown => f.write_str("; the write may or may not be applied"),
-            ErrorKind::WrongUsage => Ok(()),
+        match self {
+            ClientError::Call(error) => f.write_str(&describe_error(error)),
+            ClientError::Input(error) => write!(f, "cannot read standard input: {error}"),
+            ClientError::NoLock => f.write_str("--if-locked works only inside `kvorum lock`"),
+            ClientError::SeveralGroups => f.write_str(
+                "--servers names several groups of a sharded store, but this command acts on one; \
+                 name the servers of one group only",
+            ),
+            ClientError::Password(error) => error.fmt(f),
         }
     }
 }
@@ -220,72 +179,30 @@ impl Connected {
 }
 
 impl ClientFlags {
-    pub(super) fn new(servers: Vec<String>, options: Options) -> ClientFlags {
-        let timeout_ms = options.timeout.as_millis().try_into().unwrap_or(u64::MAX);
-        ClientFlags { servers, timeout_ms, access: AccessFlags::default(), options: Some(options) }
-    }
-
     pub(super) fn servers(&self) -> Vec<String> {
         self.servers.clone()
     }
 
+    pub(super) fn seeds(&self) -> Result<Seeds, ClientError> {
+        Ok(Seeds { servers: self.servers(), options: self.options()? })
+    }
+
     /// Connects to the cluster, or to the sharded store whose groups the servers belong to.
     pub(super) fn client(&self) -> Result<Client, ClientError> {
-        self.client_at(&self.servers).or_else(|error| self.client_at(&self.first_group(error)?))
+        let seeds = self.seeds()?;
+        let client = client_at(&seeds.servers, &seeds.options);
+        Ok(client.or_else(|error| client_at(&seeds.first_group(error)?, &seeds.options))?)
     }
 
     /// Like `client`, but fails if the servers belong to several groups.
     pub(super) fn client_of_group(&self) -> Result<Client, ClientError> {
-        self.client_at(&self.servers).map_err(|error| self.explain_groups(error))
+        let seeds = self.seeds()?;
+        client_at(&seeds.servers, &seeds.options).map_err(|error| explain_groups(&seeds, error))
     }
 
-    /// Replaces `error` if its only cause is that the servers belong to several groups of a store.
-    fn explain_groups(&self, error: ClientError) -> ClientError {
-        self.first_group(error).err().unwrap_or(ClientError::SeveralGroups)
-    }
-
-    /// Returns the servers, or those of one group if they belong to several groups of a store.
-    pub(super) fn seeds(&self) -> Result<Vec<String>, ClientError> {
-        self.check_clusters().map(|()| self.servers()).or_else(|error| self.first_group(error))
-    }
-
-    /// Returns the servers of the first group that responds, if the only cause of `error` is that
-    /// the servers belong to several groups of one store.
-    fn first_group(&self, error: ClientError) -> Result<Vec<String>, ClientError> {
-        if !matches!(&error, ClientError::Call(error) if error.is_of_another_cluster()) {
-            return Err(error);
-        }
-        let options = self.options()?;
-        let timeout = options.timeout.min(MAP_TIMEOUT);
-        let options = Options { timeout, read_quorum: Some(Quorum::Count(1)), ..options };
-        let maps = ask_all(self.servers(), |server| {
-            let map = Client::unrouted([server], options.clone()).and_then(|it| it.shard_map());
-            map.map(|map| map.map(|map| (map.store, map.own)))
-        });
-        let places: Vec<_> = maps.into_iter().filter_map(|(at, it)| Some((at, it.ok()?))).collect();
-        let Some(&(_, Some(first))) = places.first() else { return Err(error) };
-        if !places.iter().all(|(_, place)| place.is_some_and(|(store, _)| store == first.0)) {
-            return Err(error);
-        }
-        Ok(places.into_iter().filter(|(_, it)| *it == Some(first)).map(|(at, _)| at).collect())
-    }
-
-    /// Connects to a cluster and checks all servers that answer. Retries while none does, as in a
-    /// cluster that is starting.
-    fn client_at(&self, servers: &[String]) -> Result<Client, ClientError> {
-        let options = self.options()?;
-        let deadline = self.deadline();
-        loop {
-            let error = match Client::connect_to_all(servers, options.clone()) {
-                Ok(client) => return Ok(client),
-                Err(error) => error,
-            };
-            let is_transient = error.kind() == ErrorKind::NotApplied && !error.is_lasting();
-            if !is_transient || Instant::now() + PAUSE >= deadline {
-                return Err(error.into());
-            }
-            pause();
-        }
+    /// Like [`Seeds::of_one_group`]. A single server needs no check, and so no password yet.
+    pub(super) fn servers_of_group(&self) -> Result<Vec<String>, ClientError> {
+        Ok(if self.servers.len() == 1 { self.servers() } else { self.seeds()?.of_one_group()? })
     }
 
     /// Returns a client without contacting the servers, which may belong to different clusters.
@@ -299,22 +216,13 @@ impl ClientFlags {
         Ok(Connected { client: self.client()?.one_at_a_time(), deadline })
     }
 
-    /// Like `check_clusters`, for a command that acts on one group.
+    /// Like `servers_of_group`, but fails if the servers belong to several groups.
     pub(super) fn check(&self) -> Result<(), ClientError> {
-        self.check_clusters().map_err(|error| self.explain_groups(error))
-    }
-
-    /// Fails if the servers that answer promptly belong to different clusters.
-    fn check_clusters(&self) -> Result<(), ClientError> {
-        let servers = self.servers();
-        if servers.len() == 1 {
+        if self.servers.len() == 1 {
             return Ok(());
         }
-        let options = Options { timeout: CHECK_TIMEOUT, ..self.options()? };
-        match Client::connect_to_all(servers, options) {
-            Err(error) if error.is_of_another_cluster() => Err(error.into()),
-            _ => Ok(()),
-        }
+        let seeds = self.seeds()?;
+        seeds.check_clusters().map_err(|error| explain_groups(&seeds, error))
     }
 
     /// Returns the deadline for an operation that starts now.
@@ -325,7 +233,7 @@ impl ClientFlags {
     /// Converts the flags to client library options.
     pub(super) fn options(&self) -> Result<Options, ClientError> {
         let timeout = Duration::from_millis(self.timeout_ms);
-        Ok(Options { timeout, ..self.options.clone().map_or_else(|| self.access.options(), Ok)? })
+        Ok(Options { timeout, ..self.access.options()? })
     }
 
     /// Connects to one server, without checking which cluster it belongs to.
@@ -347,41 +255,24 @@ impl ClientFlags {
     }
 }
 
-/// Calls `ask` for all servers or groups in parallel.
-pub(super) fn ask_all<K: Sync, T: Send>(
-    targets: Vec<K>,
-    ask: impl Fn(&K) -> T + Sync,
-) -> Vec<(K, T)> {
-    let answers: Vec<T> = thread::scope(|scope| {
-        let asked: Vec<_> = targets.iter().map(|target| scope.spawn(|| ask(target))).collect();
-        asked.into_iter().map(|it| it.join().expect("a request does not panic")).collect()
-    });
-    targets.into_iter().zip(answers).collect()
+/// Connects to a cluster and checks all servers that answer. Retries while none does, as in a
+/// cluster that is starting.
+fn client_at(servers: &[String], options: &Options) -> Result<Client, Error> {
+    let deadline = Instant::now() + options.timeout;
+    loop {
+        let error = match Client::connect_to_all(servers, options.clone()) {
+            Ok(client) => return Ok(client),
+            Err(error) => error,
+        };
+        let is_transient = error.kind() == ErrorKind::NotApplied && !error.is_lasting();
+        if !is_transient || Instant::now() + PAUSE >= deadline {
+            return Err(error);
+        }
+        pause();
+    }
 }
 
-/// Returns the interval at which to start many connections. TLS handshakes that start together can
-/// all time out.
-pub(super) fn handshake_interval(options: &Options) -> Duration {
-    options.tls.as_ref().map_or(Duration::ZERO, |_| Duration::from_millis(10))
-}
-
-/// Sleeps for one polling interval.
-pub(super) fn pause() {
-    pause_until(Instant::now() + PAUSE);
-}
-
-/// Sleeps until the given time.
-pub(super) fn pause_until(until: Instant) {
-    thread::sleep(until.saturating_duration_since(Instant::now()));
-}
-
-/// The `name=value` pairs of a STATUS line; a value may be empty.
-pub(super) fn pairs(line: &str) -> Vec<(&str, &str)> {
-    line.split_ascii_whitespace().filter_map(|word| word.split_once('=')).collect()
-}
-
-/// Parses the field `member_versions` into ids and versions.
-pub(crate) fn member_versions(field: &str) -> impl Iterator<Item = (u16, u16)> {
-    let items = field.split(',').filter_map(|item| item.split_once(':'));
-    items.filter_map(|(id, version)| Some((id.parse().ok()?, version.parse().ok()?)))
+/// Replaces `error` if its only cause is that the servers belong to several groups of a store.
+fn explain_groups(seeds: &Seeds, error: Error) -> ClientError {
+    seeds.first_group(error).map_or_else(ClientError::Call, |_| ClientError::SeveralGroups)
 }

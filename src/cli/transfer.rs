@@ -4,11 +4,13 @@ use std::fmt;
 use std::time::Instant;
 
 use kvorum_client::{Client, ErrorKind};
+use kvorum_machine::polling::pause;
+use kvorum_machine::replies::pairs;
 use kvorum_protocol::NodeId;
 
 use crate::Error;
 use crate::output::Stdout;
-use crate::servers::{ClientError, ClientFlags, pairs, pause};
+use crate::servers::{ClientError, ClientFlags};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TransferFlags {
@@ -54,7 +56,8 @@ pub(super) fn run(flags: &TransferFlags) -> Result<(), Error> {
         }
         newest = newest.max(now);
         if Instant::now() >= deadline {
-            return Err(newest.map_or(Error::NoLeader, |it| Error::TransferTimeout(it.to_string())));
+            let no_leader = kvorum_machine::Error::NoLeader.into();
+            return Err(newest.map_or(no_leader, |it| Error::TransferTimeout(it.to_string())));
         }
         pause();
     }

@@ -8,14 +8,15 @@ use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kvorum_client::Value;
 use kvorum_commands::acl::LOCAL_PASSWORD;
+use kvorum_machine::polling::ask_all;
+use kvorum_machine::shard::store::{addresses, status_of};
 use kvorum_protocol::limits::DATABASES;
 use serde_json::json;
 
 use crate::Error;
 use crate::access::{PasswordError, ask_for_password, read_password};
 use crate::output::{JsonFlag, Stdout};
-use crate::servers::{ClientError, ClientFlags, ask_all};
-use crate::shard::{addresses, status_of};
+use crate::servers::{ClientError, ClientFlags};
 
 /// Stands for a password in the list of users.
 const HIDDEN_HASH: &str = "#...";

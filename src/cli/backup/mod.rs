@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use kvorum_client::{Connection, Reply, RequestId};
+use kvorum_machine::polling::pause;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::cluster_version::announcement;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
@@ -21,7 +22,7 @@ use kvorum_storage::snapshot::Verified;
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
 use crate::output::{JsonFlag, Progress, note};
-use crate::servers::{ClientError, ClientFlags, pause};
+use crate::servers::{ClientError, ClientFlags};
 use crate::snapshot_file::{print_summary, verify_file};
 use crate::status::{RESTORE_ADVICE, has_lost_quorum};
 
@@ -122,7 +123,7 @@ pub(super) fn fetch(
     file: &mut PartialFile,
     what: &'static str,
 ) -> Result<Vec<Verified>, Error> {
-    flags.seeds().map_err(BackupError::Clusters)?;
+    flags.servers_of_group().map_err(BackupError::Clusters)?;
     let source = first_of_flags(flags, |mut connection| {
         let is_whole = groups::map_of_groups(&mut connection, flags)?.is_none();
         is_whole.then(|| Source::new(connection, flags)).transpose()

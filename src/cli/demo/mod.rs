@@ -15,6 +15,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Connection, ConnectionError, Reason, Reply};
+use kvorum_machine::polling::pause;
+use kvorum_machine::replies::pairs;
 use kvorum_protocol::Request;
 use kvorum_protocol::binary::RequestHead;
 use rustix::process::Signal;
@@ -23,10 +25,10 @@ use signal_hook::iterator::Signals;
 
 use crate::Error;
 use crate::output::Listing;
-use crate::servers::{pairs, pause};
 use node::{Node, TemporaryDirectory, how};
-pub(super) use node::{NodeFlags, run as run_node};
 use story::{Seen, Story};
+
+pub(super) use node::{NodeFlags, run as run_node};
 
 /// The number of nodes.
 const NODES: u16 = 3;

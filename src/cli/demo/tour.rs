@@ -8,10 +8,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{self as client, Client, Options};
+use kvorum_machine::Seeds;
+use kvorum_machine::polling::{pause, pause_until};
 
 use super::Event;
 use super::node::own_program;
-use crate::servers::{ClientError, ClientFlags, pause, pause_until};
+use crate::servers::ClientError;
 use crate::{Error, machine};
 
 /// The keys that are loaded first: profiles with their fields. A hash tag puts the fields of a
@@ -92,11 +94,11 @@ impl Tour {
     /// Waits until the machines have created the groups and divided the slots.
     fn await_groups(&self) -> Result<(), Error> {
         let root = self.groups[0].split(',').map(str::to_owned).collect();
-        let flags = ClientFlags::new(root, Options::default());
+        let seeds = Seeds { servers: root, options: Options::default() };
         let deadline = Instant::now() + FORMING_MAX;
-        while !machine::is_formed(&flags) {
+        while !machine::is_formed(seeds.clone()) {
             if Instant::now() >= deadline {
-                let cause = machine::warnings(&flags).into_iter().next();
+                let cause = machine::warnings(seeds).into_iter().next();
                 let cause = cause.unwrap_or_else(|| "check that the host is not overloaded".into());
                 return Err(Error::Shard(format!("the groups have not formed: {cause}")));
             }

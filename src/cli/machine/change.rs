@@ -5,17 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
+use kvorum_machine::connection::Connection;
+use kvorum_machine::polling::pause_until;
+use kvorum_machine::text::printable;
 use kvorum_placement::{
     Forecast, Goal, Machine, Placement, Request, State, Survey, listed, needs_machine,
 };
 use serde_json::json;
 
-use super::connection::Connection;
 use super::{PlanFlags, list};
 use crate::Error;
+use crate::confirmation::{can_ask, check_can_confirm, confirm};
 use crate::output::{counted, note, warn};
-use crate::servers::pause_until;
-use crate::shard::{can_ask, confirm, printable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -26,7 +27,7 @@ const FINDING_DELAY: Duration = Duration::from_secs(3);
 const REPORT_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
-    let mut connection = Connection::open(&flags.common.client)?;
+    let mut connection = Connection::open(flags.common.client.seeds()?)?;
     let (mut confirmed, mut refused_at) = (None, None);
     loop {
         let mut stored = connection.read()?;
@@ -74,9 +75,7 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
         if let Some(Machine { id, .. }) = stored.required()?.machines.iter().find(|it| discards(it))
         {
             let effect = format!("this discards all data of machine {id}");
-            if !flags.confirmation.yes && !can_ask() {
-                return Err(Error::Refused(format!("{effect}; confirm with --yes")));
-            }
+            check_can_confirm(flags.confirmation.yes, &effect)?;
             warn(format_args!(
                 "{effect}; start it with an empty --data, and other machines in --member or --join"
             ));

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_client::Options;
+use kvorum_machine::Seeds;
+use kvorum_machine::connection::{Connection, GROUP_TIMEOUT};
+use kvorum_machine::text::{printable, size};
 use kvorum_placement::{
     Forecast, Limits, Placement, Reason, Survey, Wait, listed, needs_machine, waits,
 };
 use serde_json::{Value as Json, json};
 
 use super::Flags;
-use super::connection::{Connection, GROUP_TIMEOUT};
 use crate::Error;
 use crate::output::{align, warn};
-use crate::servers::ClientFlags;
-use crate::shard::{printable, size};
 
 /// The machines that gain and lose a voter of a group.
 pub(super) struct Change {
@@ -24,7 +23,7 @@ pub(super) struct Change {
 }
 
 pub(super) fn run(flags: &Flags) -> Result<(), Error> {
-    let (placement, survey) = observe(&flags.client)?;
+    let (placement, survey) = observe(flags.client.seeds()?)?;
     let forecast = Forecast::new(&placement, &survey);
     let (changes, warnings) =
         (changes(&placement, &survey, &forecast), findings(&placement, &survey));
@@ -48,24 +47,21 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
 }
 
 /// Returns the problems of the machines for `kvorum status`.
-pub(crate) fn warnings(flags: &ClientFlags) -> Vec<String> {
-    let observed = flags.options().map_err(Error::from).and_then(|options| {
-        let options = Options { timeout: options.timeout.min(GROUP_TIMEOUT), ..options };
-        observe(&ClientFlags::new(flags.servers(), options))
-    });
-    match observed {
+pub(crate) fn warnings(mut seeds: Seeds) -> Vec<String> {
+    seeds.options.timeout = seeds.options.timeout.min(GROUP_TIMEOUT);
+    match observe(seeds) {
         Ok((placement, survey)) => findings(&placement, &survey),
         Err(error) => vec![format!("cannot check the machines: {error}")],
     }
 }
 
 /// Whether the store responds, and all its groups have their voters and slots.
-pub(crate) fn is_formed(flags: &ClientFlags) -> bool {
-    observe(flags).is_ok_and(|(placement, _)| placement.is_formed())
+pub(crate) fn is_formed(seeds: Seeds) -> bool {
+    observe(seeds).is_ok_and(|(placement, _)| placement.is_formed())
 }
 
-fn observe(flags: &ClientFlags) -> Result<(Placement, Survey), Error> {
-    Connection::open(flags)?.observe()
+fn observe(seeds: Seeds) -> Result<(Placement, Survey), Error> {
+    Ok(Connection::open(seeds)?.observe()?)
 }
 
 pub(super) fn findings(placement: &Placement, survey: &Survey) -> Vec<String> {

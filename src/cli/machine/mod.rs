@@ -1,25 +1,23 @@
-//! Machines, which run the members that the [placement](kvorum_placement) assigns to them.
-//!
-//! `serve` is the process of a machine. `change` and `list` are the `kvorum machine` commands. Both
-//! sides reach the store through a `connection`.
+//! `kvorum machine`: lists and changes the [placement](kvorum_placement). The process of a machine
+//! is in [`kvorum_machine::serve`].
 
 mod change;
-mod connection;
 mod list;
-mod serve;
+
+use std::path::Path;
 
 use clap::Subcommand;
 use kvorum_config::{is_wildcard, parse_name};
+use kvorum_machine::directory::members;
 use kvorum_placement::{Machine, Request};
 use kvorum_protocol::{Member, Role};
 
 use crate::Error;
-use crate::shard::{ConfirmationFlags, Flags};
+use crate::confirmation::ConfirmationFlags;
+use crate::output::warn;
+use crate::shard::Flags;
 
 pub(super) use list::{is_formed, warnings};
-pub(super) use serve::{
-    REMOVED, VOTERS_DEFAULT, become_member, check_no_machine, directory, serve,
-};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MachineCommand {
@@ -145,4 +143,15 @@ pub(super) fn run(command: &MachineCommand) -> Result<(), Error> {
         MachineCommand::Resume { flags, id } => (flags, Request::Resume(*id)),
     };
     change::run(flags, &request)
+}
+
+/// Runs a command for each of the [`members`] in a directory, and reports all its errors.
+pub(super) fn for_members(
+    data: &Path,
+    run: impl Fn(&Path) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut errors = Vec::from_iter(members(data).values().filter_map(|path| run(path).err()));
+    let last = errors.pop();
+    errors.iter().for_each(warn);
+    last.map_or(Ok(()), Err)
 }

@@ -16,6 +16,7 @@ use kvorum_client::route::{
     End, EndReason, Heard, Kind, NodeIndex, ReadFrom, RetryState, Router, Step, Verdict,
 };
 use kvorum_client::{self as client, Connection, ConnectionError, Login, Options, Reason, Reply};
+use kvorum_machine::polling::pause_until;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::shards::{CROSS_SLOT, parse_moved};
 use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
@@ -23,7 +24,7 @@ use signal_hook::consts::SIGINT;
 use signal_hook::flag;
 
 use super::table::wait_of;
-use crate::servers::{ClientError, ClientFlags, pause_until};
+use crate::servers::{ClientError, ClientFlags};
 
 /// The timeout for connecting and for a liveness check.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,7 +90,7 @@ impl Link {
     /// # Errors
     /// The password is missing, a TLS file is unusable, or the servers belong to several clusters.
     pub(super) fn new(flags: &ClientFlags) -> Result<Link, ClientError> {
-        Ok(Link::to(&flags.seeds()?, flags.options()?)?)
+        Ok(Link::to(&flags.servers_of_group()?, flags.options()?)?)
     }
 
     fn to(servers: &[String], options: Options) -> Result<Link, client::Error> {

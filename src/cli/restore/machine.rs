@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 
 use kvorum_core::SalvagedState;
+use kvorum_machine::directory::{self, OWN_DIRECTORY, is_subdirectory};
+use kvorum_machine::serve::VOTERS_DEFAULT;
 use kvorum_placement::{address_in_range, overlap};
 use kvorum_protocol::shards::{Group, Map, ROOT};
 use kvorum_protocol::{ClusterId, Member, MemberList};
@@ -19,8 +21,6 @@ use super::{
     restore_snapshot, restore_state,
 };
 use crate::Error;
-use crate::machine::VOTERS_DEFAULT;
-use crate::machine::directory::{self, OWN_DIRECTORY, is_subdirectory};
 use crate::output::{Stdout, warn};
 use crate::snapshot_file::FileOfDisk;
 

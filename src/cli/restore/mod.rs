@@ -20,6 +20,7 @@ use kvorum_config::{
 };
 use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
+use kvorum_machine::directory;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::shards::{GROUPS_MAX, Map, ROOT};
@@ -31,14 +32,14 @@ use kvorum_storage::snapshot::{self, Reader, Section, SnapshotError};
 use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 
 use crate::Error;
-use crate::machine::directory;
 use crate::output::{Progress, Stdout};
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::{TIME_HELP, open_catalog, parse_time};
-pub(super) use history::{Archived, History, map_of};
-pub(super) use spill::Spill;
 use stopped::Stopped;
 use target::Target;
+
+pub(super) use history::{Archived, History, map_of};
+pub(super) use spill::Spill;
 
 /// Any odd number without a pattern will do.
 const NEW_CLUSTER: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -9,16 +9,16 @@ use std::path::PathBuf;
 
 use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_core::shards::{ExtraStep, Reconciliation, Scope, is_complete};
+use kvorum_machine::shard::repair::{Survey, union};
+use kvorum_machine::shard::store::{Store, decode, is_listening};
+use kvorum_machine::text::{describe, size};
 use kvorum_protocol::shards::{Map, ROOT, SlotSet, Totals, Verdict};
 use serde_json::{Map as Object, json};
 
-use super::format::size;
-use super::moves::confirm_loss;
 use super::refill::Backup;
-use super::repair::{Survey, describe, union};
-use super::store::{Remote, Store, decode, is_listening};
 use super::{Flags, secret};
 use crate::Error;
+use crate::confirmation::confirm_loss;
 use crate::output::warn;
 use crate::servers::ClientError;
 
@@ -58,12 +58,12 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
 
 /// Abandons the groups, or returns a plan that needs a confirmation first.
 fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan>, Error> {
-    let store = Store::open(&flags.common.client)?;
+    let store = Store::open(&flags.common.client.seeds()?)?;
     let (id, lost) = (store.map.store, lost_groups(flags, &store)?);
     let backup = flags.refill.as_deref().map(|file| Backup::open(file, &store.map)).transpose()?;
     let mut remotes = BTreeMap::new();
     for group in store.map.groups.iter().map(|it| it.number).filter(|it| !lost.contains(it)) {
-        remotes.insert(group, Remote::of_group(&flags.common.client, &store.map, group)?);
+        remotes.insert(group, store.root.connect_to(&store.map, group)?);
     }
     let survey = || {
         Survey::take(remotes.iter().map(|(number, remote)| (*number, remote)), id).map_err(
@@ -119,7 +119,8 @@ fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan
     let reply = store.extra_step(index, ExtraStep::Abandon(removal.clone()))?;
     let epoch = decode::<Verdict>(&reply).map_err(ClientError::Call)?.number;
     let assign = |group: u32, map| {
-        remotes[&group].extra_step((id, group), index, ExtraStep::Assign(map)).map(drop)
+        remotes[&group].extra_step((id, group), index, ExtraStep::Assign(map))?;
+        Ok::<_, Error>(())
     };
     let finish = || {
         remotes.keys().try_for_each(|group| assign(*group, removal.clone()))?;
@@ -167,7 +168,7 @@ fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan
 }
 
 /// Returns the memory that a group has left, beside the remaining groups on each of its machines.
-fn free_memory(store: &Store<'_>, survey: &Survey<'_>, target: u32) -> u64 {
+fn free_memory(store: &Store, survey: &Survey<'_>, target: u32) -> u64 {
     let status = |number| survey.statuses().find(|it| it.0 == number).map(|it| it.1);
     let own = status(target).and_then(|it| Some(it.memory_max?.saturating_sub(it.memory_bytes)));
     let placement = store.root.placement(store.status.group.cluster).ok().and_then(|it| it.1);
@@ -182,7 +183,7 @@ fn free_memory(store: &Store<'_>, survey: &Survey<'_>, target: u32) -> u64 {
 }
 
 /// Returns the groups to abandon in ascending order, after checking that none of them serves slots.
-fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Error> {
+fn lost_groups(flags: &AbandonFlags, store: &Store) -> Result<Vec<u32>, Error> {
     let (map, mut lost) = (&store.map, flags.groups.clone());
     lost.sort_unstable();
     lost.dedup();

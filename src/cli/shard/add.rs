@@ -6,24 +6,23 @@
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Cause, Failure, Login, Options};
+use kvorum_machine::polling::pause;
+use kvorum_machine::shard::join::{reserve, wait_until_known};
+use kvorum_machine::shard::rejoin::{self, is_in_place};
+use kvorum_machine::shard::secret;
+use kvorum_machine::shard::store::{self, Remote, addresses};
 use kvorum_protocol::binary::PrefaceError;
-use kvorum_protocol::shards::{GROUP_USER, Group, Invitation, Map, ROOT, Status, Step};
-use kvorum_server::new_secret;
+use kvorum_protocol::shards::{GROUP_USER, Group, Map, ROOT, Status, Step};
 use serde_json::json;
 
-use super::rejoin::{self, is_in_place};
-use super::store::{self, Remote, addresses, decode};
-use super::{Flags, secret};
+use super::Flags;
 use crate::Error;
 use crate::address::{UrlSettings, parse_servers};
 use crate::output::warn;
-use crate::servers::{ClientError, ClientFlags, invalid, pause};
+use crate::servers::{ClientError, ClientFlags, invalid};
 
 /// The time that the members of a new cluster get to publish their cluster ports.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A group that is not known after this long may have missed a rotation of the secret.
-const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A cluster to be added.
 struct Candidate {
@@ -32,7 +31,7 @@ struct Candidate {
 }
 
 pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), Error> {
-    let (root, status) = store::root(&flags.client)?;
+    let (root, status) = store::root(&flags.client.seeds()?)?;
     let token = root.report()?.extension.join_token;
     let mut candidates: Vec<Candidate> = Vec::new();
     for addresses in groups {
@@ -58,10 +57,10 @@ pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), E
     for candidate in &candidates {
         warn_of_missing_ports(candidate.remote.name(), &candidate.status.group);
         let (number, map) = match &candidate.status.map {
-            None => candidate.join(&flags.client, &root, &status.group)?,
+            None => candidate.join(&flags.client.options()?, &root, &status.group)?,
             Some(own) => {
-                let number = rejoin::run(&flags.client, &root, (&candidate.remote, own), force)?;
-                (number, wait_until_known(&flags.client, &root, number, || Ok(()))?)
+                let number = rejoin::run(&root, (&candidate.remote, own), force)?;
+                (number, wait_until_known(&root, number, || Ok(()))?)
             }
         };
         let (members, slots) = (addresses(&candidate.status.group), map.slots_of(number).len());
@@ -70,40 +69,6 @@ pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), E
         flags.json.print(text, &json!({ "group": number, "members": members, "slots": slots }))?;
     }
     Ok(())
-}
-
-/// Takes the next group number. `description` is that of the root.
-fn reserve(root: &Remote, description: &Group) -> Result<Invitation, Error> {
-    // The root ignores these unless it founds the store.
-    let map = Map::new(rand::random_range(1..=u64::MAX), description.clone());
-    let reply = root.step(0, ROOT, Step::Reserve(Invitation { map, secret: new_secret() }))?;
-    Ok(decode(&reply).map_err(ClientError::Call)?)
-}
-
-/// Makes an empty cluster the group with a given number, without waiting for the root to learn of
-/// it. A repetition brings the group's secret up to date.
-pub(crate) fn invite(root: &Remote, number: u32, remote: &Remote) -> Result<(), Error> {
-    let map = loop {
-        let Status { map, group, schedule, .. } = root.status()?;
-        match map.filter(|_| schedule.last_group >= number) {
-            Some(map) => break Map { own: number, ..map },
-            None => reserve(root, &group)?,
-        };
-    };
-    let store = map.store;
-    let secret = secret::of((ROOT, root), store)?.unwrap_or_default().text;
-    remote.step(0, number, Step::Join(Invitation { map, secret }))?;
-    secret::share((ROOT, root), store, (number, remote))
-}
-
-/// Joins a restored group to its root, or a group whose addresses have changed.
-pub(crate) fn reconnect(flags: &ClientFlags, root: &Remote, remote: &Remote) -> Result<(), Error> {
-    let status = remote.status()?;
-    let Some(own) = &status.map else { return Ok(()) };
-    match rejoin::obstacle((remote, &status, own), root.status()?.map.as_ref(), false) {
-        Some(cause) => Err(Error::Refused(format!("cannot add {}: {cause}", remote.name()))),
-        None => rejoin::run(flags, root, (remote, own), false).map(drop),
-    }
 }
 
 /// Returns the ids of the members without a cluster port, separated by commas.
@@ -125,51 +90,26 @@ fn warn_of_missing_ports(name: &str, group: &Group) {
     ));
 }
 
-/// Waits until the root has the addresses of a group, and the group has the root's users. Returns
-/// the root's map. `repair` is called now and then while that takes long.
-pub(super) fn wait_until_known(
-    flags: &ClientFlags,
-    root: &Remote,
-    number: u32,
-    mut repair: impl FnMut() -> Result<(), Error>,
-) -> Result<Map, Error> {
-    let (deadline, mut repaired_at) = (flags.deadline(), Instant::now());
-    loop {
-        if repaired_at.elapsed() > REPAIR_INTERVAL {
-            repair()?;
-            repaired_at = Instant::now();
-        }
-        let Status { map, uninformed, .. } = root.status()?;
-        let is_known = |map: &Map| map.group(number).is_some_and(|it| !it.members.is_empty());
-        match map.filter(is_known) {
-            Some(map) if !uninformed.contains(&number) => return Ok(map),
-            _ if Instant::now() < deadline => pause(),
-            _ => {
-                return Err(Error::Shard(format!(
-                    "group {number} has joined, but it and the root cannot reach each other yet; \
-                     check their --advertise addresses and TLS settings, and the leaders' logs"
-                )));
-            }
-        }
-    }
-}
-
 /// Creates a connection that logs in as a group.
-fn as_group(flags: &ClientFlags, servers: &[String], password: &str) -> Result<Remote, Error> {
-    let options = Options { login: Some(Login::new(GROUP_USER, password)), ..flags.options()? };
-    Remote::with_options(options, servers, servers.join(","))
+fn as_group(
+    options: &Options,
+    servers: &[String],
+    password: &str,
+) -> Result<Remote, kvorum_machine::Error> {
+    let options = Options { login: Some(Login::new(GROUP_USER, password)), ..options.clone() };
+    Remote::new(options, servers, servers.join(","))
 }
 
 /// Connects to a cluster to be added, and returns its report. A new cluster has none of the root's
 /// users yet, so a denied login is followed by one with the root's join token, and one without
 /// credentials.
 fn connect(
-    flags: &ClientFlags,
+    options: &Options,
     token: Option<&str>,
     servers: &[String],
 ) -> Result<(Remote, Status), Error> {
     let name = servers.join(",");
-    let remote = Remote::at(flags, servers, name.clone())?;
+    let remote = Remote::new(options.clone(), servers, name.clone())?;
     let error = match remote.try_report().map(|report| report.status) {
         Ok(status) => return Ok((remote, status)),
         Err(error) => error,
@@ -182,15 +122,15 @@ fn connect(
                 PrefaceError::NotKvorum
             )));
         }
-        _ => return Err(remote.error(error)),
+        _ => return Err(remote.error(error).into()),
     }
-    if let Some(remote) = token.map(|token| as_group(flags, servers, token)).transpose()?
+    if let Some(remote) = token.map(|token| as_group(options, servers, token)).transpose()?
         && let Ok(status) = remote.try_report().map(|report| report.status)
     {
         return Ok((remote, status));
     }
-    let anonymous = Options { login: None, ..flags.options()? };
-    let remote = Remote::with_options(anonymous, servers, name.clone())?;
+    let anonymous = Options { login: None, ..options.clone() };
+    let remote = Remote::new(anonymous, servers, name.clone())?;
     match remote.try_report().map(|report| report.status) {
         Ok(status) => Ok((remote, status)),
         Err(second) if matches!(second.cause(), Cause::Denied | Cause::LoginRequired) => {
@@ -200,7 +140,7 @@ fn connect(
                 ClientError::Call(error)
             )))
         }
-        Err(second) => Err(remote.error(second)),
+        Err(second) => Err(remote.error(second).into()),
     }
 }
 
@@ -216,7 +156,7 @@ impl Candidate {
         if url != UrlSettings::default() {
             return Err(invalid("all groups use the TLS settings and credentials of --servers"));
         }
-        let (remote, mut status) = connect(flags, token, &servers)?;
+        let (remote, mut status) = connect(&flags.options()?, token, &servers)?;
         let deadline = flags.deadline().min(Instant::now() + PUBLICATION_TIMEOUT);
         loop {
             if !has_cluster_port(&root.group) {
@@ -277,7 +217,7 @@ impl Candidate {
     /// Makes an empty cluster a group. Returns its number, and the root's map.
     fn join(
         &self,
-        flags: &ClientFlags,
+        options: &Options,
         root: &Remote,
         description: &Group,
     ) -> Result<(u32, Map), Error> {
@@ -291,12 +231,12 @@ impl Candidate {
         let follow_rotation = || match secret::of((ROOT, root), store)? {
             Some(secret) if secret.text != known => {
                 let former = std::mem::replace(&mut known, secret.text);
-                let remote = as_group(flags, &addresses(&self.status.group), &former)?;
+                let remote = as_group(options, &addresses(&self.status.group), &former)?;
                 secret::share((ROOT, root), store, (number, &remote))
             }
             _ => Ok(()),
         };
-        Ok((number, wait_until_known(flags, root, number, follow_rotation)?))
+        Ok((number, wait_until_known(root, number, follow_rotation)?))
     }
 }
 

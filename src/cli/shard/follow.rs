@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_machine::polling::{ask_all, pause_until};
+use kvorum_machine::shard::store::Store;
 use kvorum_protocol::shards::{Move, MoveState, Step};
 use serde_json::json;
 
 use super::Flags;
 use super::format::scheduled_move;
-use super::store::Store;
 use crate::Error;
 use crate::output::note;
-use crate::servers::{ask_all, pause_until};
 
 /// The interval between two progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
 pub(super) fn cancel(flags: &Flags) -> Result<(), Error> {
-    let mut store = Store::open(&flags.client)?;
+    let mut store = Store::open(&flags.client.seeds()?)?;
     let schedule = &store.status.schedule;
     let open: Vec<Move> = schedule.moves.iter().filter(|it| it.is_open()).cloned().collect();
     if open.is_empty() {
@@ -37,7 +37,7 @@ pub(super) fn cancel(flags: &Flags) -> Result<(), Error> {
 /// moves that have failed.
 pub(super) fn follow(
     flags: &Flags,
-    store: &mut Store<'_>,
+    store: &mut Store,
     mut open: Vec<Move>,
 ) -> Result<Vec<Move>, Error> {
     let (start, mut failures) = (Instant::now(), Vec::new());
@@ -62,7 +62,7 @@ pub(super) fn follow(
 }
 
 /// Copies the state of a move from the root's report.
-fn update(order: &mut Move, store: &Store<'_>) {
+fn update(order: &mut Move, store: &Store) {
     let schedule = &store.status.schedule;
     if let Ok(at) = schedule.moves.binary_search_by_key(&order.number, |it| it.number) {
         order.clone_from(&schedule.moves[at]);
@@ -78,7 +78,7 @@ fn update(order: &mut Move, store: &Store<'_>) {
 ///
 /// # Errors
 /// Only cancelled moves are left, and their sources do not respond.
-fn report(store: &Store<'_>, open: &[Move]) -> Result<(), Error> {
+fn report(store: &Store, open: &[Move]) -> Result<(), Error> {
     let started = open.iter().filter(|order| order.state() != MoveState::Waiting);
     let replies = ask_all(started.collect(), |order| store.query(order.source).map(|it| it.1));
     let is_stuck = |(order, reply): &&(&Move, Result<_, _>)| {

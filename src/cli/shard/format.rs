@@ -1,37 +1,10 @@
-//! Text and JSON for sizes, groups and moves.
+//! Text and JSON for groups and moves.
 
+use kvorum_machine::text::{printable, ranges, size};
 use kvorum_protocol::shards::{Move, MoveState, Phase, SlotSet, Status, Totals};
 use serde_json::{Value as Json, json};
 
 use crate::output::align;
-
-/// The most ranges that text shows of a set of slots. JSON has all.
-const RANGES_SHOWN: usize = 4;
-
-/// Formats a size with a binary unit.
-pub(crate) fn size(bytes: u64) -> String {
-    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    match units.into_iter().find(|(_, shift)| bytes >> shift > 0) {
-        Some((unit, shift)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << shift) as f64),
-        None => format!("{bytes} B"),
-    }
-}
-
-/// Formats the first ranges of a set of slots.
-pub(super) fn ranges(slots: &SlotSet) -> String {
-    let shown: SlotSet = slots.ranges().take(RANGES_SHOWN).flatten().collect();
-    match slots.ranges().count() {
-        0 => "-".to_owned(),
-        1..=RANGES_SHOWN => shown.to_string(),
-        count => format!("{shown},... ({count} ranges)"),
-    }
-}
-
-/// Escapes the control characters in text from a server, which may quote a client.
-pub(crate) fn printable(text: &str) -> String {
-    let escape = |it: char| if it.is_control() { it.escape_default().collect() } else { vec![it] };
-    text.chars().flat_map(escape).collect()
-}
 
 /// The part of the store that one group holds.
 pub(super) struct Share {

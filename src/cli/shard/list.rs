@@ -1,18 +1,18 @@
 //! `kvorum shard list`. It also works while the root or other groups are down.
 
+use kvorum_machine::polling::ask_all;
+use kvorum_machine::shard::moves::check_owners;
+use kvorum_machine::shard::store::{Remote, addresses};
 use kvorum_protocol::shards::{Group, MoveState, ROOT, Status};
 use serde_json::{Value as Json, json};
 
 use super::Flags;
 use super::format::{self, Share};
-use super::moves::check_owners;
-use super::store::{Remote, addresses, query};
 use crate::Error;
 use crate::output::warn;
-use crate::servers::ask_all;
 
 pub(super) fn run(flags: &Flags) -> Result<(), Error> {
-    let seed = Remote::of_flags(&flags.client)?;
+    let seed = Remote::of_seeds(&flags.client.seeds()?)?;
     let report = seed.report()?;
     let Some(mut map) = report.status.map.clone() else {
         seed.check_current(&report)?;
@@ -21,7 +21,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     };
     let numbers = map.groups.iter().map(|group| group.number).collect();
     let replies = ask_all(numbers, |number| {
-        let reply = query(&flags.client, &map, *number);
+        let reply = seed.query(&map, *number);
         let reply = reply.and_then(|(remote, it)| remote.check_not_rebuilding().map(|()| it));
         reply.map_err(|error| error.to_string())
     });
@@ -67,5 +67,8 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
         result = Err(Error::Exited(1));
     }
     // The map of an abandoned group has not followed the repair.
-    if seed.check_current(&report).is_err() { result } else { check_owners(&map).and(result) }
+    if seed.check_current(&report).is_ok() {
+        check_owners(&map)?;
+    }
+    result
 }

@@ -4,9 +4,8 @@
 //! Each command checks its input, and then commits a step at the root. The servers do the rest, so
 //! a command may be killed at any point, and running it again resumes it.
 //!
-//! Reading order: `store` (the requests), `add`, `planner` (the choice of moves, without I/O),
-//! `moves` (checks and submits a plan), `follow`, then `list` and `format`. After a failure:
-//! `repair`, `rebuild`, `rejoin`, `abandon` and `refill`.
+//! [`kvorum_machine::shard`] has the requests and the planner. Reading order: `add`, `moves`,
+//! `follow`, then `list` and `format`. After a failure: `rebuild`, `abandon` and `refill`.
 
 mod abandon;
 mod add;
@@ -14,25 +13,20 @@ mod follow;
 mod format;
 mod list;
 mod moves;
-mod planner;
 mod rebuild;
 mod refill;
-mod rejoin;
-mod repair;
 mod secret;
-mod store;
 
 use clap::Subcommand;
+use kvorum_machine::shard::moves::Goal;
 use kvorum_protocol::shards::SlotSet;
 
 use crate::Error;
+use crate::confirmation::ConfirmationFlags;
 use crate::output::JsonFlag;
 use crate::servers::ClientFlags;
-pub(super) use add::{invite, reconnect};
-pub(super) use format::{printable, running_move, size};
-use moves::Goal;
-pub(super) use moves::{can_ask, confirm, start_balance};
-pub(super) use store::{Remote, addresses, placement_of, root, status_of, suspension_of};
+
+pub(super) use format::running_move;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ShardCommand {
@@ -122,16 +116,6 @@ pub(super) struct Flags {
     pub json: JsonFlag,
     #[command(flatten)]
     pub client: ClientFlags,
-}
-
-#[derive(Debug, clap::Args)]
-pub(super) struct ConfirmationFlags {
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub yes: bool,
-    /// Print the plan, and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use kvorum_core::shards::{BACKUP_SOURCE, encode_backup_item};
+use kvorum_machine::shard::rejoin::restores_between;
+use kvorum_machine::shard::store::Remote;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::{
     Attempt, Envelope, Map, Offer, Piece, ROOT, SlotSet, Step, Totals, hash_slot, slot_of_lease,
 };
 use kvorum_storage::snapshot::{Reader, Verified, items, verify_backup};
 
-use super::rejoin::restores_between;
-use super::store::Remote;
 use crate::Error;
 use crate::snapshot_file::FileOfDisk;
 
@@ -76,7 +76,7 @@ impl Backup {
     ) -> Result<(), Error> {
         let attempt = Attempt { number, term: index, count: 0 };
         let send = |step, items: &[u8]| {
-            remote.send(&Envelope { index, ..Envelope::new(store, to, step) }, items).map(drop)
+            remote.send(&Envelope { index, ..Envelope::new(store, to, step) }, items)
         };
         let versions = self.snapshots.iter().map(|snapshot| snapshot.summary.cluster_version);
         let cluster_version = versions.max().unwrap_or(0).into();

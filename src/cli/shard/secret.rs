@@ -1,21 +1,21 @@
-//! `kvorum shard rotate-secret`, and the secret of a group that joins.
+//! `kvorum shard rotate-secret`, and the wait for the rotation after a removal.
 
 use std::time::{Duration, Instant};
 
-use kvorum_core::shards::{ExtraStep, Secret, StatusExtension};
+use kvorum_core::shards::{ExtraStep, StatusExtension};
+use kvorum_machine::polling::pause;
+use kvorum_machine::shard::store::{Remote, Store};
 use serde_json::json;
 
 use super::Flags;
-use super::store::{Remote, Store, decode};
 use crate::Error;
 use crate::output::warn;
-use crate::servers::{ClientError, pause};
 
 /// The time for which a removal waits for its rotation, which a group that is down cannot finish.
 const ROTATION_WAIT: Duration = Duration::from_millis(1500);
 
 pub(super) fn rotate(flags: &Flags) -> Result<(), Error> {
-    let store = Store::open(&flags.client)?;
+    let store = Store::open(&flags.client.seeds()?)?;
     let before = store.root.report()?.extension.secret_version;
     store.extra_step(0, ExtraStep::RequestRotation(()))?;
     let StatusExtension { secret_version, lacking_secret, .. } =
@@ -59,16 +59,4 @@ fn wait(root: &Remote, deadline: Instant) -> Result<StatusExtension, Error> {
         }
         pause();
     }
-}
-
-/// Returns a group's secret; `None` below cluster version 9, where it never changes.
-pub(super) fn of((group, remote): (u32, &Remote), store: u64) -> Result<Option<Secret>, Error> {
-    let reply = remote.try_extra_step((store, group), 0, ExtraStep::GetSecret(()))?;
-    Ok(reply.map(|reply| decode(&reply)).transpose().map_err(ClientError::Call)?)
-}
-
-/// Copies the secret to a group, whose data may be from before or after a rotation.
-pub(super) fn share(from: (u32, &Remote), store: u64, group: (u32, &Remote)) -> Result<(), Error> {
-    let Some(secret) = of(from, store)? else { return Ok(()) };
-    group.1.try_extra_step((store, group.0), 0, ExtraStep::SetSecret(secret)).map(drop)
 }

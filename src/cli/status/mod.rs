@@ -10,14 +10,18 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Cause, Client, Connection, Failure, Options, Reply};
+use kvorum_machine::polling::ask_all;
+use kvorum_machine::replies::{describe_error, pairs, remedy};
+use kvorum_machine::shard::store::{addresses, status_of, suspension_of};
+use kvorum_machine::text::size;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{LogIndex, MembersLine, NodeId, Request};
 use serde_json::{Map, Value};
 
 use crate::Error;
 use crate::output::{GAP, Stdout, align, number_or_string, warn};
-use crate::servers::{ClientError, ClientFlags, ask_all, pairs};
-use crate::shard::{addresses, running_move, size, status_of, suspension_of};
+use crate::servers::ClientFlags;
+use crate::shard::running_move;
 
 /// The timeout for the member list of a server that has reported its status.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -136,12 +140,11 @@ impl Row {
 /// Explains a missing status. The role `silent` alone suggests that the server is down.
 fn explain(error: kvorum_client::Error) -> String {
     let (cause, has_message) = (error.cause().clone(), error.message().is_some());
-    let error = ClientError::Call(error);
-    let reason = if has_message { error.to_string() } else { cause.to_string() };
+    let reason = if has_message { describe_error(&error) } else { cause.to_string() };
     let (problem, remedy) = match cause {
         Cause::Denied => ("denies access", Some("check --user, --password-file and --tls")),
         Cause::LoginRequired => ("requires authentication", None),
-        Cause::NoServer(Failure::Tls(_)) => ("the TLS handshake failed", error.remedy()),
+        Cause::NoServer(Failure::Tls(_)) => ("the TLS handshake failed", remedy(&error)),
         _ => return reason,
     };
     let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
@@ -274,7 +277,7 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let groups = query_groups(&rows, &client, &options);
     let has_machines = rows.iter().any(|row| row.field("machine").is_some());
     let of_machines =
-        if has_machines { crate::machine::warnings(&flags.client) } else { Vec::new() };
+        if has_machines { crate::machine::warnings(flags.client.seeds()?) } else { Vec::new() };
     let is_held = versions::is_held(&rows) || groups.iter().any(|it| versions::is_held(&it.1));
     let own = rows.iter().find_map(|row| row.field("group"));
     let prefix = own.map(|number| format!("group {number}: ")).unwrap_or_default();

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_machine::replies::member_versions;
 use kvorum_protocol::cluster_version::{NEWEST, features_above, first_release};
 
 use super::{Answer, Row};
-use crate::servers::member_versions;
 
 const HOLD: &str = "--hold-cluster-version";
 

@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use kvorum_machine::polling::pause;
 use rustix::process::{Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
 use signal_hook::consts::{
     SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGWINCH,
@@ -34,9 +35,9 @@ use signal_hook::consts::{
 use signal_hook::iterator::Signals;
 
 use crate::client::time;
-use crate::servers::pause;
-pub(super) use message::{Order, Report};
 use processes::Process;
+
+pub(super) use message::{Order, Report};
 pub(super) use supervise::{SuperviseFlags, run};
 
 /// The signals that terminate a process by default, and that users send.

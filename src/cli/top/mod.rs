@@ -10,14 +10,15 @@ use std::thread;
 use std::time::Duration;
 
 use kvorum_client::Client;
+use kvorum_machine::polling::pause_until;
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::Error;
 use crate::output::Stdout;
-use crate::servers::{ClientError, ClientFlags, pause_until};
+use crate::servers::{ClientError, ClientFlags};
 use frame::{Size, draw};
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use sample::{Sample, members};
 
 /// The sampling interval.

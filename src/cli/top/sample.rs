@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use kvorum_client::{Cause, Client, Error, Value};
+use kvorum_machine::polling::ask_all;
+use kvorum_machine::replies::pairs;
 use serde_json::{Value as Json, json};
 
 use crate::output::{number_or_string, with_bytes};
-use crate::servers::{ask_all, pairs};
 
 /// How many hot keys each member is asked for.
 const HOT_KEYS: &str = "30";

@@ -6,13 +6,14 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use kvorum_machine::directory::members;
 use kvorum_protocol::LogTimeMs;
 use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
 use kvorum_storage::wal::{Summary, WalError, dump, outline, verify};
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::machine::directory::{for_members, members};
+use crate::machine::for_members;
 use crate::output::{JsonFlag, Listing, Stdout, number_or_string, warn};
 
 /// Describes the input of [`parse_time`].

@@ -43,11 +43,12 @@ impl Log for Logger {
 
 /// Returns the name of a module in log lines and in `RUST_LOG`, which does not depend on its crate.
 fn public_target(module: &str) -> String {
-    const PREFIXES: [(&str, &str); 5] = [
+    const PREFIXES: [(&str, &str); 6] = [
         ("kvorum_server::allocator", "kvorum::allocator"),
         ("kvorum_config", "kvorum::config"),
         ("kvorum_console", "kvorum::server::console"),
         ("kvorum_server", "kvorum::server"),
+        ("kvorum_machine", "kvorum::cli::machine"),
         ("kvorum_cli::", "kvorum::cli::"),
     ];
     let rename = |(own, public): (&str, &str)| Some([public, module.strip_prefix(own)?].concat());

@@ -11,6 +11,7 @@ mod moves;
 mod operator;
 mod ports;
 mod production;
+mod replies;
 mod root;
 mod tap;
 

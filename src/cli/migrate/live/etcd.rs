@@ -4,6 +4,8 @@ use std::fs::File;
 use std::path::Path;
 
 use kvorum_client::Login;
+use kvorum_machine::polling::{ask_all, pause};
+use kvorum_machine::replies::pairs;
 use kvorum_migrate::etcd::{self, Endpoints, Options, Running, SnapshotFile, Source, Summary};
 use kvorum_protocol::shards::ROOT;
 use kvorum_tls::ClientFiles;
@@ -13,7 +15,7 @@ use super::remote::Remote;
 use crate::Error;
 use crate::migrate::ImportFlags;
 use crate::output::{Progress, Stdout, counted, warn};
-use crate::servers::{ClientError, ClientFlags, ask_all, invalid, pairs, pause};
+use crate::servers::{ClientError, ClientFlags, invalid};
 
 /// The scheme of a URL, and its default port.
 pub(super) const SCHEME: (&str, u16) = ("etcd", 2379);

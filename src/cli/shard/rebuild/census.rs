@@ -1,15 +1,14 @@
 //! Asks each member of a store for its own state. This needs no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::successors;
-use std::time::Instant;
 
 use kvorum_core::rebuild::generation;
+use kvorum_machine::polling::ask_staggered;
+use kvorum_machine::shard::store::{Remote, Report, addresses};
 use kvorum_protocol::shards::{Group, GroupMember, Map, ROOT};
 
 use crate::Error;
-use crate::servers::{ClientFlags, ask_all, handshake_interval, pause_until};
-use crate::shard::store::{Remote, Report, addresses};
+use crate::servers::ClientFlags;
 
 /// The members of all groups. A cluster that is not sharded counts as a root.
 pub(super) struct Census {
@@ -26,15 +25,9 @@ pub(super) type Survivor<'a> = (&'a str, &'a Report);
 impl Census {
     /// Starts at `--servers`, and follows the addresses that the members know.
     pub fn take(flags: &ClientFlags, remote: &Remote) -> Result<Census, Error> {
-        let interval = handshake_interval(&flags.options()?);
-        let ask = |addresses: Vec<String>| {
-            let starts = successors(Some(Instant::now()), |at| Some(*at + interval));
-            let replies = ask_all(addresses.into_iter().zip(starts).collect(), |(address, at)| {
-                pause_until(*at);
-                remote.report_of(address).map_err(|error| error.to_string())
-            });
-            replies.into_iter().map(|((address, _), reply)| (address, reply))
-        };
+        let options = flags.options()?;
+        let report = |address: &String| remote.report_of(address).map_err(|it| it.to_string());
+        let ask = |addresses| ask_staggered(&options, addresses, |_| true, report);
         let replies = BTreeMap::from_iter(ask(flags.servers()));
         // A lost member may have restarted without its data.
         let first = replies.values().flatten().max_by_key(|it| it.extension.index);
@@ -128,6 +121,6 @@ impl Census {
     /// Connects to a group through its latest member.
     pub fn connect(&self, flags: &ClientFlags, group: &Group) -> Result<Remote, Error> {
         let servers = Vec::from_iter(self.latest(group).map(|(address, _)| address.to_owned()));
-        Remote::at(flags, &servers, format!("group {}", group.number))
+        Ok(Remote::new(flags.options()?, &servers, format!("group {}", group.number))?)
     }
 }

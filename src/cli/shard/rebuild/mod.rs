@@ -12,18 +12,20 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::Value;
 use kvorum_core::shards::{ExtraStep, Rejoin};
+use kvorum_machine::polling::{ask_all, pause};
+use kvorum_machine::shard::repair::{Survey, union};
+use kvorum_machine::shard::secret;
+use kvorum_machine::shard::store::Remote;
+use kvorum_machine::text::printable;
 use kvorum_placement::listed;
 use kvorum_protocol::shards::{ROOT, SlotSet};
 use serde_json::json;
 
-use super::format::printable;
-use super::moves::confirm_loss;
-use super::repair::{Survey, union};
-use super::store::Remote;
-use super::{ConfirmationFlags, Flags, secret};
+use super::Flags;
+use super::secret::await_rotation;
 use crate::Error;
+use crate::confirmation::{ConfirmationFlags, confirm_loss};
 use crate::output::{note, warn};
-use crate::servers::{ask_all, pause};
 use census::Census;
 use plan::{Plan, Source};
 
@@ -46,7 +48,7 @@ pub(crate) struct RebuildFlags {
 
 pub(super) fn run(flags: &RebuildFlags) -> Result<(), Error> {
     let (client, json) = (&flags.common.client, &flags.common.json);
-    let seeds = Remote::of_flags(client)?;
+    let seeds = Remote::of_seeds(&client.seeds()?)?;
     let (mut confirmed, mut deadline) = (None, client.deadline());
     let (census, mut plan) = loop {
         let census = Census::take(client, &seeds)?;
@@ -187,7 +189,7 @@ fn rejoin(store: u64, remotes: &BTreeMap<u32, Remote>, plan: &Plan) -> Result<()
     send(second.index(), assignments)?;
     send(0, vec![(ROOT, ExtraStep::RequestRotation(()))])?;
     send(0, steps.resume(&survey()?.holdings()))?;
-    secret::await_rotation(&remotes[&ROOT])
+    await_rotation(&remotes[&ROOT])
 }
 
 /// Fails if only a group without a majority knows the outcome of a rebuilt group's move.

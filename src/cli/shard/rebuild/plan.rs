@@ -2,6 +2,10 @@
 
 use kvorum_core::rebuild::Order;
 use kvorum_core::shards::{Holdings, REBUILT, Scope, reconcile};
+use kvorum_machine::polling::ask_all;
+use kvorum_machine::shard::repair::union;
+use kvorum_machine::shard::store::{Report, is_listening};
+use kvorum_machine::text::{describe, printable};
 use kvorum_placement::listed;
 use kvorum_protocol::cluster_version::{RELEASE_0_1_4, Rules};
 use kvorum_protocol::shards::{Group, ROOT, SlotSet};
@@ -12,10 +16,6 @@ use serde_json::json;
 use super::census::Census;
 use crate::Error;
 use crate::output::JsonFlag;
-use crate::servers::ask_all;
-use crate::shard::format::printable;
-use crate::shard::repair::{describe, union};
-use crate::shard::store::{Report, is_listening};
 
 const CAUTION: &str = "Later writes may also appear although they were never acknowledged.\n\
     The removed nodes must be off. If they can be started, do that instead: afterwards they are \

@@ -11,10 +11,10 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Member, NodeId, Quorum, Role};
 use kvorum_server::{MachineMonitor, check_port};
 
-use super::directory::{self, State};
 use crate::Error;
-use crate::servers::pause;
-use crate::shard::size;
+use crate::directory::{self, State};
+use crate::polling::pause;
+use crate::text::size;
 
 /// The settings whose address is the start of a range with one port for each group.
 const RANGES: [&str; 6] =
@@ -361,7 +361,7 @@ impl Layout {
                     if Instant::now() >= deadline {
                         let range =
                             format!("--groups {groups} needs as many ports from {first} on");
-                        return Err(Error::Shard(format!("{range}: {error}")));
+                        return Err(Error::Failed(format!("{range}: {error}")));
                     }
                     pause();
                 }

@@ -5,18 +5,17 @@ use std::collections::BTreeMap;
 use kvorum_core::shards::{ExtraStep, Holdings, Reconciliation, Scope, reconcile};
 use kvorum_protocol::shards::{SlotSet, Status};
 
-use super::format::ranges;
 use super::store::{Remote, Report};
 use crate::Error;
 
 /// The groups that have survived, with their reports.
-pub(super) struct Survey<'a> {
+pub struct Survey<'a> {
     groups: BTreeMap<u32, (&'a Remote, Report)>,
 }
 
 impl<'a> Survey<'a> {
     /// Asks the leaders of some groups.
-    pub(super) fn take(
+    pub fn take(
         remotes: impl IntoIterator<Item = (u32, &'a Remote)>,
         store: u64,
     ) -> Result<Survey<'a>, Error> {
@@ -29,20 +28,23 @@ impl<'a> Survey<'a> {
         Ok(Survey { groups: remotes.into_iter().map(ask).collect::<Result<_, Error>>()? })
     }
 
-    pub(super) fn reports(&self) -> impl Iterator<Item = (u32, &Report)> {
+    /// Returns each group's number and report.
+    pub fn reports(&self) -> impl Iterator<Item = (u32, &Report)> {
         self.groups.iter().map(|(number, (_, report))| (*number, report))
     }
 
-    pub(super) fn statuses(&self) -> impl Iterator<Item = (u32, &Status)> {
+    /// Returns each group's number and status.
+    pub fn statuses(&self) -> impl Iterator<Item = (u32, &Status)> {
         self.groups.iter().map(|(number, (_, report))| (*number, &report.status))
     }
 
     /// Returns the highest log index.
-    pub(super) fn index(&self) -> u64 {
+    pub fn index(&self) -> u64 {
         self.groups.values().map(|(_, report)| report.extension.index).max().unwrap_or(0)
     }
 
-    pub(super) fn holdings(&self) -> Vec<Holdings> {
+    /// Returns each group's map, and its copies of moving slots.
+    pub fn holdings(&self) -> Vec<Holdings> {
         let holdings = |(_, Report { status, extension, .. }): &(_, Report)| {
             Some(Holdings { map: status.map.clone()?, copies: extension.copies.clone() })
         };
@@ -50,12 +52,12 @@ impl<'a> Survey<'a> {
     }
 
     /// See [`reconcile`].
-    pub(super) fn reconcile(&self, scope: Scope<'_>) -> Reconciliation {
+    pub fn reconcile(&self, scope: Scope<'_>) -> Reconciliation {
         reconcile(&self.holdings(), scope)
     }
 
     /// Makes the restored groups agree. A slot whose keys no group has stays with its last owner.
-    pub(super) fn settle(&self, store: u64, outcome: &Reconciliation) -> Result<(), Error> {
+    pub fn settle(&self, store: u64, outcome: &Reconciliation) -> Result<(), Error> {
         let schedules = self.statuses().map(|(_, status)| status.schedule.last_move);
         let epoch = schedules.fold(outcome.epoch, u64::max) + 1;
         let changes = Reconciliation::claims(outcome.kept.iter().chain(&outcome.lost), epoch);
@@ -72,12 +74,6 @@ impl<'a> Survey<'a> {
 }
 
 /// Returns all slots of some groups.
-pub(super) fn union(slots: &BTreeMap<u32, SlotSet>) -> SlotSet {
+pub fn union(slots: &BTreeMap<u32, SlotSet>) -> SlotSet {
     slots.values().flat_map(SlotSet::iter).collect()
-}
-
-/// Describes some slots: `3 slots (0-1,7)`.
-pub(super) fn describe(slots: &SlotSet) -> String {
-    let noun = if slots.len() == 1 { "slot" } else { "slots" };
-    format!("{} {noun} ({})", slots.len(), ranges(slots))
 }

@@ -18,8 +18,8 @@ use kvorum_server::disks::DiskMeter;
 use kvorum_server::{MachineMonitor, MemoryTable, Reload, ServiceManager};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Event, REMOVED, directory, spawn};
-use crate::Error;
+use super::{Event, REMOVED, spawn};
+use crate::{Error, directory};
 
 /// The pause before a restart. It doubles up to the maximum while the member keeps failing.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);

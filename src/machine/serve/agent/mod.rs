@@ -24,17 +24,16 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_server::ServiceManager;
 
 use super::archives::Sweeper;
-use super::directory::{self, OwnFiles, State};
 use super::failures::{Failures, OUTAGE_DELAY};
 use super::layout::Layout;
 use super::processes::{Processes, Startup};
-use crate::Error;
-use crate::machine::connection::{Connection, Stored};
-use crate::servers::ClientFlags;
+use crate::connection::{Connection, Stored};
+use crate::directory::{self, OwnFiles, State};
+use crate::{Error, Seeds};
 use admission::{Admission, admit, size_refusal};
 use readiness::Readiness;
 
-pub(crate) use registration::VOTERS_DEFAULT;
+pub use registration::VOTERS_DEFAULT;
 
 /// The interval between two rounds: short for some time after a change, and long otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,8 +45,8 @@ struct Agent {
     files: OwnFiles,
     processes: Arc<Processes>,
     readiness: Readiness,
-    /// Starts a round of the controller, which connects with these flags if it has to.
-    controller: SyncSender<ClientFlags>,
+    /// Starts a round of the controller, which connects to these seeds if it has to.
+    controller: SyncSender<Seeds>,
     sweeper: Option<Sweeper>,
     /// Whether this start creates the root's member from `--member`.
     is_founding: bool,
@@ -68,7 +67,7 @@ pub(super) fn run(
     settings: MachineSettings,
     processes: Arc<Processes>,
     manager: ServiceManager,
-    controller: SyncSender<ClientFlags>,
+    controller: SyncSender<Seeds>,
 ) -> Result<(), Error> {
     let (layout, files, is_founding) = startup::open(settings, &processes)?;
     let is_new = layout.is_alone() && layout.placement().is_none() && !layout.state.is_adopted;
@@ -114,7 +113,12 @@ impl Agent {
                 continue;
             }
             // After a failure, a new connection reads the credentials again, and tries all seeds.
-            let connect = || Connection::new(self.layout.seeds(), self.layout.access()?);
+            let connect = || {
+                Connection::new(Seeds {
+                    servers: self.layout.seeds(),
+                    options: self.layout.access()?,
+                })
+            };
             let opened = connection.take().map_or_else(connect, Ok);
             match opened.and_then(|it| it.read().map(|stored| (it, stored))) {
                 Ok((mut opened, stored)) => {
@@ -125,7 +129,7 @@ impl Agent {
                 Err(error) => match self.processes.startup() {
                     // Without the root, no command can replace the members.
                     Startup::Failed(code) if !self.readiness.has_served() => {
-                        return Err(Error::Exited(code));
+                        return Err(Error::MemberExited(code));
                     }
                     _ if read_at.elapsed() < OUTAGE_DELAY => {}
                     _ => self.readiness.warn(format!(
@@ -178,7 +182,7 @@ impl Agent {
             && let Some(options) = self.failures.check("plan for the store", self.layout.access())
         {
             // The channel is full while the controller is busy.
-            _ = self.controller.try_send(ClientFlags::new(self.layout.seeds(), options));
+            _ = self.controller.try_send(Seeds { servers: self.layout.seeds(), options });
         }
         let State { id, token, .. } = self.layout.state;
         let is_own = |it: &Placement| it.machine(id).is_some_and(|it| it.token == Some(token));

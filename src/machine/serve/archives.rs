@@ -11,15 +11,14 @@ use kvorum_placement::Placement;
 use kvorum_storage::archive::owner_of_directory;
 use kvorum_storage::{OnDemand, ThreadOptions};
 
-use crate::Error;
-use crate::machine::connection::Connection;
-use crate::servers::ClientFlags;
+use crate::connection::Connection;
+use crate::{Error, Seeds};
 
 const INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// Runs the sweeps on their own thread, because the archive's disk may hang.
 pub(super) struct Sweeper {
-    thread: OnDemand<(ClientFlags, Placement)>,
+    thread: OnDemand<(Seeds, Placement)>,
     interval: Duration,
     due_at: Instant,
 }
@@ -29,12 +28,12 @@ impl Sweeper {
     pub fn new(config: &Config) -> Option<Sweeper> {
         let (archive, retention) = (config.archive_dir.clone()?, config.archive_retention);
         let thread =
-            OnDemand::new(ThreadOptions::named("kvorum-archive"), move |(flags, placement)| {
+            OnDemand::new(ThreadOptions::named("kvorum-archive"), move |(seeds, placement)| {
                 // The members report an archive that cannot be read.
                 for path in
                     fs::read_dir(&archive).into_iter().flatten().flatten().map(|it| it.path())
                 {
-                    if let Err(error) = expire(&path, retention, &flags, &placement) {
+                    if let Err(error) = expire(&path, retention, &seeds, &placement) {
                         log::warn!(
                             "keeping the expired archive {} for now: {error}",
                             path.display()
@@ -47,13 +46,10 @@ impl Sweeper {
 
     /// Starts a sweep if one is due.
     pub fn follow(&mut self, connection: &Connection, placement: &Placement) {
-        if Instant::now() >= self.due_at
-            && let Ok(options) = connection.flags.options()
-        {
+        if Instant::now() >= self.due_at {
             self.due_at = Instant::now() + self.interval;
             self.thread.clear();
-            self.thread
-                .submit((ClientFlags::new(connection.flags.servers(), options), placement.clone()));
+            self.thread.submit((connection.seeds.clone(), placement.clone()));
         }
     }
 }
@@ -63,7 +59,7 @@ impl Sweeper {
 fn expire(
     path: &Path,
     retention: Duration,
-    flags: &ClientFlags,
+    seeds: &Seeds,
     placement: &Placement,
 ) -> Result<(), Error> {
     let former = path.file_name().and_then(|name| {
@@ -74,12 +70,12 @@ fn expire(
     let has_expired =
         || last_change(path).is_some_and(|at| at.elapsed().is_ok_and(|it| it > retention));
     let Some((group, node)) = former.filter(|_| has_expired()) else { return Ok(()) };
-    let connection = Connection::new(flags.servers(), flags.options()?)?;
+    let connection = Connection::new(seeds.clone())?;
     if connection.report_at(group, &placement.addresses(group))?.0.members.is_retired(node) {
         match fs::remove_dir_all(path) {
             // Several machines may share the archive.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            result => result.map_err(Error::system("delete it"))?,
+            result => result.map_err(|it| Error::Failed(format!("cannot delete it: {it}")))?,
         }
         log::info!("deleted {}, the expired archive of a removed member", path.display());
     }

@@ -9,12 +9,11 @@ use kvorum_protocol::{MemberList, MembersLine, Role};
 use kvorum_storage::wal::Identity;
 
 use super::Agent;
-use crate::Error;
-use crate::machine::connection::{Connection, Stored};
-use crate::machine::serve::directory;
+use crate::connection::{Connection, Stored};
+use crate::{Error, directory};
 
 /// The number of voters if neither the settings nor an existing cluster have one.
-pub(crate) const VOTERS_DEFAULT: usize = 3;
+pub const VOTERS_DEFAULT: usize = 3;
 
 impl Agent {
     /// Stores the machine's token, and the rest once it has a running `root` member. If another

@@ -10,11 +10,11 @@ use kvorum_protocol::shards::Status;
 use kvorum_server::ServiceManager;
 
 use crate::Error;
-use crate::machine::connection::Connection;
-use crate::machine::serve::failures::REMINDER;
-use crate::machine::serve::layout::Layout;
-use crate::machine::serve::processes::{Processes, Startup};
-use crate::machine::serve::spawn;
+use crate::connection::Connection;
+use crate::serve::failures::REMINDER;
+use crate::serve::layout::Layout;
+use crate::serve::processes::{Processes, Startup};
+use crate::serve::spawn;
 
 pub(super) struct Readiness {
     manager: ServiceManager,

@@ -1,4 +1,4 @@
-//! `kvorum shard add` for a cluster that already is a group: one that was restored, one whose
+//! Joins a cluster that already is a group: one that was restored, one whose
 //! addresses have changed, or a running one whose root was lost.
 //!
 //! A restored group serves no slot until its map has the addresses of all groups. So the slots are
@@ -11,13 +11,12 @@ use kvorum_core::shards::{ExtraStep, Scope, absent_groups, is_complete};
 use kvorum_protocol::shards::{Announcement, Group, Invitation, Map, ROOT, Record, Status, Step};
 use kvorum_server::new_secret;
 
-use super::add::wait_until_known;
-use super::repair::{Survey, describe, union};
+use super::join::wait_until_known;
+use super::repair::{Survey, union};
 use super::secret;
 use super::store::{Remote, Report, addresses};
 use crate::Error;
-use crate::output::warn;
-use crate::servers::ClientFlags;
+use crate::text::{describe, warn};
 
 /// The most restores between two ids of one store.
 const RESTORES_MAX: usize = 1000;
@@ -28,7 +27,7 @@ fn restored_id(store: u64) -> u64 {
 }
 
 /// Returns the number of restores that lead from one id of a store to another, if any do.
-pub(super) fn restores_between(earlier: u64, later: u64) -> Option<usize> {
+pub fn restores_between(earlier: u64, later: u64) -> Option<usize> {
     successors(Some(earlier), |id| Some(restored_id(*id)))
         .take(RESTORES_MAX)
         .position(|id| id == later)
@@ -49,14 +48,14 @@ fn has_other_root(own: &Map, root: &Map) -> bool {
 }
 
 /// Whether the root's map has a group at its present addresses.
-pub(super) fn is_in_place(group: &Status, map: &Map) -> bool {
+pub fn is_in_place(group: &Status, map: &Map) -> bool {
     let own = group.map.as_ref().filter(|own| own.store == map.store);
     own.and_then(|own| map.group(own.own))
         .is_some_and(|it| addresses(it) == addresses(&group.group))
 }
 
 /// Returns the reason why the group with the map `own` cannot join the store of `root`.
-pub(super) fn obstacle(
+pub fn obstacle(
     (remote, status, own): (&Remote, &Status, &Map),
     root: Option<&Map>,
     force: bool,
@@ -131,7 +130,7 @@ pub(super) fn obstacle(
 
 /// Gives the root a later id than the store that a running group leaves, which stays shut out.
 /// The root may be a cluster that is not sharded yet.
-pub(super) fn prepare_root(root: &Remote, own: &Map) -> Result<(), Error> {
+pub fn prepare_root(root: &Remote, own: &Map) -> Result<(), Error> {
     loop {
         let Status { map, group, .. } = root.status()?;
         match map {
@@ -147,16 +146,21 @@ pub(super) fn prepare_root(root: &Remote, own: &Map) -> Result<(), Error> {
     }
 }
 
+/// Joins a restored group to its root, or a group whose addresses have changed.
+pub(crate) fn reconnect(root: &Remote, remote: &Remote) -> Result<(), Error> {
+    let status = remote.status()?;
+    let Some(own) = &status.map else { return Ok(()) };
+    match obstacle((remote, &status, own), root.status()?.map.as_ref(), false) {
+        Some(cause) => Err(Error::Refused(format!("cannot add {}: {cause}", remote.name()))),
+        None => run(root, (remote, own), false).map(drop),
+    }
+}
+
 /// Joins a group to the root, and returns its number.
-pub(super) fn run(
-    flags: &ClientFlags,
-    root: &Remote,
-    (remote, own): (&Remote, &Map),
-    force: bool,
-) -> Result<u32, Error> {
+pub fn run(root: &Remote, (remote, own): (&Remote, &Map), force: bool) -> Result<u32, Error> {
     let number = own.own;
     describe_anew(root)?;
-    let map = wait_until_known(flags, root, ROOT, || Ok(()))?;
+    let map = wait_until_known(root, ROOT, || Ok(()))?;
     let store = map.store;
     let restores = restores_between(own.store, store).ok_or_else(|| {
         let name = remote.name();
@@ -179,9 +183,9 @@ pub(super) fn run(
         }
     }
     describe_anew(remote)?;
-    let map = wait_until_known(flags, root, ROOT, || Ok(()))?;
+    let map = wait_until_known(root, ROOT, || Ok(()))?;
     if absent_groups(&map).eq([number]) {
-        reconcile(flags, &map, (number, remote), force)?;
+        reconcile(root, &map, (number, remote), force)?;
     }
     secret::share((ROOT, root), store, (number, remote))?;
     announce(remote, number, map)?;
@@ -208,14 +212,9 @@ fn describe_anew(remote: &Remote) -> Result<(), Error> {
 }
 
 /// Makes the groups of a map agree on the slots. The map lacks only the addresses of `last`.
-fn reconcile(
-    flags: &ClientFlags,
-    map: &Map,
-    last: (u32, &Remote),
-    force: bool,
-) -> Result<(), Error> {
+fn reconcile(root: &Remote, map: &Map, last: (u32, &Remote), force: bool) -> Result<(), Error> {
     let numbers = map.groups.iter().map(|group| group.number).filter(|it| *it != last.0);
-    let remotes = numbers.map(|number| Ok((number, Remote::of_group(flags, map, number)?)));
+    let remotes = numbers.map(|number| Ok((number, root.connect_to(map, number)?)));
     let remotes = remotes.collect::<Result<Vec<_>, Error>>()?;
     let survey = Survey::take(remotes.iter().map(|it| (it.0, &it.1)).chain([last]), map.store)?;
     let mut outcome = survey.reconcile(Scope::Restored);
@@ -229,7 +228,7 @@ fn reconcile(
     }
     if !lost.is_empty() {
         let slots = describe(&lost);
-        warn(format_args!("warning: no group has the keys of {slots}; they are empty"));
+        warn(&format!("warning: no group has the keys of {slots}; they are empty"));
     }
     let orphans = union(&outcome.lost.extract_if(.., |it, _| map.group(*it).is_none()).collect());
     let of_root = outcome.lost.entry(ROOT).or_default();

@@ -9,9 +9,9 @@ use kvorum_server::disks::{DiskMeter, volumes};
 use kvorum_storage::budget::{Budget, Usage};
 use kvorum_storage::wal::Identity;
 
-use crate::machine::connection::Stored;
-use crate::machine::serve::layout::{Layout, lowered};
-use crate::shard::size;
+use crate::connection::Stored;
+use crate::serve::layout::{Layout, lowered};
+use crate::text::size;
 
 pub(super) enum Admission {
     /// The machine may register, and follow the placement.

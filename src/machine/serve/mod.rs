@@ -11,12 +11,11 @@
 //! | `archives` | deletes the expired archives of removed members |
 //! | one in `processes` for each member | reads the member's messages until it exits |
 //!
-//! `layout` derives the addresses and flags of the members, and `directory` has their data.
+//! `layout` derives the addresses and flags of the members.
 
 mod agent;
 mod archives;
 mod controller;
-pub(crate) mod directory;
 mod failures;
 mod layout;
 mod processes;
@@ -39,15 +38,14 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::connection::GROUP_TIMEOUT;
 use crate::Error;
+use crate::connection::GROUP_TIMEOUT;
 use processes::Processes;
 
-pub(crate) use agent::VOTERS_DEFAULT;
-pub(crate) use directory::check_no_machine;
+pub use agent::VOTERS_DEFAULT;
 
 /// The exit code of a member that its group has removed.
-pub(crate) const REMOVED: u8 = 3;
+pub const REMOVED: u8 = 3;
 
 /// The time after `--shutdown-delay` at which the members that still run are killed. A member
 /// exits within two seconds by itself, or within four after a long command.
@@ -63,7 +61,7 @@ enum Event {
 }
 
 /// Runs a machine until a signal stops it.
-pub(crate) fn serve(settings: MachineSettings) -> Result<(), Error> {
+pub fn run(settings: MachineSettings) -> Result<(), Error> {
     trust_own_certificate();
     let (manager, (sender, events)) = (ServiceManager::from_environment(), channel());
     settings.log_memory_plan();
@@ -107,21 +105,21 @@ fn stop(processes: &Processes, events: &Receiver<Event>, delay: Duration) -> Res
     processes.terminate();
     loop {
         if let Some(is_clean) = processes.have_stopped() {
-            return if is_clean { Ok(()) } else { Err(Error::Exited(1)) };
+            return if is_clean { Ok(()) } else { Err(Error::MemberExited(1)) };
         }
         match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(Event::Signal(SIGTERM | SIGINT)) => processes.terminate(),
             Ok(_) => {}
             Err(_) => {
                 let message = "a member has not stopped in time, and is killed; check the disk";
-                return Err(Error::Shard(message.to_owned()));
+                return Err(Error::Failed(message.to_owned()));
             }
         }
     }
 }
 
 /// Ties this process to the machine that has started it. Returns its options for joining a group.
-pub(crate) fn become_member(config: &Config, supervised: &Supervised) -> Result<Options, Error> {
+pub fn become_member(config: &Config, supervised: &Supervised) -> Result<Options, Error> {
     trust_own_certificate();
     set_log_group(supervised.group);
     kvorum_storage::replacement::set_machine_group(supervised.group);

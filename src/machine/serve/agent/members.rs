@@ -11,10 +11,9 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_storage::wal::Identity;
 
 use super::Agent;
-use crate::Error;
-use crate::machine::connection::Connection;
-use crate::machine::serve::directory;
-use crate::machine::serve::layout::Origin;
+use crate::connection::Connection;
+use crate::serve::layout::Origin;
+use crate::{Error, directory};
 
 /// The treatment of one group on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +119,7 @@ impl Agent {
             }
             Action::Lost(_) if self.is_leaving() => {}
             Action::Lost(_) => {
-                return Err(Error::Shard(format!(
+                return Err(Error::Failed(format!(
                     "{path} has lost the member of group {number}; put its files back, or {}",
                     self.rebuild(number)
                 )));
@@ -211,7 +210,7 @@ impl Agent {
     }
 
     pub(super) fn foreign(&self, number: u32) -> Error {
-        Error::Shard(format!(
+        Error::Failed(format!(
             "{} is not a member of group {number} of this store; check --data, or move those files \
              away",
             directory::of_group(self.data(), number).display()

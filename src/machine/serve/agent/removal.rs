@@ -7,10 +7,9 @@
 use kvorum_placement::{Placement, listed};
 
 use super::Agent;
-use crate::Error;
-use crate::machine::connection::Connection;
-use crate::machine::serve::directory;
-use crate::servers::pause;
+use crate::connection::Connection;
+use crate::polling::pause;
+use crate::{Error, directory};
 
 impl Agent {
     /// Returns the error with which the machine exits.

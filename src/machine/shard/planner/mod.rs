@@ -30,7 +30,7 @@ const LARGE_DIVISOR: u64 = 8;
 
 /// The size and the planned owner of every slot.
 #[derive(Clone, Debug)]
-pub(super) struct Layout {
+pub struct Layout {
     /// The group numbers, in ascending order.
     groups: Vec<u32>,
     slots: Vec<Slot>,
@@ -110,16 +110,17 @@ impl Layout {
     }
 
     /// Returns the slots that a group has after the plan.
-    pub(super) fn slots_of(&self, group: u32) -> SlotSet {
+    pub fn slots_of(&self, group: u32) -> SlotSet {
         self.select(|slot| slot.target == group)
     }
 
-    pub(super) fn pinned(&self) -> SlotSet {
+    /// Returns the slots that a lease keeps in the root.
+    pub fn pinned(&self) -> SlotSet {
         self.select(|slot| slot.is_pinned && !slot.is_left_out)
     }
 
     /// Returns the keys and bytes of some slots.
-    pub(super) fn totals(&self, slots: &SlotSet) -> Totals {
+    pub fn totals(&self, slots: &SlotSet) -> Totals {
         let sizes = slots.iter().map(|slot| self.slots[usize::from(slot)].totals);
         sizes.fold(Totals::default(), |sum, totals| Totals {
             keys: sum.keys.saturating_add(totals.keys),
@@ -186,7 +187,7 @@ impl Layout {
     }
 
     /// Returns the moves, by source and target.
-    pub(super) fn moves(&self) -> Vec<Move> {
+    pub fn moves(&self) -> Vec<Move> {
         let mut batches: BTreeMap<(u32, u32), Vec<Batch>> = BTreeMap::new();
         for (number, slot) in (0..SLOTS).zip(&self.slots).filter(|(_, it)| it.source != it.target) {
             let batches = batches.entry((slot.source, slot.target)).or_default();

@@ -2,7 +2,7 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum_client::{Options, Value};
 use kvorum_core::shards::FORMING;
@@ -11,45 +11,46 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::shards::{Message as _, ROOT, Status};
 use kvorum_protocol::{MembersLine, Quorum};
 
-use crate::Error;
-use crate::servers::{ClientFlags, ask_all, handshake_interval, pause_until};
-use crate::shard::{self, Remote};
+use crate::polling::ask_staggered;
+use crate::shard::store::{self, Remote};
+use crate::{Error, Seeds};
 
 /// The time after which a group counts as having no leader. The other groups wait this long for it.
-pub(super) const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
+pub const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connections to the groups of a store.
-pub(super) struct Connection {
+pub struct Connection {
     /// The servers of the root, with the options of all connections.
-    pub flags: ClientFlags,
-    pub root: Remote,
+    pub(crate) seeds: Seeds,
+    pub(crate) root: Remote,
     /// The other groups, as of the last survey, with the addresses from which each was created.
     groups: BTreeMap<u32, (Vec<String>, Remote)>,
 }
 
 /// The state of the root.
-pub(super) struct Stored {
-    pub members: MembersLine,
-    pub placement: Option<Placement>,
+pub struct Stored {
+    pub(crate) members: MembersLine,
+    pub(crate) placement: Option<Placement>,
     encoded: Vec<u8>,
 }
 
 impl Connection {
     /// Creates a connection to the root of these servers, without contacting them.
-    pub fn new(servers: Vec<String>, options: Options) -> Result<Connection, Error> {
+    pub(crate) fn new(Seeds { servers, options }: Seeds) -> Result<Connection, Error> {
         // A stale placement could make a machine delete data, so weaker quorums must not apply.
         let majority = Some(Quorum::Majority);
         let options = Options { read_quorum: majority, write_quorum: majority, ..options };
-        let root = Remote::with_options(options.clone(), &servers, format!("group {ROOT}"))?;
-        Ok(Connection { flags: ClientFlags::new(servers, options), root, groups: BTreeMap::new() })
+        let root = Remote::new(options.clone(), &servers, format!("group {ROOT}"))?;
+        Ok(Connection { seeds: Seeds { servers, options }, root, groups: BTreeMap::new() })
     }
 
-    /// Connects to the store that `--servers` belongs to.
-    pub fn open(flags: &ClientFlags) -> Result<Connection, Error> {
-        let (_, status) = shard::root(flags)?;
-        Connection::new(shard::addresses(&status.group), flags.options()?)
+    /// Connects to the store that the seeds belong to.
+    pub fn open(seeds: Seeds) -> Result<Connection, Error> {
+        let (_, status) = store::root(&seeds)?;
+        Connection::new(Seeds { servers: store::addresses(&status.group), ..seeds })
     }
 
+    /// Reads the root's members and its placement.
     pub fn read(&self) -> Result<Stored, Error> {
         let members = self.root.client.members().map_err(|error| self.root.error(error))?;
         let (encoded, placement) = self.root.placement(members.cluster.map_or(0, |it| it.0))?;
@@ -63,12 +64,14 @@ impl Connection {
         }
         placement.version += 1;
         if stored.placement.as_ref().is_some_and(|it| it.encoded_len() != stored.encoded.len()) {
-            return Err(Error::Shard(
+            return Err(Error::Failed(
                 "the placement has fields of a newer release; upgrade kvorum".into(),
             ));
         }
         if !placement.is_valid() {
-            return Err(Error::Shard("the next placement is invalid; report this as a bug".into()));
+            return Err(Error::Failed(
+                "the next placement is invalid; report this as a bug".into(),
+            ));
         }
         if placement.needs_version_10() && !stored.placement.iter().any(Placement::needs_version_10)
         {
@@ -94,15 +97,14 @@ impl Connection {
     }
 
     /// Returns the connection to a group of the last survey.
-    pub fn group(&self, number: u32) -> &Remote {
+    pub(crate) fn group(&self, number: u32) -> &Remote {
         if number == ROOT { &self.root } else { &self.groups[&number].1 }
     }
 
     /// Requests the reports of all groups. Also returns the status of the root.
     pub fn survey(&mut self, placement: &Placement) -> Result<(Survey, Status), Error> {
-        let options = Options { timeout: GROUP_TIMEOUT, ..self.flags.options()? };
+        let options = Options { timeout: GROUP_TIMEOUT, ..self.seeds.options.clone() };
         let (mut known, mut groups) = (std::mem::take(&mut self.groups), Vec::new());
-        let mut start_at = Instant::now();
         // The attempts at two silent machines would take all the time that a group has.
         let root = LazyCell::new(|| report(&self.root, placement.root()).ok());
         let is_silent = |member: &Member| {
@@ -111,26 +113,22 @@ impl Connection {
         };
         for group in &placement.groups[1..] {
             let (number, addresses) = (group.number, placement.addresses(group));
-            let remote = match known.remove(&number) {
+            let (remote, is_new) = match known.remove(&number) {
                 _ if addresses.is_empty() => continue,
-                Some((former, remote)) if former == addresses => remote,
+                Some((former, remote)) if former == addresses => (remote, false),
                 _ => {
-                    start_at += handshake_interval(&options);
                     let mut sorted = group.clone();
                     sorted.members.sort_by_key(is_silent);
                     let servers = placement.addresses(&sorted);
-                    Remote::with_options(options.clone(), &servers, format!("group {number}"))?
+                    (Remote::new(options.clone(), &servers, format!("group {number}"))?, true)
                 }
             };
             self.groups.insert(number, (addresses, remote));
-            groups.push((group, start_at));
+            groups.push((group, is_new));
         }
         let mut survey = Survey::default();
-        let replies = ask_all(groups, |(group, start_at)| {
-            pause_until(*start_at);
-            report(self.group(group.number), group)
-        });
-        for ((group, _), reply) in replies {
+        let ask = |(group, _): &(&Group, bool)| report(self.group(group.number), group);
+        for ((group, _), reply) in ask_staggered(&options, groups, |(_, is_new)| *is_new, ask) {
             match reply {
                 Ok((report, _)) => _ = survey.reports.insert(group.number, report),
                 // The next connection reads the certificate again, and accepts another cluster.
@@ -159,9 +157,13 @@ impl Connection {
     }
 
     /// Returns the report of one group, over a new connection to these servers.
-    pub fn report_at(&self, group: &Group, servers: &[String]) -> Result<(Report, Status), Error> {
+    pub(crate) fn report_at(
+        &self,
+        group: &Group,
+        servers: &[String],
+    ) -> Result<(Report, Status), Error> {
         let name = format!("group {}", group.number);
-        report(&Remote::with_options(self.flags.options()?, servers, name)?, group)
+        report(&Remote::new(self.seeds.options.clone(), servers, name)?, group)
     }
 }
 
@@ -177,7 +179,7 @@ fn report(remote: &Remote, group: &Group) -> Result<(Report, Status), Error> {
             return Ok((report, reply.status));
         }
     }
-    Err(Error::Shard(format!("group {} has no leader; try again", group.number)))
+    Err(Error::Failed(format!("group {} has no leader; try again", group.number)))
 }
 
 impl Stored {

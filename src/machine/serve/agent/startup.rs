@@ -10,12 +10,12 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_server::tls_of;
 use kvorum_tls::Role;
 
-use crate::Error;
-use crate::machine::connection::Connection;
-use crate::machine::serve::directory::{self, OwnFiles, State};
-use crate::machine::serve::layout::Layout;
-use crate::machine::serve::processes::Processes;
-use crate::servers::{ask_all, pause};
+use crate::connection::Connection;
+use crate::directory::{self, OwnFiles, State};
+use crate::polling::{ask_all, pause};
+use crate::serve::layout::Layout;
+use crate::serve::processes::Processes;
+use crate::{Error, Seeds};
 
 /// The time within which the members of a running store connect to a peer port that has opened.
 const PEER_WAIT: Duration = Duration::from_millis(1200);
@@ -101,7 +101,8 @@ fn check_certificate(layout: &Layout) -> Result<(), String> {
 /// If they do not respond, the root's own check for a lost data directory still applies.
 fn is_awaited(layout: &Layout) -> bool {
     let replies = ask_all(layout.seeds(), |seed| {
-        let connection = Connection::new(vec![seed.clone()], layout.access().ok()?).ok()?;
+        let seeds = Seeds { servers: vec![seed.clone()], options: layout.access().ok()? };
+        let connection = Connection::new(seeds).ok()?;
         let has_had_leader = connection.root.report_of(seed).ok()?.extension.index > 0;
         has_had_leader.then(|| connection.read().ok())?
     });

@@ -11,10 +11,10 @@ use kvorum_protocol::shards::{MoveState, ROOT, Status};
 use kvorum_server::MachineMonitor;
 
 use super::failures::Failures;
-use crate::Error;
-use crate::machine::connection::Connection;
-use crate::servers::{ClientFlags, ask_all};
-use crate::shard;
+use crate::connection::Connection;
+use crate::polling::ask_all;
+use crate::shard::{join, moves, rejoin, store};
+use crate::{Error, Seeds};
 
 /// After this long without a round, another machine may have been the controller.
 const HANDOVER: Duration = Duration::from_secs(3);
@@ -54,23 +54,22 @@ struct Controller {
 }
 
 /// Runs a round for each message.
-pub(super) fn run(rounds: &Receiver<ClientFlags>, monitor: &MachineMonitor) {
+pub(super) fn run(rounds: &Receiver<Seeds>, monitor: &MachineMonitor) {
     let (mut controller, mut connection) = (Controller::default(), None);
     let mut failures = Failures::default();
     loop {
         monitor.set_waits(controller.waits.clone());
-        let flags = match rounds.recv_timeout(HANDOVER) {
-            Ok(flags) => flags,
+        let seeds = match rounds.recv_timeout(HANDOVER) {
+            Ok(seeds) => seeds,
             Err(RecvTimeoutError::Timeout) => {
                 controller = Controller::default();
                 continue;
             }
             Err(RecvTimeoutError::Disconnected) => return,
         };
-        let connect = || Connection::new(flags.servers(), flags.options()?);
-        let login = |flags: &ClientFlags| flags.options().ok()?.login;
-        let kept = connection.take().filter(|it: &Connection| login(&it.flags) == login(&flags));
-        let opened = kept.map_or_else(connect, Ok);
+        let has_same_login = |it: &Connection| it.seeds.options.login == seeds.options.login;
+        let kept = connection.take().filter(has_same_login);
+        let opened = kept.map_or_else(|| Connection::new(seeds), Ok);
         let round = opened.and_then(|mut it| controller.round(&mut it).map(|()| it));
         match failures.check("plan for the store", round) {
             Some(opened) => connection = Some(opened),
@@ -104,14 +103,14 @@ impl Controller {
         });
         let slots = self.divide_slots(connection, &mut placement, &survey, &root);
         let results = ask_all(steps, |(group, step)| take(connection, *group, step));
-        let slots = slots.err().or_else(|| self.repeated_failure.clone().map(Error::Shard));
+        let slots = slots.err().or_else(|| self.repeated_failure.clone().map(Error::Failed));
         self.waits = waits(&placement, &survey);
         for ((group, step), result) in results {
             let failed = |error| Wait::of_step(&placement, group, &step, &error);
             self.waits.extend(result.err().and_then(failed));
         }
         let blocked = self.waits.iter().find(|wait| wait.needs_operator());
-        let failure = slots.or_else(|| blocked.map(|wait| Error::Shard(wait.to_string())));
+        let failure = slots.or_else(|| blocked.map(|wait| Error::Failed(wait.to_string())));
         self.note_failure(&mut placement, failure);
         connection.replace(&mut stored, placement).map(drop)
     }
@@ -182,9 +181,9 @@ impl Controller {
             if let Some((_, failure)) =
                 self.balanced.as_ref().filter(|it| it.0.elapsed() < BALANCE_INTERVAL)
             {
-                return failure.clone().map_or(Ok(()), |failure| Err(Error::Shard(failure)));
+                return failure.clone().map_or(Ok(()), |failure| Err(Error::Failed(failure)));
             }
-            let started = shard::start_balance(&connection.flags);
+            let started = moves::start_balance(&connection.seeds);
             self.balanced = Some((Instant::now(), started.as_ref().err().map(Error::to_string)));
             if started? {
                 log::info!("dividing the slots among {} groups", map.groups.len());
@@ -223,13 +222,13 @@ fn join_groups(
     let mut have_joined = true;
     for group in placement.groups[1..].iter().filter(|group| !group.members.is_empty()) {
         let number = group.number;
-        let known = root.map.as_ref().and_then(|map| map.group(number)).map(shard::addresses);
+        let known = root.map.as_ref().and_then(|map| map.group(number)).map(store::addresses);
         let addresses = placement.addresses(group);
         match known {
             _ if group.cluster.is_none() || !survey.reports.contains_key(&number) => {}
-            None => shard::invite(&connection.root, number, connection.group(number))?,
+            None => join::invite(&connection.root, number, connection.group(number))?,
             Some(known) if !known.iter().any(|address| addresses.contains(address)) => {
-                shard::reconnect(&connection.flags, &connection.root, connection.group(number))?;
+                rejoin::reconnect(&connection.root, connection.group(number))?;
             }
             Some(_) if root.uninformed.contains(&number) => {}
             Some(_) => continue,

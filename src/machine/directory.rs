@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `.` | the root's member, so that a single node's directory is adopted as it is |
 //! | `group-N/` | the member of group N; it may be a link or a mount point |
-//! | `machine/state` | the CRC-32 of a [`State`] in little-endian order, and that message |
+//! | `machine/state` | the CRC-32 of a `State` in little-endian order, and that message |
 //! | `machine/secret` | the secret of a single machine that has no configured one |
 //! | `machine/restoring` | an empty file that exists until a restore has written all members |
 
@@ -22,9 +22,9 @@ use kvorum_storage::snapshot;
 use kvorum_storage::wal::{self, IDENTITY_NAME, Identity};
 
 use crate::Error;
-use crate::output::warn;
 
-pub(crate) const OWN_DIRECTORY: &str = "machine";
+/// The subdirectory with the machine's own files.
+pub const OWN_DIRECTORY: &str = "machine";
 const STATE_NAME: &str = "state";
 const SECRET_NAME: &str = "secret";
 const RESTORING_NAME: &str = "restoring";
@@ -51,7 +51,7 @@ const NODE_FILES: [&str; 12] = [
 
 /// The facts that a machine keeps across restarts.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct State {
+pub(crate) struct State {
     /// The machine's id.
     #[prost(uint32, tag = 1)]
     pub id: u32,
@@ -84,10 +84,10 @@ impl State {
 }
 
 /// The machine's own files, which are locked against a second machine.
-pub(super) struct OwnFiles(FileDisk);
+pub(crate) struct OwnFiles(FileDisk);
 
 /// Fails if a single node is about to start in the directory of a machine.
-pub(crate) fn check_no_machine(data: &Path) -> Result<(), Error> {
+pub fn check_no_machine(data: &Path) -> Result<(), Error> {
     // The node itself reports a directory that it cannot use.
     if !is_machine(data) {
         return Ok(());
@@ -102,13 +102,13 @@ pub(crate) fn check_no_machine(data: &Path) -> Result<(), Error> {
 }
 
 /// Whether a machine has used the directory, even if its state has been deleted since.
-pub(super) fn is_machine(data: &Path) -> bool {
+pub(crate) fn is_machine(data: &Path) -> bool {
     let names = [STATE_NAME, FileDisk::LOCK_NAME];
     names.iter().any(|name| data.join(OWN_DIRECTORY).join(name).exists())
 }
 
 /// Whether a name in the data directory is that of one of the machine's subdirectories.
-pub(crate) fn is_subdirectory(name: &str) -> bool {
+pub fn is_subdirectory(name: &str) -> bool {
     name == OWN_DIRECTORY || group_of(name).is_some()
 }
 
@@ -118,36 +118,25 @@ fn group_of(name: &str) -> Option<u16> {
 
 /// Returns the directory of each member by its group. Any other path than that of a machine is
 /// returned alone, as the root.
-pub(crate) fn members(data: &Path) -> BTreeMap<u32, PathBuf> {
+pub fn members(data: &Path) -> BTreeMap<u32, PathBuf> {
     let others = if is_machine(data) { groups(data) } else { Vec::new() };
     others.into_iter().chain([ROOT]).map(|group| (group, of_group(data, group))).collect()
 }
 
-/// Runs a command for each of the [`members`], and reports all its errors.
-pub(crate) fn for_members(
-    data: &Path,
-    run: impl Fn(&Path) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut errors = Vec::from_iter(members(data).values().filter_map(|path| run(path).err()));
-    let last = errors.pop();
-    errors.iter().for_each(warn);
-    last.map_or(Ok(()), Err)
-}
-
 /// Keeps the machine from starting until [`end_restore`]. `own` is its [`OWN_DIRECTORY`].
-pub(crate) fn begin_restore(own: &dyn Disk) -> Result<(), Error> {
+pub fn begin_restore(own: &dyn Disk) -> Result<(), Error> {
     replace(own, RESTORING_NAME, &[])
 }
 
 /// Gives a restored machine the state of a new one, and lets it start.
-pub(crate) fn end_restore(own: &dyn Disk, id: u32, groups: u32) -> Result<(), Error> {
+pub fn end_restore(own: &dyn Disk, id: u32, groups: u32) -> Result<(), Error> {
     save(own, &State { id, token: rand::random(), began_sharded: groups > 1, ..State::default() })?;
     let removed = own.remove(RESTORING_NAME).and_then(|()| own.sync_dir());
     removed.map_err(failed("delete", &own.path(RESTORING_NAME)))
 }
 
 /// Fails if the directory may lack some of its restored members.
-pub(crate) fn check_no_restore(data: &Path) -> Result<(), Error> {
+pub fn check_no_restore(data: &Path) -> Result<(), Error> {
     if !data.join(OWN_DIRECTORY).join(RESTORING_NAME).exists() {
         return Ok(());
     }
@@ -158,16 +147,17 @@ pub(crate) fn check_no_restore(data: &Path) -> Result<(), Error> {
     )))
 }
 
-pub(crate) fn of_group(data: &Path, group: u32) -> PathBuf {
+/// Returns the directory of a group's member.
+pub fn of_group(data: &Path, group: u32) -> PathBuf {
     if group == ROOT { data.to_owned() } else { data.join(format!("{GROUP_PREFIX}{group}")) }
 }
 
-pub(super) fn generated_secret(data: &Path) -> PathBuf {
+pub(crate) fn generated_secret(data: &Path) -> PathBuf {
     data.join(OWN_DIRECTORY).join(SECRET_NAME)
 }
 
 /// Returns the numbers of the groups that have a member with data here, other than the root.
-pub(crate) fn groups(data: &Path) -> Vec<u32> {
+pub fn groups(data: &Path) -> Vec<u32> {
     let names = FileDisk::open_read_only(data).list().unwrap_or_default();
     let numbers = names.iter().filter_map(|name| group_of(name));
     let has_data = |group: &u32| {
@@ -181,19 +171,19 @@ pub(crate) fn groups(data: &Path) -> Vec<u32> {
 }
 
 /// Returns the identity of a group's member, or `None` if it has no data.
-pub(super) fn identity(data: &Path, group: u32) -> Result<Option<Identity>, Error> {
+pub(crate) fn identity(data: &Path, group: u32) -> Result<Option<Identity>, Error> {
     let disk = FileDisk::open_read_only(&of_group(data, group));
     Ok(wal::read_identity(&disk).map_err(ServeError::Log)?)
 }
 
 /// Whether a peer has rejected the data of the root's member as an old copy.
-pub(super) fn is_old_copy(data: &Path) -> bool {
+pub(crate) fn is_old_copy(data: &Path) -> bool {
     data.join(REJECTED_NAME).exists()
 }
 
 /// Deletes the files of a group's member, and no others. The identity goes last, so that an
 /// interrupted deletion is repeated.
-pub(super) fn delete(data: &Path, group: u32) -> Result<(), Error> {
+pub(crate) fn delete(data: &Path, group: u32) -> Result<(), Error> {
     let path = of_group(data, group);
     let disk = FileDisk::open(&path, false).map_err(ServeError::Disk)?;
     let is_own = |name: &&String| {
@@ -218,7 +208,7 @@ pub(super) fn delete(data: &Path, group: u32) -> Result<(), Error> {
 }
 
 /// Deletes the servers that an earlier member without data has recorded for joining its group.
-pub(super) fn forget_join(data: &Path, group: u32) -> Result<(), Error> {
+pub(crate) fn forget_join(data: &Path, group: u32) -> Result<(), Error> {
     let path = of_group(data, group).join(JOIN_NAME);
     match fs::remove_file(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -226,7 +216,7 @@ pub(super) fn forget_join(data: &Path, group: u32) -> Result<(), Error> {
     }
 }
 
-pub(super) fn read_state(data: &Path) -> Result<Option<State>, Error> {
+pub(crate) fn read_state(data: &Path) -> Result<Option<State>, Error> {
     check_no_restore(data)?;
     let path = data.join(OWN_DIRECTORY).join(STATE_NAME);
     let bytes = match fs::read(&path) {
@@ -238,7 +228,7 @@ pub(super) fn read_state(data: &Path) -> Result<Option<State>, Error> {
     let state = checked.and_then(|(_, message)| State::decode(message).ok());
     let state = state.filter(|state| state.placement.iter().all(Placement::is_valid));
     state.map(Some).ok_or_else(|| {
-        Error::Shard(format!(
+        Error::Failed(format!(
             "{} is damaged; delete it, and start the machine again",
             path.display()
         ))
@@ -272,5 +262,5 @@ fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), Error> {
 }
 
 fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {
-    move |error| Error::Shard(format!("cannot {action} {}: {error}; check --data", path.display()))
+    move |error| Error::Failed(format!("cannot {action} {}: {error}; check --data", path.display()))
 }
