@@ -114,9 +114,17 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
     targets.into_iter().chain([own]).for_each(Target::keep);
 
     writeln!(Stdout, "{}", lines.join("\n"))?;
-    if !others.is_empty() {
+    print_next_steps(flags, machine, !others.is_empty())
+}
+
+fn print_next_steps(
+    flags: &RestoreFlags,
+    machine: &NewNode,
+    is_sharded: bool,
+) -> Result<(), Error> {
+    if is_sharded {
         writeln!(Stdout, "the groups join after the start, and need no `kvorum shard add`")?;
-    } else if count > 1 {
+    } else if let Some(count @ 2..) = machine.groups {
         writeln!(
             Stdout,
             "the keys will be divided among {count} groups, for Redis Cluster clients"
@@ -128,8 +136,7 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
             "first restore all machines from the same sources, each with its own --id"
         )?;
     }
-    print_start(flags, machine)?;
-    Ok(())
+    print_start(flags, machine)
 }
 
 /// Checks the settings and the target of a machine with `count` groups.
