@@ -290,6 +290,41 @@ struct Lookups {
     missing_bytes: u64,
 }
 
+/// Lists the changes of a dry run, and collects the first names that are kept.
+struct Changes<'a> {
+    flags: &'a RecoverFlags,
+    listing: Listing,
+    kept_names: Vec<String>,
+}
+
+impl Changes<'_> {
+    /// Returns whether the key or the library is kept.
+    fn list(&mut self, what: std::fmt::Arguments<'_>, exists: bool) -> Result<bool, Error> {
+        let is_kept = exists && !self.flags.overwrite;
+        if self.flags.dry_run && !is_kept {
+            writeln!(self.listing, "{what}: {}", if exists { "overwrite" } else { "add" })?;
+        }
+        if is_kept && self.kept_names.len() < KEPT_NAMES_MAX {
+            self.kept_names.push(what.to_string());
+        }
+        Ok(is_kept)
+    }
+
+    /// Ends the listing, and warns of the kept names.
+    fn finish(mut self, kept_keys: u64) -> Result<(), Error> {
+        self.listing.flush()?;
+        if !self.kept_names.is_empty() {
+            let more = if kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
+            warn(format_args!(
+                "these exist, so their old contents are not recovered: {}{more}; to replace one, \
+                 use --overwrite --key PATTERN",
+                self.kept_names.join(", ")
+            ));
+        }
+        Ok(())
+    }
+}
+
 /// Checks the keys, and lists the changes in a dry run. Returns the expected counts, and the number
 /// of selected libraries.
 fn plan(
@@ -300,18 +335,7 @@ fn plan(
     let groups = target.groups().clone();
     let mut lookups: Vec<_> = groups.clients().iter().map(|_| Lookups::default()).collect();
     let (mut counts, mut libraries) = (Counts::default(), Vec::new());
-    let (mut kept_names, mut listing) = (Vec::new(), Listing::new());
-    // Returns whether the key or the library is kept.
-    let mut list = |what: std::fmt::Arguments<'_>, exists: bool| {
-        let is_kept = exists && !flags.overwrite;
-        if flags.dry_run && !is_kept {
-            writeln!(listing, "{what}: {}", if exists { "overwrite" } else { "add" })?;
-        }
-        if is_kept && kept_names.len() < KEPT_NAMES_MAX {
-            kept_names.push(what.to_string());
-        }
-        Ok::<_, Error>(is_kept)
-    };
+    let mut changes = Changes { flags, listing: Listing::new(), kept_names: Vec::new() };
     let mut look_up = |group: usize, lookups: &mut Lookups| {
         if lookups.keys.is_empty() {
             return Ok(());
@@ -328,7 +352,7 @@ fn plan(
             lookups.missing_bytes += if exists { 0 } else { bytes };
             counts.keys += 1;
             counts.kept_keys +=
-                u64::from(list(format_args!("db{database} {}", Name(&name)), exists)?);
+                u64::from(changes.list(format_args!("db{database} {}", Name(&name)), exists)?);
         }
         Ok::<(), Error>(())
     };
@@ -373,18 +397,24 @@ fn plan(
         let found = groups.clients()[0].command(&["FUNCTION", "LIST", "LIBRARYNAME", name]);
         let found = found.map_err(|error| failed(TargetError::Call(error)))?;
         let exists = found != client::Value::Array(Vec::new());
-        counts.kept_libraries += u64::from(list(format_args!("library {name:?}"), exists)?);
+        counts.kept_libraries += u64::from(changes.list(format_args!("library {name:?}"), exists)?);
     }
-    listing.flush()?;
-    if !kept_names.is_empty() {
-        let more = if counts.kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
-        warn(format_args!(
-            "these exist, so their old contents are not recovered: {}{more}; to replace one, use \
-             --overwrite --key PATTERN",
-            kept_names.join(", ")
-        ));
-    }
+    changes.finish(counts.kept_keys)?;
     warn_of(flags, &omitted);
+    check_selection(flags, has_match, &unmatched, &omitted)?;
+    if !flags.ignore_memory_max {
+        check_memory(&target, &lookups)?;
+    }
+    Ok((counts, libraries.len() as u64))
+}
+
+/// Warns of the `unmatched` patterns, and fails if the source has nothing to recover.
+fn check_selection(
+    flags: &RecoverFlags,
+    has_match: bool,
+    unmatched: &[&[u8]],
+    omitted: &Shared,
+) -> Result<(), Error> {
     if (flags.has_filter() || flags.functions)
         && !has_match
         && omitted.expired + omitted.leased == 0
@@ -399,7 +429,12 @@ fn plan(
             "the source has no keys to recover; if it is an archive, choose an earlier point";
         return Err(Error::Command(what.into()));
     }
-    for memory in target.capacity().limited().iter().filter(|_| !flags.ignore_memory_max) {
+    Ok(())
+}
+
+/// Fails if the missing keys of a group exceed its free memory.
+fn check_memory(target: &Target, lookups: &[Lookups]) -> Result<(), Error> {
+    for memory in target.capacity().limited() {
         let free = memory.max.saturating_sub(memory.used);
         let needed = lookups[memory.position].missing_bytes;
         if needed > free {
@@ -411,7 +446,7 @@ fn plan(
             return Err(Error::Command(what.into()));
         }
     }
-    Ok((counts, libraries.len() as u64))
+    Ok(())
 }
 
 fn warn_of(flags: &RecoverFlags, omitted: &Shared) {

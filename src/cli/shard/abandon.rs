@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_core::shards::{ExtraStep, Reconciliation, Scope, is_complete};
 use kvorum_machine::shard::repair::{Survey, union};
-use kvorum_machine::shard::store::{Store, decode, is_listening};
+use kvorum_machine::shard::store::{Remote, Store, decode, is_listening};
 use kvorum_machine::text::{describe, size};
 use kvorum_protocol::shards::{Map, ROOT, SlotSet, Totals, Verdict};
 use serde_json::{Map as Object, json};
@@ -46,6 +46,17 @@ pub(crate) struct AbandonFlags {
 /// The group that gets the empty slots, the slots that other groups keep, and the empty ones.
 type Plan = (u32, BTreeMap<u32, SlotSet>, SlotSet);
 
+/// The removal of the lost groups, as the root has committed it.
+struct Removal {
+    store: u64,
+    /// Lists only the removed groups.
+    map: Map,
+    /// All groups continue above this log index.
+    index: u64,
+    /// The lowest epoch for the new claims on their slots.
+    epoch: u64,
+}
+
 pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     // The answer may take long, so the plan is made again afterwards.
     let mut confirmed = None;
@@ -65,22 +76,14 @@ fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan
     for group in store.map.groups.iter().map(|it| it.number).filter(|it| !lost.contains(it)) {
         remotes.insert(group, store.root.connect_to(&store.map, group)?);
     }
-    let survey = || {
-        Survey::take(remotes.iter().map(|(number, remote)| (*number, remote)), id).map_err(
-            |error| {
-                Error::Shard(format!(
-                    "{error}; all other groups must respond: start, rebuild or abandon them"
-                ))
-            },
-        )
-    };
-    let (first, is_restored) = (survey()?, !is_complete(&store.map));
+    let (first, is_restored) = (survey(&remotes, id)?, !is_complete(&store.map));
     let lightest = first.statuses().min_by_key(|(_, status)| status.totals.bytes);
     let chosen = flags.to.or(confirmed.map(|plan| plan.0));
     let target = chosen.or(lightest.map(|(number, _)| number)).unwrap_or(ROOT);
-    let remote = remotes.get(&target).ok_or_else(|| {
-        Error::Refused(format!("--to {target} is not a remaining group; see `kvorum shard list`"))
-    })?;
+    if !remotes.contains_key(&target) {
+        let message = format!("--to {target} is not a remaining group; see `kvorum shard list`");
+        return Err(Error::Refused(message));
+    }
     let mut preview = first.reconcile(if is_restored { Scope::Restored } else { Scope::Running });
     let is_finished = preview.kept.is_empty() && preview.lost.is_empty();
     if is_finished && lost.iter().all(|group| store.map.removed.contains(group)) {
@@ -115,43 +118,11 @@ fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan
     // All groups skip them, so that a restored root can learn this index from any of them.
     let index = backup.iter().map(Backup::index).fold(first.index(), u64::max);
     let index = index + VERSION_MARGIN;
-    let removal = Map { removed: lost.clone(), ..Map::default() };
-    let reply = store.extra_step(index, ExtraStep::Abandon(removal.clone()))?;
+    let map = Map { removed: lost.clone(), ..Map::default() };
+    let reply = store.extra_step(index, ExtraStep::Abandon(map.clone()))?;
     let epoch = decode::<Verdict>(&reply).map_err(ClientError::Call)?.number;
-    let assign = |group: u32, map| {
-        remotes[&group].extra_step((id, group), index, ExtraStep::Assign(map))?;
-        Ok::<_, Error>(())
-    };
-    let finish = || {
-        remotes.keys().try_for_each(|group| assign(*group, removal.clone()))?;
-        let second = survey()?;
-        let outcome = second.reconcile(Scope::Running);
-        let (epoch, empty) = (epoch.max(outcome.epoch + 1), union(&outcome.lost));
-        for (group, slots) in &outcome.kept {
-            assign(*group, Reconciliation::claims([(group, slots)], epoch))?;
-        }
-        if empty.is_empty() {
-            return Ok(());
-        }
-        // A group without slots has none of the store's function libraries.
-        let owners = second.statuses().filter(|(number, status)| {
-            outcome.kept.contains_key(number)
-                || status.map.as_ref().is_some_and(|map| !map.slots_of(*number).is_empty())
-        });
-        let owners: Vec<u32> = owners.map(|(number, _)| number).collect();
-        let donor = owners.first().filter(|_| !owners.contains(&target));
-        if let Some(donor) = donor {
-            remote.copy_libraries_from(&remotes[donor])?;
-        }
-        if let Some(backup) = &backup {
-            backup.send((id, target, remote), (epoch + 1, index), &empty)?;
-            if let Some(donor) = donor {
-                remote.delete_libraries_of(&remotes[donor], (id, *donor))?;
-            }
-        }
-        assign(target, Reconciliation::claims([(&target, &empty)], epoch + 1))
-    };
-    finish().map_err(|error: Error| {
+    let removal = Removal { store: id, map, index, epoch };
+    reassign(&remotes, removal, target, backup.as_ref()).map_err(|error| {
         Error::Shard(format!(
             "the slots have no owner until this command is repeated, because of {error}"
         ))
@@ -165,6 +136,57 @@ fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan
         .json
         .print(text, &json!({ "abandoned": lost, "refilled_keys": keys }))
         .map(|()| None)
+}
+
+/// Requests the reports of the remaining groups of the store `id`.
+fn survey(remotes: &BTreeMap<u32, Remote>, id: u64) -> Result<Survey<'_>, Error> {
+    Survey::take(remotes.iter().map(|(number, remote)| (*number, remote)), id).map_err(|error| {
+        Error::Shard(format!(
+            "{error}; all other groups must respond: start, rebuild or abandon them"
+        ))
+    })
+}
+
+/// Sends the removal to the remaining groups, and gives each slot of the lost ones a new owner.
+fn reassign(
+    remotes: &BTreeMap<u32, Remote>,
+    removal: Removal,
+    target: u32,
+    backup: Option<&Backup>,
+) -> Result<(), Error> {
+    let Removal { store: id, map, index, epoch } = removal;
+    let remote = &remotes[&target];
+    let assign = |group: u32, map| {
+        remotes[&group].extra_step((id, group), index, ExtraStep::Assign(map))?;
+        Ok::<_, Error>(())
+    };
+    remotes.keys().try_for_each(|group| assign(*group, map.clone()))?;
+    let survey = survey(remotes, id)?;
+    let outcome = survey.reconcile(Scope::Running);
+    let (epoch, empty) = (epoch.max(outcome.epoch + 1), union(&outcome.lost));
+    for (group, slots) in &outcome.kept {
+        assign(*group, Reconciliation::claims([(group, slots)], epoch))?;
+    }
+    if empty.is_empty() {
+        return Ok(());
+    }
+    // A group without slots has none of the store's function libraries.
+    let owners = survey.statuses().filter(|(number, status)| {
+        outcome.kept.contains_key(number)
+            || status.map.as_ref().is_some_and(|map| !map.slots_of(*number).is_empty())
+    });
+    let owners: Vec<u32> = owners.map(|(number, _)| number).collect();
+    let donor = owners.first().filter(|_| !owners.contains(&target));
+    if let Some(donor) = donor {
+        remote.copy_libraries_from(&remotes[donor])?;
+    }
+    if let Some(backup) = backup {
+        backup.send((id, target, remote), (epoch + 1, index), &empty)?;
+        if let Some(donor) = donor {
+            remote.delete_libraries_of(&remotes[donor], (id, *donor))?;
+        }
+    }
+    assign(target, Reconciliation::claims([(&target, &empty)], epoch + 1))
 }
 
 /// Returns the memory that a group has left, beside the remaining groups on each of its machines.

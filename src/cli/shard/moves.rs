@@ -82,6 +82,16 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
     if !planned.is_empty() {
         moves = submit(&store, planned)?;
     }
+    finish(flags, goal, store, moves)
+}
+
+/// Waits for the moves, and then removes the group that they have emptied, if that is the goal.
+fn finish(
+    flags: &PlanFlags,
+    goal: Goal<'_>,
+    mut store: Store,
+    moves: Vec<Move>,
+) -> Result<(), Error> {
     let failures = follow(&flags.common, &mut store, moves)?;
     if let Some(first) = failures.first() {
         let Move { number, source, failure, .. } = first;

@@ -111,25 +111,8 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     if !flags.redis.follow {
         return copy(options);
     }
-    let (stop, mut printer) =
-        (stop_on_signal()?, Printer { last: None, printed_at: Instant::now() });
-    let (outcome, switched) = thread::scope(|scope| {
-        let mut switcher = None;
-        let outcome = redis::follow(&source, &client, options, &stop, &notify, &mut |status| {
-            printer.print(status);
-            if flags.redis.switch && status.phase >= Phase::InSync && switcher.is_none() {
-                switcher = Some(scope.spawn(|| {
-                    let switched = switch(&source, &client, &stop);
-                    stop.set();
-                    switched
-                }));
-            }
-        });
-        if outcome.is_err() {
-            stop.set();
-        }
-        (outcome, switcher.map(|it| it.join().expect("a panic aborts the process")))
-    });
+    let stop = stop_on_signal()?;
+    let (outcome, switched) = follow(&source, &client, options, &stop);
     match (switched, &outcome) {
         (None, _) => {}
         (Some(Err(error)), Err(_)) => warn(error),
@@ -155,6 +138,33 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
             Err(Error::Command(reason.into()))
         }
     }
+}
+
+/// Follows the source. With `--switch`, also switches once in sync, and returns that result too.
+fn follow(
+    source: &Endpoint,
+    client: &Client,
+    options: Options,
+    stop: &Stop,
+) -> (Result<Outcome, redis::Error>, Option<Result<(), Error>>) {
+    let mut printer = Printer { last: None, printed_at: Instant::now() };
+    thread::scope(|scope| {
+        let mut switcher = None;
+        let outcome = redis::follow(source, client, options, stop, &|it| warn(it), &mut |status| {
+            printer.print(status);
+            if options.switches && status.phase >= Phase::InSync && switcher.is_none() {
+                switcher = Some(scope.spawn(|| {
+                    let switched = switch(source, client, stop);
+                    stop.set();
+                    switched
+                }));
+            }
+        });
+        if outcome.is_err() {
+            stop.set();
+        }
+        (outcome, switcher.map(|it| it.join().expect("a panic aborts the process")))
+    })
 }
 
 fn switch(source: &Endpoint, client: &Client, stop: &Stop) -> Result<(), Error> {
