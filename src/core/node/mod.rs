@@ -125,6 +125,7 @@ impl Node {
 
     /// Runs the timers. A no-op before [`deadline`](Node::deadline).
     pub fn tick(&mut self, now: &Now) {
+        // Health comes first, because Raft's timers act on it: an unfit leader hands over.
         if self.machine.raft.health().is_due(now.monotonic) {
             self.probe.run(&mut self.machine, &mut self.shards);
             self.requests.refuse_stalled_reads(&self.machine);
@@ -134,6 +135,8 @@ impl Node {
         let refusal = Refusal::QuorumTimeout;
         inject_bug!(self.machine, TimeoutMeansRefused, refusal = Refusal::Busy);
         self.requests.time_out(self.machine.raft.now(), refusal);
+        // The leader's duties follow the timers, which may have changed the role. Expiry comes
+        // before eviction, because it frees memory without losing a live key.
         self.machine.update_read_time(now);
         inject_bug!(self.machine, OwnClockEndsKeys, self.machine.expire_keys_by(now.wall_ms));
         self.expiry.remove_expired(&mut self.machine, now);
@@ -145,6 +148,7 @@ impl Node {
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
         self.machine.state.store.do_maintenance();
+        // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.machine.applying.resume();
         if self.requests.waits.deadline() <= self.machine.raft.now() {
             self.requests.answer_waits(&self.machine, Some(self.machine.raft.now()));
@@ -164,16 +168,20 @@ impl Node {
         self.requests.answer_waits(&self.machine, None);
         self.requests.replies.drain_replies(out);
         self.decide();
+        // A write whose W is not a majority can be completed by an acknowledgement or by applying,
+        // so these writes are answered on both sides of that step.
         self.requests.answer_other_writes(&self.machine, out);
         self.requests.settle_queries(&self.machine);
         let mut more = self.apply_committed(out);
         self.requests.answer_other_writes(&self.machine, out);
         self.requests.forwards.answer_forwards(&self.machine, out);
+        // A removed leader steps down only now, when it has answered its committed writes.
         self.machine.raft.leave_as_nonvoter();
         self.follow_raft();
         self.machine.raft.update_throttle();
         self.requests.submit_forwarded(&mut self.machine);
         if self.machine.raft.is_leader() {
+            // The round begins before `replicate`, so that the same messages confirm the reads.
             self.requests.begin_round(&mut self.machine);
             more |= self.requests.release_reads(&mut self.machine, out);
             self.machine.raft.continue_transfer();
@@ -186,6 +194,7 @@ impl Node {
             self.follow_raft();
             self.hashes.send_state_hash(&mut self.machine);
         }
+        // The output is collected last, because every step above can add replies and messages.
         self.requests.replies.drain_replies(out);
         more |= self.requests.forwarding.answer_forwarded(&mut self.machine, out);
         out.take_peer_output(self.machine.raft.ready());

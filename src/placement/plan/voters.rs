@@ -37,8 +37,34 @@ struct Load {
     arrivals: usize,
 }
 
-/// The rank of a machine for a voter: its misfit, whether the voter must wait, and its weight.
-type Rank = ((usize, bool), bool, u64);
+/// How badly a machine's zone suits a group's other voters. The first field matters most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Misfit {
+    /// The voters in the same zone.
+    neighbours: usize,
+    /// The leaders' zone would have no voter.
+    misses_leader_zone: bool,
+}
+
+/// The rank of a machine for a voter. The lowest is best, and the first field matters most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    misfit: Misfit,
+    /// The machine cannot take the voter yet.
+    must_wait: bool,
+    weight: u64,
+}
+
+/// The value of an optional move. The highest is best, and the first field matters most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Gain {
+    /// It lowers the misfit.
+    spreads: bool,
+    /// The difference between the two loads.
+    gap: u64,
+    /// It needs no leadership transfer.
+    is_follower: bool,
+}
 
 /// A change of a group's voters, by machine.
 struct Move {
@@ -166,6 +192,7 @@ impl<'a> Chooser<'a> {
                     may_improve = false;
                 }
                 Some(_) => {
+                    // A new group has no data to copy, so it does not count.
                     moves_max = moves_max.saturating_sub(usize::from(!group.is_new));
                     // Balancing must not take the space for the group's next move.
                     may_improve &= !group.voters().any(|it| placement.host(it).is_vacating());
@@ -188,6 +215,8 @@ impl<'a> Chooser<'a> {
                 moves.extend(self.start(group, &needed).then_some((*at, needed)));
             }
         }
+        // Optional moves come last, and only if no group needs one, since both use the same space
+        // and bandwidth. Each changes the loads, so the best is chosen anew, once for each group.
         while may_improve && moves.len() < moves_max {
             let voters = idle.iter().flat_map(|it| it.1.voters().map(move |voter| (it, voter)));
             let options = voters.filter_map(|((at, group, _), voter)| {
@@ -242,9 +271,8 @@ impl<'a> Chooser<'a> {
         Some(Move { from, to: Some(self.target(group, from)?.id) })
     }
 
-    /// Returns the best move of a voter if it is worth making. Its gain is whether it improves the
-    /// zones, the difference between the two loads, and whether it needs no leadership transfer.
-    fn improvement(&self, group: &Group, from: &Machine) -> Option<((bool, u64, bool), Move)> {
+    /// Returns the best move of a voter if it is worth making.
+    fn improvement(&self, group: &Group, from: &Machine) -> Option<(Gain, Move)> {
         let Planner { placement, survey, .. } = self.planner;
         let (misfit, weight) = (self.misfit(group, Some(from.id)), self.weight(group));
         let (present, load) = (misfit(from), self.load(from.id).weight);
@@ -261,7 +289,7 @@ impl<'a> Chooser<'a> {
         let to = self.target(group, Some(from.id)).filter(|_| from.state() == State::Active)?;
         let (spreads, gap) = gain(placement.position(to.id))?;
         let is_follower = survey.leader(group) != Some(from.id);
-        Some(((spreads, gap, is_follower), Move { from: Some(from.id), to: Some(to.id) }))
+        Some((Gain { spreads, gap, is_follower }, Move { from: Some(from.id), to: Some(to.id) }))
     }
 
     fn is_ready(&self, machine: &Machine) -> bool {
@@ -282,7 +310,9 @@ impl<'a> Chooser<'a> {
             let misfit = misfit(&machines[zone[0]]);
             for &at in zone {
                 let (machine, load) = (&machines[at], self.loads[at]);
-                if best.is_some_and(|(rank, _, _)| rank < (misfit, false, load.weight)) {
+                // The remaining machines of this zone are heavier, so none can rank better.
+                let ideal = Rank { misfit, must_wait: false, weight: load.weight };
+                if best.is_some_and(|(rank, _, _)| rank < ideal) {
                     break;
                 }
                 let has_space = load.bytes + bytes <= load.capacity;
@@ -294,23 +324,22 @@ impl<'a> Chooser<'a> {
                     }
                     _ => continue,
                 };
-                let option = ((misfit, must_wait, load.weight), turn(at), at);
+                let option = (Rank { must_wait, ..ideal }, turn(at), at);
                 best = Some(best.map_or(option, |best| option.min(best)));
             }
         }
-        best.and_then(|((_, must_wait, _), _, at)| (!must_wait).then_some(&machines[at]))
+        best.and_then(|(rank, _, at)| (!rank.must_wait).then_some(&machines[at]))
     }
 
-    /// Returns how badly a machine suits the voters other than the one on `from`: how many of them
-    /// share its zone, and whether the leaders' zone would have no voter.
-    fn misfit(&self, group: &Group, from: Option<u32>) -> impl Fn(&Machine) -> (usize, bool) {
+    /// Returns how badly a machine suits the voters other than the one on `from`.
+    fn misfit(&self, group: &Group, from: Option<u32>) -> impl Fn(&Machine) -> Misfit {
         let others = group.voters().filter(|it| Some(it.machine) != from);
         let zones: Vec<_> = others.map(|it| &self.planner.placement.host(it).zone).collect();
         let preferred = &self.policy.leader_zone;
         let lacks_preferred = preferred.is_some() && !zones.contains(&preferred);
         move |machine| {
             let neighbours = zones.iter().filter(|zone| ***zone == machine.zone).count();
-            (neighbours, lacks_preferred && machine.zone != *preferred)
+            Misfit { neighbours, misses_leader_zone: lacks_preferred && machine.zone != *preferred }
         }
     }
 }

@@ -2,9 +2,16 @@
 
 use kvorum_core::Evict;
 
-/// A member's counted bytes: all, those of its keys, and those of its keys with a TTL. They do not
-/// depend on the policy, because an idle member applies a new one later than the others.
-pub(super) type Sizes = [u64; 3];
+/// A member's counted bytes. They do not depend on the policy, because an idle member applies a new
+/// one later than the others.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sizes {
+    /// Zero only for a member that does not exist.
+    pub total: u64,
+    pub keys: u64,
+    /// The bytes of the keys with a TTL.
+    pub volatile: u64,
+}
 
 /// The bytes of a member that count against the limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,7 +22,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    pub fn new([total, keys, volatile]: Sizes, policy: Evict) -> Usage {
+    pub fn new(Sizes { total, keys, volatile }: Sizes, policy: Evict) -> Usage {
         let evictable = match policy {
             Evict::None => 0,
             Evict::Lru | Evict::Lfu => keys,

@@ -48,6 +48,13 @@ pub enum Update {
     Memory(Option<u64>, MachineMemory),
 }
 
+/// The node's state at the last publication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Published {
+    bytes: u64,
+    slots_version: LogIndex,
+}
+
 /// A member's side of the shared limit.
 #[derive(Debug)]
 pub struct PoolMember {
@@ -63,8 +70,7 @@ pub struct PoolMember {
     /// The limit that the node sends as a follower, and the lowest that it has received as leader.
     own_limit: Option<u64>,
     followers_limit: Option<u64>,
-    /// The size of the state and the version of its slots at the last publication.
-    published: (u64, LogIndex),
+    published: Published,
     /// The change of the size that is published at once.
     urgent_bytes: u64,
     /// The earliest times of the next read and the next publication.
@@ -92,7 +98,7 @@ impl PoolMember {
             residency: Residency::default(),
             own_limit: None,
             followers_limit: None,
-            published: (u64::MAX, LogIndex(0)),
+            published: Published { bytes: u64::MAX, slots_version: LogIndex(0) },
             urgent_bytes: 0,
             read_at: Instant::default(),
             publish_at: Instant::default(),
@@ -131,11 +137,12 @@ impl PoolMember {
     /// Publishes the node's usage if it has changed, or sets the deadline for that.
     pub fn publish(&mut self, now: Instant, node: &Node) {
         let (bytes, slots) = (node.state().bytes() as u64, &node.state().store.slots);
-        let current = (bytes, slots.record_version());
+        let current = Published { bytes, slots_version: slots.record_version() };
         if current == self.published || node.machine().is_loading() {
             return self.publish_residency(node);
         }
-        if bytes.abs_diff(self.published.0) >= self.urgent_bytes || current.1 != self.published.1 {
+        let have_slots_changed = current.slots_version != self.published.slots_version;
+        if bytes.abs_diff(self.published.bytes) >= self.urgent_bytes || have_slots_changed {
             self.read_at = now;
         } else if now < self.publish_at {
             self.deadline = self.deadline.min(self.publish_at.max(self.read_at));
@@ -157,7 +164,7 @@ impl PoolMember {
 
     /// Returns the size of the second copy of moving keys, as of the last publication.
     fn uncounted(&self) -> u64 {
-        self.published.0.saturating_sub(self.sizes[0])
+        self.published.bytes.saturating_sub(self.sizes.total)
     }
 
     /// Updates the node's limit if a read is due.
@@ -166,9 +173,11 @@ impl PoolMember {
             return None;
         }
         self.read_at = now.after(INTERVAL);
+        // This deadline stays if the read overlaps a write, and so has to be repeated.
         self.deadline = self.read_at;
         let Contents { figures, settings: values, residencies } =
             self.table.read(node.config().evict)?;
+        // Settings come first, because the figures depend on the eviction policy.
         let former = std::mem::replace(&mut self.settings, values);
         if former != values {
             self.read_at = now;
@@ -178,7 +187,11 @@ impl PoolMember {
         }
         let usage = Usage::new(self.sizes, node.config().evict);
         let allowance = figures.allowance(self.group, usage);
-        if !allowance.as_ref().is_some_and(|it| it.has_surplus && node.is_ready()) {
+        // Nothing wakes an idle member when the others grow. So one that would then have to evict
+        // or spill polls the table: often while the figures change, and rarely otherwise.
+        let may_have_to_evict =
+            allowance.as_ref().is_some_and(|it| it.has_surplus && node.is_ready());
+        if !may_have_to_evict {
             self.deadline = Instant::NEVER;
         } else if figures == self.figures {
             self.deadline = now.after(SURPLUS_INTERVAL);
@@ -199,18 +212,29 @@ impl PoolMember {
             let share = share.max(usage.total().min(total).next_power_of_two() / 4);
             MemoryPool { total, share, groups: members.iter().map(|it| it.0).collect() }
         });
-        let bytes = self.published.0;
+        let bytes = self.published.bytes;
         let own = allowance.as_ref().map(|it| it.limit);
         // Rounding saves a frame for each small write to another group.
         self.own_limit =
             own.and_then(|it| it.max(1).checked_next_multiple_of(self.urgent_bytes.max(1)));
+        // Every follower stores what the leader admits, so the fullest machine decides.
         let lowest = self.followers_limit.into_iter().chain(own).min();
         let lowest = lowest.map(|it| it.saturating_add(self.uncounted()));
         node.machine_mut().set_memory_pool(pool, lowest);
         let used = members.iter().map(|it| it.1.total()).sum();
         let free = allowance.map_or(u64::MAX, |it| it.free);
+        // The reported limit leaves no more headroom than the machine has free.
         let reported = lowest.map(|it| it.clamp(bytes, bytes.saturating_add(free)).max(1));
+        self.check_invariants();
         Some(Update::Memory(reported, MachineMemory { used, max: limit }))
+    }
+
+    /// Checks that the limit for the leader stems from one of the machine, and that no published
+    /// part exceeds its whole.
+    fn check_invariants(&self) {
+        assert!(self.own_limit.is_none_or(|limit| limit > 0 && self.figures.limit.is_some()));
+        assert!(self.sizes.volatile <= self.sizes.keys);
+        assert!(self.residency.counted_floor <= self.residency.floor);
     }
 }
 
@@ -230,5 +254,5 @@ fn measure(node: &Node) -> Sizes {
     let counts = (0..DATABASES).map(|number| store.database(number).count_with_expired());
     let (all, expiring) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
     let total = (state.bytes() as u64).saturating_sub(memory_of(copied));
-    [total.max(1), keys, scale(keys, expiring as u64, all as u64)]
+    Sizes { total: total.max(1), keys, volatile: scale(keys, expiring as u64, all as u64) }
 }

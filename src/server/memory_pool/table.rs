@@ -111,7 +111,7 @@ impl MemoryTable {
     }
 
     pub(super) fn publish(&self, group: u32, sizes: Sizes) {
-        self.write(first_record(group), sizes);
+        self.write(first_record(group), [sizes.total, sizes.keys, sizes.volatile]);
     }
 
     pub(super) fn publish_residency(&self, group: u32, residency: Residency) {
@@ -172,11 +172,13 @@ impl MemoryTable {
             *setting = (*is_set > 0).then_some(*value);
         }
         let mut residencies = Vec::new();
-        for (group, [sizes, [demand, floor, counted_floor], ..]) in groups(&records) {
+        for (group, [[total, keys, volatile], residency, ..]) in groups(&records) {
+            let [demand, floor, counted_floor] = residency;
             residencies.extend(
                 (demand > 0).then_some((group, Residency { demand, floor, counted_floor })),
             );
-            members.extend((sizes[0] > 0).then(|| (group, Usage::new(sizes, policy))));
+            let sizes = Sizes { total, keys, volatile };
+            members.extend((total > 0).then(|| (group, Usage::new(sizes, policy))));
         }
         Some(Contents { figures: Figures { limit, members }, settings, residencies })
     }

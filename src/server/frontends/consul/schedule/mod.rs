@@ -128,6 +128,15 @@ impl Entry {
     }
 }
 
+/// The eviction of a client that did not read.
+#[derive(Clone, Copy, Default)]
+struct Eviction {
+    /// The value of `Schedule::shortage` at that time.
+    at: Duration,
+    /// The size class of its unread output.
+    size_class: u32,
+}
+
 /// The requests with long responses, by their tickets.
 #[derive(Default)]
 pub struct Schedule {
@@ -138,8 +147,7 @@ pub struct Schedule {
     awaits_memory: bool,
     /// The total time for which that was true.
     shortage: Duration,
-    /// The value of `shortage` at the last eviction, and the size class of the unread output.
-    eviction: (Duration, u32),
+    last_eviction: Eviction,
     drain_end: Option<Instant>,
     last_turn: Instant,
     next_turn: Instant,
@@ -161,7 +169,7 @@ impl Schedule {
 
     /// Handles the eviction of a stalled client with so much unread output.
     pub fn on_eviction(&mut self, bytes: usize) {
-        self.eviction = (self.shortage, size_class(bytes));
+        self.last_eviction = Eviction { at: self.shortage, size_class: size_class(bytes) };
     }
 
     /// Ends the requests that delay the shutdown.
@@ -244,14 +252,22 @@ impl Schedule {
             self.entries.insert(ticket, first);
         }
         self.next_turn = if woken.len() > woken_before { now } else { now.after(RETRY_INTERVAL) };
+        self.check_invariants();
+    }
+
+    /// Checks the total, and that no client is evicted unless a request waits for its memory.
+    fn check_invariants(&self) {
+        assert_eq!(self.bytes, self.entries.values().map(|it| it.bytes).sum::<usize>());
+        let is_delayed = |it: &Entry| it.turn == Turn::Waiting && it.was_delayed;
+        assert!(!self.awaits_memory || self.entries.values().any(is_delayed));
     }
 
     fn take_first(&mut self, now: Instant, limit: usize) -> Option<(u64, Entry)> {
         let mut ready = self.entries.iter().filter(|(_, it)| !it.is_stalled(now));
-        let (evicted_at, evicted_class) = self.eviction;
+        let eviction = self.last_eviction;
         let (&ticket, _) = iter::once(ready.next()?)
-            .chain(ready.take_while(|(_, it)| it.arrival < evicted_at))
-            .min_by_key(|(_, it)| size_class(it.passing_bytes(limit)).min(evicted_class))?;
+            .chain(ready.take_while(|(_, it)| it.arrival < eviction.at))
+            .min_by_key(|(_, it)| size_class(it.passing_bytes(limit)).min(eviction.size_class))?;
         self.entries.remove_entry(&ticket)
     }
 
@@ -281,7 +297,9 @@ impl Schedule {
     ) {
         let (free, shared) = (limit.saturating_sub(used), shared_bytes_max(limit));
         let has_little_unread = used.saturating_sub(self.bytes) <= stalled_bytes_max(limit);
-        let is_alone = has_little_unread && self.bytes - first.bytes <= shared;
+        // While all others keep to their eighths, the remaining six belong to the first response.
+        let others_fit = has_little_unread && self.bytes - first.bytes <= shared;
+        // Otherwise it needs a margin, because a slice can exceed its size by one value.
         let reserve = self.element_bytes_max.clamp(shared, limit / 2);
         let later = self.entries.values().filter(|it| !it.is_stalled(now));
         let (mut later_bytes, mut spent) = (later.map(|it| it.bytes).sum(), 0);
@@ -291,14 +309,19 @@ impl Schedule {
             entry.size = cached.map_or(entry.size, Size::Estimated);
             let growth = spent + cached.unwrap_or(entry.missing_bytes());
             let left = free.min(shared.saturating_sub(later_bytes));
-            let is_short = entry.bytes + growth <= (left / SHARE_DIVISOR).max(left.min(TURN_BYTES))
-                && (cached.is_some() || !entry.was_preempted);
-            if is_short || is_first && (is_alone || growth + reserve <= free) {
+            let share = (left / SHARE_DIVISOR).max(left.min(TURN_BYTES));
+            // A preempted response looks short when it starts again, but would outgrow its share.
+            let may_pass = cached.is_some() || !entry.was_preempted;
+            let is_short = may_pass && entry.bytes + growth <= share;
+            let fits_as_first = is_first && (others_fit || growth + reserve <= free);
+            let blocks_short_ones = !is_first && entry.bytes > 0 && later_bytes > shared / 2;
+            // Progress comes before the timeout, so that only a request without memory fails.
+            if is_short || fits_as_first {
                 entry.wake(Turn::Granted { at: now, cached }, woken);
                 spent += cached.unwrap_or(TURN_BYTES);
             } else if self.shortage >= entry.arrival + MEMORY_TIMEOUT {
                 entry.wake(Turn::TimedOut, woken);
-            } else if !is_first && entry.bytes > 0 && later_bytes > shared / 2 {
+            } else if blocks_short_ones {
                 entry.wake(Turn::Preempted, woken);
                 later_bytes -= entry.bytes;
             } else {
@@ -309,6 +332,7 @@ impl Schedule {
                 break;
             }
         }
+        // With little unread output, no eviction can help, so a later response must give way.
         if self.awaits_memory
             && has_little_unread
             && let Some(largest) = self.entries.values_mut().max_by_key(|it| it.bytes)
