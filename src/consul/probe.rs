@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Uri;
-use kvorum_http::{Body, Framing, HEAD_BYTES_MAX};
+use kvorum_http::{Body, HEAD_BYTES_MAX, ResponseHead};
 use kvorum_protocol::limits::CONSUL_OUTPUT_BYTES_MAX;
 use kvorum_state::consul::{Probe, Status};
 use percent_encoding::percent_decode_str;
@@ -16,7 +16,6 @@ use crate::target::Target;
 /// The rest of a longer response is not read.
 pub const RESPONSE_BYTES_MAX: usize = HEAD_BYTES_MAX as usize + CONSUL_OUTPUT_BYTES_MAX;
 
-const HEADERS_MAX: usize = 256;
 const REDIRECTS_MAX: u8 = 10;
 
 /// The headers that a definition cannot replace.
@@ -82,10 +81,6 @@ fn join(base: &Uri, location: &str) -> String {
 
 fn has_name(line: &str, name: &str) -> bool {
     line.split_once(':').is_some_and(|(own, _)| own.eq_ignore_ascii_case(name))
-}
-
-fn header<'a>(head: &httparse::Response<'_, 'a>, name: &str) -> Option<&'a str> {
-    str::from_utf8(head.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name))?.value).ok()
 }
 
 impl Dialogue {
@@ -162,17 +157,16 @@ impl Dialogue {
             return Progress::Done(Verdict { status: Status::Passing, output });
         };
         loop {
-            let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-            let mut head = httparse::Response::new(&mut headers);
-            match (head.parse(input), end) {
-                (Ok(httparse::Status::Complete(length)), _) => input = &input[length..],
-                (Ok(_), None) => return Progress::Pending,
-                (Ok(_), Some(cause)) => return Progress::Done(self.failure(cause)),
+            let head;
+            (head, input) = match (ResponseHead::parse(input), end) {
+                (Ok(Some(parsed)), _) => parsed,
+                (Ok(None), None) => return Progress::Pending,
+                (Ok(None), Some(cause)) => return Progress::Done(self.failure(cause)),
                 (Err(_), _) => return Progress::Done(self.failure("malformed HTTP response")),
-            }
-            match (head.code, header(&head, "location")) {
-                (Some(100 | 102..200), _) => {}
-                (Some(code @ (301..=303 | 307 | 308)), Some(location))
+            };
+            match (head.status, head.header("location")) {
+                (100 | 102..200, _) => {}
+                (code @ (301..=303 | 307 | 308), Some(location))
                     if !self.probe.ignores_redirects =>
                 {
                     return self.redirect(code, &join(&url, location));
@@ -201,17 +195,12 @@ impl Dialogue {
     fn judge(
         &self,
         url: &Uri,
-        head: &httparse::Response<'_, '_>,
+        head: &ResponseHead<'_>,
         mut input: &[u8],
         is_all: bool,
     ) -> Progress {
-        let (code, reason) = head.code.zip(head.reason).unwrap_or_default();
-        let mut body = Body::new(match header(head, "content-length").map(str::parse) {
-            _ if self.method() == "HEAD" || matches!(code, 101 | 204 | 304) => Framing::Length(0),
-            _ if header(head, "transfer-encoding").is_some() => Framing::Chunks,
-            Some(Ok(length)) => Framing::Length(length),
-            _ => Framing::Close,
-        });
+        let (code, reason) = (head.status, head.reason);
+        let mut body = Body::new(head.framing(self.method()));
         let mut text = Vec::new();
         let is_valid = body.decode(&mut input, |part| text.extend_from_slice(part)).is_ok();
         if is_valid && !is_all && !body.is_complete() && text.len() < CONSUL_OUTPUT_BYTES_MAX {

@@ -6,11 +6,13 @@
 //! reactor. [`HttpServer`] builds on them, and serves a port on a thread of its own.
 
 mod body;
+mod received;
 mod request;
 mod response;
 mod server;
 
 pub use body::{Body, Framing};
+pub use received::ResponseHead;
 pub use request::{HEAD_BYTES_MAX, Refused, Request};
 pub use response::Response;
 pub use server::{CONNECTIONS_MAX, Exchange, HttpServer, Listen, Policy};

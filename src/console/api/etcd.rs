@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use kvorum_commands::acl::{EtcdUse, Grant};
 use kvorum_etcd::json::Json;
 use kvorum_etcd::messages::{AuthenticateResponse, KeyValue, RangeResponse};
+use kvorum_http::ResponseHead;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -149,22 +150,22 @@ impl Session {
             self.etcd_token,
             body.len(),
         );
-        let mut response = String::new();
+        let mut response = Vec::new();
         let sent = socket.write_all(request.as_bytes());
-        sent.and_then(|()| socket.take(RESPONSE_BYTES_MAX).read_to_string(&mut response))
+        sent.and_then(|()| socket.take(RESPONSE_BYTES_MAX).read_to_end(&mut response))
             .map_err(|_| Error::Unavailable("the etcd API does not respond; try again shortly"))?;
-        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+        let incomplete =
+            || Error::Reply("the response is incomplete or exceeds 32 MiB; use etcdctl".into());
+        let (head, body) = ResponseHead::parse(&response).ok().flatten().ok_or_else(incomplete)?;
         let message = || {
-            let error: Value = parse(body.as_bytes()).unwrap_or_default();
-            error["message"].as_str().unwrap_or(body.trim()).to_owned()
+            let error: Value = parse(body).unwrap_or_default();
+            error["message"].as_str().unwrap_or(String::from_utf8_lossy(body).trim()).to_owned()
         };
-        match head.split(' ').nth(1) {
-            Some("200") | None => serde_json::from_str(body).map_err(|_| {
-                Error::Reply("the response is incomplete or exceeds 32 MiB; use etcdctl".into())
-            }),
-            Some("403") => Err(Error::Forbidden(message())),
-            Some("429" | "503") => Err(Error::Unreachable(message())),
-            Some(_) => Err(Error::Reply(message())),
+        match head.status {
+            200 => serde_json::from_slice(body).map_err(|_| incomplete()),
+            403 => Err(Error::Forbidden(message())),
+            429 | 503 => Err(Error::Unreachable(message())),
+            _ => Err(Error::Reply(message())),
         }
     }
 }

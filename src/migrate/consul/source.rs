@@ -5,6 +5,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use kvorum_http::ResponseHead;
 use kvorum_tls::Stream;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -15,7 +16,6 @@ use crate::redis::{Endpoint, Error};
 
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: u64 = 64 << 10;
-const HEADERS_MAX: usize = 128;
 
 /// The part of an error's body that is read.
 const CAUSE_BYTES_MAX: u64 = 1024;
@@ -94,16 +94,11 @@ impl<'a> Source<'a> {
         stream.flush()?;
         let (mut input, mut head) = (BufReader::new(stream).take(HEAD_BYTES_MAX), Vec::new());
         while input.read_until(b'\n', &mut head)? > 0 {
-            let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-            let mut parsed = httparse::Response::new(&mut headers);
-            if parsed.parse(&head).map_err(io::Error::other)?.is_complete() {
-                let header =
-                    |name| parsed.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
+            if let Some((head, _)) = ResponseHead::parse(&head)? {
                 return Ok(Response {
-                    status: parsed.code.unwrap_or_default(),
-                    index: header("X-Consul-Index").map(|it| it.value.to_vec()),
-                    is_filtered: header("X-Consul-Results-Filtered-By-ACLs")
-                        .is_some_and(|it| it.value == b"true"),
+                    status: head.status,
+                    index: head.header("X-Consul-Index").map(Vec::from),
+                    is_filtered: head.header("X-Consul-Results-Filtered-By-ACLs") == Some("true"),
                     body: input.into_inner(),
                 });
             }

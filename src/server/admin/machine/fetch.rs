@@ -5,6 +5,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use kvorum_http::{Framing, ResponseHead};
+
 use super::Machine;
 use crate::admin::query::CACHE_TTL;
 
@@ -80,10 +82,10 @@ fn send(address: SocketAddr, path: &str) -> Option<TcpStream> {
 fn receive(mut socket: TcpStream, deadline: Instant) -> Option<Reply> {
     let timeout = deadline.saturating_duration_since(Instant::now()).max(LATE_READ_MAX);
     socket.set_read_timeout(Some(timeout)).ok()?;
-    let mut text = String::new();
-    socket.read_to_string(&mut text).ok()?;
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    let length = format!("Content-Length: {}", body.len());
-    let reply = if head.starts_with("HTTP/1.1 200") { Reply::Ok } else { Reply::Failed };
-    head.lines().any(|line| line == length).then(|| reply(body.to_owned()))
+    let mut response = Vec::new();
+    socket.read_to_end(&mut response).ok()?;
+    let (head, body) = ResponseHead::parse(&response).ok()??;
+    let is_complete = matches!(head.framing("GET"), Framing::Length(it) if it == body.len());
+    let reply = if head.status == 200 { Reply::Ok } else { Reply::Failed };
+    is_complete.then(|| reply(String::from_utf8_lossy(body).into_owned()))
 }
