@@ -20,6 +20,7 @@ use crate::auth::Users;
 use crate::discovery::Discovery;
 use crate::logging::AuditLog;
 use crate::memory_pool::PoolMember;
+use crate::output::OutputMemory;
 use crate::shards::Shards;
 use crate::stats::Counters;
 use crate::stats::latencies::Latencies;
@@ -63,6 +64,8 @@ pub struct ServerContext {
     pub admission: Admission,
     /// The memory of all connections' buffers, and its limits.
     pub buffers: BufferTotals,
+    /// The memory for the long responses of services.
+    pub output_memory: OutputMemory,
     /// The shared memory limit; `None` unless a machine runs this node.
     pub memory_pool: Option<Box<PoolMember>>,
     /// The host of the value files.
@@ -108,6 +111,7 @@ impl ServerContext {
             tls: None,
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),
+            output_memory: OutputMemory::new(config.limits.value_bytes_max),
             memory_pool: None,
             values: Arc::default(),
             users,

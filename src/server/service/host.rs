@@ -11,7 +11,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{Change, ClusterId, Command, LogIndex, NodeId, Read, Request, SnapshotRead};
 use kvorum_replica::Origin;
 
-use super::{Access, EtcdNeed, Histogram, Login, Unhashed};
+use super::{Access, EtcdNeed, Histogram, Login, OutputMemory, Unhashed};
 use crate::auth::Users;
 use crate::discovery::{self, Recorder, member_changes};
 use crate::request::{ClientState, Turn};
@@ -53,9 +53,15 @@ impl<'a> Host<'a> {
 
     /// Returns the unread and the [held](super::Service::held_bytes) output of all clients, and its
     /// limit.
-    pub fn output_memory(&self) -> (usize, usize) {
+    pub fn output_usage(&self) -> (usize, usize) {
         let buffers = &self.turn.server.buffers;
         (buffers.unread_bytes(), buffers.output_max)
+    }
+
+    /// Returns the memory in which a long response must reserve its place. The server releases that
+    /// place when the connection closes.
+    pub fn output_memory(&mut self) -> &mut OutputMemory {
+        &mut self.turn.server.output_memory
     }
 
     pub fn cluster_id(&self) -> ClusterId {

@@ -19,7 +19,7 @@ pub use crate::admission::TOO_MANY_OF_USER;
 pub use crate::auth::{Access, EtcdNeed, is_same_secret, sha256};
 pub use crate::clock::monotonic;
 pub use crate::discovery::member_changes::NOT_IN_SYNC;
-pub use crate::output::free_later;
+pub use crate::output::{Grant, OutputMemory, free_later, response_bytes_max};
 pub use crate::request::{Login, Pause, Served, Unhashed};
 pub use crate::stats::histogram::{Histogram, micros};
 pub use crate::stats::observers::{ACCEPTED, DONE};
@@ -28,11 +28,6 @@ pub use crate::stats::prometheus::{Kind, Samples};
 pub use crate::threads::spawn as spawn_thread;
 pub use host::{Client, Endpoint, Host};
 pub use kvorum_config::is_wildcard;
-
-/// Returns the output that stalled clients may keep while a response waits for memory.
-pub fn stalled_bytes_max(output_max: usize) -> usize {
-    output_max / 8
-}
 
 /// The state of all connections of one port. Its methods run in the reactor, and must not block.
 ///
@@ -71,15 +66,6 @@ pub trait Service {
     fn held_bytes(&self, _connection: u64) -> (usize, usize) {
         (0, 0)
     }
-
-    /// Whether a response waits for memory. The server then evicts clients that have long been
-    /// stalled, until they hold at most [`stalled_bytes_max`].
-    fn awaits_output_memory(&self) -> bool {
-        false
-    }
-
-    /// Handles such an eviction, of a client with so much unread output.
-    fn on_eviction(&mut self, _bytes: usize) {}
 
     /// Cancels the requests of a connection that is closing. It may be unknown, or closed already.
     fn close(&mut self, _connection: u64) {}

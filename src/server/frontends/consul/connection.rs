@@ -143,7 +143,7 @@ impl Connection {
             }
         };
         let Current { route, request, body, keeps_alive, exchange, stamp, .. } = *current;
-        exchange.into_iter().for_each(|it| it.end(shared, client.id()));
+        exchange.into_iter().for_each(|it| it.finish(host, shared, client.id()));
         stamp.into_iter().for_each(|stamp| host.end_timing(stamp));
         if request.has("pretty") {
             response.indent();

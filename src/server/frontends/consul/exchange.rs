@@ -11,7 +11,7 @@ use kvorum_state::store::tier::Waiter;
 use super::queue::Reply;
 use super::render::Render;
 use super::scope::{Scope, Shared, Step, class_of};
-use crate::service::{ACCEPTED, Pause, monotonic};
+use crate::service::{ACCEPTED, Host, Pause, monotonic};
 
 /// Go's client retries only the status 500.
 fn failure(node: &Node, refusal: Refusal) -> Response {
@@ -141,7 +141,7 @@ impl Exchange {
             if let Some(render) = &self.progress.render
                 && render.is_outdated(scope)
             {
-                self.progress.end_render(scope.shared);
+                self.progress.end_render(scope.host);
             }
         }
         let progress = &mut self.progress;
@@ -160,9 +160,14 @@ impl Exchange {
         }
     }
 
+    /// Ends a request that is answered.
+    pub fn finish(mut self, host: &mut Host<'_>, shared: &mut Shared, connection: u64) {
+        self.progress.end_render(host);
+        self.end(shared, connection);
+    }
+
     /// Releases the shared state of a request that is answered or canceled.
-    pub fn end(mut self, shared: &mut Shared, connection: u64) {
-        self.progress.end_render(shared);
+    pub fn end(self, shared: &mut Shared, connection: u64) {
         if let (Action::Read(Read { subject: Some(subject), .. }), Some(_)) =
             (&self.action, self.progress.wait_end)
         {
@@ -283,7 +288,7 @@ impl Progress {
         Step::Done(response)
     }
 
-    fn end_render(&mut self, shared: &mut Shared) {
-        self.render.take().into_iter().for_each(|it| it.end(&mut shared.schedule));
+    fn end_render(&mut self, host: &mut Host<'_>) {
+        self.render.take().into_iter().for_each(|it| it.end(host));
     }
 }

@@ -3,8 +3,7 @@
 //! A `connection` frames requests, and executes one at a time as an `exchange`, for the user that
 //! `credentials` finds. [`Consul`] holds what the connections share: the `queue` of requests in the
 //! core, the blocking queries with their `cache`, and the timers. It also runs the HTTP and TCP
-//! `checks`, and logs their changes in `status_log`. `render` produces the response of a read, and
-//! `schedule` paces the long ones.
+//! `checks`, and logs their changes in `status_log`. `render` produces the response of a read.
 
 mod cache;
 mod checks;
@@ -13,7 +12,6 @@ mod credentials;
 mod exchange;
 mod queue;
 mod render;
-mod schedule;
 mod scope;
 mod service;
 mod status_log;

@@ -1,16 +1,16 @@
 //! Produces the response of a read: from the cache, at once, or in slices.
 
-use kvorum_consul::{Read, Rendering, Response, Slice, Subject};
+use kvorum_consul::{Read, Rendering, Response, SLICE_BYTES, Slice, Subject};
 use kvorum_protocol::LogIndex;
 use kvorum_state::store::tier::Waiter;
 
-use super::schedule::{Schedule, Turn};
-use super::scope::{Scope, Shared};
+use super::scope::Scope;
+use crate::service::{Grant, Host};
 
 /// A shorter response that needs only one slice is not cached.
 const CACHED_BYTES_MIN: usize = 8 << 10;
 
-/// With more requests in the schedule, a client that has closed its side is taken to be gone.
+/// With more long responses pending, a client that has closed its side is taken to be gone.
 const CROWDED_MIN: usize = 2;
 
 const CROWDED: &str = "too many long responses are pending; keep the connection open to wait";
@@ -31,7 +31,7 @@ pub struct Render {
     /// Whether it has marked its variant in the cache as being rendered.
     is_announced: bool,
     is_fetching: bool,
-    /// Its place in the schedule.
+    /// Its place in the output memory.
     ticket: Option<u64>,
 }
 
@@ -60,31 +60,31 @@ impl Render {
 
     /// Returns the response, or `None` until the connection is woken.
     pub fn advance(&mut self, scope: &mut Scope<'_, '_, '_>, read: &Read) -> Option<Response> {
-        let Shared { schedule, cache, .. } = &*scope.shared;
+        let (used, limit) = scope.host.output_usage();
+        let (memory, cache) = (&*scope.host.output_memory(), &scope.shared.cache);
         let (entry, variant) =
-            (self.ticket.map(|ticket| schedule.get(ticket)), self.variant.as_deref());
+            (self.ticket.map(|ticket| memory.get(ticket)), self.variant.as_deref());
         if entry.is_some_and(|it| it.was_delayed) {
             self.rendering.reset_slices();
         }
-        let (used, limit) = scope.host.output_memory();
         let may_lack_memory = std::mem::take(&mut self.is_fetching) && used > limit / 2;
-        let must_wait = match entry.map(|it| it.turn) {
-            Some(_) if scope.client.endpoint.has_hung_up && schedule.len() > CROWDED_MIN => {
+        let must_wait = match entry.map(|it| it.grant) {
+            Some(_) if scope.client.endpoint.has_hung_up && memory.len() > CROWDED_MIN => {
                 return Some(Response::text(429, CROWDED));
             }
-            Some(Turn::TimedOut) if scope.shared.is_draining => {
+            Some(Grant::TimedOut) if scope.shared.is_draining => {
                 return Some(Response::text(500, "the node is shutting down; use another one"));
             }
-            Some(Turn::TimedOut) => {
+            Some(Grant::TimedOut) => {
                 return Some(log_failure(scope, Response::text(500, TIMED_OUT)));
             }
-            Some(Turn::Waiting) => return None,
-            Some(Turn::Preempted) => {
+            Some(Grant::Waiting) => return None,
+            Some(Grant::Preempted) => {
                 self.rendering = Rendering::default();
                 true
             }
             // Other requests may have taken the memory or replaced the cached response since.
-            Some(Turn::Granted { cached, .. }) => {
+            Some(Grant::Active { cached, .. }) => {
                 may_lack_memory || cached != cache.body_len(variant)
             }
             None => variant.is_some_and(|it| cache.contains(it)),
@@ -147,22 +147,22 @@ impl Render {
     }
 
     fn await_turn(&mut self, scope: &mut Scope<'_, '_, '_>) {
-        let schedule = &mut scope.shared.schedule;
-        if self.ticket.is_none() && schedule.len() > 0 && self.rendering.bytes() > 0 {
+        let memory = scope.host.output_memory();
+        if self.ticket.is_none() && memory.len() > 0 && self.rendering.bytes() > 0 {
             // It holds no memory until its first turn.
             self.rendering = Rendering::default();
         }
-        let add = || schedule.add(scope.client.id(), self.variant.clone());
+        let add = || memory.add(scope.client.id(), self.variant.clone(), SLICE_BYTES);
         let ticket = *self.ticket.get_or_insert_with(add);
-        schedule.wait(ticket, self.bytes(), self.rendering.slice_bytes());
+        memory.wait(ticket, self.bytes(), self.rendering.slice_bytes());
         if let Some(bytes) = self.rendering.expected_bytes() {
-            schedule.estimate(ticket, bytes);
+            memory.estimate(ticket, bytes);
         }
     }
 
-    /// Removes a complete or canceled response from the schedule.
-    pub fn end(self, schedule: &mut Schedule) {
-        self.ticket.into_iter().for_each(|ticket| schedule.remove(ticket));
+    /// Releases the memory of a complete or outdated response.
+    pub fn end(self, host: &mut Host<'_>) {
+        self.ticket.into_iter().for_each(|ticket| host.output_memory().remove(ticket));
     }
 }
 

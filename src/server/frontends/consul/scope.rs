@@ -14,8 +14,7 @@ use kvorum_protocol::{Command, Op};
 
 use super::cache::Cache;
 use super::queue::Queue;
-use super::schedule::{Schedule, response_bytes_max};
-use crate::service::{Access, Client, Host, Pause, free_later};
+use crate::service::{Access, Client, Host, Pause, free_later, response_bytes_max};
 
 /// The interval at which a request checks a condition that wakes no connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -26,7 +25,6 @@ pub struct Shared {
     pub queue: Queue,
     pub waits: Waits,
     pub cache: Cache,
-    pub schedule: Schedule,
     /// The long body for the connection that is being served.
     pub pieces: Vec<Bytes>,
     /// The number of blocking queries that wait.
@@ -73,7 +71,7 @@ impl Scope<'_, '_, '_> {
             members: node.members(),
             leader: node.leader(),
             random: rand::random,
-            response_bytes_max: response_bytes_max(self.host.output_memory().1),
+            response_bytes_max: response_bytes_max(self.host.output_usage().1),
             free: free_later,
         }
     }

@@ -14,7 +14,6 @@ use super::cache::Cache;
 use super::checks::Checks;
 use super::connection::Connection;
 use super::queue::Queue;
-use super::schedule::Schedule;
 use super::scope::Shared;
 use super::status_log::StatusLog;
 use crate::service::{Client, Host, Served, Service, ServiceReport};
@@ -43,7 +42,6 @@ impl Consul {
     /// Creates the service without connections.
     pub fn new(settings: Settings) -> Consul {
         let (queue, waits) = (Queue::default(), Waits::new(settings.database));
-        let schedule = Schedule::new(settings.limits.value_bytes_max);
         Consul {
             connections: HashMap::default(),
             shared: Shared {
@@ -51,7 +49,6 @@ impl Consul {
                 queue,
                 waits,
                 cache: Cache::default(),
-                schedule,
                 pieces: Vec::new(),
                 blocked: 0,
                 responses: BTreeMap::new(),
@@ -79,17 +76,18 @@ impl Consul {
         }
     }
 
-    fn advance_schedule(&mut self, host: &Host<'_>) {
-        let Shared { schedule, cache, is_draining, .. } = &mut self.shared;
-        let (used, limit) = host.output_memory();
+    fn advance_long_responses(&mut self, host: &mut Host<'_>) {
+        let Shared { cache, is_draining, .. } = &mut self.shared;
+        let (used, limit) = host.output_usage();
+        let (now, memory) = (host.now(), host.output_memory());
         if std::mem::replace(&mut self.output_max, limit) != limit {
             cache.clear();
         }
         if *is_draining {
-            schedule.drain(host.now(), &mut self.woken);
+            memory.drain(now, &mut self.woken);
         }
-        schedule.advance(host.now(), (used, limit), cache, &mut self.woken);
-        if schedule.len() == 0 {
+        memory.advance(now, (used, limit), &|variant| cache.body_len(variant), &mut self.woken);
+        if memory.len() == 0 {
             cache.trim();
         }
     }
@@ -140,14 +138,6 @@ impl Service for Consul {
         self.connections.get(&connection).map_or((0, 0), Connection::held_bytes)
     }
 
-    fn awaits_output_memory(&self) -> bool {
-        self.shared.schedule.awaits_memory()
-    }
-
-    fn on_eviction(&mut self, bytes: usize) {
-        self.shared.schedule.on_eviction(bytes);
-    }
-
     fn close(&mut self, id: u64) {
         if let Some(connection) = self.connections.remove(&id) {
             self.timers.remove(&(connection.timer, id));
@@ -184,7 +174,7 @@ impl Service for Consul {
         if host.node().machine().is_readable() {
             self.status_log.follow(host.node(), now, self.checks.is_running);
         }
-        self.advance_schedule(host);
+        self.advance_long_responses(host);
         self.shared.queue.submit_barrier(host);
         self.deliver();
         self.on_applied(host.node());
@@ -211,7 +201,7 @@ impl Service for Consul {
             return Instant::default();
         }
         let timer = self.timers.first().map_or(Instant::NEVER, |(timer, _)| *timer);
-        timer.min(self.checks.deadline()).min(self.shared.schedule.deadline())
+        timer.min(self.checks.deadline())
     }
 
     fn drain(&mut self) {

@@ -1,18 +1,13 @@
 //! Closes the connections of clients that do not read, to enforce `--client-output-max`.
 
-use std::time::Duration;
-
 use kvorum_core::Instant;
 
 use super::{Clients, Replica};
 use crate::connection::Connection;
-use crate::service::stalled_bytes_max;
+use crate::output::Unread;
 
 /// An evicted client with more unread output than this is dropped without its final error reply.
 const EVICTED_BYTES_MAX: usize = 4 << 20;
-
-/// A client that is stalled for this long loses its memory to a response that waits for it.
-const STALL_MAX: Duration = Duration::from_secs(5);
 
 impl Clients {
     /// Evicts stalled clients, largest output first, while the total exceeds the limit.
@@ -29,35 +24,32 @@ impl Clients {
             self.evict(now, largest, "exceeds", replica);
         }
         // Buffer space is available again for the remaining clients.
-        for (_, id) in candidates {
-            self.connections.enqueue(id);
+        for client in candidates {
+            self.connections.enqueue(client.connection);
         }
     }
 
-    /// Evicts clients that have long been stalled, if a service needs their memory. The smallest
-    /// stay.
+    /// Evicts clients that have long been stalled, if a service needs their memory.
     pub(super) fn evict_for_services(&mut self, now: Instant, replica: &mut Replica) {
-        if !self.services().any(|service| service.awaits_output_memory()) {
+        if !self.server.output_memory.awaits_memory() {
             return;
         }
         self.connections.enqueue_if(|connection| connection.probe_stall(now, &mut self.pool));
-        let mut total = 0;
-        for (bytes, id) in
-            self.candidates(|it| it.stalled_since().is_some_and(|at| now.since(at) > STALL_MAX))
-        {
-            total += bytes;
-            if total > stalled_bytes_max(self.server.buffers.output_max) {
-                self.evict(now, (bytes, id), "would exceed", replica);
-                self.services().for_each(|mut service| service.on_eviction(bytes));
-            }
-        }
+        let mut clients = self.candidates(|it| it.stalled_since().is_some());
+        let limit = self.server.buffers.output_max;
+        self.server.output_memory.choose_evictions(now, limit, &mut clients);
+        clients.into_iter().for_each(|client| self.evict(now, client, "would exceed", replica));
     }
 
-    /// Returns the unread bytes and the ids of the selected connections, in ascending order.
-    fn candidates(&self, select: impl Fn(&Connection) -> bool) -> Vec<(usize, u64)> {
+    /// Returns the selected connections, in ascending order.
+    fn candidates(&self, select: impl Fn(&Connection) -> bool) -> Vec<Unread> {
         let mut candidates: Vec<_> = (self.connections.iter())
             .filter(|it| !it.is_abandoned() && select(it))
-            .map(|it| (it.unread_bytes().max(it.counted_unread_bytes()), it.id()))
+            .map(|it| Unread {
+                bytes: it.unread_bytes().max(it.counted_unread_bytes()),
+                connection: it.id(),
+                stalled_since: it.stalled_since(),
+            })
             .collect();
         candidates.sort_unstable();
         candidates
@@ -66,7 +58,7 @@ impl Clients {
     fn evict(
         &mut self,
         now: Instant,
-        (bytes, id): (usize, u64),
+        Unread { bytes, connection: id, .. }: Unread,
         verb: &str,
         replica: &mut Replica,
     ) {

@@ -164,6 +164,7 @@ impl Clients {
             .min(self.pubsub.deadline())
             .min(self.server.users.logins.deadline())
             .min(self.services().map(|service| service.deadline()).min().unwrap_or(Instant::NEVER))
+            .min(self.server.output_memory.deadline())
             .min(self.store_deadline())
             .min(self.backlog.deadline())
             .min(self.rate_limited.deadline())

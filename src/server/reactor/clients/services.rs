@@ -23,7 +23,7 @@ impl Clients {
             let ServiceHandle { number, service } = self.services[at].clone();
             let mut service = service.borrow_mut();
             service.advance(&mut Host::new(self.turn(now, group), number));
-            if service.awaits_output_memory() {
+            if self.server.output_memory.awaits_memory() {
                 self.sweep_within(now.monotonic, STALL_CHECK_INTERVAL);
             }
             for id in service.take_woken() {
@@ -43,7 +43,8 @@ impl Clients {
     }
 
     /// Cancels the requests of a connection that is closing.
-    pub(super) fn close_in_services(&self, id: u64) {
+    pub(super) fn close_in_services(&mut self, id: u64) {
+        self.server.output_memory.close(id);
         self.services().for_each(|mut service| service.close(id));
     }
 

@@ -1,4 +1,5 @@
-//! Limits the work for long responses in each turn, and their memory.
+//! Grants and revokes the memory for the long responses of services, limits their work in each
+//! turn, and chooses the clients that are evicted for them.
 //!
 //! The oldest request goes first. So few responses are in memory at a time, and the later clients
 //! of a blocking query find its response in the cache. The later requests run only while the first
@@ -17,11 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{iter, mem};
 
-use kvorum_consul::SLICE_BYTES;
 use kvorum_core::Instant;
-
-use super::cache::Cache;
-use crate::service::stalled_bytes_max;
 
 /// A turn renders one slice, or sends cached responses up to this size.
 const TURN_BYTES: usize = 1 << 20;
@@ -33,7 +30,7 @@ const SHARE_DIVISOR: usize = 4;
 /// When a slice takes longer, as on a stalled disk, the next request counts as the first.
 const SLICE_MAX: Duration = Duration::from_secs(3);
 
-/// A request fails once the schedule has waited for memory this long since its arrival.
+/// A request fails once the first one has waited for memory this long since its arrival.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// In a shutdown, requests fail after this time, while their clients can still get a response.
@@ -41,6 +38,26 @@ const DRAIN_MAX: Duration = Duration::from_millis(200);
 
 /// The interval at which the requests that wait for memory are examined.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A client that is stalled for this long loses its memory to a response that waits for it.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// Returns the length of the cached response for a variant.
+type CachedBytes<'a> = &'a dyn Fn(Option<&str>) -> Option<usize>;
+
+/// A client with unread output. Clients are ordered by its size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Unread {
+    pub bytes: usize,
+    pub connection: u64,
+    /// Since when it has accepted none of its output.
+    pub stalled_since: Option<Instant>,
+}
+
+/// Returns the output that stalled clients may keep while a response waits for memory.
+fn stalled_bytes_max(limit: usize) -> usize {
+    limit / 8
+}
 
 /// Returns the most memory for one response.
 pub fn response_bytes_max(limit: usize) -> usize {
@@ -59,10 +76,10 @@ fn size_class(bytes: usize) -> u32 {
 
 /// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum Grant {
     Waiting,
     /// It may render a slice, or send a cached response of this length.
-    Granted {
+    Active {
         at: Instant,
         cached: Option<usize>,
     },
@@ -80,16 +97,19 @@ enum Size {
     Large,
 }
 
+/// A request with a long response.
+#[derive(Debug)]
 pub struct Entry {
     connection: u64,
     variant: Option<String>,
-    /// The value of `Schedule::shortage` at its arrival.
+    /// The value of `OutputMemory::shortage` at its arrival.
     arrival: Duration,
     bytes: usize,
     slice_bytes: usize,
+    normal_slice_bytes: usize,
     size: Size,
     was_preempted: bool,
-    pub turn: Turn,
+    pub grant: Grant,
     /// Whether it has waited for memory since its last slice. The next one must then have the
     /// normal size.
     pub was_delayed: bool,
@@ -97,10 +117,10 @@ pub struct Entry {
 
 impl Entry {
     fn is_stalled(&self, now: Instant) -> bool {
-        match self.turn {
-            Turn::Waiting => false,
-            Turn::Granted { at, .. } => now.since(at) > SLICE_MAX,
-            Turn::Preempted | Turn::TimedOut => true,
+        match self.grant {
+            Grant::Waiting => false,
+            Grant::Active { at, .. } => now.since(at) > SLICE_MAX,
+            Grant::Preempted | Grant::TimedOut => true,
         }
     }
 
@@ -121,25 +141,25 @@ impl Entry {
         bytes.saturating_sub(self.bytes).max(self.slice_bytes)
     }
 
-    fn wake(&mut self, turn: Turn, woken: &mut Vec<u64>) {
-        self.turn = turn;
-        self.was_preempted |= turn == Turn::Preempted;
+    fn wake(&mut self, grant: Grant, woken: &mut Vec<u64>) {
+        self.grant = grant;
+        self.was_preempted |= grant == Grant::Preempted;
         woken.push(self.connection);
     }
 }
 
 /// The eviction of a client that did not read.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Eviction {
-    /// The value of `Schedule::shortage` at that time.
+    /// The value of `OutputMemory::shortage` at that time.
     at: Duration,
     /// The size class of its unread output.
     size_class: u32,
 }
 
 /// The requests with long responses, by their tickets.
-#[derive(Default)]
-pub struct Schedule {
+#[derive(Debug, Default)]
+pub struct OutputMemory {
     entries: BTreeMap<u64, Entry>,
     bytes: usize,
     /// The JSON of the largest value, by which a slice can exceed its size.
@@ -153,9 +173,9 @@ pub struct Schedule {
     next_turn: Instant,
 }
 
-impl Schedule {
-    pub fn new(value_bytes_max: usize) -> Schedule {
-        Schedule { element_bytes_max: value_bytes_max / 3 * 4, ..Schedule::default() }
+impl OutputMemory {
+    pub fn new(value_bytes_max: usize) -> OutputMemory {
+        OutputMemory { element_bytes_max: value_bytes_max / 3 * 4, ..OutputMemory::default() }
     }
 
     pub fn len(&self) -> usize {
@@ -167,21 +187,34 @@ impl Schedule {
         self.awaits_memory
     }
 
-    /// Handles the eviction of a stalled client with so much unread output.
-    pub fn on_eviction(&mut self, bytes: usize) {
+    /// Keeps those of the ascending `clients` that must be evicted for a waiting request. Clients
+    /// with little output are spared, because they free little.
+    pub fn choose_evictions(&mut self, now: Instant, limit: usize, clients: &mut Vec<Unread>) {
+        clients.retain(|it| it.stalled_since.is_some_and(|at| now.since(at) > STALL_MAX));
+        let mut total = 0;
+        clients.retain(|client| {
+            total += client.bytes;
+            total > stalled_bytes_max(limit)
+        });
+        if let Some(largest) = clients.last() {
+            self.note_eviction(largest.bytes);
+        }
+    }
+
+    fn note_eviction(&mut self, bytes: usize) {
         self.last_eviction = Eviction { at: self.shortage, size_class: size_class(bytes) };
     }
 
     /// Ends the requests that delay the shutdown.
     pub fn drain(&mut self, now: Instant, woken: &mut Vec<u64>) {
         if now >= *self.drain_end.get_or_insert(now.after(DRAIN_MAX)) {
-            let open = self.entries.values_mut().filter(|it| it.turn != Turn::TimedOut);
-            open.for_each(|entry| entry.wake(Turn::TimedOut, woken));
+            let open = self.entries.values_mut().filter(|it| it.grant != Grant::TimedOut);
+            open.for_each(|entry| entry.wake(Grant::TimedOut, woken));
         }
     }
 
-    /// Adds a request, and returns its ticket.
-    pub fn add(&mut self, connection: u64, variant: Option<String>) -> u64 {
+    /// Adds a request whose slices normally have this size, and returns its ticket.
+    pub fn add(&mut self, connection: u64, variant: Option<String>, slice_bytes: usize) -> u64 {
         let ticket = self.entries.last_key_value().map_or(0, |(last, _)| last + 1);
         self.entries.insert(
             ticket,
@@ -190,10 +223,11 @@ impl Schedule {
                 variant,
                 arrival: self.shortage,
                 bytes: 0,
-                slice_bytes: SLICE_BYTES,
+                slice_bytes,
+                normal_slice_bytes: slice_bytes,
                 size: Size::Unknown,
                 was_preempted: false,
-                turn: Turn::Waiting,
+                grant: Grant::Waiting,
                 was_delayed: false,
             },
         );
@@ -210,12 +244,20 @@ impl Schedule {
         self.next_turn = Instant::default();
     }
 
+    /// Removes the requests of a connection that is closing.
+    pub fn close(&mut self, connection: u64) {
+        while let Some((&ticket, _)) = self.entries.iter().find(|it| it.1.connection == connection)
+        {
+            self.remove(ticket);
+        }
+    }
+
     /// Lets a request wait for its turn. It holds `bytes`, and its next slice adds `slice_bytes`.
     pub fn wait(&mut self, ticket: u64, bytes: usize, slice_bytes: usize) {
         let entry = self.entries.get_mut(&ticket).expect("the ticket is in use");
         self.bytes = self.bytes - entry.bytes + bytes;
         (entry.bytes, entry.slice_bytes) = (bytes, slice_bytes);
-        (entry.turn, entry.was_delayed) = (Turn::Waiting, false);
+        (entry.grant, entry.was_delayed) = (Grant::Waiting, false);
         self.next_turn = Instant::default();
     }
 
@@ -235,7 +277,7 @@ impl Schedule {
         &mut self,
         now: Instant,
         (used, limit): (usize, usize),
-        cache: &Cache,
+        cached_bytes: CachedBytes<'_>,
         woken: &mut Vec<u64>,
     ) {
         if now < self.deadline() || now == self.last_turn {
@@ -248,7 +290,7 @@ impl Schedule {
         let woken_before = woken.len();
         if let Some((ticket, mut first)) = self.take_first(now, limit) {
             self.update_sizes(&mut first, limit);
-            self.grant(&mut first, now, (used, limit), cache, woken);
+            self.grant(&mut first, now, (used, limit), cached_bytes, woken);
             self.entries.insert(ticket, first);
         }
         self.next_turn = if woken.len() > woken_before { now } else { now.after(RETRY_INTERVAL) };
@@ -258,7 +300,7 @@ impl Schedule {
     /// Checks the total, and that no client is evicted unless a request waits for its memory.
     fn check_invariants(&self) {
         assert_eq!(self.bytes, self.entries.values().map(|it| it.bytes).sum::<usize>());
-        let is_delayed = |it: &Entry| it.turn == Turn::Waiting && it.was_delayed;
+        let is_delayed = |it: &Entry| it.grant == Grant::Waiting && it.was_delayed;
         assert!(!self.awaits_memory || self.entries.values().any(is_delayed));
     }
 
@@ -292,7 +334,7 @@ impl Schedule {
         first: &mut Entry,
         now: Instant,
         (used, limit): (usize, usize),
-        cache: &Cache,
+        cached_bytes: CachedBytes<'_>,
         woken: &mut Vec<u64>,
     ) {
         let (free, shared) = (limit.saturating_sub(used), shared_bytes_max(limit));
@@ -304,8 +346,8 @@ impl Schedule {
         let later = self.entries.values().filter(|it| !it.is_stalled(now));
         let (mut later_bytes, mut spent) = (later.map(|it| it.bytes).sum(), 0);
         let all = iter::once((true, first)).chain(self.entries.values_mut().map(|it| (false, it)));
-        for (is_first, entry) in all.filter(|(_, it)| it.turn == Turn::Waiting) {
-            let cached = cache.body_len(entry.variant.as_deref());
+        for (is_first, entry) in all.filter(|(_, it)| it.grant == Grant::Waiting) {
+            let cached = cached_bytes(entry.variant.as_deref());
             entry.size = cached.map_or(entry.size, Size::Estimated);
             let growth = spent + cached.unwrap_or(entry.missing_bytes());
             let left = free.min(shared.saturating_sub(later_bytes));
@@ -317,15 +359,15 @@ impl Schedule {
             let blocks_short_ones = !is_first && entry.bytes > 0 && later_bytes > shared / 2;
             // Progress comes before the timeout, so that only a request without memory fails.
             if is_short || fits_as_first {
-                entry.wake(Turn::Granted { at: now, cached }, woken);
+                entry.wake(Grant::Active { at: now, cached }, woken);
                 spent += cached.unwrap_or(TURN_BYTES);
             } else if self.shortage >= entry.arrival + MEMORY_TIMEOUT {
-                entry.wake(Turn::TimedOut, woken);
+                entry.wake(Grant::TimedOut, woken);
             } else if blocks_short_ones {
-                entry.wake(Turn::Preempted, woken);
+                entry.wake(Grant::Preempted, woken);
                 later_bytes -= entry.bytes;
             } else {
-                (entry.was_delayed, entry.slice_bytes) = (true, SLICE_BYTES);
+                (entry.was_delayed, entry.slice_bytes) = (true, entry.normal_slice_bytes);
                 self.awaits_memory |= is_first;
             }
             if spent >= TURN_BYTES {
@@ -336,9 +378,9 @@ impl Schedule {
         if self.awaits_memory
             && has_little_unread
             && let Some(largest) = self.entries.values_mut().max_by_key(|it| it.bytes)
-            && matches!(largest.turn, Turn::Waiting | Turn::Granted { .. })
+            && matches!(largest.grant, Grant::Waiting | Grant::Active { .. })
         {
-            largest.wake(Turn::Preempted, woken);
+            largest.wake(Grant::Preempted, woken);
         }
     }
 }

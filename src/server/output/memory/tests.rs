@@ -1,9 +1,8 @@
-//! Runs the schedule with modeled responses, clients and disk stalls.
+//! Runs [`OutputMemory`] with modeled responses, clients and disk stalls.
 
 use std::ops::Range;
 
-use kvorum_consul::Response;
-use kvorum_protocol::LogIndex;
+use kvorum_consul::SLICE_BYTES;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -15,8 +14,8 @@ const LIMIT: usize = 80 * MIB;
 /// Requests whose connections are indexes of `sizes`. A turn takes a millisecond.
 #[derive(Default)]
 struct Model {
-    schedule: Schedule,
-    cache: Cache,
+    memory: OutputMemory,
+    cached_bytes: Option<usize>,
     turn: u64,
     /// The sizes of the responses.
     sizes: Vec<usize>,
@@ -34,57 +33,62 @@ impl Model {
             rate,
             ..Model::default()
         };
-        (0..mebibytes.len() as u64).for_each(|id| _ = model.schedule.add(id, None));
+        (0..mebibytes.len() as u64).for_each(|id| _ = model.memory.add(id, None, SLICE_BYTES));
         model
     }
 
     /// Makes all requests clients of one blocking query.
     fn share_query(&mut self) {
-        self.schedule.entries.values_mut().for_each(|it| it.variant = Some(String::new()));
+        self.memory.entries.values_mut().for_each(|it| it.variant = Some(String::new()));
     }
 
     fn evict(&mut self, mebibytes: usize) {
-        self.schedule.on_eviction(mebibytes * MIB);
+        self.memory.note_eviction(mebibytes * MIB);
     }
 
     /// Adds a request with an exact estimate.
     fn add_estimated(&mut self, mebibytes: usize) {
         let id = self.sizes.len() as u64;
         self.sizes.push(mebibytes * MIB);
-        let ticket = self.schedule.add(id, None);
-        self.schedule.estimate(ticket, mebibytes * MIB);
+        let ticket = self.memory.add(id, None, SLICE_BYTES);
+        self.memory.estimate(ticket, mebibytes * MIB);
     }
 
     /// Returns the requests that have completed, and those that have timed out.
     fn run(&mut self, turns: usize) -> (Vec<u64>, Vec<u64>) {
-        let (mut completed, mut failed, schedule) = (Vec::new(), Vec::new(), &mut self.schedule);
-        let step = schedule.element_bytes_max.max(SLICE_BYTES);
+        let (mut completed, mut failed, memory) = (Vec::new(), Vec::new(), &mut self.memory);
+        let step = memory.element_bytes_max.max(SLICE_BYTES);
         for _ in 0..turns {
-            let (used, mut woken) = (schedule.bytes + self.unread, Vec::new());
-            assert!(used <= LIMIT + schedule.element_bytes_max, "{used} for {:?}", self.sizes);
+            let (used, mut woken) = (memory.bytes + self.unread, Vec::new());
+            assert!(used <= LIMIT + memory.element_bytes_max, "{used} for {:?}", self.sizes);
             self.turn += 1;
             let now = Instant::default().after(Duration::from_millis(self.turn));
-            schedule.advance(now, (used, LIMIT), &self.cache, &mut woken);
+            memory.advance(
+                now,
+                (used, LIMIT),
+                &|variant| variant.and(self.cached_bytes),
+                &mut woken,
+            );
             self.unread = self.unread.saturating_sub(self.rate);
             woken.extend((self.turn == self.stall.end).then_some(0));
             for id in woken {
-                let entry = schedule.entries.iter().find(|(_, it)| it.connection == id);
-                let Some((&ticket, &Entry { turn, bytes, .. })) = entry else { continue };
+                let entry = memory.entries.iter().find(|(_, it)| it.connection == id);
+                let Some((&ticket, &Entry { grant, bytes, .. })) = entry else { continue };
                 let size = self.sizes[usize::try_from(id).unwrap()];
-                match turn {
-                    Turn::Waiting => {}
-                    Turn::Preempted => schedule.wait(ticket, 0, SLICE_BYTES),
-                    Turn::Granted { .. } if id == 0 && self.stall.contains(&self.turn) => {}
-                    Turn::Granted { cached: None, .. } if bytes + step < size => {
-                        schedule.wait(ticket, bytes + step, SLICE_BYTES)
+                match grant {
+                    Grant::Waiting => {}
+                    Grant::Preempted => memory.wait(ticket, 0, SLICE_BYTES),
+                    Grant::Active { .. } if id == 0 && self.stall.contains(&self.turn) => {}
+                    Grant::Active { cached: None, .. } if bytes + step < size => {
+                        memory.wait(ticket, bytes + step, SLICE_BYTES)
                     }
-                    Turn::Granted { .. } => {
-                        schedule.remove(ticket);
+                    Grant::Active { .. } => {
+                        memory.remove(ticket);
                         completed.push(id);
                         self.unread += size;
                     }
-                    Turn::TimedOut => {
-                        schedule.remove(ticket);
+                    Grant::TimedOut => {
+                        memory.remove(ticket);
                         failed.push(id);
                     }
                 }
@@ -124,7 +128,7 @@ fn the_clients_of_one_query_share_its_size() {
     let mut model = Model::new(&[40; 100], 0);
     model.share_query();
     model.run(1000);
-    assert!(model.schedule.entries.values().all(|it| matches!(it.size, Size::Large)));
+    assert!(model.memory.entries.values().all(|it| matches!(it.size, Size::Large)));
 }
 
 #[test]
@@ -168,7 +172,7 @@ fn a_response_gets_its_memory_back_after_a_stall() {
 fn cached_responses_wait_too() {
     let mut model = Model::new(&[8; 20], 100 << 10);
     model.share_query();
-    model.cache.insert(String::new(), Some((LogIndex(1), Response::text(200, vec![0; 8 * MIB]))));
+    model.cached_bytes = Some(8 * MIB);
     assert_eq!(model.run(2000).0, Vec::from_iter(0..20));
 }
 
@@ -177,17 +181,39 @@ fn only_a_wait_for_memory_times_out() {
     let mut model = Model::new(&[50; 3], 0);
     // Time without a shortage does not count.
     model.turn = 100_000;
-    assert!(model.run(29_000).1.is_empty() && model.schedule.awaits_memory());
+    assert!(model.run(29_000).1.is_empty() && model.memory.awaits_memory());
     assert_eq!(model.run(2000).1, [1, 2]);
-    assert!(!model.schedule.awaits_memory());
+    assert!(!model.memory.awaits_memory());
 }
 
 #[test]
 fn an_enlarged_slice_that_does_not_fit_returns_to_its_normal_size() {
     let mut model = Model { unread: 50 * MIB, ..Model::new(&[1], 0) };
-    model.schedule.wait(0, MIB, 32 * MIB);
+    model.memory.wait(0, MIB, 32 * MIB);
     assert!(model.run(1).0.is_empty());
     assert_eq!(model.run(20).0, [0]);
+}
+
+#[test]
+fn only_long_stalled_clients_beyond_their_share_are_evicted() {
+    let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
+    let stalls = [(4, Some(0)), (5, Some(0)), (6, Some(0)), (7, Some(9)), (8, None), (9, Some(0))];
+    let mut clients = Vec::from_iter((0..).zip(stalls).map(|(connection, (size, since))| Unread {
+        bytes: size * MIB,
+        connection,
+        stalled_since: since.map(at),
+    }));
+    OutputMemory::default().choose_evictions(at(10), LIMIT, &mut clients);
+    assert_eq!(Vec::from_iter(clients.iter().map(|it| it.connection)), [2, 5]);
+}
+
+#[test]
+fn a_closed_connection_releases_its_memory() {
+    let mut model = Model::new(&[60, 60], MIB);
+    assert!(model.run(200).0.is_empty());
+    model.memory.close(0);
+    assert_eq!(model.run(300).0, [1]);
+    assert_eq!(model.memory.bytes, 0);
 }
 
 #[test]
@@ -195,10 +221,10 @@ fn a_shutdown_ends_the_wait() {
     let mut model = Model::new(&[50; 2], 0);
     assert_eq!(model.run(1000), (vec![0], vec![]));
     let (start, mut woken) = (Instant::default(), Vec::new());
-    model.schedule.drain(start, &mut woken);
+    model.memory.drain(start, &mut woken);
     assert!(woken.is_empty());
-    model.schedule.drain(start.after(DRAIN_MAX), &mut woken);
-    assert_eq!((woken, model.schedule.get(1).turn), (vec![1], Turn::TimedOut));
+    model.memory.drain(start.after(DRAIN_MAX), &mut woken);
+    assert_eq!((woken, model.memory.get(1).grant), (vec![1], Grant::TimedOut));
 }
 
 #[test]
@@ -210,11 +236,11 @@ fn random_responses_complete_within_the_limit() {
         for (ticket, size) in (0..).zip(&sizes) {
             // An estimate may be missing, too low or too high.
             if let halves @ 1.. = rng.random_range(0..4) {
-                model.schedule.estimate(ticket, size * MIB / 2 * halves);
+                model.memory.estimate(ticket, size * MIB / 2 * halves);
             }
         }
 
-        model.schedule.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
+        model.memory.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
         let completed = (0..20).flat_map(|_| {
             model.evict(rng.random_range(0..60));
             model.run(1000).0
