@@ -1,6 +1,7 @@
 //! The interface for client requests.
 
 use kvorum_protocol::Quorum;
+use kvorum_protocol::command::CallBuilder;
 use kvorum_protocol::{Command, Copies, LogIndex, Read};
 use kvorum_state::store::{Item, KeyHash};
 
@@ -45,6 +46,25 @@ impl Node {
         to: ReplyTo,
     ) -> Result<ReadOutcome<'static>, Refusal> {
         self.requests.etcd_barrier(&mut self.machine, &mut self.shards, now, to)
+    }
+
+    /// Like [`etcd_barrier`](Node::etcd_barrier), and also waits until the keys that have expired
+    /// by now are gone.
+    ///
+    /// # Errors
+    /// The reason for rejecting the read.
+    pub fn key_barrier<'a>(
+        &'a mut self,
+        now: &Now,
+        to: ReplyTo,
+        scratch: &'a mut Vec<u8>,
+    ) -> Result<ReadOutcome<'a>, Refusal> {
+        let options = Options { quorum: Some(self.config().barrier_quorum()), timeout: None };
+        let context = ReadContext { to, after: LogIndex(0), hash: None, options };
+        // This read depends on all keys, and takes constant time.
+        let mut call = Vec::new();
+        let read = Read::Call(CallBuilder::new(0, b"DBSIZE", &mut call).finish());
+        self.read(now, &context, &read, scratch)
     }
 
     /// Returns the last user change for which this node has held writes as the leader, or 0.

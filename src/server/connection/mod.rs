@@ -396,7 +396,7 @@ impl Connection {
     }
 
     fn may_resume(&self) -> bool {
-        !self.client.awaits_large_replies() && self.frontend.may_resume()
+        !self.client.awaits_replies() && self.frontend.may_resume()
     }
 
     /// Completes a waiting request. The response comes from the state at `applied` or earlier, and
@@ -419,7 +419,7 @@ impl Connection {
             self.client.last_write = LogIndex(0);
         }
         if self.frontend.is_settled() {
-            self.client.waiting_bytes = 0;
+            self.client.on_all_answered();
         }
         if self.frontend.has_failed() {
             self.close_without_replies();

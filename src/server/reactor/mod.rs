@@ -30,8 +30,6 @@ use mio::{Events, Interest, Token};
 
 use crate::admin::{READ_MAX, Report, ShutdownReason, StatusResponder};
 use crate::auth::{Access, sha256};
-use crate::frontends::Port;
-use crate::listener::Listener;
 use crate::logging::log_cluster_event;
 use crate::request::ServerContext;
 use crate::signals::{Control, ControlReceiver};
@@ -43,6 +41,7 @@ pub use group::GroupParts;
 pub use health::has_formed;
 
 use clients::Clients;
+pub use clients::Endpoints;
 pub use evidence_file::EVIDENCE_NAME;
 use evidence_file::EvidenceFile;
 use group::{RaftGroup, Replica};
@@ -79,8 +78,8 @@ pub struct Reactor {
 
 /// The components of a reactor.
 pub struct Parts {
-    /// The client ports, in the order of their priority.
-    pub listeners: Vec<(Port, Listener)>,
+    /// The client ports and the services.
+    pub endpoints: Endpoints,
     /// Process-wide settings and counters.
     pub server: ServerContext,
     /// The core and its storage.
@@ -97,7 +96,7 @@ impl Reactor {
     /// # Errors
     /// A system call fails.
     pub fn new(parts: Parts) -> io::Result<Reactor> {
-        let Parts { listeners, mut server, mut group, signals, responder } = parts;
+        let Parts { endpoints, mut server, mut group, signals, responder } = parts;
         let poller = Poller::new(WAKER)?;
         let (registry, waker) = (poller.registry(), poller.waker());
         registry.register(&mut SourceFd(&signals.descriptor()), SIGNALS, Interest::READABLE)?;
@@ -112,7 +111,7 @@ impl Reactor {
         {
             log::info!("cannot use io_uring: {error}; threads read the cold values");
         }
-        let clients = Clients::new(listeners, server, &poller)?;
+        let clients = Clients::new(endpoints, server, &poller)?;
         if let Some(responder) = &responder {
             responder.begin(Arc::clone(waker), group.log.times(), signals.activity());
         }

@@ -32,6 +32,8 @@ pub struct ClientState {
     pub(super) unapplied_value_bytes: usize,
     /// Estimated reply bytes of its waiting reads. Reset when nothing waits.
     pub waiting_bytes: usize,
+    /// Whether its next request waits until nothing else does.
+    is_paused_until_answered: bool,
     /// Error code of the last rejected request, read by the request observers.
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
@@ -77,6 +79,7 @@ impl ClientState {
             last_write: LogIndex(0),
             unapplied_value_bytes: 0,
             waiting_bytes: 0,
+            is_paused_until_answered: false,
             refusal: None,
             admission_deadline: None,
             write_quorum: None,
@@ -110,7 +113,7 @@ impl ClientState {
             return Some(Pause::ScriptBudget);
         }
         let is_full =
-            owed >= WAITING_MAX || ready_bytes > OUTBOX_BYTES_SOFT || self.awaits_large_replies();
+            owed >= WAITING_MAX || ready_bytes > OUTBOX_BYTES_SOFT || self.awaits_replies();
         is_full.then_some(Pause::Replies)
     }
 
@@ -119,10 +122,11 @@ impl ClientState {
         self.read_quorum.unwrap_or(default) == Quorum::Count(1)
     }
 
-    /// Whether the waiting reads' estimated replies exceed the output limit.
+    /// Whether its next request must wait for the pending replies: because they would exceed the
+    /// output limit, or after [`pause_until_answered`](Self::pause_until_answered).
     #[inline]
-    pub fn awaits_large_replies(&self) -> bool {
-        self.waiting_bytes > OUTBOX_BYTES_SOFT
+    pub fn awaits_replies(&self) -> bool {
+        self.waiting_bytes > OUTBOX_BYTES_SOFT || self.is_paused_until_answered
     }
 
     /// Holds its output until the other members have this node's subscribers. With
@@ -138,6 +142,12 @@ impl ClientState {
 
     /// Delays the next request until all earlier ones are answered.
     pub fn pause_until_answered(&mut self) {
-        self.waiting_bytes = OUTBOX_BYTES_SOFT + 1;
+        self.is_paused_until_answered = true;
+    }
+
+    /// Records that all its requests are answered.
+    #[inline]
+    pub fn on_all_answered(&mut self) {
+        (self.waiting_bytes, self.is_paused_until_answered) = (0, false);
     }
 }

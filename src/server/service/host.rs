@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use kvorum_commands::{AuditClass, SlowCommand};
 use kvorum_core::{
-    Instant, Node, Options, Principal, ReadContext, ReadOutcome, Refusal, ReplyTo, TransferError,
-    WriteOutcome,
+    Instant, Node, Options, Principal, ReadOutcome, Refusal, ReplyTo, TransferError, WriteOutcome,
 };
 use kvorum_protocol::command::Call;
-use kvorum_protocol::{Change, ClusterId, Command, LogIndex, NodeId, Read, Request, SnapshotRead};
+use kvorum_protocol::{Change, ClusterId, Command, NodeId, Request, SnapshotRead};
 use kvorum_replica::Origin;
 
 use super::{Access, EtcdNeed, Histogram, Login, OutputMemory, Unhashed};
@@ -17,9 +16,6 @@ use crate::discovery::{self, Recorder, member_changes};
 use crate::request::{ClientState, Turn};
 use crate::stats::latencies::Group;
 use crate::workers::snapshots::SnapshotRequest;
-
-/// The encoded call of a read that depends on all keys, and takes constant time.
-const DBSIZE: &[u8] = b"\0\x01\0\0\0\x06\0\0\0DBSIZE";
 
 /// The server, for one step of a service.
 ///
@@ -141,12 +137,7 @@ impl<'a> Host<'a> {
 
     /// Like [`barrier`](Host::barrier), and also until the keys that have expired by now are gone.
     pub fn key_barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
-        let options =
-            Options { quorum: Some(self.node().config().barrier_quorum()), timeout: None };
-        let context =
-            ReadContext { to: self.address(tag, true), after: LogIndex(0), hash: None, options };
-        let read = Read::Call(Call::trusted(DBSIZE));
-        self.turn.node.read(self.turn.now, &context, &read, self.turn.scratch)
+        self.turn.node.key_barrier(self.turn.now, self.address(tag, true), self.turn.scratch)
     }
 
     /// Requests a part of a snapshot, or else a new snapshot.

@@ -3,7 +3,7 @@
 //! Such a frontend implements [`Service`]: it decodes requests, submits them to its [`Host`], waits
 //! for replies and for changes, and encodes responses. The server owns the sockets, TLS, quotas and
 //! backpressure. A service imports nothing of the server but this module, and the reactor knows no
-//! service by name: `startup/assembly.rs` gives each its port.
+//! service by name: `startup/endpoints.rs` gives each its port.
 
 mod host;
 

@@ -1,11 +1,8 @@
 //! Builds the reactor from the results of the earlier startup stages.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_commands::{DatabaseLimits, Mode};
 use kvorum_core::{Evict, Node, NodeConfig};
 use kvorum_protocol::peer::Secret;
 use kvorum_protocol::shards::ROOT;
@@ -18,25 +15,21 @@ use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::data::Opened;
 use super::data::first_members::{self, Start};
+use super::endpoints;
 use super::error::ServeError;
 use super::ports::Ports;
 use crate::admission::ClientTls;
 use crate::auth::{Users, sha256};
 use crate::clock;
 use crate::disks::Disks;
-use crate::frontends::Port;
-use crate::frontends::etcd::Etcd;
-use crate::frontends::memcached::MemcachedPort;
-use crate::listener::Listener;
 use crate::logging::{AuditFile, AuditLog};
 use crate::memory_pool::PoolMember;
 use crate::peer::{PeersConfig, load_known, read_password, read_secret};
 use crate::reactor::{GroupParts, Parts, Reactor, has_formed};
 use crate::request::ServerContext;
-use crate::service::{Service, ServiceHandle};
 use crate::shards::machine_password;
 use crate::signals::{CertificateCheck, ControlReceiver, ControlSender, Loaded};
-use kvorum_config::{self as config, Config, ConsulSettings, MemcachedSettings, Settings, TlsMode};
+use kvorum_config::{self as config, Config, Settings, TlsMode};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,8 +67,7 @@ impl Prepared {
     /// A system call fails.
     pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
         let disks = Disks::open(&settings).map_err(ServeError::system("measure the disk"))?;
-        let Settings { base: config, hold_cluster_version: held_version, redis, etcd, .. } =
-            settings;
+        let config = settings.base.clone();
         // memcached's `-m 64` means megabytes.
         if let Some(bytes @ ..65_536) = config.memory_bytes_max {
             log::warn!("--memory-max is only {bytes} bytes; for megabytes, write {bytes}mb");
@@ -92,33 +84,17 @@ impl Prepared {
         let advertised = advertised.map_err(ServeError::system("read the additional ports"))?;
         let guesses = settings.supervised.as_ref().map(|it| it.peers.clone()).unwrap_or_default();
         let peers = self.peers_config(&config, &address, guesses)?;
-        let Prepared { credentials, opened, ports, connections_max, .. } = self;
+        let Prepared { credentials, opened, mut ports, connections_max, .. } = self;
         let Opened { disk, data, start, values } = opened;
         let is_reachable = ports.are_exposed();
         let awaited = data.recovery.open_change_of_users();
-        let database_limits = settings.database_limits.clone();
-        warn_of_shared_eviction(
-            &config,
-            &database_limits,
-            &settings.consul,
-            settings.memcached.as_ref(),
-        );
+        warn_of_shared_eviction(&settings);
+        let (held_version, database_limits) =
+            (settings.hold_cluster_version, settings.database_limits.clone());
         let node_config =
             NodeConfig { held_version, database_limits, ..node_config(&config, start) };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
-        match &settings.supervised {
-            Some(member) if member.group != ROOT => node.await_store(),
-            Some(member) if !member.is_adopted && node.raft().voters().len() > 1 => {
-                node.set_awaits_machines(!has_formed(&node));
-            }
-            _ => {}
-        }
-        if settings.reduces_history {
-            node.state().history.reduce();
-        }
-        node.machine_mut().set_notices(config.notices);
-        node.machine_mut().set_local_password(credentials.password.is_some());
-        node.machine_mut().time_writes(clock::monotonic);
+        configure(&mut node, &settings, &credentials);
         let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);
         let (identity, retention) = (*data.writer.identity(), config.archive_retention);
         let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };
@@ -135,7 +111,7 @@ impl Prepared {
         let users = Users::new(config.require_login, credentials.password, awaited);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
-        server.redis = redis;
+        server.redis = settings.redis.clone();
         server.values = values;
         server.control.settings.resident_max = settings.resident_max;
         let pool = settings
@@ -145,8 +121,9 @@ impl Prepared {
         server.memory_pool =
             pool.transpose().map_err(ServeError::system("open the machine's memory table"))?;
         server.shards.logins.machine_password = credentials.machine_password;
-        let (responder, console) = ports.http.map(|http| (http.responder, http.console)).unzip();
-        let mut console = console.flatten();
+        let (responder, console) =
+            ports.http.take().map(|http| (http.responder, http.console)).unzip();
+        let console = console.flatten();
         server.users.published = console.as_ref().map(|console| console.users.clone());
         server.shards.published = console.as_ref().map(|console| console.map.clone());
         server.discovery.own = advertised;
@@ -156,52 +133,10 @@ impl Prepared {
             // The files may have changed during a long start.
             shared.certificates.get_or_init(|| check).submit(None);
         }
-        let is_shared = server.config.cluster_port.is_some() && ports.cluster.is_none();
-        let main = if is_shared { Port::MainInClusterMode } else { Port::Main };
-        let mut listeners = vec![(main, ports.clients)];
-        if let Some(listener) = ports.resp {
-            let local = listener.local_addr().map_err(ServeError::system("read the RESP port"))?;
-            server.resp_port = Some(local.port());
-            listeners.push((Port::Resp(Mode::Standalone), listener));
-        }
-        listeners.extend(ports.cluster.map(|listener| (Port::Resp(Mode::Cluster), listener)));
-        listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
-        if let Some((listener, memcached)) = ports.memcached.zip(settings.memcached) {
-            let local =
-                listener.local_addr().map_err(ServeError::system("read the Memcached port"))?;
-            log::info!("Memcached protocols at {local}, with database {}", memcached.database);
-            let port = MemcachedPort { database: memcached.database, statistics: Rc::default() };
-            server.memcached = Some(Rc::clone(&port.statistics));
-            server.control.settings.memcached_database = Some(port.database);
-            server.discovery.own.memcached_database = Some(port.database);
-            listeners.push((Port::Memcached(port), listener));
-        }
-        let mut services: Vec<(Rc<RefCell<dyn Service>>, _, _)> = Vec::new();
-        if let Some(listener) = ports.etcd {
-            let local = console.as_mut().and_then(|console| console.etcd.take());
-            services.push((Rc::new(RefCell::new(Etcd::new(etcd.limits()))), listener, local));
-        }
-        super::consul::publish(&settings.consul, &mut server);
-        if let Some(listener) = ports.consul {
-            let service = super::consul::service(&settings.consul, &listener, &server)?;
-            services.push((Rc::new(RefCell::new(service)), listener, None));
-        }
-        if let Some(mut dns) = ports.dns {
-            dns.address = super::consul::own_address(&server.address, dns.address);
-            // The reactor finds a service through its listener. This one gets no connections.
-            let (listener, _) = Listener::local().map_err(ServeError::system("set up DNS"))?;
-            services.push((Rc::new(RefCell::new(dns)), listener, None));
-        }
-        for (number, (service, listener, local)) in (0..).zip(services) {
-            let handle = ServiceHandle { number, service };
-            listeners.push((Port::Service(handle.clone()), listener));
-            listeners.extend(local.map(|listener| (Port::LocalService(handle), listener)));
-        }
-        let local = ports.unix.into_iter().chain(console.map(|console| console.clients));
-        listeners.extend(local.map(|listener| (Port::Local, listener)));
+        let endpoints = endpoints::assign(ports, console, &settings, &mut server)?;
         let group =
             GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, disks, archive };
-        Reactor::new(Parts { listeners, server, group, signals: shared.controls, responder })
+        Reactor::new(Parts { endpoints, server, group, signals: shared.controls, responder })
             .map_err(ServeError::system("set up the event loop"))
     }
 
@@ -242,13 +177,27 @@ impl Prepared {
     }
 }
 
+/// Applies the settings that are not part of `NodeConfig`.
+fn configure(node: &mut Node, settings: &Settings, credentials: &Credentials) {
+    match &settings.supervised {
+        Some(member) if member.group != ROOT => node.await_store(),
+        Some(member) if !member.is_adopted && node.raft().voters().len() > 1 => {
+            node.set_awaits_machines(!has_formed(node));
+        }
+        _ => {}
+    }
+    if settings.reduces_history {
+        node.state().history.reduce();
+    }
+    node.machine_mut().set_notices(settings.base.notices);
+    node.machine_mut().set_local_password(credentials.password.is_some());
+    node.machine_mut().time_writes(clock::monotonic);
+}
+
 /// Warns if eviction can delete data that is unlikely to be a cache.
-fn warn_of_shared_eviction(
-    config: &Config,
-    limits: &DatabaseLimits,
-    consul: &ConsulSettings,
-    memcached: Option<&MemcachedSettings>,
-) {
+fn warn_of_shared_eviction(settings: &Settings) {
+    let Settings { base: config, database_limits: limits, consul, .. } = settings;
+    let memcached = settings.memcached.as_ref();
     let evicts_all = matches!(config.evict, config::Evict::Lru | config::Evict::Lfu);
     let own = limits.get(consul.database).map(|it| matches!(it.policy, Evict::Lru | Evict::Lfu));
     if consul.listen.is_some() && own.unwrap_or(evicts_all) {

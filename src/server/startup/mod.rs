@@ -2,7 +2,7 @@
 //!
 //! Read [`serve`](mod@serve) first: it runs the stages. It reads the credentials, binds the
 //! configured [`ports`], and opens the [`data`], which determines the members. [`addresses`] finds
-//! this node's addresses, and [`assembly`] builds the
+//! this node's addresses, [`endpoints`] gives each port its protocol, and [`assembly`] builds the
 //! reactor. [`error`] lists every way in which a start can fail.
 
 mod addresses;
@@ -10,6 +10,7 @@ mod assembly;
 pub mod certificates;
 mod consul;
 mod data;
+mod endpoints;
 mod error;
 mod ports;
 mod serve;

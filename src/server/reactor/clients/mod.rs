@@ -68,6 +68,14 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check for stalled clients, while the server waits for one to read or send.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Everything through which clients reach a node.
+pub struct Endpoints {
+    /// The client ports, in the order of their priority.
+    pub listeners: Vec<(Port, Listener)>,
+    /// The services, in the order of their numbers. One that has its own sockets has no listener.
+    pub services: Vec<ServiceHandle>,
+}
+
 /// All client connections, and the state that they share.
 pub struct Clients {
     /// The client ports.
@@ -98,18 +106,14 @@ pub struct Clients {
 impl Clients {
     /// Registers the client ports.
     pub fn new(
-        listeners: Vec<(Port, Listener)>,
+        Endpoints { listeners, services }: Endpoints,
         server: ServerContext,
         poller: &Poller,
     ) -> io::Result<Clients> {
         let registry = poller.registry();
-        let services = listeners.iter().filter_map(|(port, _)| match port {
-            Port::Service(handle) => Some(handle.clone()),
-            _ => None,
-        });
         let table = server.memory_pool.as_ref().map(|pool| pool.table());
         Ok(Clients {
-            services: services.collect(),
+            services,
             acceptor: Acceptor::new(listeners, registry)?,
             connections: Connections::new(server.admission.connections_max, registry.try_clone()?),
             links: Links::new(tls_of(&server.config), Arc::clone(poller.waker())),
