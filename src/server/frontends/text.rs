@@ -127,14 +127,7 @@ impl TextFrontend {
                     return Served { consumed: input.len(), pause: Pause::Close };
                 }
             };
-            if !std::mem::replace(&mut self.has_begun, true) && text::is_quoted_set(rest) {
-                let message = refuse_redis_commands("quotes", turn.server.resp_port);
-                self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
-                return Served { consumed: input.len(), pause: Pause::Close };
-            }
-            if is_memcached_set(rest, length, &limits) {
-                let error = Response::Error { code: ErrorCode::BadRequest, message: MEMCACHED };
-                self.replies.reply(out, |out| text::encode(out, Shape::Done, &error));
+            if self.refuse_other_protocol(turn, rest, length, out) {
                 return Served { consumed: input.len(), pause: Pause::Close };
             }
             // A paused line is parsed again from its start.
@@ -159,18 +152,9 @@ impl TextFrontend {
             }
             match request {
                 Ok((request, shape)) => {
-                    let lifecycle =
-                        Lifecycle::begin_request(turn, client, command_of(&request), &request);
-                    let options = RequestOptions { is_timed: lifecycle.is_timed, ..options };
-                    if let Err(pause) = self.execute(client, turn, &request, &options, shape, out) {
+                    if let Err(pause) = self.execute(client, turn, &request, options, shape, out) {
                         return Served { consumed, pause };
                     }
-                    let waits = self.replies.newest() == Some(None);
-                    lifecycle.finish(
-                        turn,
-                        client,
-                        Submitted { protocol: "text", request: &request, waits },
-                    );
                     consumed += length;
                     continue;
                 }
@@ -188,6 +172,28 @@ impl TextFrontend {
             turn.count_without_command();
             consumed += length;
         }
+    }
+
+    /// Refuses the `SET` of a Redis or Memcached client, which would store a wrong value. `input`
+    /// begins with a line of this length. Returns whether it has refused.
+    fn refuse_other_protocol(
+        &mut self,
+        turn: &Turn<'_>,
+        input: &[u8],
+        length: usize,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        if !std::mem::replace(&mut self.has_begun, true) && text::is_quoted_set(input) {
+            let message = refuse_redis_commands("quotes", turn.server.resp_port);
+            self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
+            return true;
+        }
+        let is_memcached = is_memcached_set(input, length, &turn.server.limits());
+        if is_memcached {
+            let error = Response::Error { code: ErrorCode::BadRequest, message: MEMCACHED };
+            self.replies.reply(out, |out| text::encode(out, Shape::Done, &error));
+        }
+        is_memcached
     }
 
     fn must_pause(
@@ -221,24 +227,29 @@ impl TextFrontend {
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         request: &Request<'_>,
-        options: &RequestOptions,
+        mut options: RequestOptions,
         shape: Shape,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
+        let lifecycle = Lifecycle::begin_request(turn, client, command_of(request), request);
+        options.is_timed = lifecycle.is_timed;
         if self.watches && matches!(request, Request::Watch(_)) {
             turn.server.latencies.refuse_with(ErrorCode::BadRequest);
             let message = "this connection already has a watch; open one connection per watch";
             let response = Response::Error { code: ErrorCode::BadRequest, message };
             self.replies.reply(out, |out| text::encode(out, shape, &response));
-            return Ok(());
+        } else {
+            let tag = self.replies.next_tag();
+            let emit = |response: &Response<'_>, _: Option<&_>| {
+                self.watches |= matches!(response, Response::Watching { .. });
+                self.replies.reply(out, |out| text::encode(out, shape, response));
+            };
+            let outcome = client.execute(turn, tag, request, &options, emit);
+            self.replies.settle(outcome, shape)?;
         }
-        let tag = self.replies.next_tag();
-        let emit = |response: &Response<'_>, _: Option<&_>| {
-            self.watches |= matches!(response, Response::Watching { .. });
-            self.replies.reply(out, |out| text::encode(out, shape, response));
-        };
-        let outcome = client.execute(turn, tag, request, options, emit);
-        self.replies.settle(outcome, shape)
+        let waits = self.replies.newest() == Some(None);
+        lifecycle.finish(turn, client, Submitted { protocol: "text", request, waits });
+        Ok(())
     }
 }
 

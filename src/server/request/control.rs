@@ -116,21 +116,7 @@ pub fn apply_effect(
                 turn.waiters.end(other.client.id, &end);
             }
         }
-        ServerEffect::Pause { for_ms, writes_only } => {
-            let (now, control) = (turn.now.monotonic, &mut turn.server.control);
-            let mut pause =
-                ClientPause { until: now.after(Duration::from_millis(for_ms)), writes_only };
-            match control.pause.filter(|active| now < active.until) {
-                // A second pause can only extend the first, as in Redis.
-                Some(active) => {
-                    pause.until = pause.until.max(active.until);
-                    pause.writes_only &= active.writes_only;
-                }
-                None => control.delayed.clear(),
-            }
-            control.pause = Some(pause);
-            turn.node.pause_expiry(pause.until);
-        }
+        ServerEffect::Pause { for_ms, writes_only } => pause_clients(turn, for_ms, writes_only),
         ServerEffect::Unpause => {
             turn.server.control.pause = None;
             turn.node.pause_expiry(turn.now.monotonic);
@@ -148,18 +134,7 @@ pub fn apply_effect(
             settings.into_iter().for_each(|setting| configure(turn, setting));
             turn.server.refresh_memory_limit(turn.now.monotonic, turn.node);
         }
-        ServerEffect::ResetStatistics => {
-            let (server, status) = (&mut *turn.server, turn.node.status());
-            server.control.baseline = Baseline {
-                connections: server.counters.connections,
-                rejected: server.counters.rejected_connections,
-                requests: server.counters.requests,
-                reads: [status.reads_found, status.reads_missed],
-                traffic_bytes: [server.counters.input_bytes, server.counters.output_bytes],
-                lazy_freed: turn.node.store().discarded.counts()[1],
-            };
-            server.observers.reset(turn.now.monotonic);
-        }
+        ServerEffect::ResetStatistics => reset_statistics(turn),
         ServerEffect::ForgetDenials => turn.server.users.denials.clear(),
         ServerEffect::ForgetSlow => turn.server.control.slow_log.clear(),
         ServerEffect::Subscribe(kind, names) => {
@@ -198,6 +173,36 @@ pub fn apply_effect(
         client.await_members(turn, false);
     }
     Ok(())
+}
+
+/// Executes `CLIENT PAUSE`.
+fn pause_clients(turn: &mut Turn<'_>, for_ms: u64, writes_only: bool) {
+    let (now, control) = (turn.now.monotonic, &mut turn.server.control);
+    let mut pause = ClientPause { until: now.after(Duration::from_millis(for_ms)), writes_only };
+    match control.pause.filter(|active| now < active.until) {
+        // A second pause can only extend the first, as in Redis.
+        Some(active) => {
+            pause.until = pause.until.max(active.until);
+            pause.writes_only &= active.writes_only;
+        }
+        None => control.delayed.clear(),
+    }
+    control.pause = Some(pause);
+    turn.node.pause_expiry(pause.until);
+}
+
+/// Executes `CONFIG RESETSTAT`.
+fn reset_statistics(turn: &mut Turn<'_>) {
+    let (server, status) = (&mut *turn.server, turn.node.status());
+    server.control.baseline = Baseline {
+        connections: server.counters.connections,
+        rejected: server.counters.rejected_connections,
+        requests: server.counters.requests,
+        reads: [status.reads_found, status.reads_missed],
+        traffic_bytes: [server.counters.input_bytes, server.counters.output_bytes],
+        lazy_freed: turn.node.store().discarded.counts()[1],
+    };
+    server.observers.reset(turn.now.monotonic);
 }
 
 /// Passes the commands that scripts have called to the statistics, the monitors and the tracking

@@ -149,6 +149,12 @@ fn line(turn: &Turn<'_>) -> String {
     for (name, value) in turn.node.machine().version_facts().fields() {
         line += &format!(" {name}={value}");
     }
+    line + &limit_fields(turn)
+}
+
+/// Formats the fields of the memory and disk limits, each after a space.
+fn limit_fields(turn: &Turn<'_>) -> String {
+    let mut line = String::new();
     let (machine, id) = (turn.node.machine(), turn.node.config().id);
     line.extend(machine.report_of(id).capacity.host.disk_free.map(|it| format!(" disk_free={it}")));
     let gauges = machine.gauges();

@@ -1,0 +1,142 @@
+//! Passes replies and pushes to their connections, and sends them.
+
+use kvorum_core::{Answer, Node, Now, Output, Reply, ReplyTo, TimedRequest};
+use kvorum_protocol::{LogIndex, Response};
+use kvorum_replica::Origin;
+
+use super::{Clients, Replica, blocked};
+use crate::connection::PushSender;
+use crate::request::collect_script_calls;
+use crate::shards::refusal_response;
+use crate::stats::latencies::reason_of;
+
+impl Clients {
+    /// Passes each of the core's replies to its origin.
+    pub fn queue_replies(&mut self, replica: &mut Replica, on_health_check: impl Fn(&Reply)) {
+        let (Replica { node, out, waiters, .. }, mut text) = (replica, Vec::new());
+        for reply in &out.replies {
+            match Origin::of(reply.to) {
+                Origin::Client(_) => self.on_client_reply(reply, out, node, &mut text),
+                Origin::Waiters => self.on_waiter_reply(reply, out, node, waiters),
+                Origin::HealthCheck => on_health_check(reply),
+                Origin::Logins => self.server.users.logins.end_catch_up(),
+                Origin::Confirmations => {
+                    let has_succeeded = !matches!(reply.answer, Answer::Refused(_));
+                    self.end_confirmation(reply.to.tag, has_succeeded, waiters);
+                }
+                Origin::Discovery => {}
+                Origin::Service(_) => match reply.answer {
+                    Answer::Refused(refusal) => self.reply_to_service(reply.to, Err(refusal)),
+                    _ => self.reply_to_service(
+                        reply.to,
+                        Ok(&out.response(&reply.answer, node.members())),
+                    ),
+                },
+            }
+        }
+    }
+
+    /// Encodes a reply for its connection. `text` is a buffer for error messages.
+    #[inline]
+    fn on_client_reply(&mut self, reply: &Reply, out: &Output, node: &Node, text: &mut Vec<u8>) {
+        let Some(connection) = self.connections.mark_dirty(reply.to.connection) else { return };
+        self.server.latencies.complete(reply.to.stamp);
+        if let Answer::LongReply { version, number } = reply.answer {
+            let long = out.values.long_reply(number);
+            connection.complete_long(reply.to.tag, long, version, &mut self.pool);
+            return;
+        }
+        let response = match reply.answer {
+            Answer::Refused(refusal) => {
+                refusal_response(refusal, connection.client().routing, node, text)
+            }
+            _ => out.response(&reply.answer, node.members()),
+        };
+        self.server.latencies.refuse(reason_of(&response));
+        if blocked::closes_for_outage(connection, &response, &self.server, node) {
+            connection.close_without_replies();
+        }
+        let item = out.values.item(&reply.answer);
+        connection.complete(reply.to.tag, &response, item, node.applied(), &mut self.pool);
+    }
+
+    /// Records the indexes of the forwarded writes that were just applied.
+    pub fn note_forwarded(&mut self, node: &Node, writes: &[(u64, LogIndex)]) {
+        for &(id, index) in writes {
+            let Some(connection) = self.connections.get_mut(id) else { continue };
+            connection.note_forwarded_write(index);
+            if !self.pubsub.trackers.is_empty() {
+                self.pubsub.trackers.note_forwarded_write(id, index, node.status().term);
+            }
+        }
+    }
+
+    /// Encodes a reply that does not come from the core.
+    pub fn queue_reply(&mut self, to: ReplyTo, response: &Response<'_>, applied: LogIndex) {
+        let Some(connection) = self.connections.mark_dirty(to.connection) else {
+            return self.reply_to_service(to, Ok(response));
+        };
+        connection.complete(to.tag, response, None, applied, &mut self.pool);
+        self.server.latencies.complete(to.stamp);
+    }
+
+    /// Sends the queued replies and pushes, with one write per connection.
+    pub fn flush(&mut self, replica: &mut Replica) {
+        while let Some(connection) = self.connections.pop_dirty() {
+            let (id, next) = (connection.id(), connection.deliver(&mut self.pool));
+            connection.update_totals(&mut self.server);
+            if connection.unpause_watches() {
+                replica.watchers.resume(id);
+            }
+            self.schedule(id, next, replica);
+        }
+    }
+
+    /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
+    /// together with the replies, and precede them.
+    pub fn notify_before_replies(&mut self, now: &Now, replica: &mut Replica) {
+        collect_script_calls(now, &mut replica.node, &mut self.server, &mut self.pubsub);
+        if self.pubsub.is_idle() {
+            return;
+        }
+        let mut sender = PushSender::new(&mut self.connections, &mut self.pool, false);
+        let tracked_keys_max = self.server.control.settings.tracked_keys_max;
+        self.pubsub.notify_before_replies(&mut replica.node, tracked_keys_max, &mut sender);
+        let disconnected = sender.into_disconnected();
+        self.disconnect(disconnected, replica);
+    }
+
+    /// Sends watch events for the entries applied in this turn.
+    pub fn notify_watchers(&mut self, now: &Now, replica: &mut Replica) {
+        let is_over_limit = self.server.buffers.is_over_output_max();
+        let mut sender = PushSender::new(&mut self.connections, &mut self.pool, is_over_limit);
+        replica.watchers.listen(now.monotonic, &replica.node, &mut sender);
+        self.flush(replica);
+    }
+
+    /// Records the durations that the core has measured, in the statistics and the slow log.
+    #[inline]
+    pub fn note_applied(&mut self, now: &Now, replica: &mut Replica) {
+        for TimedRequest { command, work, took, sender, slow } in replica.out.timed.drain(..) {
+            self.server.observers.commands.time(command, work, took);
+            let id = sender.map(|to| replica.waiters.connection_of(to));
+            let connection = id.and_then(|id| self.connections.get_mut(id));
+            let names = || connection.map(|it| it.slow_log_names()).unwrap_or_default();
+            self.server.control.slow_log.note(took, now.wall_ms / 1000, || slow, names);
+        }
+    }
+
+    /// Sends this turn's commands to monitors, and flushes them to the audit log.
+    pub fn notify_observers(&mut self, now: &Now, replica: &mut Replica) {
+        // This turn's reads may have run scripts, or overfilled the tracking table.
+        self.notify_before_replies(now, replica);
+        self.server.observers.end_turn();
+        if self.server.observers.monitors.is_empty() {
+            return;
+        }
+        let is_over_limit = self.server.buffers.is_over_output_max();
+        let mut sender = PushSender::new(&mut self.connections, &mut self.pool, is_over_limit);
+        self.server.observers.monitors.send(now.wall_ms, |id, lines| sender.offer(id, lines));
+        self.flush(replica);
+    }
+}
