@@ -1,14 +1,18 @@
 //! The log writer: stages records, writes them as a group of whole blocks, and syncs them.
 
+mod capacity;
+mod maintenance;
+
 use std::collections::VecDeque;
 use std::io::{Error, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use kvorum_core::{NextSegment, RECORD_OVERHEAD_BYTES, Record};
+use kvorum_core::Record;
 use kvorum_protocol::{LogIndex, Lsn};
 
+use super::WalConfig;
 use super::error::WalError;
 use super::identity::Identity;
 use super::layout::{
@@ -19,8 +23,8 @@ use super::record::{KIND_REPAIR, KIND_STATE, STATE_BYTES, encode_body, encode_st
 use super::scan::Position;
 use super::spare::{Released, Spare, Spares};
 use super::state::LogState;
-use super::{LogBudget, WalConfig};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES};
+use maintenance::{Idle, Refused};
 
 /// Appends to the log.
 ///
@@ -482,6 +486,21 @@ impl Writer {
         Ok(())
     }
 
+    /// Prepares to write a group of `length` bytes. Syncing allocated but unwritten blocks also
+    /// writes metadata, which slows small groups, so a small group appends zeros for its
+    /// successors.
+    fn fill_ahead(&mut self, length: u64) {
+        self.group_bytes = (15 * self.group_bytes + length) / 16;
+        self.spares.note_groups(self.group_bytes >= self.config.large_group_bytes);
+        // Use a lower threshold than for a new segment, because clients wait for these zeros.
+        let are_small = self.group_bytes < self.config.large_group_bytes / 4;
+        let end = self.active.offset + length;
+        if end > self.filled && are_small {
+            self.filled = self.active.bytes.min(end + PIECE_BYTES as u64);
+            self.buffer.extend_zeros(usize::try_from(self.filled - end).expect("at most a piece"));
+        }
+    }
+
     fn check_running(&self) -> Result<(), WalError> {
         if self.stopped { Err(WalError::Stopped) } else { Ok(()) }
     }
@@ -530,222 +549,9 @@ fn write_header(file: &dyn DiskFile, header: &SegmentHeader) -> std::io::Result<
     file.write_at(0, block.as_slice())
 }
 
-/// The retry delay after the disk had no space for a larger segment.
-const DENIAL_RETRY: Duration = Duration::from_secs(1);
-
-/// The log's guaranteed capacity, and the preparation of the next segment that provides it.
-impl Writer {
-    /// Returns the guaranteed capacity in bytes, minus the reserve for terms and votes. Each record
-    /// counts as its [`footprint`](crate::wal::footprint). A segment under preparation is excluded:
-    /// if its creation failed, batches admitted against it could use up the reserve.
-    #[must_use]
-    pub fn room(&self) -> u64 {
-        if self.refused.is_some() {
-            return 0;
-        }
-        let staged = self.buffer.len().next_multiple_of(BLOCK_BYTES) as u64;
-        let active = (self.active.bytes - self.active.offset).checked_sub(staged);
-        let spare = self.spare().map_or(0, |spare| spare.bytes - SEGMENT_HEADER_BYTES as u64);
-        // A record that does not fit in the active segment leaves the rest of it unused.
-        let capacity = active.map_or(spare.saturating_sub(staged), |active| active.max(spare));
-        capacity.saturating_sub(self.config.reserve_bytes)
-    }
-
-    /// Limits the space that the log takes beyond its records. Segments grow only after the next
-    /// rollover, because the capacity of the present spare is promised.
-    pub fn set_budget(&mut self, budget: LogBudget) {
-        self.budgeted_bytes_max = budget.segment_bytes_max.min(self.configured_bytes_max);
-        self.config.segment_bytes_max = self.config.segment_bytes_max.min(self.budgeted_bytes_max);
-        self.spares.use_reserve(budget.reserve_bytes_min);
-        self.spares.kept_bytes_max = budget.recycle_bytes_max.min(self.config.recycle_bytes_max);
-    }
-
-    /// Returns the length of the active segment and of the next one.
-    #[must_use]
-    pub fn open_bytes(&self) -> u64 {
-        let planned = || self.config.segment_bytes(self.active.sequence + 1);
-        self.active.bytes + self.spares.ready(0).map_or_else(planned, |spare| spare.bytes)
-    }
-
-    /// Returns the next segment, if it is ready.
-    fn spare(&self) -> Option<&Spare> {
-        self.spares.ready(self.config.segment_bytes(self.active.sequence + 1))
-    }
-
-    /// Returns whether the next segment could not be created, or the active one could not be
-    /// overwritten. While this is true, there is no point in retrying a [`write`](Writer::write)
-    /// that failed with `NoSpace`. [`maintain`](Writer::maintain) returns when to check again.
-    #[must_use]
-    pub fn lacks_next_segment(&self) -> bool {
-        match &self.refused {
-            Some(refused) => !refused.is_due(),
-            None => self.spare().is_none() && self.spares.has_failed(),
-        }
-    }
-
-    /// Returns the status of the next segment. It is `Lacking` only for a disk problem, usually
-    /// lack of space, and not when the process is out of file descriptors.
-    #[must_use]
-    pub fn next_segment(&self) -> NextSegment {
-        match self.spare() {
-            _ if self.refused.is_some() || self.denied_until.is_some() => NextSegment::Lacking,
-            Some(_) => NextSegment::Ready,
-            None if self.spares.has_failed() && !self.spares.is_out_of_descriptors() => {
-                NextSegment::Lacking
-            }
-            None => NextSegment::Coming,
-        }
-    }
-
-    /// Requests capacity for a batch that did not fit. If the next segment is too short,
-    /// [`maintain`](Writer::maintain) creates a longer one. If the disk has no space for that, the
-    /// short one is kept and reported as `Lacking` for a while.
-    pub fn make_space(&mut self, now: Instant, batch_bytes: usize) {
-        let beside =
-            SEGMENT_HEADER_BYTES as u64 + RECORD_OVERHEAD_BYTES + self.config.reserve_bytes;
-        let needed = batch_bytes as u64 + beside;
-        let is_short = self.spare().is_some_and(|spare| spare.bytes < needed);
-        if !is_short || self.denied_until.is_some() {
-            return;
-        }
-        // Add a margin, because other writes use the same capacity meanwhile.
-        let bytes = (needed + self.config.largest_batch()).next_multiple_of(BLOCK_BYTES as u64);
-        match self.spares.has_space_for(bytes) {
-            true => self.wanted_bytes = bytes,
-            false => self.denied_until = Some(now + DENIAL_RETRY),
-        }
-    }
-
-    /// Drives the preparation of the next segment, and returns when to call again.
-    fn maintain_spares(&mut self, now: Instant) -> Option<Instant> {
-        let next = self.active.sequence + 1;
-        let bytes = self.config.segment_bytes(next).max(self.wanted_bytes);
-        let is_urgent =
-            self.wanted_bytes > 0 || self.config.needs_next(self.active.bytes, self.active.offset);
-        let at = self.spares.maintain(now, next, bytes, is_urgent);
-        if self.spares.has_failed() || self.spares.ready(bytes).is_some() {
-            self.wanted_bytes = 0;
-        }
-        self.denied_until.take_if(|until| *until <= now);
-        at.into_iter().chain(self.denied_until).min()
-    }
-}
-
-/// The idle time after which a mark is written.
-const MARK_AFTER: Duration = Duration::from_secs(1);
-
-/// The retry delay after a write failed for lack of space.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// The interval between checks that the active segment still exists at its path.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The start of the current idle period.
-struct Idle {
-    lsn: Lsn,
-    since: Instant,
-}
-
-/// A write failed for lack of space despite preallocation, as on a copy-on-write file system.
-struct Refused {
-    /// `None` until `maintain` supplies the time.
-    retry_at: Option<Instant>,
-    is_due: bool,
-}
-
-impl Refused {
-    /// Whether it is time to write again.
-    fn is_due(&self) -> bool {
-        self.is_due
-    }
-}
-
 /// Returns whether a write failed for lack of space. Only this write error can be retried: the data
 /// was not acknowledged, and the retry overwrites the same range. A failed sync is never retried,
 /// because it is unknown which data was lost.
 pub(crate) fn is_out_of_space(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-}
-
-/// Log maintenance: preparing the next segment, writing marks, and checking that the active segment
-/// still exists.
-impl Writer {
-    /// Runs maintenance: prepares the next segment, removes or recycles released ones, writes a
-    /// mark after one idle second if all records are durable, and checks that the log still exists.
-    /// Call it after each iteration, and at the latest at the returned time.
-    ///
-    /// # Errors
-    /// A mark could not be written, or the directory is gone. Both are fatal.
-    pub fn maintain(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
-        self.check_running()?;
-        let look = self.check_log_exists(now)?;
-        let spares = self.maintain_spares(now);
-        let retry = self.refused.as_mut().and_then(|refused| {
-            let retry_at = *refused.retry_at.get_or_insert(now + RETRY_PAUSE);
-            refused.is_due = retry_at <= now;
-            (!refused.is_due).then_some(retry_at)
-        });
-        let mark = if retry.is_some() { None } else { self.maintain_mark(now)? };
-        Ok([look, spares, retry, mark].into_iter().flatten().min())
-    }
-
-    /// Prepares to write a group of `length` bytes. Syncing allocated but unwritten blocks also
-    /// writes metadata, which slows small groups, so a small group appends zeros for its
-    /// successors.
-    fn fill_ahead(&mut self, length: u64) {
-        self.group_bytes = (15 * self.group_bytes + length) / 16;
-        self.spares.note_groups(self.group_bytes >= self.config.large_group_bytes);
-        // Use a lower threshold than for a new segment, because clients wait for these zeros.
-        let are_small = self.group_bytes < self.config.large_group_bytes / 4;
-        let end = self.active.offset + length;
-        if end > self.filled && are_small {
-            self.filled = self.active.bytes.min(end + PIECE_BYTES as u64);
-            self.buffer.extend_zeros(usize::try_from(self.filled - end).expect("at most a piece"));
-        }
-    }
-
-    /// Records a write that failed for lack of space. Its records stay staged.
-    fn refuse(&mut self, sequence: u64, source: Error) -> WalError {
-        self.refused = Some(Refused { retry_at: None, is_due: false });
-        WalError::NoSpace { path: self.disk.path(&segment_name(sequence)), source }
-    }
-
-    /// Detects an unlinked active segment, whose data would silently vanish when the process exits.
-    fn check_log_exists(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
-        if let Some(next) = self.checked_at.map(|at| at + CHECK_INTERVAL).filter(|next| now < *next)
-        {
-            return Ok(Some(next));
-        }
-        let path = self.active_path();
-        match self.active.file.is_at(&path) {
-            None => Ok(None),
-            Some(true) => {
-                self.checked_at = Some(now);
-                Ok(Some(now + CHECK_INTERVAL))
-            }
-            Some(false) => {
-                self.stopped = true;
-                Err(WalError::Lost { path })
-            }
-        }
-    }
-
-    fn maintain_mark(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
-        if self.marked {
-            return Ok(None);
-        }
-        let lsn = self.written.lsn;
-        let idle = self.idle.take_if(|idle| idle.lsn == lsn).unwrap_or(Idle { lsn, since: now });
-        let due = idle.since + MARK_AFTER;
-        self.idle = Some(idle);
-        if self.durable < self.staged_lsn {
-            return Ok(None);
-        }
-        if now < due {
-            return Ok(Some(due));
-        }
-        self.mark()?;
-        // If the disk was full, retry the mark later.
-        Ok(self.refused.is_some().then_some(now + RETRY_PAUSE))
-    }
 }
