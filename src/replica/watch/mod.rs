@@ -4,6 +4,7 @@
 //! all live watches. An [`Index`] finds the watches that match a key, and `progress` schedules
 //! periodic progress notifications.
 
+mod events;
 mod index;
 mod progress;
 mod watchers;

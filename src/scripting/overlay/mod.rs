@@ -3,14 +3,16 @@
 //! The script sees the state with its own writes on top. They are applied when the script has ended
 //! within its limits ([`WriteOverlay::end`]), and dropped otherwise.
 
+mod base;
 mod draft;
 mod floor;
 mod layer;
+mod other_database;
 mod pending;
 
 use std::borrow::Cow;
 use std::cell::Cell;
-use std::ops::{ControlFlow, Deref};
+use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_commands::keyspace::{
@@ -21,8 +23,10 @@ use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs};
 
+pub use base::Base;
 use draft::{DRAFT_BYTES_MIN, Draft};
 use layer::Layer;
+use other_database::OtherDatabase;
 use pending::{Change, Content, PendingWrites, Value};
 
 /// A notification that is sent when the writes are applied.
@@ -533,123 +537,6 @@ impl KeyspaceMut for WriteOverlay<'_> {
         let (channel, message) = (channel.into(), message.into());
         self.notifications
             .push((self.database, Notification::Published { channel, message, is_sharded }));
-    }
-}
-
-/// A read-only view of another database of the overlay.
-struct OtherDatabase<'a, 'd> {
-    overlay: &'a WriteOverlay<'d>,
-    database: u8,
-    state: Box<dyn Keyspace + 'a>,
-}
-
-impl OtherDatabase<'_, '_> {
-    fn layer(&self) -> Layer<'_> {
-        let db_index = usize::from(self.overlay.db_indexes[usize::from(self.database)]);
-        let WriteOverlay { changed, version, effort, .. } = self.overlay;
-        Layer { pending: &changed[db_index], state: &*self.state, version: *version, effort }
-    }
-}
-
-impl Keyspace for OtherDatabase<'_, '_> {
-    fn time(&self) -> LogTimeMs {
-        self.overlay.time()
-    }
-
-    fn version(&self) -> LogIndex {
-        self.overlay.version
-    }
-
-    fn cluster_version(&self) -> u16 {
-        self.state.cluster_version()
-    }
-
-    fn group(&self) -> Option<&dyn ShardGroup> {
-        self.state.group()
-    }
-
-    fn database(&self) -> u8 {
-        self.database
-    }
-
-    fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
-        self.overlay.of(database)
-    }
-
-    fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.layer().find(key)
-    }
-
-    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
-        self.layer().find_with_attributes(key)
-    }
-
-    fn count(&self, database: u8) -> KeyCount {
-        self.overlay.count(database)
-    }
-
-    fn scan(&self, at: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
-        Some(self.layer().scan(at, count, each))
-    }
-
-    fn range(
-        &self,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
-    ) {
-        self.layer().range(prefix, after, each);
-    }
-
-    fn each(&self, each: &mut dyn FnMut(&[u8])) {
-        self.layer().each(each);
-    }
-
-    fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.layer().any(self.overlay.next_random())
-    }
-
-    fn random(&self) -> u64 {
-        self.overlay.random()
-    }
-}
-
-/// The state that a script in a log entry runs on.
-pub enum Base<'a> {
-    /// The script's writes are applied to it at the end.
-    Write(&'a mut dyn KeyspaceMut),
-    /// The script only reads: the whole state, and its selected database.
-    Read(&'a dyn Keyspace, Box<dyn Keyspace + 'a>),
-}
-
-impl<'a> Base<'a> {
-    /// Returns the base of a read-only script.
-    pub fn read(state: &'a dyn Keyspace) -> Base<'a> {
-        Base::Read(state, state.of(state.database()))
-    }
-
-    fn writer(&mut self) -> &mut dyn KeyspaceMut {
-        let Base::Write(state) = self else { unreachable!("a read-only script cannot write") };
-        *state
-    }
-
-    /// Selects a database.
-    pub fn select(&mut self, database: u8) {
-        match self {
-            Base::Write(state) => state.select(database),
-            Base::Read(state, selected) => *selected = state.of(database),
-        }
-    }
-}
-
-impl<'a> Deref for Base<'a> {
-    type Target = dyn Keyspace + 'a;
-
-    fn deref(&self) -> &Self::Target {
-        match self {
-            Base::Write(state) => &**state,
-            Base::Read(_, selected) => &**selected,
-        }
     }
 }
 

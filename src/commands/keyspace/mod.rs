@@ -4,12 +4,15 @@
 //! accounting, expiry or snapshots. A command's inputs are the same on every node: keys, log time,
 //! arguments, and random numbers that are seeded from the log.
 
-use std::any::Any;
-use std::borrow::Cow;
-use std::ops::{Bound, ControlFlow, Deref};
-use std::sync::Arc;
+mod changes;
+mod leases;
+mod scripts;
+mod value;
 
-use kvorum_collections::{Collection, CollectionRef, Kind};
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+
+use kvorum_collections::{Collection, Kind};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::shards::{Map, SlotUsage, StepError};
@@ -18,6 +21,13 @@ use kvorum_protocol::types::{LogIndex, LogTimeMs};
 use crate::command_error::CommandError;
 use crate::denials::Denial;
 use crate::key_order::{Visit, position};
+
+pub use changes::{ChangesRefusal, ChangesRequest, RoundEnd};
+pub use leases::{Lease, LeaseDirectory, LeaseOwner, Leases};
+pub use scripts::{Function, Library, Script};
+pub use value::{
+    Attributes, ColdValue, Found, LazyValue, OwnedValue, SharedBytes, SharedString, Value,
+};
 
 /// The permissions of the user for whom a script or a lease command runs.
 pub trait Permissions: std::fmt::Debug {
@@ -39,252 +49,6 @@ pub trait Permissions: std::fmt::Debug {
     fn may_read(&self, database: u8, key: &[u8]) -> bool;
 }
 
-/// A script invocation.
-#[derive(Clone, Copy, Debug)]
-pub struct Script<'a> {
-    /// The hexadecimal SHA-1 of the source, by which clients call the script.
-    pub name: &'a [u8],
-    /// The Lua source.
-    pub source: &'a [u8],
-    /// `KEYS`, followed by `ARGV`.
-    pub arguments: Arguments<'a>,
-    /// The number of arguments that are keys.
-    pub keys: usize,
-    /// The source is a library, and `name` one of its functions.
-    pub is_function: bool,
-    /// The user whose permissions apply. `None` allows every command that scripts may call.
-    pub user: Option<&'a dyn Permissions>,
-}
-
-/// The metadata of a function library.
-#[derive(Clone, Debug, Default)]
-pub struct Library {
-    /// Its name.
-    pub name: String,
-    /// Its functions, in the order in which they are registered.
-    pub functions: Vec<Function>,
-}
-
-/// One function.
-#[derive(Clone, Debug)]
-pub struct Function {
-    /// Its name: letters, digits and underscores.
-    pub name: String,
-    /// The optional description.
-    pub description: Option<Vec<u8>>,
-    /// Its flags.
-    pub flags: Vec<&'static str>,
-    /// False if the function is declared read-only.
-    pub may_write: bool,
-}
-
-/// The value of a key.
-#[derive(Clone, Copy, Debug)]
-pub enum Value<'a> {
-    /// A string.
-    String(&'a [u8]),
-    /// A hash, set, sorted set, list, array or stream. Only a stream can have no elements.
-    Collection(CollectionRef<'a>),
-}
-
-impl<'a> Value<'a> {
-    /// Returns the bytes of a string, or `None` for a collection.
-    #[inline]
-    #[must_use]
-    pub fn as_string(self) -> Option<&'a [u8]> {
-        match self {
-            Value::String(bytes) => Some(bytes),
-            Value::Collection(_) => None,
-        }
-    }
-
-    /// Returns the size in bytes. It is the same on all nodes, however they allocate the value.
-    #[must_use]
-    pub fn size(self) -> usize {
-        match self {
-            Value::String(bytes) | Value::Collection(CollectionRef::Packed(_, bytes)) => {
-                bytes.len()
-            }
-            Value::Collection(CollectionRef::Large(large)) => {
-                usize::try_from(large.summary().bytes).unwrap_or(usize::MAX)
-            }
-        }
-    }
-
-    /// Returns a copy. A large collection is shared until one of the two is changed.
-    #[must_use]
-    pub fn to_owned(self) -> OwnedValue {
-        match self {
-            Value::String(bytes) => OwnedValue::String(bytes.to_vec()),
-            Value::Collection(collection) => OwnedValue::Collection(collection.to_owned()),
-        }
-    }
-}
-
-/// A string or a packed collection that the store has moved to the disk.
-pub trait ColdValue: std::fmt::Debug {
-    /// Returns the type of a collection, and the size.
-    fn describe(&self) -> (Option<Kind>, usize);
-
-    /// Returns the value, and waits for the disk if it was not fetched ahead.
-    fn load(&self) -> Value<'_>;
-}
-
-/// A [`Value`] that is read only if a command needs more than its type and its size.
-#[derive(Clone, Copy, Debug)]
-pub enum LazyValue<'a> {
-    /// It is in memory.
-    Resident(Value<'a>),
-    /// It may be on the disk.
-    Cold(&'a dyn ColdValue),
-}
-
-impl<'a> LazyValue<'a> {
-    /// Returns the value.
-    #[inline]
-    #[must_use]
-    pub fn get(self) -> Value<'a> {
-        match self {
-            LazyValue::Resident(value) => value,
-            LazyValue::Cold(value) => value.load(),
-        }
-    }
-
-    /// Returns the bytes of a string, or `None` for a collection.
-    #[inline]
-    #[must_use]
-    pub fn as_string(self) -> Option<&'a [u8]> {
-        match self {
-            LazyValue::Cold(_) if self.string_len().is_none() => None,
-            _ => self.get().as_string(),
-        }
-    }
-
-    /// Returns the length of a string, or `None` for a collection.
-    #[inline]
-    #[must_use]
-    pub fn string_len(self) -> Option<usize> {
-        self.kind().is_none().then(|| self.size())
-    }
-
-    /// Returns the name that `TYPE` reports.
-    #[must_use]
-    pub fn type_name(self) -> &'static str {
-        self.kind().map_or("string", Kind::name)
-    }
-
-    /// See [`Value::size`].
-    #[inline]
-    #[must_use]
-    pub fn size(self) -> usize {
-        match self {
-            LazyValue::Resident(value) => value.size(),
-            LazyValue::Cold(value) => value.describe().1,
-        }
-    }
-
-    #[inline]
-    fn kind(self) -> Option<Kind> {
-        match self {
-            LazyValue::Resident(Value::String(_)) => None,
-            LazyValue::Resident(Value::Collection(collection)) => Some(collection.kind()),
-            LazyValue::Cold(value) => value.describe().0,
-        }
-    }
-}
-
-/// The representation of a [`SharedString`], which the store chooses.
-pub trait SharedBytes: AsRef<[u8]> + Any + Send + Sync + std::fmt::Debug {}
-
-/// A long string that shares its memory with the store. Later writes leave it unchanged.
-#[derive(Clone, Debug)]
-pub struct SharedString(pub Arc<dyn SharedBytes>);
-
-impl Deref for SharedString {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        (*self.0).as_ref()
-    }
-}
-
-/// A [`Value`] that is independent of the keyspace.
-#[derive(Clone, Debug)]
-pub enum OwnedValue {
-    /// A string.
-    String(Vec<u8>),
-    /// A long string that was not copied.
-    Shared(SharedString),
-    /// A hash, set, sorted set, list, array or stream.
-    Collection(Collection),
-}
-
-impl OwnedValue {
-    /// Borrows the value.
-    #[must_use]
-    pub fn as_ref(&self) -> Value<'_> {
-        match self {
-            OwnedValue::String(bytes) => Value::String(bytes),
-            OwnedValue::Shared(bytes) => Value::String(bytes),
-            OwnedValue::Collection(collection) => Value::Collection(collection.as_ref()),
-        }
-    }
-
-    /// Stores the value under a key, in place of any other. Only a string has attributes.
-    pub fn store(
-        self,
-        keys: &mut dyn KeyspaceMut,
-        key: &[u8],
-        deadline: Option<LogTimeMs>,
-        attributes: Attributes,
-    ) {
-        match self {
-            OwnedValue::String(bytes) => {
-                keys.set_with_attributes(key, &bytes, deadline, attributes)
-            }
-            OwnedValue::Shared(bytes) => keys.set_shared(key, &bytes, deadline, attributes),
-            OwnedValue::Collection(collection) => keys.put(key, collection, deadline),
-        }
-    }
-}
-
-/// A key that exists.
-#[derive(Clone, Copy, Debug)]
-pub struct Found<'a> {
-    /// Its value.
-    pub value: LazyValue<'a>,
-    /// The entry that last changed it.
-    pub version: LogIndex,
-    /// The entry that created it.
-    pub created: LogIndex,
-    /// Its expiry time, if any.
-    pub deadline: Option<LogTimeMs>,
-}
-
-impl<'a> Found<'a> {
-    /// Returns the value for a string command.
-    #[inline]
-    pub(crate) fn string(&self) -> Result<&'a [u8], CommandError<'static>> {
-        self.value.as_string().ok_or(CommandError::WrongType)
-    }
-}
-
-/// The metadata that Memcached's and Consul's clients keep with a string. The default takes no
-/// memory.
-///
-/// A write of the value replaces or clears them. A new expiry time or lease keeps them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Attributes {
-    /// The client's flags, which describe the value.
-    pub flags: u64,
-    /// The cas token, if it is older than the key's version.
-    pub token: Option<LogIndex>,
-    /// The value was invalidated.
-    pub is_stale: bool,
-    /// A client was selected to compute the next value.
-    pub has_winner: bool,
-}
-
 /// Returns the string at `key`, or `None` if the key is absent.
 #[inline]
 pub(crate) fn find_string<'k>(
@@ -292,31 +56,6 @@ pub(crate) fn find_string<'k>(
     key: &[u8],
 ) -> Result<Option<&'k [u8]>, CommandError<'static>> {
     keys.find(key).map(|found| found.string()).transpose()
-}
-
-/// A live lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease<'a> {
-    /// The TTL that each renewal restores, in milliseconds.
-    pub ttl_ms: u64,
-    /// The remaining TTL, in milliseconds.
-    pub left_ms: u64,
-    /// The fencing token: the entry that created the lock's key. 0 if the lease is waiting or holds
-    /// no lock.
-    pub token: LogIndex,
-    /// The number of attached keys.
-    pub keys: usize,
-    /// The key that it waits for.
-    pub waits_for: Option<&'a [u8]>,
-}
-
-/// The user that a lease belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseOwner<'a> {
-    /// The user with this name.
-    User(&'a [u8]),
-    /// The lease was granted before cluster version 4.
-    Unknown,
 }
 
 /// The use of a key, as this node estimates it for eviction.
@@ -543,7 +282,8 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Changes the collection at `key`, which must be absent or of this kind. An absent one starts
     /// empty. The key gets a new version, so call this only to change something. Keeps the expiry
-    /// time, and removes the key if the collection ends up [empty](CollectionRef::is_empty).
+    /// time, and removes the key if the collection ends up
+    /// [empty](kvorum_collections::CollectionRef::is_empty).
     /// `change` must not replace a large collection with a packed one; [`put`](Self::put) can.
     /// It gets the collection that [`find`](Keyspace::find) has returned, or a clone of it.
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection));
@@ -705,36 +445,6 @@ pub trait ShardGroup {
     fn serves(&self, target: Target, writes: bool) -> bool;
 }
 
-/// Write access to leases. A lease's keys expire together unless the lease is renewed.
-pub trait Leases {
-    /// Grants a lease, whose id derives from the index of the entry and its slot, if it has one.
-    /// Returns `None` when the entry has granted it before.
-    fn grant(&mut self, ttl_ms: u64, slot: Option<u16>) -> Option<LogIndex>;
-
-    /// Records the user of the lease that was just granted, in place of `default`.
-    fn assign(&mut self, user: &[u8]);
-
-    /// Restarts a lease's TTL and returns it, or `None` if the lease has ended.
-    fn renew(&mut self, id: LogIndex) -> Option<u64>;
-
-    /// Revokes a lease. Returns false if it has already ended.
-    fn revoke(&mut self, id: LogIndex) -> bool;
-
-    /// Whether `keys` more keys may belong to a lease.
-    fn has_capacity(&self, id: LogIndex, keys: usize) -> bool;
-
-    /// Returns the lease that holds this key as its lock.
-    fn holder(&self, key: &[u8]) -> Option<LogIndex>;
-
-    /// Attaches a key to a lease until the key's next write. Returns false if the key does not
-    /// exist.
-    fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool;
-
-    /// Acquires a lock: stores the value and attaches the key to the lease. If the key exists or
-    /// has waiters, the lease queues instead. Returns whether the lock was acquired immediately.
-    fn take(&mut self, id: LogIndex, key: &[u8], value: &[u8]) -> bool;
-}
-
 /// The reply of a state without an interpreter, as in command tests.
 const NO_SCRIPTS: &[u8] = b"-ERR scripts do not run here\r\n";
 
@@ -757,71 +467,6 @@ pub enum Target {
     Users,
     /// The position of an import.
     Import,
-}
-
-/// The arguments of `CHANGES READ`.
-#[derive(Clone, Copy, Debug)]
-pub struct ChangesRequest {
-    /// The number that the reader has chosen for its session.
-    pub session: u64,
-    /// The number of earlier reads in the session.
-    pub sequence: u64,
-    /// A new round starts with the changes after this index.
-    pub after: LogIndex,
-    /// A new round also has the keys of this database at this cursor of `SCAN`.
-    pub scan: Option<(u8, u64)>,
-}
-
-/// The end of a round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RoundEnd {
-    /// The round has returned all changes up to this index.
-    pub through: LogIndex,
-    /// No later entry had been applied when the round started.
-    pub is_current: bool,
-    /// The next cursor, if the round has scanned a database.
-    pub cursor: Option<u64>,
-}
-
-/// Why a node cannot return the changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangesRefusal {
-    /// Its journal does not reach back to the index.
-    Lost,
-    /// It has not served the previous read of the session.
-    Reset,
-}
-
-impl ChangesRefusal {
-    /// Returns the error reply.
-    #[must_use]
-    pub const fn text(self) -> &'static str {
-        match self {
-            ChangesRefusal::Lost => "ERR the changes after this index are not kept",
-            ChangesRefusal::Reset => "ERR this node has not served the session's previous read",
-        }
-    }
-}
-
-/// A node's indexes of leases and locks. Locks are those of the selected database.
-pub trait LeaseDirectory {
-    /// Returns the lease that a key is attached to.
-    fn lease_of(&self, key: &[u8]) -> Option<LogIndex>;
-
-    /// Returns the lowest lease id above `after`.
-    fn next_lease(&self, after: LogIndex) -> Option<LogIndex>;
-
-    /// Returns up to `count` arbitrary keys of a lease, each with its database.
-    fn some_keys(&self, id: LogIndex, count: usize) -> Vec<(u8, &[u8])>;
-
-    /// Returns the first key from `from` on that a lease holds or waits for.
-    fn next_lock(&self, from: Bound<&[u8]>) -> Option<&[u8]>;
-
-    /// Returns the lease that holds a lock.
-    fn holder(&self, key: &[u8]) -> Option<LogIndex>;
-
-    /// Returns the length of a lock's queue, and its first `count` leases with their values.
-    fn waiters(&self, key: &[u8], count: usize) -> (usize, Vec<(LogIndex, &[u8])>);
 }
 
 // The outcome of log entries depends on these two sizes, so they can only change with a cluster

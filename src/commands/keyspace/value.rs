@@ -1,0 +1,218 @@
+//! The value of a key, in its borrowed, cold and owned forms, and its metadata.
+
+use std::any::Any;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use kvorum_collections::{Collection, CollectionRef, Kind};
+use kvorum_protocol::types::{LogIndex, LogTimeMs};
+
+use super::KeyspaceMut;
+use crate::command_error::CommandError;
+
+/// The value of a key.
+#[derive(Clone, Copy, Debug)]
+pub enum Value<'a> {
+    /// A string.
+    String(&'a [u8]),
+    /// A hash, set, sorted set, list, array or stream. Only a stream can have no elements.
+    Collection(CollectionRef<'a>),
+}
+
+impl<'a> Value<'a> {
+    /// Returns the bytes of a string, or `None` for a collection.
+    #[inline]
+    #[must_use]
+    pub fn as_string(self) -> Option<&'a [u8]> {
+        match self {
+            Value::String(bytes) => Some(bytes),
+            Value::Collection(_) => None,
+        }
+    }
+
+    /// Returns the size in bytes. It is the same on all nodes, however they allocate the value.
+    #[must_use]
+    pub fn size(self) -> usize {
+        match self {
+            Value::String(bytes) | Value::Collection(CollectionRef::Packed(_, bytes)) => {
+                bytes.len()
+            }
+            Value::Collection(CollectionRef::Large(large)) => {
+                usize::try_from(large.summary().bytes).unwrap_or(usize::MAX)
+            }
+        }
+    }
+
+    /// Returns a copy. A large collection is shared until one of the two is changed.
+    #[must_use]
+    pub fn to_owned(self) -> OwnedValue {
+        match self {
+            Value::String(bytes) => OwnedValue::String(bytes.to_vec()),
+            Value::Collection(collection) => OwnedValue::Collection(collection.to_owned()),
+        }
+    }
+}
+
+/// A string or a packed collection that the store has moved to the disk.
+pub trait ColdValue: std::fmt::Debug {
+    /// Returns the type of a collection, and the size.
+    fn describe(&self) -> (Option<Kind>, usize);
+
+    /// Returns the value, and waits for the disk if it was not fetched ahead.
+    fn load(&self) -> Value<'_>;
+}
+
+/// A [`Value`] that is read only if a command needs more than its type and its size.
+#[derive(Clone, Copy, Debug)]
+pub enum LazyValue<'a> {
+    /// It is in memory.
+    Resident(Value<'a>),
+    /// It may be on the disk.
+    Cold(&'a dyn ColdValue),
+}
+
+impl<'a> LazyValue<'a> {
+    /// Returns the value.
+    #[inline]
+    #[must_use]
+    pub fn get(self) -> Value<'a> {
+        match self {
+            LazyValue::Resident(value) => value,
+            LazyValue::Cold(value) => value.load(),
+        }
+    }
+
+    /// Returns the bytes of a string, or `None` for a collection.
+    #[inline]
+    #[must_use]
+    pub fn as_string(self) -> Option<&'a [u8]> {
+        match self {
+            LazyValue::Cold(_) if self.string_len().is_none() => None,
+            _ => self.get().as_string(),
+        }
+    }
+
+    /// Returns the length of a string, or `None` for a collection.
+    #[inline]
+    #[must_use]
+    pub fn string_len(self) -> Option<usize> {
+        self.kind().is_none().then(|| self.size())
+    }
+
+    /// Returns the name that `TYPE` reports.
+    #[must_use]
+    pub fn type_name(self) -> &'static str {
+        self.kind().map_or("string", Kind::name)
+    }
+
+    /// See [`Value::size`].
+    #[inline]
+    #[must_use]
+    pub fn size(self) -> usize {
+        match self {
+            LazyValue::Resident(value) => value.size(),
+            LazyValue::Cold(value) => value.describe().1,
+        }
+    }
+
+    #[inline]
+    fn kind(self) -> Option<Kind> {
+        match self {
+            LazyValue::Resident(Value::String(_)) => None,
+            LazyValue::Resident(Value::Collection(collection)) => Some(collection.kind()),
+            LazyValue::Cold(value) => value.describe().0,
+        }
+    }
+}
+
+/// The representation of a [`SharedString`], which the store chooses.
+pub trait SharedBytes: AsRef<[u8]> + Any + Send + Sync + std::fmt::Debug {}
+
+/// A long string that shares its memory with the store. Later writes leave it unchanged.
+#[derive(Clone, Debug)]
+pub struct SharedString(pub Arc<dyn SharedBytes>);
+
+impl Deref for SharedString {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        (*self.0).as_ref()
+    }
+}
+
+/// A [`Value`] that is independent of the keyspace.
+#[derive(Clone, Debug)]
+pub enum OwnedValue {
+    /// A string.
+    String(Vec<u8>),
+    /// A long string that was not copied.
+    Shared(SharedString),
+    /// A hash, set, sorted set, list, array or stream.
+    Collection(Collection),
+}
+
+impl OwnedValue {
+    /// Borrows the value.
+    #[must_use]
+    pub fn as_ref(&self) -> Value<'_> {
+        match self {
+            OwnedValue::String(bytes) => Value::String(bytes),
+            OwnedValue::Shared(bytes) => Value::String(bytes),
+            OwnedValue::Collection(collection) => Value::Collection(collection.as_ref()),
+        }
+    }
+
+    /// Stores the value under a key, in place of any other. Only a string has attributes.
+    pub fn store(
+        self,
+        keys: &mut dyn KeyspaceMut,
+        key: &[u8],
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
+        match self {
+            OwnedValue::String(bytes) => {
+                keys.set_with_attributes(key, &bytes, deadline, attributes)
+            }
+            OwnedValue::Shared(bytes) => keys.set_shared(key, &bytes, deadline, attributes),
+            OwnedValue::Collection(collection) => keys.put(key, collection, deadline),
+        }
+    }
+}
+
+/// A key that exists.
+#[derive(Clone, Copy, Debug)]
+pub struct Found<'a> {
+    /// Its value.
+    pub value: LazyValue<'a>,
+    /// The entry that last changed it.
+    pub version: LogIndex,
+    /// The entry that created it.
+    pub created: LogIndex,
+    /// Its expiry time, if any.
+    pub deadline: Option<LogTimeMs>,
+}
+
+impl<'a> Found<'a> {
+    /// Returns the value for a string command.
+    #[inline]
+    pub(crate) fn string(&self) -> Result<&'a [u8], CommandError<'static>> {
+        self.value.as_string().ok_or(CommandError::WrongType)
+    }
+}
+
+/// The metadata that Memcached's and Consul's clients keep with a string. The default takes no
+/// memory.
+///
+/// A write of the value replaces or clears them. A new expiry time or lease keeps them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    /// The client's flags, which describe the value.
+    pub flags: u64,
+    /// The cas token, if it is older than the key's version.
+    pub token: Option<LogIndex>,
+    /// The value was invalidated.
+    pub is_stale: bool,
+    /// A client was selected to compute the next value.
+    pub has_winner: bool,
+}
