@@ -47,6 +47,41 @@ impl Request {
             let cause = cause.unwrap_or_else(|| "try again in a moment".to_owned());
             return Err(format!("the store is still forming: {cause}"));
         };
+        let (after, vacated) = self.record(before, survey, policy)?;
+        let forecast = Forecast::new(&after, survey);
+        if let Some(id) = vacated.into_iter().find(|id| forecast.placement.machine(*id).is_some()) {
+            check_leaders(before, survey, id)?;
+            return Err(obstacle(&forecast, id));
+        }
+        if after != *before {
+            check_removals(before, survey, &forecast)?;
+            self.check_space(before, &after, survey)?;
+        }
+        if let Request::Remove(ids) = self {
+            // After a rebuild, a lost machine has no voter whose move could fail.
+            let count = |it: &Placement| {
+                it.machines.iter().filter(|it| it.is_in_service() && !it.is_learner).count()
+            };
+            if before.policy.is_some()
+                && count(&forecast.placement) < before.voters()
+                && count(&after) < count(before)
+            {
+                return Err(obstacle(&forecast, ids[0]));
+            }
+        }
+        if let Request::Drain(id) = self {
+            check_drain(&forecast, *id)?;
+        }
+        Ok((after, forecast))
+    }
+
+    /// Returns the placement with the request, and the machines that must then be removed.
+    fn record(
+        &self,
+        before: &Placement,
+        survey: &Survey,
+        policy: &Policy,
+    ) -> Result<(Placement, Vec<u32>), String> {
         let mut after = before.clone();
         let mut vacated = Vec::new();
         match self {
@@ -78,59 +113,7 @@ impl Request {
         if !after.is_valid() {
             return Err("the id of a machine is a number from 1 to 65535".to_owned());
         }
-        let forecast = Forecast::new(&after, survey);
-        if let Some(id) = vacated.into_iter().find(|id| forecast.placement.machine(*id).is_some()) {
-            check_leaders(before, survey, id)?;
-            return Err(obstacle(&forecast, id));
-        }
-        if after != *before {
-            check_removals(before, survey, &forecast)?;
-            self.check_space(before, &after, survey)?;
-        }
-        if let Request::Remove(ids) = self {
-            // After a rebuild, a lost machine has no voter whose move could fail.
-            let count = |it: &Placement| {
-                it.machines.iter().filter(|it| it.is_in_service() && !it.is_learner).count()
-            };
-            if before.policy.is_some()
-                && count(&forecast.placement) < before.voters()
-                && count(&after) < count(before)
-            {
-                return Err(obstacle(&forecast, ids[0]));
-            }
-        }
-        if let Request::Drain(id) = self {
-            let Forecast { placement, survey, .. } = &forecast;
-            let needing = needs_machine(placement, survey, *id);
-            if !needing.is_empty() {
-                let others = placement.machines.iter().map(|it| it.id).filter(|it| it != id);
-                let repair = others.into_iter().find_map(|id| {
-                    let fault = survey.conditions(placement, id).iter().find(|it| is_fault(*it))?;
-                    Some(format!("repair machine {id}: {fault}"))
-                });
-                let remedy = match placement.voters() {
-                    2 => "raise --voters to 3",
-                    voters if placement.machines.len() < voters.max(2) => "add machines",
-                    _ => repair.as_deref().unwrap_or(
-                        "start the machines that are down, and resume those that are drained",
-                    ),
-                };
-                return Err(format!(
-                    "machine {id} is needed for a majority of {}; first {remedy}",
-                    listed("group", &needing)
-                ));
-            }
-            let led = placement.groups.iter().filter(|group| survey.leader(group) == Some(*id));
-            let led: Vec<u32> = led.map(|group| group.number).collect();
-            if !led.is_empty() {
-                return Err(format!(
-                    "no other active machine has a responsive voter of {}; start, resume or add \
-                     a machine first",
-                    listed("group", &led)
-                ));
-            }
-        }
-        Ok((after, forecast))
+        Ok((after, vacated))
     }
 
     /// Fails if the request makes a removal depend on the order of its moves.
@@ -180,6 +163,40 @@ fn check_leaders(placement: &Placement, survey: &Survey, id: u32) -> Result<(), 
          run `kvorum shard rebuild` if they are lost",
         listed("group", &groups)
     ))
+}
+
+/// Fails if a group would still need the drained machine, for its majority or as its leader.
+fn check_drain(forecast: &Forecast, id: u32) -> Result<(), String> {
+    let Forecast { placement, survey, .. } = forecast;
+    let needing = needs_machine(placement, survey, id);
+    if !needing.is_empty() {
+        let others = placement.machines.iter().map(|it| it.id).filter(|it| *it != id);
+        let repair = others.into_iter().find_map(|id| {
+            let fault = survey.conditions(placement, id).iter().find(|it| is_fault(*it))?;
+            Some(format!("repair machine {id}: {fault}"))
+        });
+        let remedy = match placement.voters() {
+            2 => "raise --voters to 3",
+            voters if placement.machines.len() < voters.max(2) => "add machines",
+            _ => repair
+                .as_deref()
+                .unwrap_or("start the machines that are down, and resume those that are drained"),
+        };
+        return Err(format!(
+            "machine {id} is needed for a majority of {}; first {remedy}",
+            listed("group", &needing)
+        ));
+    }
+    let led = placement.groups.iter().filter(|group| survey.leader(group) == Some(id));
+    let led: Vec<u32> = led.map(|group| group.number).collect();
+    if !led.is_empty() {
+        return Err(format!(
+            "no other active machine has a responsive voter of {}; start, resume or add \
+             a machine first",
+            listed("group", &led)
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if a request would keep an earlier removal from completing.

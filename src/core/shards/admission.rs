@@ -154,55 +154,9 @@ impl Shards {
         if let Some(unread) = extra.backlog.and_then(|it| self.unread(machine, now.monotonic, it)) {
             return Err(Refusal::Unread(unread));
         }
-        if let Some(Step::Open(offer)) = &envelope.step
-            && let Some(max) = machine.config.memory_for_move(offer.source)
-        {
-            // The keys of an earlier attempt are deleted first, and the offer is then repeated.
-            let is_clean = record.arrival.is_none() && machine.state.store.slots.leftovers() == 0;
-            if is_clean && offer.memory_bytes.saturating_add(machine.state.bytes() as u64) > max {
-                return Err(Refusal::Sharded(
-                    "the slots do not fit into its --memory-max; raise it, or move fewer slots",
-                ));
-            }
-        }
-        // An offer does not show how much of its data can be cold. The move fails before the
-        // group's own writes would.
-        let is_nearly_full = |resource| {
-            machine.gauges().get(resource).is_some_and(|gauge| {
-                gauge.percent() >= 90 && !machine.config.evicts_any() || gauge.is_exhausted()
-            })
-        };
-        match envelope.step {
-            Some(Piece(_)) if is_nearly_full(Resource::Floor) => {
-                return Err(Refusal::Sharded(
-                    "the slots do not fit into its --resident-max; raise it, or move fewer slots",
-                ));
-            }
-            Some(Piece(_)) if is_nearly_full(Resource::Disk) => {
-                return Err(Refusal::Sharded(
-                    "the slots do not fit on its disks; enlarge them, or move fewer slots",
-                ));
-            }
-            _ => {}
-        }
+        check_capacity(machine, envelope, record.arrival.is_some())?;
         inject_bug!(machine, VersionsNotRaised, return Ok(true));
-        if envelope.index >= VERSION_END.0 / 2 {
-            return Err(Refusal::Sharded("the sender's log index is too high"));
-        }
-        while let missing @ 1.. =
-            (envelope.index + 1).saturating_sub(machine.raft.log().next_index().0)
-        {
-            machine.seal_open(now);
-            if !machine.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
-                return if machine.raft.log().capacity().is_last() {
-                    Err(Refusal::DiskFull)
-                } else {
-                    Ok(false)
-                };
-            }
-            machine.raft.skip(missing.try_into().unwrap_or(u32::MAX));
-        }
-        Ok(true)
+        skip_past(machine, now, envelope.index)
     }
 
     /// Admits a read of one slot, if it is known to be served. Otherwise `admit_read_to_slots`
@@ -237,4 +191,64 @@ impl Shards {
             other => Refusal::of_route(other).map_or(Ok(true), Err),
         }
     }
+}
+
+/// Fails if the slots of an offer or a piece do not fit into the group.
+fn check_capacity(
+    machine: &Machine,
+    envelope: &Envelope,
+    has_arrival: bool,
+) -> Result<(), Refusal> {
+    if let Some(Step::Open(offer)) = &envelope.step
+        && let Some(max) = machine.config.memory_for_move(offer.source)
+    {
+        // The keys of an earlier attempt are deleted first, and the offer is then repeated.
+        let is_clean = !has_arrival && machine.state.store.slots.leftovers() == 0;
+        if is_clean && offer.memory_bytes.saturating_add(machine.state.bytes() as u64) > max {
+            return Err(Refusal::Sharded(
+                "the slots do not fit into its --memory-max; raise it, or move fewer slots",
+            ));
+        }
+    }
+    // An offer does not show how much of its data can be cold. The move fails before the
+    // group's own writes would.
+    let is_nearly_full = |resource| {
+        machine.gauges().get(resource).is_some_and(|gauge| {
+            gauge.percent() >= 90 && !machine.config.evicts_any() || gauge.is_exhausted()
+        })
+    };
+    match envelope.step {
+        Some(Step::Piece(_)) if is_nearly_full(Resource::Floor) => {
+            return Err(Refusal::Sharded(
+                "the slots do not fit into its --resident-max; raise it, or move fewer slots",
+            ));
+        }
+        Some(Step::Piece(_)) if is_nearly_full(Resource::Disk) => {
+            return Err(Refusal::Sharded(
+                "the slots do not fit on its disks; enlarge them, or move fewer slots",
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Skips the log past the sender's `index`, so that the versions of moved keys never go back.
+/// Returns false if the step must wait for capacity in the log.
+fn skip_past(machine: &mut Machine, now: &Now, index: u64) -> Result<bool, Refusal> {
+    if index >= VERSION_END.0 / 2 {
+        return Err(Refusal::Sharded("the sender's log index is too high"));
+    }
+    while let missing @ 1.. = (index + 1).saturating_sub(machine.raft.log().next_index().0) {
+        machine.seal_open(now);
+        if !machine.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
+            return if machine.raft.log().capacity().is_last() {
+                Err(Refusal::DiskFull)
+            } else {
+                Ok(false)
+            };
+        }
+        machine.raft.skip(missing.try_into().unwrap_or(u32::MAX));
+    }
+    Ok(true)
 }

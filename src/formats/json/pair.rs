@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_protocol::duration;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::Value;
 
 use crate::json::part::{Part, unsigned};
@@ -134,102 +134,93 @@ impl<'de> Visitor<'de> for PairVisitor {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Pair, M::Error> {
-        let (mut key, mut value, mut database, mut expiry) = (None, None, None, None);
-        let (mut part, mut offset, mut total) = (None, None, None);
-        let (mut flags, mut is_stale) = (None, None);
+        let mut fields = Fields::default();
         while let Some(name) = map.next_key::<String>()? {
-            let (place, is_encoded) = match name.as_str() {
-                "key" => (&mut key, false),
-                "key_base64" => (&mut key, true),
-                "value" => (&mut value, false),
-                "value_base64" => (&mut value, true),
-                "database" => {
-                    let number: u8 = map.next_value()?;
-                    if number >= DATABASES {
-                        let last = DATABASES - 1;
-                        let what = format_args!("the databases are 0 to {last}, not {number}");
-                        return Err(M::Error::custom(what));
-                    }
-                    if database.replace(number).is_some() {
-                        return Err(M::Error::custom("duplicate database"));
-                    }
-                    continue;
-                }
-                "ttl" | "ttl_ms" | "expires_at" | "expires_at_ms" => {
-                    let parsed = Expiry::parse(&name, &map.next_value()?);
-                    if let Some(parsed) = parsed.map_err(M::Error::custom)?
-                        && expiry.replace(parsed).is_some()
-                    {
-                        return Err(M::Error::custom("more than one expiry field"));
-                    }
-                    continue;
-                }
-                "flags" | "stale" => {
-                    let is_duplicate = match name.as_str() {
-                        "flags" => {
-                            let invalid = || M::Error::custom("flags must be a number of 64 bits");
-                            flags
-                                .replace(unsigned(&map.next_value()?).ok_or_else(invalid)?)
-                                .is_some()
-                        }
-                        _ => is_stale.replace(map.next_value::<bool>()?).is_some(),
-                    };
-                    if is_duplicate {
-                        return Err(M::Error::custom(format_args!("duplicate {name}")));
-                    }
-                    continue;
-                }
-                "offset" | "total" => {
-                    let number = if name == "offset" { &mut offset } else { &mut total };
-                    if number.replace(map.next_value()?).is_some() {
-                        return Err(M::Error::custom(format_args!("duplicate {name}")));
-                    }
-                    continue;
-                }
-                other => {
-                    if let Some(kind) = Part::kind_named(other) {
-                        let parsed = Part::parse(kind, &map.next_value::<Vec<_>>()?)
-                            .map_err(M::Error::custom)?;
-                        if part.replace(parsed).is_some() {
-                            return Err(M::Error::custom("duplicate value"));
-                        }
-                        continue;
-                    }
-                    let start: String = other.chars().take(NAME_CHARS_SHOWN).collect();
-                    let remedy = match (&key, &value) {
-                        (None, None) => " (jq 'to_entries' converts an object to pairs)",
-                        _ => "",
-                    };
-                    let what = format_args!("unknown field {start:?}{remedy}");
+            fields.read(&name, &mut map)?;
+        }
+        fields.into_pair().map_err(M::Error::custom)
+    }
+}
+
+/// The fields of an object, as far as they are read.
+#[derive(Default)]
+struct Fields {
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+    database: Option<u8>,
+    expiry: Option<Expiry>,
+    part: Option<Part>,
+    offset: Option<u64>,
+    total: Option<u64>,
+    flags: Option<u64>,
+    is_stale: Option<bool>,
+}
+
+impl Fields {
+    /// Reads the value of the field `name`.
+    fn read<'de, M: MapAccess<'de>>(&mut self, name: &str, map: &mut M) -> Result<(), M::Error> {
+        match name {
+            "key" | "key_base64" => set_once(&mut self.key, read_bytes(name, map)?, "key"),
+            "value" | "value_base64" => set_once(&mut self.value, read_bytes(name, map)?, "value"),
+            "database" => {
+                let number: u8 = map.next_value()?;
+                if number >= DATABASES {
+                    let last = DATABASES - 1;
+                    let what = format_args!("the databases are 0 to {last}, not {number}");
                     return Err(M::Error::custom(what));
                 }
-            };
-            let text: String = map.next_value()?;
-            let bytes = match is_encoded {
-                false => text.into_bytes(),
-                true => BASE64_STANDARD.decode(text).map_err(|error| {
-                    M::Error::custom(format_args!("{name} is not valid base64: {error}"))
-                })?,
-            };
-            if place.replace(bytes).is_some() {
-                let what = name.strip_suffix("_base64").unwrap_or(&name);
-                return Err(M::Error::custom(format_args!("duplicate {what}")));
+                set_once(&mut self.database, number, name)
+            }
+            "ttl" | "ttl_ms" | "expires_at" | "expires_at_ms" => {
+                let parsed = Expiry::parse(name, &map.next_value()?);
+                if let Some(parsed) = parsed.map_err(M::Error::custom)?
+                    && self.expiry.replace(parsed).is_some()
+                {
+                    return Err(M::Error::custom("more than one expiry field"));
+                }
+                Ok(())
+            }
+            "flags" => {
+                let invalid = || M::Error::custom("flags must be a number of 64 bits");
+                set_once(&mut self.flags, unsigned(&map.next_value()?).ok_or_else(invalid)?, name)
+            }
+            "stale" => set_once(&mut self.is_stale, map.next_value()?, name),
+            "offset" => set_once(&mut self.offset, map.next_value()?, name),
+            "total" => set_once(&mut self.total, map.next_value()?, name),
+            _ => {
+                let kind = Part::kind_named(name).ok_or_else(|| self.unknown::<M::Error>(name))?;
+                let part = Part::parse(kind, &map.next_value::<Vec<_>>()?);
+                set_once(&mut self.part, part.map_err(M::Error::custom)?, "value")
             }
         }
-        let missing = |what| M::Error::custom(format_args!("missing {what}"));
-        let key = key.ok_or_else(|| missing("key"))?;
+    }
+
+    /// Returns the error for an unknown field.
+    fn unknown<E: Error>(&self, name: &str) -> E {
+        let start: String = name.chars().take(NAME_CHARS_SHOWN).collect();
+        let remedy = match (&self.key, &self.value) {
+            (None, None) => " (jq 'to_entries' converts an object to pairs)",
+            _ => "",
+        };
+        E::custom(format_args!("unknown field {start:?}{remedy}"))
+    }
+
+    /// Checks that the fields are complete and fit together.
+    fn into_pair(self) -> Result<Pair, &'static str> {
+        let Fields { key, value, database, expiry, part, offset, total, flags, is_stale } = self;
+        let key = key.ok_or("missing key")?;
         if total.is_some() && offset.is_none() {
-            return Err(missing("offset"));
+            return Err("missing offset");
         }
         let value = match (value, part) {
             (Some(value), None) if offset.is_none() => Content::String(value),
-            (Some(_), None) => return Err(M::Error::custom("a string cannot have an offset")),
-            (Some(_), Some(_)) => return Err(M::Error::custom("duplicate value")),
-            (None, None) => return Err(missing("value")),
+            (Some(_), None) => return Err("a string cannot have an offset"),
+            (Some(_), Some(_)) => return Err("duplicate value"),
+            (None, None) => return Err("missing value"),
             (None, Some(mut part)) => {
                 (part.offset, part.total) = (offset, total);
                 if total.is_some_and(|total| total < part.end()) {
-                    return Err(M::Error::custom("more elements than total"));
+                    return Err("more elements than total");
                 }
                 Content::Collection(part)
             }
@@ -237,10 +228,27 @@ impl<'de> Visitor<'de> for PairVisitor {
         let value = match (value, flags.unwrap_or(0), is_stale.unwrap_or(false)) {
             (value, 0, false) => value,
             (Content::String(value), flags, is_stale) => Content::Item { value, flags, is_stale },
-            _ => return Err(M::Error::custom("only a string can have flags or be stale")),
+            _ => return Err("only a string can have flags or be stale"),
         };
         Ok(Pair { database: database.unwrap_or(0), key, value, expiry })
     }
+}
+
+fn set_once<T, E: Error>(field: &mut Option<T>, value: T, name: &str) -> Result<(), E> {
+    match field.replace(value) {
+        None => Ok(()),
+        Some(_) => Err(E::custom(format_args!("duplicate {name}"))),
+    }
+}
+
+/// Reads a string, and decodes it if the field's name ends in `_base64`.
+fn read_bytes<'de, M: MapAccess<'de>>(name: &str, map: &mut M) -> Result<Vec<u8>, M::Error> {
+    let text: String = map.next_value()?;
+    if !name.ends_with("_base64") {
+        return Ok(text.into_bytes());
+    }
+    let invalid = |error| M::Error::custom(format_args!("{name} is not valid base64: {error}"));
+    BASE64_STANDARD.decode(text).map_err(invalid)
 }
 
 #[cfg(test)]

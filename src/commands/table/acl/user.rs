@@ -193,26 +193,10 @@ impl User {
             _ if Rules::of(cluster_version).administers_etcd && EtcdGrants::is_change(word) => {
                 self.etcd.change(word)?;
             }
-            [b'#', hash @ ..] => {
-                let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));
-                let hash = hash.ok_or(ModifierError::Hash)?;
-                if !self.passwords.iter().any(|known| **known == *hash) {
-                    if self.passwords.len() == PASSWORDS_MAX {
-                        return Err(ModifierError::TooManyPasswords);
-                    }
-                    self.passwords.push(hash.into());
-                }
-                self.needs_no_password = false;
-            }
+            [b'#', hash @ ..] => self.add_password(hash)?,
             // Password hashing substitutes a bare `!` for a password that the user does not have.
             b"!" => return Err(ModifierError::NoPassword),
-            [b'!', hash @ ..] => {
-                if !str::from_utf8(hash).is_ok_and(is_hash) {
-                    return Err(ModifierError::Hash);
-                }
-                let at = self.passwords.iter().position(|known| known.as_bytes() == hash);
-                self.passwords.remove(at.ok_or(ModifierError::NoPassword)?);
-            }
+            [b'!', hash @ ..] => self.remove_password(hash)?,
             // An inner `)` would make the end of the stored selector ambiguous.
             [b'(', rules @ .., b')'] if rules.contains(&b')') => {
                 return Err(ModifierError::Syntax);
@@ -231,6 +215,28 @@ impl User {
                 self.change_in(rule.as_bytes(), cluster_version)?;
             }
         }
+        Ok(())
+    }
+
+    fn add_password(&mut self, hash: &[u8]) -> Result<(), ModifierError> {
+        let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));
+        let hash = hash.ok_or(ModifierError::Hash)?;
+        if !self.passwords.iter().any(|known| **known == *hash) {
+            if self.passwords.len() == PASSWORDS_MAX {
+                return Err(ModifierError::TooManyPasswords);
+            }
+            self.passwords.push(hash.into());
+        }
+        self.needs_no_password = false;
+        Ok(())
+    }
+
+    fn remove_password(&mut self, hash: &[u8]) -> Result<(), ModifierError> {
+        if !str::from_utf8(hash).is_ok_and(is_hash) {
+            return Err(ModifierError::Hash);
+        }
+        let at = self.passwords.iter().position(|known| known.as_bytes() == hash);
+        self.passwords.remove(at.ok_or(ModifierError::NoPassword)?);
         Ok(())
     }
 

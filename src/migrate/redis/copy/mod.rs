@@ -36,21 +36,7 @@ pub fn copy(
     let is_dry_run = matches!(options.mode, Mode::DryRun { .. });
     let groups = if is_dry_run { Groups::of(client) } else { Groups::hold(client, notify) }?;
     let topology = survey(source, &groups, options)?;
-    let mut target = Target::connect(groups.clone())?.with_mode(options.mode);
-    if options.replaces {
-        check_unfollowed(&groups)?;
-    } else {
-        target.check_writable()?;
-    }
-    let overwrites =
-        matches!(options.mode, Mode::Overwrite | Mode::DryRun { keeps_existing: false });
-    // The user may lack the permission to count the keys.
-    if overwrites && !matches!(target.keys(), Ok(0)) {
-        topology.shards.iter().try_for_each(|shard| check_unswitched(source, shard, false))?;
-    }
-    if is_dry_run || options.skips_unsupported {
-        target.rehearse(options.replaces)?;
-    }
+    let mut target = prepare_target(source, &topology, &groups, options)?;
     let (mut keys, mut has_scanned, mut evicted) = (0, false, 0);
     let mut copied = || {
         keys += 1;
@@ -115,6 +101,40 @@ pub fn copy(
     checked?;
     // A key that has moved between two shards meanwhile may have been missed.
     Nodes::of(topology, source)?;
+    check_source_evictions(evicted, options, notify)?;
+    if unsupported.get() > 0 && !options.skips_unsupported {
+        return Err(Error::unsupported(&"the source has data that cannot be imported"));
+    }
+    Ok(target.counts())
+}
+
+/// Connects to the target, and checks that the copy may write to it.
+fn prepare_target(
+    source: &Endpoint,
+    topology: &Topology,
+    groups: &Groups,
+    options: Options,
+) -> Result<Target, Error> {
+    let mut target = Target::connect(groups.clone())?.with_mode(options.mode);
+    if options.replaces {
+        check_unfollowed(groups)?;
+    } else {
+        target.check_writable()?;
+    }
+    let overwrites =
+        matches!(options.mode, Mode::Overwrite | Mode::DryRun { keeps_existing: false });
+    // The user may lack the permission to count the keys.
+    if overwrites && !matches!(target.keys(), Ok(0)) {
+        topology.shards.iter().try_for_each(|shard| check_unswitched(source, shard, false))?;
+    }
+    if matches!(options.mode, Mode::DryRun { .. }) || options.skips_unsupported {
+        target.rehearse(options.replaces)?;
+    }
+    Ok(target)
+}
+
+/// Fails if the source has evicted keys during a scan, or only warns with `--ignore-memory-max`.
+fn check_source_evictions(evicted: u64, options: Options, notify: Notify<'_>) -> Result<(), Error> {
     if evicted > 0 {
         let what = format!(
             "the source evicted {evicted} keys during the copy, so they may be missing on both \
@@ -125,10 +145,7 @@ pub fn copy(
         }
         notify(&what);
     }
-    if unsupported.get() > 0 && !options.skips_unsupported {
-        return Err(Error::unsupported(&"the source has data that cannot be imported"));
-    }
-    Ok(target.counts())
+    Ok(())
 }
 
 /// Returns the shards of the source. Checks that it is not the target, and that its data fits
