@@ -1,26 +1,25 @@
 //! The replicated state machine: Raft, and the state that its log produces.
 
 pub(crate) mod applying;
+mod history;
 #[cfg(feature = "seeded-bugs")]
 mod injected_bugs;
 pub mod limits;
+mod reported_users;
 mod snapshots;
 mod versions;
 
 use kvorum_commands::{DatabaseLimits, lists_keys};
-use kvorum_crash::inject_bug;
 use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
-use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, NodeId, Notices, Op, Quorum, Read};
-use kvorum_state::history::{Notification, Position, Step};
+use kvorum_protocol::{Command, LogIndex, LogTimeMs, NodeId, Op, Quorum, Read};
+use kvorum_state::State;
 use kvorum_state::outcome::Outcome;
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
-use kvorum_state::store::Store;
 use kvorum_state::store::tier::{self, Pressure, Tier};
-use kvorum_state::{State, settings};
 
 use crate::config::{MemoryPool, NodeConfig};
 use crate::machine::applying::Applying;
@@ -30,6 +29,9 @@ use crate::output::Answer;
 use crate::raft::{HealthReport, Raft, RaftRole};
 use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
+
+pub(crate) use reported_users::ReportedUsers;
+pub use snapshots::SnapshotWalk;
 
 /// Raft and the applied state of one node. Requests and duties borrow it to read the state and to
 /// propose entries.
@@ -46,8 +48,7 @@ pub struct Machine {
     /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
     pub(crate) refused: Option<Refused>,
-    /// The [credentials](credentials_of) at the end of the last poll.
-    reported_users: (u64, u64),
+    pub(crate) reported_users: ReportedUsers,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub(crate) bug: Option<kvorum_crash::injected_bugs::Bug>,
@@ -65,7 +66,7 @@ impl Machine {
         state.history.set_ms_max(config.history_ms);
         let mut machine = Machine {
             limits: GroupLimits::default(),
-            reported_users: credentials_of(&state.store),
+            reported_users: ReportedUsers::of(&state.store),
             config,
             raft,
             state,
@@ -152,7 +153,7 @@ impl Machine {
 
     /// Starts to move the items closer together in memory, in the following ticks.
     pub fn defragment(&mut self) {
-        self.state.store.start_defragmentation();
+        self.state.store.maintenance.start_defragmentation();
     }
 
     /// Seals the open batch, unless it is empty.
@@ -237,20 +238,6 @@ impl Machine {
         self.state.store.databases.fingerprint(USERS)
     }
 
-    /// Whether the users have changed since the last poll, so that pending reads must wait.
-    #[inline]
-    pub(crate) fn has_unreported_users(&self) -> bool {
-        self.reported_users != credentials_of(&self.state.store)
-    }
-
-    /// Ends a poll, after which the shell looks at the users.
-    #[inline]
-    pub(crate) fn report_users(&mut self) {
-        if !self.is_loading() {
-            self.reported_users = credentials_of(&self.state.store);
-        }
-    }
-
     /// Whether this node may hold requests until it has a leader.
     #[inline]
     pub(crate) fn may_hold_requests(&self) -> bool {
@@ -287,17 +274,23 @@ impl Machine {
         store.order(metadata.db_index(database))
     }
 
+    /// Records whether this node has its own password for `default`.
+    pub fn set_local_password(&mut self, is_set: bool) {
+        self.state.has_local_password = is_set;
+    }
+
+    /// Whether the state corresponds to a log index.
+    #[inline]
+    #[must_use]
+    pub fn is_readable(&self) -> bool {
+        !self.is_loading() && !self.is_midway()
+    }
+
     /// Whether the cluster is neither sharded nor holds any data.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         !self.is_loading() && !self.state.store.slots.is_sharded() && !holds_data(&self.state.store)
     }
-}
-
-/// Returns the fingerprint of the users, and the version before which all secrets have ended.
-#[inline]
-fn credentials_of(store: &Store) -> (u64, u64) {
-    (store.databases.fingerprint(USERS), store.slots.extension().confirmed_secret_version)
 }
 
 fn has_order_of(machine: &mut Machine, call: Call<'_>) -> bool {
@@ -332,87 +325,5 @@ impl Machine {
     #[must_use]
     pub fn has_etcd_data(&self) -> bool {
         self.state.store.etcd.is_used()
-    }
-}
-
-// Access to the watch history. Any member can serve watches, because events derive from applied
-// entries.
-
-impl Machine {
-    /// Starts the history's segment for a batch that is about to be applied.
-    pub(crate) fn follow(&mut self, batch: &Batch, first: LogIndex, offset: usize) {
-        // A watch that started at another member or group may resume here.
-        if !self.raft.membership().is_alone() || self.state.store.slots.is_sharded() {
-            self.state.history.expect_watches();
-        }
-        self.state.history.follow(batch, first, offset);
-    }
-
-    /// Returns the history position after entry `index`, or `None` if later entries have been
-    /// dropped.
-    #[must_use]
-    pub fn position(&self, index: LogIndex) -> Option<Position> {
-        inject_bug!(self, WatchSkipsWhatIsGone, return self.position_from(index));
-        self.state.history.position(index, self.applied())
-    }
-
-    /// Returns the history position after the last applied entry.
-    #[must_use]
-    pub fn here(&self) -> Position {
-        self.position(self.applied()).expect("there is nothing to be lost")
-    }
-
-    /// Skips applied entries that only set unwatched keys in database 0.
-    #[inline]
-    pub fn skip_sets(&self, position: &mut Position, is_watched: impl Fn(&[u8]) -> bool) {
-        self.state.history.skip_sets(position, self.applied(), is_watched);
-    }
-
-    /// Calls `each` for every event of the next applied entry, in order.
-    pub fn read_whole_history<'a>(
-        &'a self,
-        position: &mut Position,
-        each: impl FnMut(&Notification<'a>),
-    ) -> Step {
-        self.state.read_whole_history(position, self.applied(), each)
-    }
-
-    /// Pins the history after `position` until the next call, regardless of size limits. For a
-    /// consumer that reads after every apply and must not miss events.
-    pub fn hold_history(&mut self, position: Option<&Position>) {
-        self.state.history.hold(position);
-    }
-
-    /// Returns the keyspace notifications enabled on this node.
-    #[must_use]
-    pub fn notices(&self) -> Notices {
-        self.state.history.notices()
-    }
-
-    /// Records whether this node has its own password for `default`.
-    pub fn set_local_password(&mut self, is_set: bool) {
-        self.state.has_local_password = is_set;
-    }
-
-    /// Sets this node's own `notify-keyspace-events`, unless the cluster has the setting.
-    pub fn set_notices(&mut self, default: Notices) {
-        let notices = settings::keyspace_events(&self.state.store).unwrap_or(default);
-        self.state.history.set_notices(notices);
-    }
-
-    /// Whether the state corresponds to a log index.
-    #[inline]
-    #[must_use]
-    pub fn is_readable(&self) -> bool {
-        !self.is_loading() && !self.is_midway()
-    }
-
-    /// Whether the log has removed all expired keys. If so, a watcher that has received all events
-    /// up to [`applied`](crate::Node::applied) knows exactly which keys exist.
-    #[must_use]
-    pub fn has_reported_expiry(&self) -> bool {
-        let time = self.state.store.time();
-        self.is_readable()
-            && self.state.store.deadlines.first_unskipped().is_none_or(|first| first > time)
     }
 }

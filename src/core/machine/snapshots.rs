@@ -15,83 +15,91 @@ use kvorum_state::store::{ColdItems, WalkSlice};
 use crate::machine::Machine;
 use crate::snapshot::SnapshotHead;
 
-impl Machine {
+/// Takes a snapshot in slices, while later entries are applied.
+pub struct SnapshotWalk<'a> {
+    machine: &'a mut Machine,
+}
+
+impl SnapshotWalk<'_> {
     /// Starts a snapshot of the current state. Returns `None` if the state is not ready, for
     /// example in the middle of a batch; retry after the next [`poll`](crate::Node::poll).
     ///
     /// # Panics
     /// When another snapshot is in progress.
-    pub fn begin_snapshot(&mut self) -> Option<SnapshotHead> {
-        if self.is_loading() {
+    pub fn begin(self) -> Option<SnapshotHead> {
+        let machine = self.machine;
+        if machine.is_loading() {
             return None;
         }
-        let is_behind = self.raft.log().applied() != self.raft.log().committed();
-        self.raft.log_mut().set_snapshot_waiting(is_behind);
-        if is_behind || !self.state.store.table.is_settled() {
+        let is_behind = machine.raft.log().applied() != machine.raft.log().committed();
+        machine.raft.log_mut().set_snapshot_waiting(is_behind);
+        if is_behind || !machine.state.store.table.is_settled() {
             return None;
         }
-        let end = self.raft.log().committed_end();
-        inject_bug!(self, SnapshotOfLaterIndex, end = *self.raft.log().end());
-        self.state.sessions.begin_walk(end.index);
-        self.state.store.begin_walk(end.index);
-        let (members_index, members) = self.raft.membership().committed();
+        let end = machine.raft.log().committed_end();
+        inject_bug!(machine, SnapshotOfLaterIndex, end = *machine.raft.log().end());
+        machine.state.sessions.begin_walk(end.index);
+        machine.state.store.begin_walk(end.index);
+        let (members_index, members) = machine.raft.membership().committed();
         Some(SnapshotHead {
             end,
             members: members.clone(),
             members_index,
-            terms: self.raft.log().terms().between(LogIndex(1), end.index.next()),
+            terms: machine.raft.log().terms().between(LogIndex(1), end.index.next()),
             hash_seed: 0,
-            state_hash: self.state.hash(),
-            keys: self.state.store.len() as u64,
-            metadata: self.state.metadata,
+            state_hash: machine.state.hash(),
+            keys: machine.state.store.len() as u64,
+            metadata: machine.state.metadata,
         })
     }
 
     /// Appends about `bytes_max` bytes of the snapshot's sessions, visiting at most `slots_max`
     /// table slots. Must be called until all sessions are written.
-    pub fn walk_snapshot_sessions(
-        &mut self,
+    pub fn next_sessions(
+        self,
         slots_max: usize,
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> SessionSlice {
-        inject_bug!(self, SnapshotLosesSessions, return self.state.sessions.skip_walk());
-        inject_bug!(self, SnapshotOfUsedSessions, self.state.sessions.forget_cut());
-        self.state.sessions.walk(slots_max, bytes_max, out)
+        inject_bug!(
+            self.machine,
+            SnapshotLosesSessions,
+            return self.machine.state.sessions.skip_walk()
+        );
+        inject_bug!(self.machine, SnapshotOfUsedSessions, self.machine.state.sessions.forget_cut());
+        self.machine.state.sessions.walk(slots_max, bytes_max, out)
     }
 
     /// Appends about `bytes_max` bytes of the snapshot's items, visiting at most `buckets_max`
     /// buckets.
-    pub fn walk_snapshot(
-        &mut self,
-        buckets_max: usize,
-        bytes_max: usize,
-        out: &mut Vec<u8>,
-    ) -> WalkSlice {
-        self.state.store.walk(buckets_max, bytes_max, out)
-    }
-
-    /// Returns the size of the pre-images: old versions of items that changed before the walk
-    /// reached them.
-    #[must_use]
-    pub fn stray_bytes(&self) -> usize {
-        self.state.store.stray_bytes()
+    pub fn next_items(self, buckets_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
+        self.machine.state.store.walk(buckets_max, bytes_max, out)
     }
 
     /// Takes some pre-images and returns their count and encoding, or `None` if none are left.
-    pub fn take_strays(&mut self) -> Option<(u32, Vec<u8>)> {
-        inject_bug!(self, SnapshotMissesPreImage, return None);
-        self.state.store.take_strays()
+    /// A pre-image is the old version of an item that changed before the walk reached it.
+    pub fn take_strays(self) -> Option<(u32, Vec<u8>)> {
+        inject_bug!(self.machine, SnapshotMissesPreImage, return None);
+        self.machine.state.store.take_strays()
     }
 
     /// Takes a batch of the snapshot's items whose values are on the disk.
-    pub fn take_cold_items(&mut self) -> Option<ColdItems> {
-        ColdItems::take(&mut self.state.store)
+    pub fn take_cold_items(self) -> Option<ColdItems> {
+        ColdItems::take(&mut self.machine.state.store)
     }
 
     /// Ends a completed or aborted snapshot. Returns its buffers, which may be slow to drop.
-    pub fn end_snapshot(&mut self) -> impl Send + use<> {
-        (self.state.sessions.end_walk(), self.state.store.end_walk())
+    pub fn end(self) -> impl Send + use<> {
+        (self.machine.state.sessions.end_walk(), self.machine.state.store.end_walk())
+    }
+}
+
+impl Machine {
+    /// Returns the operations that take a snapshot.
+    #[inline]
+    #[must_use]
+    pub fn snapshot_walk(&mut self) -> SnapshotWalk<'_> {
+        SnapshotWalk { machine: self }
     }
 
     /// Takes the state and leaves an empty one.

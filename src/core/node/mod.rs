@@ -22,7 +22,7 @@ use crate::duties::compaction::Compactor;
 use crate::duties::eviction::Evictor;
 use crate::duties::expiry::Expiry;
 use crate::duties::hash_check::{Disagreement, StateHashes};
-use crate::machine::Machine;
+use crate::machine::{Machine, ReportedUsers};
 use crate::output::Output;
 use crate::raft::{ClockJump, NextSegment, Raft, Stored, majority};
 use crate::recovery::Recovery;
@@ -200,7 +200,9 @@ impl Node {
         out.take_peer_output(self.machine.raft.ready());
         self.machine.applying.report_reads(&mut out.timed);
         out.steps.append(&mut self.shards.requests);
-        self.machine.report_users();
+        if !self.machine.is_loading() {
+            self.machine.reported_users = ReportedUsers::of(&self.machine.state.store);
+        }
         more
     }
 

@@ -412,7 +412,9 @@ impl Requests {
         steps_end: u64,
         out: &mut Output,
     ) -> bool {
-        if self.has_answerable_read(machine) && machine.has_unreported_users() {
+        if self.has_answerable_read(machine)
+            && machine.reported_users.are_stale(&machine.state.store)
+        {
             return true;
         }
         while machine.steps() < steps_end

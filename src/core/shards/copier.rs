@@ -152,7 +152,7 @@ impl Copier {
                 self.put_named(state, name, piece_bytes, out)?;
                 visited += 1;
             } else {
-                let Some((items, count)) = state.store.unvisited() else { break };
+                let Some((items, count)) = state.store.stored_items().unvisited() else { break };
                 for item in items {
                     if out.len() < piece_bytes && put_whole(state, item, piece_bytes, out)? {
                         self.keys += 1;
@@ -169,7 +169,7 @@ impl Copier {
 
     /// Returns whether the round's next value is in memory. If not, fetches about `bytes_soft`.
     fn fetch(&self, store: &Store, bytes_soft: usize) -> bool {
-        let find = |name: &Name| store.stored_item(name[0], &name[1..]);
+        let find = |name: &Name| store.stored_items().get(name[0], &name[1..]);
         !self.round.first().and_then(find).is_some_and(Item::is_absent)
             || tier::fetch(store, Waiter::Move, &|each| {
                 let (mut items, mut bytes) =
@@ -194,7 +194,7 @@ impl Copier {
         let (database, key) = (name[0], &name[1..]);
         let mut base = self.bases.remove(&name);
         self.keys += 1;
-        match state.store.stored_item(database, key) {
+        match state.store.stored_items().get(database, key) {
             // The target keeps scripts, and learns of deleted libraries from their list.
             None if slot_of(database, key).is_none() => {}
             None => MovedItem::Absent { database: number_of(state, database), key }.encode(out),

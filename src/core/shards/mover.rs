@@ -150,7 +150,7 @@ impl Mover {
         if !store.table.is_settled() || store.slots.is_counting() {
             return machine.raft.now().after(RETRY_MAX);
         }
-        store.begin_tracking(order.slots.clone());
+        store.tracking.begin(&store.table, order.slots.clone());
         self.attempts += 1;
         let (number, term) = (order.number, machine.raft.term().0);
         let id = shards::Attempt { number, term, count: self.attempts };

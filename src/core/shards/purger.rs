@@ -52,7 +52,8 @@ impl Shards {
         while purger.next_at <= machine.raft.now() && visited < VISITED_SOFT && !has_enough(purger)
         {
             let part = purger.part % BUCKETS;
-            let (items, count) = store.items_in(part).expect("it is a part of the table");
+            let (items, count) =
+                store.stored_items().in_bucket(part).expect("it is a part of the table");
             let mut leftovers =
                 items.filter(|item| store.slots.is_leftover(item.database(), item.key()));
             let is_full = leftovers.any(|item| {

@@ -219,7 +219,7 @@ impl Store {
         let Database { keys, .. } = self.databases[database];
         if keys > 0 {
             self.databases[database] = Database { flushed: version, ..Database::default() };
-            self.sweeping = Some(0);
+            self.maintenance.start_sweep();
             self.orders.flush(database);
             self.leases.note_flushed(database);
             self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.flush(database));

@@ -11,6 +11,45 @@ const ITEMS_SOFT: usize = 2048;
 /// A larger value fills several pages, and so does not keep much free memory resident.
 const DEFRAGMENTED_BYTES_MAX: usize = 8 << 10;
 
+/// The work on the table that is pending or in progress.
+#[derive(Default)]
+pub struct Maintenance {
+    /// The next bucket to sweep for flushed items.
+    sweeping: Option<usize>,
+    /// The next bucket to defragment.
+    defragmenting: Option<usize>,
+    /// The secret to switch to once the snapshot walk ends.
+    pub(super) next_secret: Option<HashSecret>,
+}
+
+impl Maintenance {
+    /// Starts a pass that copies each small item to a new allocation. The allocator fills one page
+    /// after another with the copies, so pages that held only a few items become free.
+    pub fn start_defragmentation(&mut self) {
+        self.defragmenting.get_or_insert(0);
+    }
+
+    /// Starts a pass that removes flushed items, from the first bucket.
+    pub(super) fn start_sweep(&mut self) {
+        self.sweeping = Some(0);
+    }
+
+    /// Whether the table may hold flushed items.
+    #[inline]
+    pub(super) fn is_sweeping(&self) -> bool {
+        self.sweeping.is_some()
+    }
+
+    #[inline]
+    fn has_pass(&self) -> bool {
+        self.is_sweeping() || self.defragmenting.is_some()
+    }
+}
+
+fn bucket_after(bucket: usize) -> Option<usize> {
+    Some(bucket + 1).filter(|next| *next < BUCKETS)
+}
+
 impl Store {
     /// Whether [`do_maintenance`](Store::do_maintenance) would find anything to do.
     #[inline]
@@ -21,8 +60,7 @@ impl Store {
 
     #[inline]
     fn table_needs_maintenance(&self) -> bool {
-        let moves =
-            !self.table.is_settled() || self.sweeping.is_some() || self.defragmenting.is_some();
+        let moves = !self.table.is_settled() || self.maintenance.has_pass();
         (moves && self.walk.is_none())
             || self.orders.needs_maintenance()
             || self.slots.is_counting()
@@ -44,21 +82,15 @@ impl Store {
                 items += 1 + 4 * self.orders.put_in_order(&self.table, &self.databases);
             } else if self.slots.is_counting() {
                 items += 1 + self.slots.count_next_bucket(&self.table, &self.databases);
-            } else if let Some(bucket) = self.sweeping {
+            } else if let Some(bucket) = self.maintenance.sweeping {
                 items += 1 + self.table.buckets[bucket].len();
                 self.sweep(bucket);
-                self.sweeping = Some(bucket + 1).filter(|next| *next < BUCKETS);
-            } else if let Some(bucket) = self.defragmenting {
+                self.maintenance.sweeping = bucket_after(bucket);
+            } else if let Some(bucket) = self.maintenance.defragmenting {
                 items += 1 + self.defragment(bucket);
-                self.defragmenting = Some(bucket + 1).filter(|next| *next < BUCKETS);
+                self.maintenance.defragmenting = bucket_after(bucket);
             }
         }
-    }
-
-    /// Starts a pass that copies each small item to a new allocation. The allocator fills one page
-    /// after another with the copies, so pages that held only a few items become free.
-    pub fn start_defragmentation(&mut self) {
-        self.defragmenting.get_or_insert(0);
     }
 
     /// Copies the small items of a bucket. Returns the work done, in items of typical size.
@@ -109,13 +141,13 @@ impl Store {
     /// Returns the current secret, or the one that takes effect after the snapshot walk.
     #[must_use]
     pub fn secret(&self) -> HashSecret {
-        self.next_secret.unwrap_or(self.table.hasher.secret)
+        self.maintenance.next_secret.unwrap_or(self.table.hasher.secret)
     }
 
     /// Switches to another secret, immediately or when the current snapshot walk ends.
     pub fn rekey(&mut self, secret: HashSecret) {
         if self.walk.is_some() {
-            self.next_secret = Some(secret);
+            self.maintenance.next_secret = Some(secret);
             return;
         }
         if secret == self.table.hasher.secret {
@@ -133,7 +165,7 @@ impl Store {
         }
         self.orders.begin_again();
         // Flushed items may move to buckets that the sweep has passed.
-        self.sweeping = self.sweeping.map(|_| 0);
+        self.maintenance.sweeping = self.maintenance.sweeping.map(|_| 0);
         let buckets = std::mem::replace(&mut self.table.buckets, empty_buckets());
         let table_bytes = buckets.iter().map(Bucket::bytes).sum();
         self.table.former = Some(Box::new(Former { buckets, hasher, next: 0, table_bytes }));

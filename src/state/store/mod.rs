@@ -3,7 +3,7 @@
 //! [`Store`] reads and writes keys, and keeps its parts consistent: the hash [`Table`], the
 //! counters of the [`Databases`], and the indexes of [`Deadlines`], [`Leases`] and [`Slots`]. Each
 //! part answers its own queries. Queries that join an index with the table belong to a read-only
-//! view: [`DatabaseView`], [`Expiry`], [`Eviction`] or [`LeasedKeys`].
+//! view: [`DatabaseView`], [`Expiry`], [`Eviction`], [`LeasedKeys`] or [`StoredItems`].
 //!
 //! A key has *expired* if its deadline is not after the state's log time. It is invisible, but its
 //! item stays until a log entry removes it, so that all nodes hold the same items. A key that was
@@ -30,7 +30,7 @@ pub use hasher::{HashSecret, KeyHash};
 pub use item::{Item, SharedItem, VERSION_END};
 pub use load::{BucketLoader, Loaded};
 pub(crate) use moving::Receiver;
-pub use moving::{Name, Tracker, Tracking, name_of};
+pub use moving::{Name, StoredItems, Tracker, Tracking, name_of};
 pub use needed::needed_items;
 pub use scan::DatabaseView;
 pub use slots::{SlotState, Slots, slot_of};
@@ -41,6 +41,7 @@ pub use walk::{ColdItems, WalkSlice};
 use bucket::Bucket;
 use journal::Journal;
 use leases::{LeasedKeys, Leases};
+use maintenance::Maintenance;
 use order::Orders;
 use published::Published;
 use table::bucket_of;
@@ -110,14 +111,10 @@ pub struct Store {
     pub registry: registry::Registry,
     /// Sum of `Item::bytes` of all items.
     item_bytes: usize,
-    /// The next bucket to sweep for flushed items, while any may remain.
-    sweeping: Option<usize>,
-    /// The next bucket to defragment.
-    defragmenting: Option<usize>,
+    /// The progress of background work.
+    pub maintenance: Maintenance,
     /// The snapshot walk in progress, if any.
     walk: Option<Walk>,
-    /// The secret to switch to once the walk ends.
-    next_secret: Option<HashSecret>,
     /// See [`Store::take_lapse`].
     has_lapsed: bool,
     /// How keys are used, if eviction needs that.
@@ -159,10 +156,8 @@ impl Store {
             etcd: kvorum_etcd::Keyspace::default(),
             registry: registry::Registry::default(),
             item_bytes: 0,
-            sweeping: None,
-            defragmenting: None,
+            maintenance: Maintenance::default(),
             walk: None,
-            next_secret: None,
             has_lapsed: false,
             usage: Usage::default(),
             tier: None,
@@ -203,6 +198,13 @@ impl Store {
     #[must_use]
     pub fn leased_keys(&self) -> LeasedKeys<'_> {
         LeasedKeys { store: self }
+    }
+
+    /// Returns the queries for a move.
+    #[inline]
+    #[must_use]
+    pub fn stored_items(&self) -> StoredItems<'_> {
+        StoredItems { store: self }
     }
 
     /// Returns the number of client keys, including expired ones not removed yet.

@@ -11,7 +11,7 @@ use kvorum_protocol::shards::{SlotSet, slot_of_lease};
 
 use super::leases::{Leases, OUTAGES};
 use super::slots::slot_of;
-use super::{BUCKETS, Fields, Item, KeyHash, Store, bucket_of};
+use super::{BUCKETS, Fields, Item, KeyHash, Store, Table, bucket_of};
 
 /// The most memory for the names of changed keys. Beyond it, a move or an export starts again.
 pub(super) const CHANGED_BYTES_MAX: usize = 256 << 20;
@@ -75,6 +75,13 @@ pub struct Tracking {
 }
 
 impl Tracking {
+    /// Starts to track the items of some slots. The table must be [settled](Table::is_settled).
+    pub fn begin(&mut self, table: &Table, slots: SlotSet) {
+        assert!(table.is_settled(), "a rehash is in progress");
+        let (changed, changed_bytes) = (BTreeSet::new(), 0);
+        self.tracker = Some(Box::new(Tracker { slots, visited: 0, changed, changed_bytes }));
+    }
+
     /// Stops tracking.
     pub fn end(&mut self) {
         self.tracker = None;
@@ -115,36 +122,36 @@ impl Tracking {
     }
 }
 
-impl Store {
-    /// Starts to track the items of some slots. The store must be
-    /// [settled](super::Table::is_settled).
-    pub fn begin_tracking(&mut self, slots: SlotSet) {
-        assert!(self.table.is_settled(), "a rehash is in progress");
-        let (changed, changed_bytes) = (BTreeSet::new(), 0);
-        self.tracking.tracker =
-            Some(Box::new(Tracker { slots, visited: 0, changed, changed_bytes }));
-    }
+/// The items that a move copies or deletes, which include expired ones.
+#[derive(Clone, Copy)]
+pub struct StoredItems<'a> {
+    pub(super) store: &'a Store,
+}
 
+impl<'a> StoredItems<'a> {
     /// Returns the tracked items in the next bucket that is not visited, and the number
     /// of all its items. The caller then [marks it as visited](Tracking::mark_visited).
-    pub fn unvisited(&self) -> Option<(impl Iterator<Item = &Item>, usize)> {
-        let tracker = self.tracking.tracker.as_ref()?;
-        let (items, count) = self.items_in(tracker.visited)?;
+    pub fn unvisited(self) -> Option<(impl Iterator<Item = &'a Item>, usize)> {
+        let tracker = self.store.tracking.tracker.as_ref()?;
+        let (items, count) = self.in_bucket(tracker.visited)?;
         Some((items.filter(|item| tracker.covers(item.database(), item.key())), count))
     }
 
-    /// Returns the items in one bucket, and their number. Expired ones are included.
-    pub fn items_in(&self, number: usize) -> Option<(impl Iterator<Item = &Item>, usize)> {
-        let bucket = self.table.buckets.get(number)?;
+    /// Returns the items in one bucket, and their number.
+    pub fn in_bucket(self, number: usize) -> Option<(impl Iterator<Item = &'a Item>, usize)> {
+        let bucket = self.store.table.buckets.get(number)?;
         bucket.iter().for_each(Item::prefetch_key);
-        Some((bucket.iter().filter(|item| !self.databases.is_flushed(item)), bucket.len()))
+        Some((
+            bucket.iter().filter(move |item| !self.store.databases.is_flushed(item)),
+            bucket.len(),
+        ))
     }
 
-    /// Returns an item even if it has expired. The store must be settled.
-    pub fn stored_item(&self, database: u8, key: &[u8]) -> Option<&Item> {
-        let hash = self.table.hash_in(database, key);
-        let found = self.table.find(hash, database, key);
-        found.filter(|item| !self.databases.is_flushed(item))
+    /// Returns the item of a key. The store must be settled.
+    pub fn get(self, database: u8, key: &[u8]) -> Option<&'a Item> {
+        let hash = self.store.table.hash_in(database, key);
+        let found = self.store.table.find(hash, database, key);
+        found.filter(|item| !self.store.databases.is_flushed(item))
     }
 }
 

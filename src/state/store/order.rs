@@ -174,7 +174,7 @@ impl Store {
     pub fn order(&mut self, database: u8) -> bool {
         // With tiering, the search for the values of a listing has already requested the index.
         if self.orders.start(database) || self.tier.is_some() {
-            let is_small = self.len() <= ITEMS_AT_ONCE && self.sweeping.is_none();
+            let is_small = self.len() <= ITEMS_AT_ONCE && !self.maintenance.is_sweeping();
             while is_small && self.table.is_settled() && self.orders.needs_maintenance() {
                 self.orders.put_in_order(&self.table, &self.databases);
             }

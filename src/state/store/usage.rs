@@ -246,7 +246,7 @@ impl<'a> Eviction<'a> {
     /// eviction.
     #[must_use]
     pub fn is_reclaiming(self) -> bool {
-        (!self.store.table.is_settled() || self.store.sweeping.is_some())
+        (!self.store.table.is_settled() || self.store.maintenance.is_sweeping())
             && self.store.walk.is_none()
     }
 

@@ -6,22 +6,22 @@
 //! [`SnapshotWork`](super::SnapshotWork) to write. Copying takes a fixed share of the time under
 //! load, and all of it when the node is idle. A small disk needs earlier snapshots (`space`).
 
+mod compaction;
+mod config;
 mod loading;
 mod space;
 mod stopped;
+mod throttle;
 mod walking;
 
 use std::fmt::Display;
 use std::time::Duration;
 
-use kvorum_core::state::store::tier::{STEP_BYTES, Tier};
+use kvorum_core::state::store::tier::Tier;
 use kvorum_core::state::store::{ColdItems, Size};
 use kvorum_core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
-use kvorum_protocol::limits::{
-    LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, LOG_BYTES_BETWEEN_SNAPSHOTS_MIN,
-    LOG_BYTES_BETWEEN_SNAPSHOTS_ROOMY, OLDER_SNAPSHOT_BYTES_MAX, STRAY_BYTES_MAX,
-};
+use kvorum_protocol::limits::{LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, STRAY_BYTES_MAX};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 
@@ -29,28 +29,20 @@ use super::{SnapshotDone, SnapshotJob};
 use crate::budget::Budget;
 use crate::snapshot::{SnapshotError, SnapshotInfo};
 use crate::wal::{LogBudget, is_out_of_space};
+use compaction::Compaction;
 use loading::Loading;
 use space::{Figures, Space};
 use stopped::StoppedMembers;
+use throttle::Throttle;
 use walking::Walking;
+
+pub use config::{SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
 
 /// The most chunks in flight to the disk.
 const CHUNKS_MAX: usize = 4;
 
 /// Under load, the pause after a slice is this multiple of the slice's duration.
 const PAUSE_FACTOR: u32 = 5;
-
-/// Disk jobs are throttled for this long after a write to the log.
-const THROTTLE_AFTER_WRITE: Duration = Duration::from_millis(500);
-
-/// A snapshot runs at full speed once the log has grown by 1/N of its growth between snapshots.
-const THROTTLED_GROWTH_ONE_IN: u64 = 4;
-
-/// It also runs at full speed while this many bytes of overwritten items wait for the disk.
-const THROTTLED_STRAY_BYTES_MAX: usize = STRAY_BYTES_MAX / 8;
-
-/// It also runs at full speed after this long, so that a waiting backup does not time out.
-const THROTTLED_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Delay before retrying a failed snapshot.
 const RETRY_PAUSE: Duration = Duration::from_secs(20);
@@ -65,71 +57,6 @@ const FRAME_PART: u64 = 128;
 
 /// The size of the entry that deletes a key with a fairly long name.
 const DELETION_BYTES_MAX: u64 = 96;
-
-/// Interval of the check whether members have caught up enough to compact the log.
-const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The log is kept for the archive up to this multiple of its growth between snapshots. With the
-/// default settings and a small data set, that is about a fifth of the free disk space.
-const ARCHIVE_LOG_FACTOR: u64 = 3;
-
-/// The lower bound of that limit, for a node that takes snapshots very often.
-const ARCHIVE_LOG_BYTES_MIN: u64 = LOG_BYTES_BETWEEN_SNAPSHOTS_MIN;
-
-/// When to take a snapshot.
-#[derive(Clone, Copy, Debug)]
-pub struct Trigger {
-    /// Log growth, in percent of the data set's size.
-    pub log_percent: u64,
-    /// Minimum log growth.
-    pub log_bytes_min: u64,
-}
-
-/// Returns the `log_bytes_min` for a disk with `free_bytes` of free space.
-#[must_use]
-pub fn log_bytes_min(free_bytes: u64) -> u64 {
-    let share = free_bytes / 16;
-    share.clamp(LOG_BYTES_BETWEEN_SNAPSHOTS_MIN, LOG_BYTES_BETWEEN_SNAPSHOTS_ROOMY)
-}
-
-/// Slice, chunk and retention sizes. The default is for servers.
-#[derive(Clone, Copy, Debug)]
-pub struct SnapshotSizes {
-    /// Session table slots scanned per slice.
-    pub slice_sessions: usize,
-    /// Cells of the key table's buckets scanned per slice.
-    pub slice_buckets: usize,
-    /// Approximate bytes copied per slice: tens of microseconds, which keeps request latency low.
-    pub slice_bytes: usize,
-    /// Bytes per disk write.
-    pub chunk_bytes: usize,
-    /// An older snapshot is kept only if it and the log after it fit in this size.
-    pub older_bytes_max: u64,
-}
-
-impl Default for SnapshotSizes {
-    fn default() -> SnapshotSizes {
-        SnapshotSizes {
-            slice_sessions: 256,
-            slice_buckets: 512,
-            slice_bytes: 128 << 10,
-            chunk_bytes: 256 << 10,
-            older_bytes_max: OLDER_SNAPSHOT_BYTES_MAX,
-        }
-    }
-}
-
-/// Snapshot settings, and the state found at startup.
-pub struct SnapshotsConfig {
-    /// When snapshots are taken.
-    pub trigger: Trigger,
-    /// Slice, chunk and retention sizes.
-    pub sizes: SnapshotSizes,
-    /// Existing snapshots, newest first.
-    pub kept: Vec<SnapshotInfo>,
-    /// Bytes of log after the newest snapshot.
-    pub log_bytes: u64,
-}
 
 /// The progress of the current snapshot.
 enum Phase {
@@ -196,15 +123,9 @@ pub struct Snapshots {
     begun_at_bytes: u64,
     /// Length of the whole log, covered or not.
     log_bytes: u64,
-    /// `appended_bytes` at the last check of the throttle, and when the log counts as idle.
-    checked_bytes: u64,
-    log_idle_at: Instant,
+    throttle: Throttle,
     retry_at: Instant,
-    compact_at: Instant,
-    /// The log is released up to this index.
-    released: LogIndex,
-    /// The archive still needs the entries after this index.
-    archived: Option<LogIndex>,
+    compaction: Compaction,
 }
 
 impl Snapshots {
@@ -237,12 +158,9 @@ impl Snapshots {
             covered_bytes: 0,
             begun_at_bytes: 0,
             log_bytes,
-            checked_bytes: 0,
-            log_idle_at: Instant::default(),
+            throttle: Throttle::default(),
             retry_at: Instant::default(),
-            compact_at: Instant::default(),
-            released: LogIndex(0),
-            archived: None,
+            compaction: Compaction::default(),
         }
     }
 
@@ -278,7 +196,7 @@ impl Snapshots {
             store.databases.data_bytes() > budget.data_max.min(self.data_bytes_max(node));
         let (snapshot, files) = (estimated_bytes(node), self.file_bytes());
         let (is_log_full, has_archive) =
-            (node.raft().log().capacity().is_last(), self.archived.is_some());
+            (node.raft().log().capacity().is_last(), self.compaction.archived.is_some());
         let values = Tier::of(node.store()).map_or(u64::MAX, |it| it.files().quota() as u64);
         let figures = Figures {
             share,
@@ -293,7 +211,7 @@ impl Snapshots {
         self.space.update(now, figures);
         if self.space.is_exceeded_by(files) {
             self.keep_newest(1);
-            self.compact_at = now;
+            self.compaction.at = now;
         }
         if !self.is_taking() {
             self.is_wanted |= self.stopped.resume(now, node, self.kept.first());
@@ -374,11 +292,6 @@ impl Snapshots {
         (self.appended_bytes, self.log_bytes) = (appended_bytes, log_bytes);
     }
 
-    /// Keeps the entries after `archived` for the archive, while the log is within its limit.
-    pub fn note_archived(&mut self, archived: Option<LogIndex>) {
-        self.archived = archived;
-    }
-
     /// Requests a snapshot of at least the current state. `to` receives its index once it is
     /// durable.
     pub fn demand(&mut self, to: ReplyTo) {
@@ -404,33 +317,13 @@ impl Snapshots {
         matches!(self.phase, Phase::Walking(_)) && self.chunks < CHUNKS_MAX
     }
 
-    /// Whether the disk jobs should leave most of the disk's time to the log: clients are writing,
-    /// but not so fast that a slow snapshot would cost much disk space or memory. Call it in every
-    /// turn.
-    pub fn should_throttle(&mut self, now: &Now, node: &Node) -> bool {
-        if std::mem::replace(&mut self.checked_bytes, self.appended_bytes) < self.appended_bytes {
-            self.log_idle_at = now.monotonic.after(THROTTLE_AFTER_WRITE);
-        }
-        let lags = || {
-            let growth = self.appended_bytes - self.begun_at_bytes;
-            let queued = node.machine().stray_bytes() + self.chunks * self.sizes.chunk_bytes;
-            growth > self.log_bytes_max(node) / THROTTLED_GROWTH_ONE_IN
-                || self.pauses_log(now.monotonic)
-                || queued > THROTTLED_STRAY_BYTES_MAX
-                || Tier::of(node.store()).is_some() && queued > STEP_BYTES
-                || now.monotonic.since(self.begun_at) > THROTTLED_TIME_MAX
-        };
-        now.monotonic < self.log_idle_at && !(self.is_taking() && lags())
-    }
-
     /// Returns the next timer deadline.
     pub fn deadline(&self) -> Instant {
         let is_wanted = matches!(self.phase, Phase::Idle) && self.is_asked_for();
         let retry =
             if is_wanted && !self.loading.goes_on() { self.retry_at } else { Instant::NEVER };
         let oldest = self.kept.last().map_or(LogIndex(0), |oldest| oldest.index);
-        let compact = if self.released < oldest { self.compact_at } else { Instant::NEVER };
-        retry.min(compact).min(self.loading.deadline())
+        retry.min(self.compaction.deadline(oldest)).min(self.loading.deadline())
     }
 
     /// Does one turn's snapshot work. `is_idle` means that the turn had no requests. `clock` reads
@@ -486,7 +379,7 @@ impl Snapshots {
                 self.succeed(now);
                 self.add(snapshot, node);
                 self.jobs.extend(self.space.next_reserve(now.monotonic).map(SnapshotJob::Reserve));
-                self.compact_at = now.monotonic;
+                self.compaction.at = now.monotonic;
             }
             SnapshotDone::NoSpace { index, available, error } if self.is_current(index) => {
                 self.lack_space(now, (available, &error), SPACE_RETRY_PAUSE, node, replies);
@@ -520,7 +413,7 @@ impl Snapshots {
                 }
                 self.add(snapshot, node);
                 (self.recovered_bytes, self.covered_bytes) = (0, self.appended_bytes);
-                self.compact_at = now.monotonic;
+                self.compaction.at = now.monotonic;
             }
             SnapshotDone::Lost { from, error } => {
                 log::error!("cannot store the snapshot from node {from}: {error}");
@@ -532,26 +425,6 @@ impl Snapshots {
     fn succeed(&mut self, now: &Now) {
         (self.saved_at_s, self.has_failed) = (now.wall_ms / 1000, false);
         self.space.on_success(self.expected_bytes);
-    }
-
-    /// Registers a durable snapshot. Keeps one older snapshot if it is small, as a fallback in case
-    /// the newest is damaged.
-    fn add(&mut self, snapshot: SnapshotInfo, node: &Node) {
-        self.kept.retain(|kept| kept.index != snapshot.index);
-        self.kept.push(snapshot);
-        self.kept.sort_by_key(|kept| std::cmp::Reverse(kept.index));
-        let log_bytes = self.log_bytes_max(node);
-        let keeps = |older: &SnapshotInfo| {
-            older.index >= node.raft().log().floor()
-                && older.bytes + log_bytes <= self.sizes.older_bytes_max
-                && !self.space.is_freeing()
-                && !self.space.is_exceeded_by(self.file_bytes() + 2 * log_bytes)
-        };
-        self.keep_newest(if self.kept.get(1).is_some_and(keeps) { 2 } else { 1 });
-    }
-
-    fn keep_newest(&mut self, count: usize) {
-        self.jobs.extend(self.kept.drain(count.min(self.kept.len())..).map(SnapshotJob::Remove));
     }
 
     /// How much the log may grow before the next snapshot.
@@ -590,7 +463,7 @@ impl Snapshots {
             self.succeed(now);
             return;
         }
-        let Some(head) = node.machine_mut().begin_snapshot() else { return };
+        let Some(head) = node.machine_mut().snapshot_walk().begin() else { return };
         let bytes = self.expected_bytes;
         let index = head.end.index;
         let secret = node.store().secret();
@@ -611,7 +484,7 @@ impl Snapshots {
     ) {
         let Phase::Walking(walking) = &mut self.phase else { return };
         if self.chunks >= CHUNKS_MAX {
-            if node.machine().stray_bytes() > STRAY_BYTES_MAX {
+            if node.store().stray_bytes() > STRAY_BYTES_MAX {
                 self.fail_with(now, &"the disk cannot keep up with the write rate", node, replies);
             }
             return;
@@ -621,7 +494,7 @@ impl Snapshots {
         {
             self.chunks += send_strays(&mut self.jobs, node);
         }
-        if let Some(items) = node.machine_mut().take_cold_items() {
+        if let Some(items) = node.machine_mut().snapshot_walk().take_cold_items() {
             self.chunks += 1;
             return self.jobs.push(SnapshotJob::ColdItems(items));
         }
@@ -637,13 +510,13 @@ impl Snapshots {
         walking.slice_at = ended.after(ended.since(begun) * PAUSE_FACTOR);
         if walking.is_complete() {
             self.chunks += send_strays(&mut self.jobs, node);
-            while let Some(items) = node.machine_mut().take_cold_items() {
+            while let Some(items) = node.machine_mut().snapshot_walk().take_cold_items() {
                 self.chunks += 1;
                 self.jobs.push(SnapshotJob::ColdItems(items));
             }
             let index = walking.index;
             self.jobs.push(SnapshotJob::Finish);
-            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().end_snapshot())));
+            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().snapshot_walk().end())));
             self.phase = Phase::Finishing(index);
         }
     }
@@ -654,7 +527,7 @@ impl Snapshots {
             self.jobs.push(SnapshotJob::Abort);
         }
         if matches!(self.phase, Phase::Walking(_)) {
-            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().end_snapshot())));
+            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().snapshot_walk().end())));
         }
         self.phase = Phase::Idle;
     }
@@ -703,33 +576,6 @@ impl Snapshots {
         let waiting = self.waiting.drain(..).chain(self.wanted.drain(..));
         replies.extend(waiting.map(|to| Reply { to, answer }));
     }
-
-    fn compact(&mut self, now: &Now, node: &mut Node) -> Option<LogIndex> {
-        let oldest = self.kept.last()?.index;
-        if oldest <= self.released || now.monotonic < self.compact_at {
-            return None;
-        }
-        self.compact_at = now.monotonic.after(COMPACTION_INTERVAL);
-        // Bound the log: a member with a full disk is reachable but makes no progress.
-        let fits = !self.space.is_exceeded_by(self.file_bytes());
-        let has_space =
-            fits && self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
-        let limit = if fits { oldest.min(self.archive_limit(node)) } else { oldest };
-        let upto = node.raft_mut().compact(limit, has_space);
-        if upto <= self.released {
-            return None;
-        }
-        self.released = upto;
-        Some(upto)
-    }
-
-    /// Returns the last entry that may be compacted as far as the archive is concerned. A failed
-    /// snapshot usually means that the disk is full, so the archive then loses its claim.
-    fn archive_limit(&self, node: &Node) -> LogIndex {
-        let bytes_max = self.log_bytes_max(node).saturating_mul(ARCHIVE_LOG_FACTOR);
-        let has_space = !self.has_failed && self.log_bytes <= bytes_max.max(ARCHIVE_LOG_BYTES_MIN);
-        self.archived.filter(|_| has_space).unwrap_or(LogIndex(u64::MAX))
-    }
 }
 
 /// Returns the size of the sessions and their replies.
@@ -747,7 +593,7 @@ fn estimated_bytes(node: &Node) -> u64 {
 /// Submits the items that changed before the walk reached them. Returns the number of chunks.
 fn send_strays(jobs: &mut Vec<SnapshotJob>, node: &mut Node) -> usize {
     let mut chunks = 0;
-    while let Some((items, strays)) = node.machine_mut().take_strays() {
+    while let Some((items, strays)) = node.machine_mut().snapshot_walk().take_strays() {
         jobs.push(SnapshotJob::Items(items, strays));
         chunks += 1;
     }

@@ -42,7 +42,7 @@ impl Walking {
         let body = &mut self.body;
         match self.part {
             Part::Sessions(before) => {
-                let slice = node.machine_mut().walk_snapshot_sessions(
+                let slice = node.machine_mut().snapshot_walk().next_sessions(
                     sizes.slice_sessions,
                     sizes.slice_bytes,
                     body,
@@ -56,8 +56,11 @@ impl Walking {
                 Some(SnapshotJob::Sessions(count, std::mem::replace(body, sizes.body())))
             }
             Part::Table(before) => {
-                let slice =
-                    node.machine_mut().walk_snapshot(sizes.slice_buckets, sizes.slice_bytes, body);
+                let slice = node.machine_mut().snapshot_walk().next_items(
+                    sizes.slice_buckets,
+                    sizes.slice_bytes,
+                    body,
+                );
                 let count = before + slice.items;
                 if body.len() < sizes.chunk_bytes && !slice.is_last {
                     self.part = Part::Table(count);

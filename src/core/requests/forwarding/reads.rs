@@ -270,7 +270,7 @@ impl Forwarding {
         if self.reads.is_empty() || !may_run {
             return false;
         }
-        if machine.has_unreported_users() {
+        if machine.reported_users.are_stale(&machine.state.store) {
             return true;
         }
         let steps_end = machine.steps() + machine.config.slice_steps;

@@ -301,7 +301,7 @@ impl<'a> LeasedKeys<'a> {
     /// swept flushed keys, and takes constant time unless a sweep is under way.
     #[must_use]
     pub fn count(self, id: LogIndex) -> usize {
-        if self.store.sweeping.is_some() {
+        if self.store.maintenance.is_sweeping() {
             self.of(id).len()
         } else {
             self.store.leases.keys_max(id)

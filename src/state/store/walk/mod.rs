@@ -147,7 +147,7 @@ impl Store {
     /// drop.
     pub fn end_walk(&mut self) -> impl Send + use<> {
         let walk = self.walk.take();
-        if let Some(secret) = self.next_secret.take() {
+        if let Some(secret) = self.maintenance.next_secret.take() {
             self.rekey(secret);
         }
         walk
