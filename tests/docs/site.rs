@@ -8,8 +8,8 @@ use std::process::Command;
 use crate::support::process::Run as _;
 use crate::{files_below, pages, root, support};
 
-/// Pages that only link to their successors, because released files name them.
-const POINTERS: [&str; 2] = ["consistency.md", "containers.md"];
+/// Deleted pages that files of release 0.1.2 name, so the site must redirect them.
+const REDIRECTED: [&str; 2] = ["consistency.md", "containers.md"];
 
 #[test]
 fn each_page_is_in_the_summary() {
@@ -17,7 +17,7 @@ fn each_page_is_in_the_summary() {
     let pages = pages();
     let names = pages.iter().filter_map(|page| page.path.strip_prefix("docs/"));
     let missing: Vec<_> = names
-        .filter(|name| name.ends_with(".md") && *name != "SUMMARY.md" && !POINTERS.contains(name))
+        .filter(|name| name.ends_with(".md") && *name != "SUMMARY.md")
         .filter(|name| !summary.contains(&format!("]({name})")))
         .collect();
     assert!(missing.is_empty(), "docs/SUMMARY.md does not list {missing:?}");
@@ -70,8 +70,8 @@ fn the_site_builds_and_its_links_resolve() {
     let site = root().join("target/book").canonicalize().expect("the site is there");
     let broken = broken_links(&site);
     assert!(broken.is_empty(), "{}", broken.join("\n"));
-    for pointer in POINTERS {
-        assert!(site.join(pointer).with_extension("html").exists(), "{pointer} has no redirect");
+    for page in REDIRECTED {
+        assert!(site.join(page).with_extension("html").exists(), "{page} has no redirect");
     }
     let is_index = |file: &PathBuf| file.to_string_lossy().contains("/searchindex");
     let index = files_below(&site).into_iter().find(is_index).expect("the site is searchable");
