@@ -123,7 +123,8 @@ impl Node {
         self.machine.raft.log_mut().take_wanted_capacity()
     }
 
-    /// Runs the timers. A no-op before [`deadline`](Node::deadline).
+    /// Runs the timers and the background work. Call it in every turn, and by
+    /// [`deadline`](Node::deadline) at the latest.
     pub fn tick(&mut self, now: &Now) {
         // Health comes first, because Raft's timers act on it: an unfit leader hands over.
         if self.machine.raft.health().is_due(now.monotonic) {
@@ -135,8 +136,7 @@ impl Node {
         let refusal = Refusal::QuorumTimeout;
         inject_bug!(self.machine, TimeoutMeansRefused, refusal = Refusal::Busy);
         self.requests.time_out(self.machine.raft.now(), refusal);
-        // The leader's duties follow the timers, which may have changed the role. Expiry comes
-        // before eviction, because it frees memory without losing a live key.
+        // The leader's duties follow the timers, which may have changed the role.
         self.machine.update_read_time(now);
         inject_bug!(self.machine, OwnClockEndsKeys, self.machine.expire_keys_by(now.wall_ms));
         self.expiry.remove_expired(&mut self.machine, now);
@@ -181,7 +181,7 @@ impl Node {
         self.machine.raft.update_throttle();
         self.requests.submit_forwarded(&mut self.machine);
         if self.machine.raft.is_leader() {
-            // The round begins before `replicate`, so that the same messages confirm the reads.
+            // One heartbeat round confirms all reads that have arrived so far.
             self.requests.begin_round(&mut self.machine);
             more |= self.requests.release_reads(&mut self.machine, out);
             self.machine.raft.continue_transfer();

@@ -210,6 +210,9 @@ fn fetch_values<'a>(
     turn: &Turn<'_>,
     frames: impl Iterator<Item = &'a Ahead<'a>>,
 ) {
+    if !turn.has_tiering() {
+        return;
+    }
     let (state, mut args) = (turn.node.state(), Args::new());
     for request in frames.filter_map(|it| it.frame.request.as_ref().ok()) {
         if let Spelled::Command(args, database) = Spelled::of(request, &mut args)

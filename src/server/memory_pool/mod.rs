@@ -188,7 +188,7 @@ impl PoolMember {
         let usage = Usage::new(self.sizes, node.config().evict);
         let allowance = figures.allowance(self.group, usage);
         // Nothing wakes an idle member when the others grow. So one that would then have to evict
-        // or spill polls the table: often while the figures change, and rarely otherwise.
+        // polls the table: often while the figures change, and rarely otherwise.
         let may_have_to_evict =
             allowance.as_ref().is_some_and(|it| it.has_surplus && node.is_ready());
         if !may_have_to_evict {

@@ -55,7 +55,8 @@ impl<'a> Host<'a> {
     }
 
     /// Returns the memory in which a long response must reserve its place. The server releases that
-    /// place when the connection closes.
+    /// place when the connection closes. The service must call [`OutputMemory::advance`] in every
+    /// turn, because only it knows which responses are cached.
     pub fn output_memory(&mut self) -> &mut OutputMemory {
         &mut self.turn.server.output_memory
     }

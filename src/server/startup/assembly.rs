@@ -111,7 +111,7 @@ impl Prepared {
         let users = Users::new(config.require_login, credentials.password, awaited);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
-        server.redis = settings.redis.clone();
+        server.redis = settings.redis;
         server.values = values;
         server.control.settings.resident_max = settings.resident_max;
         let pool = settings
