@@ -8,7 +8,8 @@ use crate::support::cluster::Cluster;
 use crate::support::server::Server;
 use crate::support::until;
 
-const EMPTY_STEP: &[&str] = &["SHARD", "STEP", ""];
+/// A write that needs a cluster version above [`SHARDS`].
+const NEW_COMMAND: &[&str] = &["MCSET", "key", "value"];
 
 fn error_of(address: &str, words: &[&str]) -> Error {
     Client::unrouted([address], Options::default()).unwrap().command(words).unwrap_err()
@@ -18,7 +19,7 @@ fn error_of(address: &str, words: &[&str]) -> Error {
 fn refused_commands_are_classified() {
     let server = Server::start(&[]);
     for (words, class) in [
-        (EMPTY_STEP, ErrorClass::UnknownStep),
+        (&["SHARD", "STEP", ""][..], ErrorClass::UnknownStep),
         (&["NOSUCHCOMMAND"], ErrorClass::UnknownCommand),
         (&["FUNCTION", "DELETE", "absent"], ErrorClass::UnknownLibrary),
         (&["INCRBY", "key", "word"], ErrorClass::Other),
@@ -31,15 +32,18 @@ fn refused_commands_are_classified() {
 #[test]
 fn a_low_cluster_version_is_transient_until_an_old_member_reports() {
     let mut cluster = Cluster::prepare(3, 0, &[]);
-    cluster.start_node(1);
-    cluster.start_node(2);
+    let hold = ["--hold-cluster-version", &SHARDS.to_string()];
+    (1..=3).for_each(|id| cluster.start_node_with(id, &hold));
+    cluster.wait_until_applied(&[1, 2, 3]);
+    (1..=3).for_each(|id| cluster.kill(id));
+    (1..=2).for_each(|id| cluster.start_node(id));
     let leader = cluster.leader();
-    let error = error_of(cluster.address(leader), EMPTY_STEP);
+    let error = error_of(cluster.address(leader), NEW_COMMAND);
     assert_eq!(classify(&error), ErrorClass::Transient, "{error}");
 
-    cluster.start_node_with(3, &["--hold-cluster-version", &(SHARDS - 1).to_string()]);
+    cluster.start_node_with(3, &hold);
     until("the refusal is final", || {
-        let error = error_of(cluster.address(leader), EMPTY_STEP);
+        let error = error_of(cluster.address(leader), NEW_COMMAND);
         (classify(&error) == ErrorClass::Other).then_some(())
     });
 }
