@@ -15,7 +15,8 @@ def record(number):
 
 
 if __name__ == "__main__":
-    queue = Queue(connection=redis.Redis.from_url(REDIS_URL))
+    # redis-py's default timeout of 5 s would end the blocking reads early.
+    queue = Queue(connection=redis.Redis.from_url(REDIS_URL, socket_timeout=70))
     first, last = map(int, sys.argv[1:])
     jobs = [queue.enqueue("rq_jobs.record", number) for number in range(first, last + 1)]
     # A worker runs during the second phase. Results are read with a blocking XREAD.

@@ -219,15 +219,25 @@ fn a_full_disk_refuses_writes_but_allows_restarts_and_deletions() {
     if !disk::is_allowed() {
         return;
     }
-    let (disk, mut server) = (SmallDisk::new(160), Server::start(&[LIMIT]));
-    symlink(disk.path(), server.data().join("values")).unwrap();
-    let (ballast, mut client) = (disk.fill(), connect(&server));
-    let mut replies = (0..1000).map(|key| (key, set(&mut client, key)));
-    let (keys, refusal) =
-        replies.find(|(_, reply)| reply != "+OK ").expect("the memory is bounded");
-    assert!(refusal.contains("full"), "{refusal}");
-    check(&server, 0..keys);
-    let log = server.kill().stderr;
+    // These values almost fill the limit.
+    const RESIDENT_KEYS: usize = 224;
+    let disk = SmallDisk::new(160);
+    let ballast = disk.fill();
+    // If the server happens to measure the disk first, it refuses writes before a file write fails.
+    let attempt = |_| {
+        let mut server = Server::start(&[LIMIT]);
+        store(&server, 0..RESIDENT_KEYS);
+        symlink(disk.path(), server.data().join("values")).unwrap();
+        let mut client = connect(&server);
+        let mut replies = (RESIDENT_KEYS..1000).map(|key| (key, set(&mut client, key)));
+        let (keys, refusal) =
+            replies.find(|(_, reply)| reply != "+OK ").expect("the memory is bounded");
+        assert!(refusal.contains("full"), "{refusal}");
+        check(&server, 0..keys);
+        let log = server.kill().stderr;
+        log.contains("cannot write").then_some((server, keys, log))
+    };
+    let (mut server, keys, log) = (0..20).find_map(attempt).expect("a file write fails");
     let message = format!("cannot write the value file {}", first_file(&server).display());
     assert_eq!(log.matches(&message).count(), 1, "{log}");
 
