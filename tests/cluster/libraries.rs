@@ -7,6 +7,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Process, Run as _};
 use crate::support::resp::Resp;
 use crate::support::server::Server;
+use crate::support::until;
 
 /// The interpreters, and the file extensions of their scripts.
 const LANGUAGES: [(&str, &str); 2] = [("python3", "py"), ("node", "js")];
@@ -41,11 +42,20 @@ fn locks_rate_limits_and_caches_survive_a_failover() {
 fn client_side_caches_stay_consistent_across_a_failover() {
     for language in LANGUAGES {
         let mut cluster = Cluster::start(3);
-        let mut command = script(language, "cache", cluster.address(cluster.followers()[0]));
+        let follower = cluster.followers()[0];
+        let mut command = script(language, "cache", cluster.address(follower));
         let mut reader = Process::start(&mut command);
         for number in 0..20 {
             if number == 10 {
-                cluster.kill(cluster.leader());
+                // On a busy machine, the reader's node may have won an election meanwhile.
+                let leader = until("another node leads", || {
+                    let leader = cluster.leader();
+                    if leader == follower {
+                        cluster.text(leader).ask("TRANSFER");
+                    }
+                    (leader != follower).then_some(leader)
+                });
+                cluster.kill(leader);
             }
             let value = number.to_string();
             let mut writer = Resp::connect(cluster.address(cluster.leader()));
