@@ -98,10 +98,10 @@ fn texts() -> Vec<Page> {
     files_below(root()).into_iter().filter_map(read).collect()
 }
 
-/// Returns the README and the files directly in `docs/` and `.github/`.
+/// Returns the listed READMEs and the files directly in `docs/` and `.github/`.
 fn pages() -> Vec<Page> {
     let is_page = |page: &Page| {
-        page.path == "README.md"
+        ["README.md", "src/scripting/README.md", "tests/README.md"].contains(&page.path.as_str())
             || matches!(page.path.rsplit_once('/'), Some(("docs" | ".github", _)))
     };
     texts().into_iter().filter(is_page).collect()
