@@ -12,6 +12,8 @@ pub mod catalog;
 pub mod cluster_mark;
 pub mod cluster_version;
 pub mod command;
+#[doc(hidden)]
+pub mod detail;
 pub mod duration;
 pub mod error;
 pub mod event;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::parse_moved;
 use kvorum_protocol::{DecodeError, ErrorCode};
 
@@ -264,6 +265,15 @@ impl Error {
     pub fn is_wrong_type(&self) -> bool {
         matches!(self.0.cause, Cause::CommandFailed | Cause::BadRequest)
             && self.message().is_some_and(|message| message.starts_with("WRONGTYPE "))
+    }
+
+    /// Returns the reason for a server's error, where the cause is not specific enough.
+    #[doc(hidden)]
+    pub fn detail(&self) -> Option<Detail> {
+        match self.0.cause {
+            Cause::UnknownCommand => Some(Detail::UnknownCommand),
+            _ => Detail::of(self.message()?),
+        }
     }
 
     /// Whether the remaining servers all reject this client, so that retrying cannot help.

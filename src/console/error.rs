@@ -3,6 +3,7 @@
 use std::io;
 
 use kvorum_http::Response;
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::parse_moved;
 use serde_json::json;
 
@@ -81,7 +82,7 @@ fn status_of_reply(message: &str) -> &'static str {
         Some("NOPERM") => "403 Forbidden",
         Some("TRYAGAIN") => "503 Service Unavailable",
         // A client port in cluster mode sends this in place of TRYAGAIN.
-        _ if message == "CLUSTERDOWN The cluster is down" => "503 Service Unavailable",
+        _ if Detail::of(message) == Some(Detail::ClusterDown) => "503 Service Unavailable",
         Some("INDOUBT") => "504 Gateway Timeout",
         _ => "422 Unprocessable Content",
     }

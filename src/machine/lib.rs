@@ -9,7 +9,8 @@
 //! | [`connection`] | reads and changes the [placement](kvorum_placement), and surveys the groups |
 //! | [`shard`] | sends requests to groups, joins them to a store, and plans moves of slots |
 //! | [`replies`] | classifies and describes the replies of servers |
-//! | [`polling`], [`text`] | parallel requests and pauses; the parts of messages |
+//! | [`polling`] | sends requests in parallel, and waits between attempts |
+//! | [`text`] | formats sizes, slots and servers' text for messages |
 
 pub mod connection;
 pub mod directory;

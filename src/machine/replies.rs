@@ -1,43 +1,16 @@
 //! Classifies and describes the replies of servers.
 
 use kvorum_client::{Cause, Error, ErrorKind, Failure};
-use kvorum_core::shards::MALFORMED;
+use kvorum_protocol::detail::Detail;
 
 /// Ends the description of a call that had no effect.
 pub(crate) const NOTHING_APPLIED: &str = "; nothing was applied";
 
-/// The meaning of a failed call for an operation on a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorClass {
-    /// The call had no effect, and may succeed later.
-    Transient,
-    /// The server's release does not have the command.
-    UnknownCommand,
-    /// The group cannot decode the step at its cluster version.
-    UnknownStep,
-    /// The function library does not exist.
-    UnknownLibrary,
-    /// Any other failure.
-    Other,
-}
-
-/// Classifies an error by its code, or by its text where released servers send no specific code.
-/// `tests/cluster/sharding/replies.rs` checks each text against a server.
-pub fn classify(error: &Error) -> ErrorClass {
-    let message = error.message().unwrap_or_default();
+/// Whether a failed call had no effect, and may succeed later.
+pub fn is_transient(error: &Error) -> bool {
     // A new cluster raises its cluster version once all members have reported their releases.
-    let is_new = message.contains("needs a newer release") && !message.contains("older release");
-    if is_new || error.kind() == ErrorKind::NotApplied && !error.is_lasting() {
-        ErrorClass::Transient
-    } else if *error.cause() == Cause::UnknownCommand || message.starts_with("unknown command") {
-        ErrorClass::UnknownCommand
-    } else if is_refusal(error) && message.contains(MALFORMED) {
-        ErrorClass::UnknownStep
-    } else if is_refusal(error) && message.contains("Library not found") {
-        ErrorClass::UnknownLibrary
-    } else {
-        ErrorClass::Other
-    }
+    error.detail() == Some(Detail::UnreportedRelease)
+        || error.kind() == ErrorKind::NotApplied && !error.is_lasting()
 }
 
 /// Whether the request was rejected as invalid.

@@ -3,6 +3,7 @@
 mod blocking;
 mod clients;
 mod conditions;
+mod details;
 mod events;
 mod examples;
 mod failover;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::decimal::encode_number;
 use super::neutral;
 use super::slice::Slice;
+use crate::detail::Detail;
 use crate::error::ErrorCode;
 use crate::limits::REPLY_BYTES_MAX;
 use crate::response::Response;
@@ -381,9 +382,7 @@ impl<'o> Reply<'o> {
             // A read is always safe to retry.
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged => "TRYAGAIN",
             // Redis's text would name the wrong limit.
-            ErrorCode::MemoryLimit
-                if message.contains("--resident-max") || message.contains("--database-limits") =>
-            {
+            ErrorCode::MemoryLimit if Detail::of(message) == Some(Detail::OtherMemoryLimit) => {
                 "OOM"
             }
             ErrorCode::MemoryLimit => return self.error(OUT_OF_MEMORY.as_bytes()),

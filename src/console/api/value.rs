@@ -4,6 +4,7 @@
 //! stamp never overwrites a change that the page has not shown.
 
 use kvorum_collections::ARRAY_INDEX_MAX;
+use kvorum_protocol::detail::Detail;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -114,7 +115,9 @@ impl Session {
     pub(super) fn flags(&mut self, key: &[u8]) -> Result<Option<u64>, Error> {
         match self.call_if_permitted(&[b"MCGET", key]) {
             // Another group may run a release that has no flags.
-            Err(Error::Reply(cause)) if cause.starts_with("ERR unknown command") => Ok(None),
+            Err(Error::Reply(cause)) if Detail::of(&cause) == Some(Detail::UnknownCommand) => {
+                Ok(None)
+            }
             reply => reply.map(|items| {
                 // Flags that do not fit a RESP integer arrive as a string.
                 let flags = items.at(0).at(2);

@@ -58,8 +58,8 @@ pub(crate) use admission::envelope_of;
 pub use evidence::Evidence;
 pub use kvorum_state::shards::items::encode_backup_item;
 pub use kvorum_state::store::extension::{
-    BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
-    absent_groups, encode_extended, is_complete,
+    BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, Secret, StatusExtension, absent_groups,
+    encode_extended, is_complete,
 };
 pub use reconcile::{Holdings, Reconciliation, Scope, reconcile};
 pub use rejoin::Rejoin;

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::{MoveState, ROOT, Schedule, StepError};
-use kvorum_state::store::extension::{ExtraStep, MALFORMED, Secret, is_complete};
+use kvorum_state::store::extension::{ExtraStep, Secret, is_complete};
 
 use super::{Backoff, Leader, Outgoing, outcome_of};
 use crate::machine::Machine;
@@ -64,7 +65,9 @@ impl Upkeep {
         let recipient = self.recipients.entry(group).or_default();
         recipient.is_unreachable = matches!(outcome, Err(StepError::Retry(_)));
         recipient.silent_since.take_if(|_| !recipient.is_unreachable);
-        let is_old = outcome.as_ref().is_err_and(|error| error.cause() == MALFORMED);
+        let is_old = outcome
+            .as_ref()
+            .is_err_and(|error| Detail::of(error.cause()) == Some(Detail::UnknownStep));
         let sent = recipient.sent.take();
         if is_old || outcome.is_ok() && sent == Some(Purpose::Probe) {
             recipient.backoff = Backoff { until: now.after(PROBE_INTERVAL), ..Backoff::default() };

@@ -5,8 +5,9 @@ use kvorum_protocol::Limits;
 use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3, Rules};
 
 use super::rehearsal::Rehearsal;
-use super::{Error, Probe, Target, TargetError, commands_of, is_name_conflict};
+use super::{Error, Probe, Target, TargetError, commands_of};
 use kvorum_formats::{FileError, Key, Large, Measured, Name, Problem, Size, Small, Value};
+use kvorum_protocol::detail::Detail;
 
 /// Finds what a target would reject or deny.
 pub struct Checker {
@@ -54,7 +55,9 @@ impl Checker {
     pub fn rehearse(&mut self, database: u8, words: &[&[u8]]) -> Result<(), Problem> {
         let Some(rehearsal) = &mut self.rehearsal else { return Ok(()) };
         match rehearsal.run(database, words) {
-            Err(reason) if !(self.keeps_existing && is_name_conflict(&reason)) => {
+            Err(reason)
+                if !(self.keeps_existing && Detail::of(&reason) == Some(Detail::NameInUse)) =>
+            {
                 let name = words[0].to_ascii_uppercase();
                 let name = name.escape_ascii();
                 Err(Problem::Unsupported(format!("{reason}, so {name} would fail")))

@@ -3,6 +3,7 @@
 use std::{fmt, io};
 
 use kvorum_client::Cause;
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::parse_moved;
 
 use kvorum_formats::{FileError, Name};
@@ -90,14 +91,12 @@ impl std::error::Error for TargetError {}
 #[must_use]
 pub fn with_remedy(error: &kvorum_client::Error) -> String {
     let message = error.message().unwrap_or_default();
-    match error.cause() {
-        Cause::Denied if message.contains("no permissions") => {
+    match (error.cause(), error.detail()) {
+        (Cause::Denied, Some(Detail::NoPermission)) => {
             let rule = message.split('\'').nth(1).map_or("~*".into(), |name| format!("+{name}"));
             format!("{error}; grant it with `kvorum user set USER '{rule}'` or ACL SETUSER")
         }
-        Cause::MemoryLimit if !message.contains("--") => {
-            format!("{error}; raise --memory-max")
-        }
+        (Cause::MemoryLimit, None) => format!("{error}; raise --memory-max"),
         _ => error.to_string(),
     }
 }

@@ -29,6 +29,7 @@ use kvorum_client::{CallOptions, Cause, Client, Value as Reply};
 use kvorum_commands::FOLLOWED_PREFIX;
 use kvorum_protocol::Limits;
 use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::IMPORTING;
 
@@ -353,7 +354,9 @@ impl Target {
         let mut conflict = None;
         for writer in &mut self.writers {
             match writer.flush() {
-                Err(TargetError::Command { message, .. }) if is_name_conflict(&message) => {
+                Err(TargetError::Command { message, .. })
+                    if Detail::of(&message) == Some(Detail::NameInUse) =>
+                {
                     conflict = Some(message);
                 }
                 result => result?,
@@ -470,11 +473,6 @@ pub fn is_following(client: &Client) -> bool {
     let Ok(Reply::Map(positions)) = client.command(&["IMPORT", "POSITIONS"]) else { return false };
     let mut names = positions.iter().filter_map(|(name, _)| name.as_bytes());
     names.any(|name| name.starts_with(FOLLOWED_PREFIX.as_bytes()))
-}
-
-/// Returns whether an error of `FUNCTION LOAD` means that a name is in use.
-pub fn is_name_conflict(message: &str) -> bool {
-    message.ends_with("already exists")
 }
 
 /// Counts the keys in all databases of a group.

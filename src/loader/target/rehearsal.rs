@@ -15,15 +15,12 @@ use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{BatchBuilder, Command, Limits, LogIndex, LogTimeMs, Op, Term};
 
 /// The state is replaced after this many bytes of commands or of data.
 const BYTES_MAX: usize = 32 << 20;
-
-/// Parts of the errors that only mean that the data is missing.
-const LACKS_DATA: [&str; 5] =
-    ["no such key", "NOGROUP", "requires the key", "could not decode requested", "WRONGTYPE"];
 
 pub(super) struct Rehearsal {
     state: State,
@@ -93,20 +90,15 @@ impl Rehearsal {
             }
             _ => self.apply(database, &[words, &delete]),
         };
-        match reply {
-            Some(Reply::Error(message))
-                if self.is_complete || !LACKS_DATA.iter().any(|it| message.contains(it)) =>
-            {
-                // The target may allow more steps than the default.
-                if message.contains("script-steps-max")
-                    && !words[0].eq_ignore_ascii_case(b"FUNCTION")
-                {
-                    self.forget_keys();
-                    return Ok(());
-                }
-                Err(message)
+        let Some(Reply::Error(message)) = reply else { return Ok(()) };
+        match Detail::of(&message) {
+            Some(Detail::MissingData) if !self.is_complete => Ok(()),
+            // The target may allow more steps than the default.
+            Some(Detail::ScriptSteps) if !words[0].eq_ignore_ascii_case(b"FUNCTION") => {
+                self.forget_keys();
+                Ok(())
             }
-            _ => Ok(()),
+            _ => Err(message),
         }
     }
 

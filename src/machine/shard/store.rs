@@ -7,11 +7,12 @@ use kvorum_client::{self as client, Cause, Client, Options, Value};
 use kvorum_core::shards::{ExtraStep, REBUILT, StatusExtension, is_joining, without_code};
 use kvorum_placement::{Placement, Replication};
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
 
 use crate::polling::{ask_all, pause};
 use crate::replies::{
-    ErrorClass, NOTHING_APPLIED, classify, describe_error, is_refusal, member_versions, pairs,
+    NOTHING_APPLIED, describe_error, is_refusal, is_transient, member_versions, pairs,
 };
 use crate::text::printable;
 use crate::{Error, Seeds};
@@ -268,7 +269,7 @@ impl Remote {
         step: ExtraStep,
     ) -> Result<Option<Value>, Error> {
         let envelope = step.encode_in(&Envelope { store, to, index, ..Envelope::default() });
-        self.try_command(&[b"SHARD", b"STEP", &envelope], ErrorClass::UnknownStep)
+        self.try_command(&[b"SHARD", b"STEP", &envelope], Detail::UnknownStep)
     }
 
     /// Replaces the group's function libraries with those of another.
@@ -283,7 +284,7 @@ impl Remote {
         let names = donor.extra_step(group, 0, ExtraStep::GetDeletedLibraries(()))?;
         let names = names.as_bytes().unwrap_or_default().split(|byte| *byte == b'\n');
         for name in names.filter(|name| !name.is_empty()) {
-            self.try_command(&[b"FUNCTION", b"DELETE", name], ErrorClass::UnknownLibrary)?;
+            self.try_command(&[b"FUNCTION", b"DELETE", name], Detail::UnknownLibrary)?;
         }
         Ok(())
     }
@@ -293,9 +294,9 @@ impl Remote {
     }
 
     /// Like `command`, but returns `None` for the `expected` error.
-    fn try_command(&self, words: &[&[u8]], expected: ErrorClass) -> Result<Option<Value>, Error> {
+    fn try_command(&self, words: &[&[u8]], expected: Detail) -> Result<Option<Value>, Error> {
         match self.retry(|| self.client.command(words)) {
-            Err(error) if classify(&error) == expected => Ok(None),
+            Err(error) if error.detail() == Some(expected) => Ok(None),
             reply => reply.map(Some).map_err(|error| self.error(error)),
         }
     }
@@ -305,11 +306,7 @@ impl Remote {
         let deadline = self.deadline();
         loop {
             match request() {
-                Err(error)
-                    if classify(&error) == ErrorClass::Transient && Instant::now() < deadline =>
-                {
-                    pause()
-                }
+                Err(error) if is_transient(&error) && Instant::now() < deadline => pause(),
                 result => return result,
             }
         }
@@ -318,7 +315,7 @@ impl Remote {
     /// Converts the error of a request into one that names the group.
     pub fn error(&self, error: client::Error) -> Error {
         let name = &self.name;
-        if classify(&error) == ErrorClass::UnknownCommand {
+        if error.detail() == Some(Detail::UnknownCommand) {
             return Error::Refused(format!(
                 "{name}: a member runs a release without sharding; upgrade all members first"
             ));

@@ -172,7 +172,7 @@ pub enum ExtraStep {
 }
 
 /// The refusal of a step that a group cannot decode.
-pub const MALFORMED: &str = "the step is malformed";
+pub const MALFORMED: &str = kvorum_protocol::detail::MALFORMED_STEP;
 
 /// The source in the [`Offer`](kvorum_protocol::shards::Offer) of keys from a backup.
 pub const BACKUP_SOURCE: u32 = 0;

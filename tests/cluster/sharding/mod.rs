@@ -11,7 +11,6 @@ mod moves;
 mod operator;
 mod ports;
 mod production;
-mod replies;
 mod root;
 mod tap;
 
