@@ -129,7 +129,7 @@ pub struct Store {
     /// The changes during a move, at the leader of its source.
     pub tracking: Tracking,
     /// The changes that an export has yet to send.
-    journal: Journal,
+    pub(crate) journal: Journal,
     /// The messages that this leader has yet to pass on to the other groups.
     pub published: Published,
     /// The injected bug, if any.
@@ -499,7 +499,8 @@ impl Store {
             walk.before_change(&self.table, hash, database, key);
         }
         self.tracking.track(&self.leases, hash, database, key);
-        self.note_change(hash, database, key);
+        let version = || self.table.find(hash, database, key).map(Item::version);
+        self.journal.note_change(&self.clock, (database, key), version, &mut self.discarded);
     }
 }
 

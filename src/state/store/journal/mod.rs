@@ -12,7 +12,7 @@ use kvorum_protocol::limits::{DATABASES, FUNCTIONS, SETTINGS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::moving::{CHANGED_BYTES_MAX, NAME_BYTES};
-use super::{Discarded, KeyHash, Store};
+use super::{Clock, Discarded, Store};
 use crate::metadata::StateMetadata;
 use session::Session;
 
@@ -43,7 +43,7 @@ impl ActiveJournal {
 
 /// The journal, which is active while an export follows this store.
 #[derive(Default)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     pub(super) active: Option<Box<ActiveJournal>>,
 }
 
@@ -78,6 +78,69 @@ impl Journal {
             self.end(discarded);
         }
     }
+
+    /// Starts the journal or renews it until `deadline`, and drops the changes up to `index`.
+    fn keep(&mut self, clock: &Clock, deadline: LogTimeMs, index: LogIndex) {
+        let after = clock.applied;
+        let journal = self.active.get_or_insert_with(|| {
+            let (changes, session) = Default::default();
+            Box::new(ActiveJournal { after, deadline, changes, bytes: 0, session })
+        });
+        (journal.after, journal.deadline) = (journal.after.max(index), deadline);
+        while let Some(first) = journal.changes.first().filter(|first| first.0 <= index) {
+            journal.bytes -= bytes_of(first);
+            journal.changes.pop_first();
+        }
+    }
+
+    /// Notes that a key is about to change. `version` returns its present version, if it has one.
+    pub(super) fn note_change(
+        &mut self,
+        clock: &Clock,
+        (database, key): (u8, &[u8]),
+        version: impl FnOnce() -> Option<LogIndex>,
+        discarded: &mut Discarded,
+    ) {
+        if database >= DATABASES {
+            return self.note_replaced(clock, database, discarded);
+        }
+        let Some(journal) = &mut self.active else { return };
+        let version = version().unwrap_or(clock.applied);
+        let mut noted = (version, database, Some(key.into()));
+        if version > journal.after && journal.changes.remove(&noted) {
+            journal.bytes -= bytes_of(&noted);
+        }
+        noted.0 = clock.applied;
+        journal.insert(noted);
+        self.limit(clock.time, discarded);
+    }
+
+    /// Notes that any item of a database may have changed.
+    fn note_replaced(&mut self, clock: &Clock, database: u8, discarded: &mut Discarded) {
+        let is_exported = database < DATABASES || database == FUNCTIONS;
+        if let Some(journal) = self.active.as_mut().filter(|_| is_exported) {
+            journal.insert((clock.applied, database, None));
+            self.limit(clock.time, discarded);
+        }
+    }
+
+    /// Appends the next page of the changes of `store`.
+    pub(crate) fn read(
+        &self,
+        (store, metadata): (&Store, &StateMetadata),
+        request: &ChangesRequest,
+        page: &mut Vec<u8>,
+    ) -> Result<Option<RoundEnd>, ChangesRefusal> {
+        let is_kept = |it: &&ActiveJournal| (it.after..=store.applied()).contains(&request.after);
+        let journal = self.active.as_deref().filter(is_kept).ok_or(ChangesRefusal::Lost)?;
+        let mut session = journal.session.borrow_mut();
+        if request.sequence == 0 {
+            *session = Some(Session::new(request.session, session.take()));
+        }
+        let session = session.as_mut().filter(|session| session.expects(request));
+        let session = session.ok_or(ChangesRefusal::Reset)?;
+        Ok(session.read(store, metadata, (&journal.changes, request), page))
+    }
 }
 
 impl Store {
@@ -88,61 +151,12 @@ impl Store {
         let Some((deadline, _)) = record.and_then(parse_export_record) else {
             return self.journal.end(&mut self.discarded);
         };
-        let after = self.clock.applied;
-        let journal = self.journal.active.get_or_insert_with(|| {
-            let (changes, session) = Default::default();
-            Box::new(ActiveJournal { after, deadline, changes, bytes: 0, session })
-        });
-        (journal.after, journal.deadline) = (journal.after.max(index), deadline);
-        while let Some(first) = journal.changes.first().filter(|first| first.0 <= index) {
-            journal.bytes -= bytes_of(first);
-            journal.changes.pop_first();
-        }
+        self.journal.keep(&self.clock, deadline, index);
         self.journal.discard_for_session(self.clock.time, &mut self.discarded);
-    }
-
-    /// Notes that an item is about to change.
-    pub(super) fn note_change(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
-        if database >= DATABASES {
-            return self.note_replaced(database);
-        }
-        let Some(journal) = &mut self.journal.active else { return };
-        let item = self.table.find(hash, database, key);
-        let version = item.map_or(self.clock.applied, super::Item::version);
-        let mut noted = (version, database, Some(key.into()));
-        if version > journal.after && journal.changes.remove(&noted) {
-            journal.bytes -= bytes_of(&noted);
-        }
-        noted.0 = self.clock.applied;
-        journal.insert(noted);
-        self.journal.limit(self.clock.time, &mut self.discarded);
     }
 
     /// Notes that any item of a database may have changed.
     pub(crate) fn note_replaced(&mut self, database: u8) {
-        let is_exported = database < DATABASES || database == FUNCTIONS;
-        if let Some(journal) = self.journal.active.as_mut().filter(|_| is_exported) {
-            journal.insert((self.clock.applied, database, None));
-            self.journal.limit(self.clock.time, &mut self.discarded);
-        }
-    }
-
-    /// Appends the next page of changes.
-    pub(crate) fn read_changes(
-        &self,
-        metadata: &StateMetadata,
-        request: &ChangesRequest,
-        page: &mut Vec<u8>,
-    ) -> Result<Option<RoundEnd>, ChangesRefusal> {
-        let is_kept =
-            |it: &&ActiveJournal| (it.after..=self.clock.applied).contains(&request.after);
-        let journal = self.journal.active.as_deref().filter(is_kept).ok_or(ChangesRefusal::Lost)?;
-        let mut session = journal.session.borrow_mut();
-        if request.sequence == 0 {
-            *session = Some(Session::new(request.session, session.take()));
-        }
-        let session = session.as_mut().filter(|session| session.expects(request));
-        let session = session.ok_or(ChangesRefusal::Reset)?;
-        Ok(session.read(self, metadata, (&journal.changes, request), page))
+        self.journal.note_replaced(&self.clock, database, &mut self.discarded);
     }
 }
