@@ -59,11 +59,12 @@ impl ClientState {
         database: u8,
         demand: Demand<'_, '_>,
     ) -> bool {
-        let Some(tier) = Tier::of(turn.node.store()) else { return false };
-        let mut has_capacity = true;
+        let Some(tier) = Tier::of(turn.node.store()).filter(|it| it.can_fetch_ahead()) else {
+            return false;
+        };
         if self.refusal_of(command, database).is_none() {
-            demand(&mut |item| has_capacity &= tier.fetch_ahead(item));
+            demand(&mut |item| _ = tier.fetch_ahead(item));
         }
-        has_capacity
+        true
     }
 }

@@ -219,11 +219,17 @@ impl<'a> Tier<'a> {
     #[must_use]
     pub fn fetch_ahead(self, item: &Item) -> bool {
         let Some(extent) = item.absent_extent() else { return true };
-        let mut fetches = self.state.fetches.borrow_mut();
-        let has_capacity = fetches.read_bytes < AHEAD_BYTES_MAX;
+        let has_capacity = self.can_fetch_ahead();
         if has_capacity {
-            fetches.read(self.files(), self.store.table.hash_of(item), extent.clone());
+            let hash = self.store.table.hash_of(item);
+            self.state.fetches.borrow_mut().read(self.files(), hash, extent.clone());
         }
         has_capacity
+    }
+
+    /// Whether the reads in progress leave capacity for values that are not needed yet.
+    #[must_use]
+    pub fn can_fetch_ahead(self) -> bool {
+        self.state.fetches.borrow().read_bytes < AHEAD_BYTES_MAX
     }
 }
