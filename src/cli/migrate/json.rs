@@ -1,4 +1,8 @@
 //! Imports pairs from JSON lines or a JSON array, in UTF-8 or UTF-16.
+//!
+//! The other imports write through `Target`, which sends several batches at once and needs slots to
+//! stay in place. A JSON file may repeat a key, whose last line must win, and is imported while
+//! slots move. So this module orders its own writes, and repeats a failed batch line by line.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;

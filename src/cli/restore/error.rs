@@ -34,7 +34,7 @@ pub(crate) enum RestoreError {
     Nothing {
         /// The directory.
         path: PathBuf,
-        /// What was found.
+        /// Descriptions of the files that the directory has instead.
         notes: Vec<String>,
     },
     /// An entry that is to be skipped is not in the log after the snapshot.

@@ -1,13 +1,14 @@
-//! Detects changes of the users that the shell has not seen. Pending reads wait until it has.
+//! Detects that an applied entry has changed the users since the last poll. Pending reads then wait
+//! for the next poll, so that the shell can first close the connections that lost a permission.
 
 use kvorum_protocol::limits::USERS;
 use kvorum_state::store::Store;
 
-/// The users at the end of the last poll, after which the shell checks them.
+/// A summary of the users as of the end of the last poll.
 #[derive(PartialEq, Eq)]
 pub(crate) struct ReportedUsers {
     fingerprint: u64,
-    /// The version before which all secrets have ended.
+    /// The version of the store's confirmed secret. All older secrets are invalid.
     secret_version: u64,
 }
 
