@@ -65,7 +65,7 @@ pub use config::{Evict, MemoryPool, NodeConfig};
 pub use duties::hash_check::Disagreement;
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;
-pub use machine::{Machine, SnapshotWalk, limits};
+pub use machine::{Machine, SnapshotWalk, Versions, limits};
 pub use node::{Node, NodeStatus, Writers};
 pub use options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};

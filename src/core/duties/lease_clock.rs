@@ -99,7 +99,7 @@ pub(super) fn next_lease_tick(machine: &Machine, ticked_at: Instant) -> Instant 
 }
 
 fn push_pause(machine: &mut Machine, since: LogTimeMs) -> Option<LogIndex> {
-    if !Rules::of(machine.proposed_version()).pauses_leases {
+    if !Rules::of(machine.versions().proposed()).pauses_leases {
         return machine.push_own(&Command::new(Op::Noop));
     }
     machine.push_expiry(Some(Removed::pause(since)))

@@ -25,6 +25,7 @@ use crate::config::{MemoryPool, NodeConfig};
 use crate::machine::applying::Applying;
 use crate::machine::limits::admission::batch_limit;
 use crate::machine::limits::{Capacity, Gauges, GroupLimits, HostLimits, Refused};
+use crate::machine::versions::VersionState;
 use crate::output::Answer;
 use crate::raft::{HealthReport, Raft, RaftRole};
 use crate::refusal::Refusal;
@@ -32,6 +33,7 @@ use crate::time::{Instant, Now};
 
 pub(crate) use reported_users::ReportedUsers;
 pub use snapshots::SnapshotWalk;
+pub use versions::Versions;
 
 /// Raft and the applied state of one node. Requests and duties borrow it to read the state and to
 /// propose entries.
@@ -40,10 +42,7 @@ pub struct Machine {
     pub(crate) raft: Raft,
     pub(crate) state: State,
     pub(crate) applying: Applying,
-    /// The cluster version that this leader has proposed in its term, or 0.
-    raised_version: u16,
-    /// The highest cluster version among the entries that recovery did not apply, or 0.
-    recovered_version: u16,
+    version_state: VersionState,
     pub(crate) limits: GroupLimits,
     /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
@@ -71,8 +70,7 @@ impl Machine {
             raft,
             state,
             applying: Applying::default(),
-            raised_version: 0,
-            recovered_version,
+            version_state: VersionState::new(recovered_version),
             exhausted_until: None,
             refused: None,
             #[cfg(feature = "seeded-bugs")]
@@ -253,7 +251,7 @@ impl Machine {
     pub fn forwards_writes(&self) -> bool {
         self.may_hold_requests()
             && (self.state.metadata.rules().forwards_writes
-                || self.oldest_members(FORWARDING).all(|(_, known)| known.is_none()))
+                || self.versions().oldest_members(FORWARDING).all(|(_, known)| known.is_none()))
     }
 
     /// Whether the ordered key index that a read needs is ready. If not, starts building it.

@@ -11,7 +11,120 @@ use kvorum_state::settings;
 use crate::machine::Machine;
 use crate::refusal::Refusal;
 
+/// The cluster versions that the applied state does not show yet.
+pub(super) struct VersionState {
+    /// The version that this leader has proposed in its term, or 0.
+    raised: u16,
+    /// The highest version among the entries that recovery did not apply, or 0.
+    recovered: u16,
+}
+
+impl VersionState {
+    pub(super) fn new(recovered: u16) -> VersionState {
+        VersionState { raised: 0, recovered }
+    }
+}
+
+/// A view of the cluster versions that are in effect, proposed, and supported by the members.
+#[derive(Clone, Copy)]
+pub struct Versions<'a>(&'a Machine);
+
+impl Versions<'_> {
+    /// Returns the cluster version under which a command runs that this node admits now; `None` if
+    /// a new leader has yet to apply entries that may raise it.
+    #[must_use]
+    pub fn for_writes(self) -> Option<u16> {
+        let in_force = self.0.state.metadata.version;
+        if !self.0.raft.is_leader() && self.0.forwards_writes() {
+            return Some(in_force.max(cluster_version::FORWARDING));
+        }
+        if !self.0.raft.is_leader() || in_force == cluster_version::NEWEST {
+            return Some(in_force);
+        }
+        self.0.is_ready().then(|| self.proposed().max(self.common()))
+    }
+
+    /// Returns the highest version that all members are known to support.
+    fn common(self) -> u16 {
+        inject_bug!(self.0, RaisesPastMember, return cluster_version::NEWEST);
+        let older = self.oldest_members(cluster_version::NEWEST);
+        older
+            .map(|(_, known)| known.unwrap_or(cluster_version::OLDEST))
+            .min()
+            .unwrap_or(cluster_version::NEWEST)
+    }
+
+    /// Returns the cluster version that a release must support to read this node's data.
+    #[must_use]
+    pub fn stored(self) -> u16 {
+        self.0.cluster_version().max(self.0.version_state.recovered)
+    }
+
+    /// Returns the highest cluster version that this node accepts. A hold cannot undo a raise.
+    #[must_use]
+    pub fn accepted(self) -> u16 {
+        self.0.config.held_version.map_or(NEWEST, |held| held.max(self.stored()))
+    }
+
+    /// Returns the cluster version, and the versions that limit it.
+    #[must_use]
+    pub fn facts(self) -> VersionFacts {
+        let known = self.of_members().filter_map(|(id, known)| Some((id, known?)));
+        VersionFacts {
+            in_effect: self.0.cluster_version(),
+            held: self.0.config.held_version,
+            members: known.collect(),
+        }
+    }
+
+    /// Returns each member with the highest version that it accepts, or with `None` if there has
+    /// been no handshake with it.
+    fn of_members(self) -> impl Iterator<Item = (NodeId, Option<u16>)> {
+        self.0.raft.membership().list().members().iter().map(move |member| {
+            match member.id == self.0.config.id {
+                true => (member.id, Some(self.accepted())),
+                false => (member.id, self.0.raft.version_of(member.id)),
+            }
+        })
+    }
+
+    /// Returns the cluster version under which the next entry of this leader is applied, as far as
+    /// the applied entries and its own proposal determine it.
+    #[inline]
+    pub(crate) fn proposed(self) -> u16 {
+        self.0.state.metadata.version.max(self.0.version_state.raised)
+    }
+
+    /// Whether a cluster version is in force, or all members are known to support it.
+    #[must_use]
+    pub fn supports(self, version: u16) -> bool {
+        self.0.state.metadata.version >= version || self.oldest_members(version).next().is_none()
+    }
+
+    /// Returns the step limit of the next script that writes, which raises the cluster version if
+    /// it can.
+    #[must_use]
+    pub fn script_steps_max(self) -> i64 {
+        let version =
+            if self.supports(HARDENED) { HARDENED } else { self.0.state.metadata.version };
+        kvorum_scripting::steps_max(version, || settings::script_steps_max(&self.0.state.store))
+    }
+
+    /// Returns the voters and learners that are not known to accept `version`, in ID order.
+    /// Each comes with its highest version, or `None` if there has been no handshake with it.
+    pub fn oldest_members(self, version: u16) -> impl Iterator<Item = (NodeId, Option<u16>)> {
+        self.of_members().filter(move |(_, known)| known.is_none_or(|known| known < version))
+    }
+}
+
 impl Machine {
+    /// Returns the queries on cluster versions.
+    #[inline(always)]
+    #[must_use]
+    pub fn versions(&self) -> Versions<'_> {
+        Versions(self)
+    }
+
     /// Ensures that the cluster runs at least `version`, and fails while a member may not support
     /// it. Raises to the highest version that all members support, so that the command gets later
     /// fixes too.
@@ -20,7 +133,7 @@ impl Machine {
     /// [`Refusal::OldMembers`].
     #[inline(always)]
     pub(crate) fn need_version(&mut self, version: impl FnOnce() -> u16) -> Result<(), Refusal> {
-        let in_force = self.proposed_version();
+        let in_force = self.versions().proposed();
         // Finding the version of a command takes a lookup, which the usual case skips.
         if in_force == cluster_version::NEWEST {
             return Ok(());
@@ -35,7 +148,7 @@ impl Machine {
     /// Raises the version that is `in_force` as far as possible, if that reaches `version`.
     #[inline(never)]
     fn raise_version(&mut self, in_force: u16, version: u16) -> Result<(), Refusal> {
-        let common = self.common_version();
+        let common = self.versions().common();
         if version > in_force.max(common) {
             return Err(Refusal::OldMembers);
         }
@@ -45,32 +158,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns the cluster version under which a command runs that this node admits now; `None` if
-    /// a new leader has yet to apply entries that may raise it.
-    #[must_use]
-    pub fn version_for_writes(&self) -> Option<u16> {
-        let in_force = self.state.metadata.version;
-        if !self.raft.is_leader() && self.forwards_writes() {
-            return Some(in_force.max(cluster_version::FORWARDING));
-        }
-        if !self.raft.is_leader() || in_force == cluster_version::NEWEST {
-            return Some(in_force);
-        }
-        self.is_ready().then(|| self.proposed_version().max(self.common_version()))
-    }
-
-    /// Returns the highest version that all members are known to support.
-    fn common_version(&self) -> u16 {
-        inject_bug!(self, RaisesPastMember, return cluster_version::NEWEST);
-        let older = self.oldest_members(cluster_version::NEWEST);
-        older
-            .map(|(_, known)| known.unwrap_or(cluster_version::OLDEST))
-            .min()
-            .unwrap_or(cluster_version::NEWEST)
-    }
-
     fn push_raise(&mut self, version: u16) -> LogIndex {
-        self.raised_version = version;
+        self.version_state.raised = version;
         let secret = self.state.store.secret().0.to_le_bytes();
         self.raft.log_mut().push(&Command::new(Op::Raise { version, secret: &secret }))
     }
@@ -81,10 +170,11 @@ impl Machine {
     /// A new cluster does not wait for members that have not started: it takes the highest version
     /// that the connected ones accept. The handshake refuses an older member that starts later.
     pub(crate) fn push_first_entry(&mut self) -> LogIndex {
-        self.raised_version = 0;
+        self.version_state.raised = 0;
         let is_new =
             self.raft.log().end().term == Term(0) && self.raft.log().committed() <= LogIndex(1);
-        let oldest = self.oldest_members(cluster_version::NEWEST).filter_map(|it| it.1).min();
+        let oldest =
+            self.versions().oldest_members(cluster_version::NEWEST).filter_map(|it| it.1).min();
         inject_bug!(self, NewClusterIgnoresMembers, oldest = None);
         let version = match is_new {
             true => oldest.unwrap_or(cluster_version::NEWEST).max(self.cluster_version()),
@@ -99,67 +189,6 @@ impl Machine {
     /// Returns the cluster version that is in effect.
     pub(crate) fn cluster_version(&self) -> u16 {
         self.state.metadata.version
-    }
-
-    /// Returns the cluster version that a release must support to read this node's data.
-    #[must_use]
-    pub fn stored_version(&self) -> u16 {
-        self.cluster_version().max(self.recovered_version)
-    }
-
-    /// Returns the highest cluster version that this node accepts. A hold cannot undo a raise.
-    #[must_use]
-    pub fn accepted_version(&self) -> u16 {
-        self.config.held_version.map_or(NEWEST, |held| held.max(self.stored_version()))
-    }
-
-    /// Returns the cluster version, and the versions that limit it.
-    #[must_use]
-    pub fn version_facts(&self) -> VersionFacts {
-        let known = self.member_versions().filter_map(|(id, known)| Some((id, known?)));
-        VersionFacts {
-            in_effect: self.cluster_version(),
-            held: self.config.held_version,
-            members: known.collect(),
-        }
-    }
-
-    /// Returns each member with the highest version that it accepts, or with `None` if there has
-    /// been no handshake with it.
-    fn member_versions(&self) -> impl Iterator<Item = (NodeId, Option<u16>)> {
-        self.raft.membership().list().members().iter().map(|member| {
-            match member.id == self.config.id {
-                true => (member.id, Some(self.accepted_version())),
-                false => (member.id, self.raft.version_of(member.id)),
-            }
-        })
-    }
-
-    /// Returns the cluster version under which the next entry of this leader is applied, as far as
-    /// the applied entries and its own proposal determine it.
-    #[inline]
-    pub(crate) fn proposed_version(&self) -> u16 {
-        self.state.metadata.version.max(self.raised_version)
-    }
-
-    /// Whether a cluster version is in force, or all members are known to support it.
-    #[must_use]
-    pub fn supports(&self, version: u16) -> bool {
-        self.state.metadata.version >= version || self.oldest_members(version).next().is_none()
-    }
-
-    /// Returns the step limit of the next script that writes, which raises the cluster version if
-    /// it can.
-    #[must_use]
-    pub fn script_steps_max(&self) -> i64 {
-        let version = if self.supports(HARDENED) { HARDENED } else { self.state.metadata.version };
-        kvorum_scripting::steps_max(version, || settings::script_steps_max(&self.state.store))
-    }
-
-    /// Returns the voters and learners that are not known to accept `version`, in ID order.
-    /// Each comes with its highest version, or `None` if there has been no handshake with it.
-    pub fn oldest_members(&self, version: u16) -> impl Iterator<Item = (NodeId, Option<u16>)> {
-        self.member_versions().filter(move |(_, known)| known.is_none_or(|known| known < version))
     }
 }
 
@@ -180,7 +209,11 @@ mod tests {
         let config = NodeConfig::new(NodeId(1), members);
         let mut node = Node::new(config, Recovery::new(7), 1 << 30);
         let old = |node: &Node, version| -> Vec<(u16, Option<u16>)> {
-            node.machine().oldest_members(version).map(|(id, known)| (id.0, known)).collect()
+            node.machine()
+                .versions()
+                .oldest_members(version)
+                .map(|(id, known)| (id.0, known))
+                .collect()
         };
         assert_eq!(old(&node, 1), [(2, None), (3, None), (4, None)]);
         node.raft_mut().set_version_of(NodeId(2), 2);

@@ -77,7 +77,8 @@ impl<C: Credentials> Waiters<C> {
         let BlockRequest { to, call, session, credentials, options, after, .. } = request;
         let (mut args, is_read) = (Args::new(), is_read(call));
         let forwards = to.forwards && (is_read || node.machine().forwards_writes());
-        let can_wait = is_read || forwards || node.leads() && node.machine().supports(COLLECTIONS);
+        let can_wait =
+            is_read || forwards || node.leads() && node.machine().versions().supports(COLLECTIONS);
         let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
             return Admission::Write;
         };

@@ -142,7 +142,7 @@ impl Report {
             node: node.status(),
             conditions: node.raft().health().conditions(),
             members: members(turn),
-            versions: node.machine().version_facts(),
+            versions: node.machine().versions().facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),
             stats,
             latencies: server.latencies.clone(),

@@ -229,7 +229,7 @@ impl Peers {
         let (members_index, members) = self.roster.committed();
         Introduction {
             version,
-            cluster_version: node.machine().accepted_version(),
+            cluster_version: node.machine().versions().accepted(),
             http_port: self.http_port,
             from: self.id,
             to,

@@ -64,8 +64,11 @@ impl Peers {
         if std::mem::replace(&mut self.checked_version, version) == version {
             return;
         }
-        let older =
-            node.machine().oldest_members(version).filter_map(|(id, known)| known.and(Some(id)));
+        let older = node
+            .machine()
+            .versions()
+            .oldest_members(version)
+            .filter_map(|(id, known)| known.and(Some(id)));
         for member in older.collect::<Vec<_>>() {
             self.disconnect(member, || End::OldClusterVersion, now, node);
         }

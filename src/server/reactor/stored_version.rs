@@ -29,8 +29,8 @@ impl StoredVersion {
     /// Logs a new version, and guards the directory against older releases.
     #[inline]
     pub fn follow(&mut self, node: &Node) {
-        if node.machine().stored_version() > self.version {
-            self.version = node.machine().stored_version();
+        if node.machine().versions().stored() > self.version {
+            self.version = node.machine().versions().stored();
             self.on_raise(node.config().held_version);
         }
     }

@@ -92,7 +92,7 @@ impl ClientState {
         }
         let with_leases = match request {
             Request::Write(_) if needs_user && uses_leases(request) => {
-                match turn.node.machine().version_for_writes() {
+                match turn.node.machine().versions().for_writes() {
                     Some(version) => Rules::of(version).leases_have_owners,
                     None => return Outcome::Later,
                 }

@@ -122,13 +122,16 @@ pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Respon
 #[cold]
 pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
     let own = turn.node.config().id;
-    let old = turn.node.machine().oldest_members(version).map(|(id, known)| match known {
-        Some(held) if id == own => format!("node {id} holds cluster version {held}"),
-        Some(held) => format!("node {id} runs an older release or holds cluster version {held}"),
-        None => format!("node {id} has not reported its release"),
-    });
+    let old =
+        turn.node.machine().versions().oldest_members(version).map(|(id, known)| match known {
+            Some(held) if id == own => format!("node {id} holds cluster version {held}"),
+            Some(held) => {
+                format!("node {id} runs an older release or holds cluster version {held}")
+            }
+            None => format!("node {id} has not reported its release"),
+        });
     let old = old.collect::<Vec<_>>().join(", ");
-    let message = match !Rules::of(turn.node.machine().accepted_version()).includes(version) {
+    let message = match !Rules::of(turn.node.machine().versions().accepted()).includes(version) {
         true => format!(
             "not applied: this command needs cluster version {version}: {old}; restart the members \
              without --hold-cluster-version"

@@ -69,7 +69,7 @@ pub fn with_facts<R>(
             is_master: cluster.role == NodeRole::Leader
                 || is_one_server && forwards && turn.server.redis.reports_master,
             cluster: *cluster,
-            versions: &|| turn.node.machine().version_facts(),
+            versions: &|| turn.node.machine().versions().facts(),
             mode,
             topology: &|| topology(turn.directory(), mode),
             each_key: &|database, visit| state.of(database).each(visit),
@@ -97,7 +97,7 @@ pub fn with_facts<R>(
             settings: &turn.server.control.settings,
             log_level: log_level(),
             notices: turn.node.machine().notices(),
-            script_steps_max: turn.node.machine().script_steps_max(),
+            script_steps_max: turn.node.machine().versions().script_steps_max(),
             subscription_room_bytes: turn.pubsub.subscribers.bytes_left(),
         })
     })

@@ -146,7 +146,7 @@ fn line(turn: &Turn<'_>) -> String {
         line += &format!(" conditions={}", list(conditions.iter().map(|it| it.row().name)));
     }
     line += concat!(" release=", env!("CARGO_PKG_VERSION"));
-    for (name, value) in turn.node.machine().version_facts().fields() {
+    for (name, value) in turn.node.machine().versions().facts().fields() {
         line += &format!(" {name}={value}");
     }
     line + &limit_fields(turn)

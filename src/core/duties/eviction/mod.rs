@@ -221,7 +221,8 @@ impl Evictor {
 fn new_limits(machine: &Machine) -> Option<&DatabaseLimits> {
     let own = machine.raft.membership().is_alone().then_some(&machine.config.database_limits);
     let limits = own.or(machine.limits.databases.agreed.as_ref())?;
-    (*limits != machine.state.store.limits && machine.supports(RELEASE_0_1_4)).then_some(limits)
+    (*limits != machine.state.store.limits && machine.versions().supports(RELEASE_0_1_4))
+        .then_some(limits)
 }
 
 /// Returns the databases that must be searched for victims now.

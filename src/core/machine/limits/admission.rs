@@ -62,7 +62,7 @@ fn admits_at_limit(
     command: &Command<'_>,
 ) -> Result<bool, Refusal> {
     let can_evict = machine.gauges().can_evict(gauge);
-    let rules = Rules::of(machine.proposed_version());
+    let rules = Rules::of(machine.versions().proposed());
     let checks_scripts = match gauge.resource {
         Resource::Floor if rules.checks_floor_on_apply => true,
         _ => rules.checks_memory_on_apply && !gauge.is_exhausted(),
@@ -117,7 +117,7 @@ pub(crate) fn needs_no_memory(machine: &Machine, command: &Command<'_>) -> bool 
 /// nodes agree on: the present size plus the leader's headroom.
 #[inline]
 pub(crate) fn batch_limit(machine: &Machine) -> MemoryLimit {
-    let rules = Rules::of(machine.proposed_version());
+    let rules = Rules::of(machine.versions().proposed());
     match machine.limits.disk {
         _ if !rules.checks_memory_on_apply => MemoryLimit::default(),
         _ if machine.gauges().are_checked() => {

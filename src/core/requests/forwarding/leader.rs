@@ -108,7 +108,7 @@ impl Origins {
                             // The member must have the new users when it answers its client.
                             origin.last_index = origin.last_index.max(machine.raft.log().applied());
                         }
-                        let rules = Rules::of(machine.proposed_version());
+                        let rules = Rules::of(machine.versions().proposed());
                         let refusal = match refusal {
                             Refusal::ResidentLimit if !rules.reports_resident_limit => {
                                 Refusal::MemoryLimit

@@ -257,7 +257,7 @@ impl Forwarding {
         }
         // An older leader would close the connection at such a frame.
         if matches!(command.op, Op::Transaction(transaction) if transaction.is_large())
-            && !machine.supports(RELEASE_0_1_3)
+            && !machine.versions().supports(RELEASE_0_1_3)
         {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }

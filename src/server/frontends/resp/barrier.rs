@@ -261,7 +261,7 @@ fn confirms_subscriptions(args: Arguments<'_>) -> bool {
 /// `notify-keyspace-events` remains a setting of each node.
 fn needs_entry(settings: &[Setting], turn: &Turn<'_>) -> bool {
     settings.iter().any(|setting| match setting {
-        Setting::Notices(_) => turn.node.machine().supports(cluster_version::HARDENED),
+        Setting::Notices(_) => turn.node.machine().versions().supports(cluster_version::HARDENED),
         other => other.is_replicated(),
     })
 }

@@ -38,7 +38,7 @@ impl RespFrontend {
         self.state.limit_transaction(TransactionLimits {
             bytes_max: turn.server.redis.transaction_bytes_max,
             memory_bytes: memory.max(turn.server.limits().request_bytes_max()),
-            has_old_members: !turn.node.machine().supports(RELEASE_0_1_3),
+            has_old_members: !turn.node.machine().versions().supports(RELEASE_0_1_3),
         });
     }
 

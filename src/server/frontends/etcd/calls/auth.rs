@@ -90,7 +90,7 @@ pub fn status(context: &mut Context<'_, '_>) -> Advanced {
 }
 
 fn check_version(host: &Host<'_>) -> Result<(), Status> {
-    if host.node().machine().supports(RELEASE_0_1_4) {
+    if host.node().machine().versions().supports(RELEASE_0_1_4) {
         return Ok(());
     }
     Err(Status::refused(
