@@ -1,8 +1,8 @@
 //! Codes for the failures that share an [`ErrorCode`](crate::ErrorCode) or an error prefix.
 //!
-//! The released protocols have no field for these codes, so the message carries them. This is the
-//! only module that inspects such messages, and its texts are part of the protocols.
-//! `tests/cluster/details.rs` checks them against a server.
+//! The released protocols have no field for these codes, so the message carries them, and the texts
+//! here are part of the protocols. `tests/cluster/details.rs` checks them against a server. Outside
+//! this module, code may only compare a whole message with the constant that its sender uses.
 
 /// The reason for a failure, where the error code is not specific enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,12 +16,14 @@ pub enum Detail {
     UnknownStep,
     /// The function library does not exist.
     UnknownLibrary,
-    /// A library or a function with this name exists.
+    /// A library, a function or a consumer group with this name exists.
     NameInUse,
     /// The script has exceeded `script-steps-max`.
     ScriptSteps,
-    /// The command needs a key, a member or a consumer group that does not exist, or has another
-    /// type.
+    /// The command needs a key that does not exist.
+    NoSuchKey,
+    /// The command needs a stream, a member or a consumer group that does not exist, or a key of
+    /// another type.
     MissingData,
     /// The user lacks the permission for a command, a key or a channel.
     NoPermission,
@@ -29,22 +31,31 @@ pub enum Detail {
     MemoryMax,
     /// `--resident-max` or one of `--database-limits` is reached.
     OtherMemoryLimit,
-    /// A slot has no reachable owner.
+    /// The request covers all keys, but the store is sharded.
+    NeedsAllKeys,
+    /// A cluster port has no leader, or a read or a slot's handover has timed out.
     ClusterDown,
 }
 
 /// The text of [`Detail::UnknownStep`].
 pub const MALFORMED_STEP: &str = "the step is malformed";
 
+/// The text of [`Detail::NeedsAllKeys`].
+pub const NEEDS_ALL_KEYS: &str = "SHARDED this request needs all keys, which are divided among \
+                                  several groups; use a cluster client or `kvorum`";
+
+/// The text of [`Detail::ClusterDown`].
+pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
+
 /// A part of the message of each failure. The first match counts.
-const TEXTS: [(&str, Option<Detail>); 15] = [
+const TEXTS: [(&str, Option<Detail>); 16] = [
     // A member that has reported an older release stays that way.
     ("runs an older release", None),
     ("needs a newer release", Some(Detail::UnreportedRelease)),
     (MALFORMED_STEP, Some(Detail::UnknownStep)),
     ("Library not found", Some(Detail::UnknownLibrary)),
     ("script-steps-max", Some(Detail::ScriptSteps)),
-    ("no such key", Some(Detail::MissingData)),
+    ("no such key", Some(Detail::NoSuchKey)),
     ("NOGROUP", Some(Detail::MissingData)),
     ("requires the key", Some(Detail::MissingData)),
     ("could not decode requested", Some(Detail::MissingData)),
@@ -53,7 +64,8 @@ const TEXTS: [(&str, Option<Detail>); 15] = [
     ("--memory-max", Some(Detail::MemoryMax)),
     ("--resident-max", Some(Detail::OtherMemoryLimit)),
     ("--database-limits", Some(Detail::OtherMemoryLimit)),
-    ("CLUSTERDOWN The cluster is down", Some(Detail::ClusterDown)),
+    (NEEDS_ALL_KEYS, Some(Detail::NeedsAllKeys)),
+    (CLUSTER_DOWN, Some(Detail::ClusterDown)),
 ];
 
 impl Detail {
@@ -69,4 +81,16 @@ impl Detail {
         }
         TEXTS.iter().find(|(text, _)| message.contains(text))?.1
     }
+}
+
+/// Returns the command that a [`Detail::NoPermission`] names, or `None` for a key or a channel.
+#[must_use]
+pub fn denied_command(message: &str) -> Option<&str> {
+    message.split('\'').nth(1)
+}
+
+/// Whether a message already states that its request had no effect.
+#[must_use]
+pub fn states_not_applied(message: &str) -> bool {
+    message.contains("not applied")
 }

@@ -1,7 +1,7 @@
 //! Classifies and describes the replies of servers.
 
 use kvorum_client::{Cause, Error, ErrorKind, Failure};
-use kvorum_protocol::detail::Detail;
+use kvorum_protocol::detail::{Detail, states_not_applied};
 
 /// Ends the description of a call that had no effect.
 pub(crate) const NOTHING_APPLIED: &str = "; nothing was applied";
@@ -30,7 +30,7 @@ pub fn describe_error(error: &Error) -> String {
         cause => format!("{cause} {message}"),
     };
     let outcome = match error.kind() {
-        ErrorKind::NotApplied if message.contains("not applied") => "",
+        ErrorKind::NotApplied if states_not_applied(message) => "",
         ErrorKind::NotApplied => NOTHING_APPLIED,
         ErrorKind::OutcomeUnknown => "; the write may or may not be applied",
         ErrorKind::WrongUsage => "",

@@ -4,7 +4,7 @@ use kvorum::client::{Client, Error, Options};
 use kvorum_core::Refusal;
 use kvorum_machine::replies::is_transient;
 use kvorum_protocol::cluster_version::SHARDS;
-use kvorum_protocol::detail::Detail;
+use kvorum_protocol::detail::{Detail, denied_command, states_not_applied};
 
 use crate::support::cluster::Cluster;
 use crate::support::resp::{Resp, ask};
@@ -38,7 +38,7 @@ fn refused_commands_have_their_details() {
         (&["FUNCTION", "DELETE", "absent"], Some(Detail::UnknownLibrary)),
         (&["FUNCTION", "LOAD", LIBRARY], Some(Detail::NameInUse)),
         (&["EVAL", "while true do end", "0"], Some(Detail::ScriptSteps)),
-        (&["RENAME", "absent", "other"], Some(Detail::MissingData)),
+        (&["RENAME", "absent", "other"], Some(Detail::NoSuchKey)),
         (&["XGROUP", "CREATE", "absent", "group", "0"], Some(Detail::MissingData)),
         (&["XPENDING", "absent", "group"], Some(Detail::MissingData)),
         (&["GEORADIUSBYMEMBER", "places", "absent", "1", "m"], Some(Detail::MissingData)),
@@ -64,7 +64,10 @@ fn the_messages_of_limits_and_permissions_have_their_details() {
     }
     let server = Server::start(&[]);
     assert_eq!(ask(&mut Resp::connect(server.address()), "ACL SETUSER default -incr"), "+OK");
-    assert_eq!(error_of(server.address(), &["INCR", "n"]).detail(), Some(Detail::NoPermission));
+    let denial = error_of(server.address(), &["INCR", "n"]);
+    assert_eq!(denial.detail(), Some(Detail::NoPermission));
+    assert_eq!(denied_command(denial.message().unwrap()), Some("incr"));
+    assert!(states_not_applied(Refusal::NoLeader.message()));
 }
 
 #[test]

@@ -18,6 +18,7 @@ use kvorum_client::route::{
 use kvorum_client::{self as client, Connection, ConnectionError, Login, Options, Reason, Reply};
 use kvorum_machine::polling::pause_until;
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::{CROSS_SLOT, parse_moved};
 use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
 use signal_hook::consts::SIGINT;
@@ -150,7 +151,7 @@ impl Link {
             result = self.other(address)?.ask_group(request);
         }
         result.map_err(|mut failure| {
-            if failure.words.starts_with("SHARDED this request needs all keys") {
+            if Detail::of(&failure.words) == Some(Detail::NeedsAllKeys) {
                 failure.words = "SHARDED this command would cover only one group of the store; \
                                  use `kvorum list`, `kvorum keys` or `kvorum shard list`"
                     .to_owned();

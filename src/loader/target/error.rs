@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use kvorum_client::Cause;
-use kvorum_protocol::detail::Detail;
+use kvorum_protocol::detail::{Detail, denied_command};
 use kvorum_protocol::shards::parse_moved;
 
 use kvorum_formats::{FileError, Name};
@@ -93,7 +93,7 @@ pub fn with_remedy(error: &kvorum_client::Error) -> String {
     let message = error.message().unwrap_or_default();
     match (error.cause(), error.detail()) {
         (Cause::Denied, Some(Detail::NoPermission)) => {
-            let rule = message.split('\'').nth(1).map_or("~*".into(), |name| format!("+{name}"));
+            let rule = denied_command(message).map_or("~*".into(), |name| format!("+{name}"));
             format!("{error}; grant it with `kvorum user set USER '{rule}'` or ACL SETUSER")
         }
         (Cause::MemoryLimit, None) => format!("{error}; raise --memory-max"),

@@ -92,7 +92,7 @@ impl Rehearsal {
         };
         let Some(Reply::Error(message)) = reply else { return Ok(()) };
         match Detail::of(&message) {
-            Some(Detail::MissingData) if !self.is_complete => Ok(()),
+            Some(Detail::NoSuchKey | Detail::MissingData) if !self.is_complete => Ok(()),
             // The target may allow more steps than the default.
             Some(Detail::ScriptSteps) if !words[0].eq_ignore_ascii_case(b"FUNCTION") => {
                 self.forget_keys();

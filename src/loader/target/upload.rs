@@ -9,6 +9,7 @@ use std::io::Write as _;
 
 use kvorum_client::{CallOptions, Cause, Client, Error, ErrorKind, Value};
 use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::shards::hash_slot;
 
@@ -245,7 +246,9 @@ impl<'a> Upload<'a> {
         }
         let replies = match if writes.calls() > 0 { self.send(&writes) } else { Ok(Vec::new()) } {
             // All elements have expired.
-            Err(UploadError::Call(error)) if error.message() == Some("no such key") => Vec::new(),
+            Err(UploadError::Call(error)) if error.detail() == Some(Detail::NoSuchKey) => {
+                Vec::new()
+            }
             result => result?,
         };
         self.has_parts = false;

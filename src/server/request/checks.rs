@@ -9,6 +9,7 @@ use kvorum_commands::reach::{Target, each_target};
 use kvorum_commands::{may_need_all_keys, runs_keyless_script};
 use kvorum_core::{Refusal, ReplyTo};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
+use kvorum_protocol::detail::NEEDS_ALL_KEYS;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Request, Response};
@@ -19,10 +20,6 @@ use super::execute::{Outcome, RequestOptions};
 use super::turn::Turn;
 use crate::request::refusal_response;
 use crate::shards::{self, Routing};
-
-/// The error for a request on the whole keyspace, once the store is split.
-const NOT_ALL_KEYS: &str = "SHARDED this request needs all keys, which are divided among several \
-                            groups; use a cluster client or `kvorum`";
 
 const KEYLESS_SCRIPT: &str = "SHARDED a script must declare a key, because the keys are divided \
                               among several groups; pass the keys that it uses in KEYS";
@@ -42,10 +39,10 @@ impl Reach {
         let mut reach = Reach::default();
         match request {
             Request::Watch(watch) if watch.is_whole_key => reach.add(hash_slot(watch.prefix)),
-            Request::Watch(_) | Request::SnapshotRead(_) => reach.needs_all = Some(NOT_ALL_KEYS),
+            Request::Watch(_) | Request::SnapshotRead(_) => reach.needs_all = Some(NEEDS_ALL_KEYS),
             _ => each_target(request, NEWEST, &mut Args::new(), &mut |target| match target {
                 Target::Slot(slot) => reach.add(slot),
-                Target::AllKeys | Target::Flush => reach.needs_all = Some(NOT_ALL_KEYS),
+                Target::AllKeys | Target::Flush => reach.needs_all = Some(NEEDS_ALL_KEYS),
                 // The core decides these for all clients.
                 _ => {}
             }),

@@ -80,8 +80,10 @@ impl Lookahead {
                 continue;
             };
             let args = next.args.of(bytes);
-            let items = || turn.node.state().items(database, command.needed_values(args));
-            if !client.fetch_ahead(turn, args, database, &|each| items().for_each(each)) {
+            let mut items = turn.node.state().items(database, command.needed_values(args));
+            if !client
+                .fetch_ahead(turn, args, database, |tier| _ = items.all(|it| tier.fetch_ahead(it)))
+            {
                 return;
             }
         }

@@ -50,20 +50,20 @@ impl ClientState {
         tier::fetch(turn.node.store(), Waiter::Connection(self.id), demand)
     }
 
-    /// Starts to fetch the values of a pipelined command, unless the client may not run it. Returns
+    /// Calls `fetch` for the values of a pipelined command, unless the client may not run it. Returns
     /// false if no further command should be fetched for now.
     pub fn fetch_ahead(
         &self,
         turn: &Turn<'_>,
         command: Arguments<'_>,
         database: u8,
-        demand: Demand<'_, '_>,
+        fetch: impl FnOnce(Tier<'_>),
     ) -> bool {
         let Some(tier) = Tier::of(turn.node.store()).filter(|it| it.can_fetch_ahead()) else {
             return false;
         };
         if self.refusal_of(command, database).is_none() {
-            demand(&mut |item| _ = tier.fetch_ahead(item));
+            fetch(tier);
         }
         true
     }

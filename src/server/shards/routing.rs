@@ -10,7 +10,7 @@ use kvorum_core::{Node, Refusal};
 const UPGRADE: &str =
     "(the store is sharded; upgrade the client to a release that routes requests by slot)";
 
-const TIMED_OUT: &str = "CLUSTERDOWN The cluster is down";
+const TIMED_OUT: &str = kvorum_protocol::detail::CLUSTER_DOWN;
 
 const OWNER_DOWN: &str = "CLUSTERDOWN Hash slot not served: its group is down; if that has new \
                           addresses, run `kvorum shard add` with them";

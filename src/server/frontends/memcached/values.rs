@@ -47,8 +47,10 @@ impl MemcachedFrontend {
                 && is_read(operation)
             {
                 let args = args.load(operation.call(database, &mut call));
-                let items = || state.items(database, operation.keys);
-                if !client.fetch_ahead(turn, args, database, &|each| items().for_each(each)) {
+                let mut items = state.items(database, operation.keys);
+                if !client.fetch_ahead(turn, args, database, |tier| {
+                    _ = items.all(|it| tier.fetch_ahead(it))
+                }) {
                     return;
                 }
             }
