@@ -24,11 +24,21 @@ impl Forecast {
     /// start with the settings of the running ones.
     #[must_use]
     pub fn new(placement: &Placement, survey: &Survey) -> Forecast {
+        Forecast::with_machine(placement, survey, None)
+    }
+
+    /// Like [`new`](Forecast::new), and assumes that the machine `revived` runs.
+    pub(crate) fn with_machine(
+        placement: &Placement,
+        survey: &Survey,
+        revived: Option<u32>,
+    ) -> Forecast {
         let (mut placement, mut up) = (placement.clone(), survey.reachable(placement));
+        up.extend(revived);
         let running =
             placement.machines.iter().find(|it| it.is_in_service() && up.contains(&it.id));
         let policy = running.map(|it| it.policy.clone());
-        let mut down_ms = BTreeMap::new();
+        let mut down_ms = BTreeMap::from_iter(revived.map(|id| (id, 0)));
         for machine in &mut placement.machines {
             if machine.directory.is_none() && !machine.is_vacating() {
                 machine.directory = Some(0);

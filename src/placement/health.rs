@@ -121,11 +121,15 @@ fn of_unreachable(machine: &Machine) -> Option<String> {
 fn of_limit(limits: &Limits<'_>, machine: &Machine) -> Option<String> {
     let gauge = limits.nearest(machine).filter(|_| !limits.evicts())?;
     let (percent, limit) = (gauge.percent(), gauge.resource.limit());
-    let remedy = if gauge.resource == Resource::Disk { "enlarge the disk" } else { "raise it" };
+    // A group keeps writing while only a minority of its disks is full.
+    let (effect, remedy) = match gauge.resource {
+        Resource::Disk => ("its members stop storing writes", "enlarge the disk"),
+        _ => ("its groups refuse writes", "raise it"),
+    };
     (percent >= FULL_PERCENT).then(|| {
         format!(
-            "machine {} uses {percent} % of its {limit}, at which its groups refuse writes; \
-             {remedy}, add a machine, or delete keys",
+            "machine {} uses {percent} % of its {limit}, at which {effect}; {remedy}, add a \
+             machine, or delete keys",
             machine.id
         )
     })

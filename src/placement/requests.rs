@@ -48,7 +48,9 @@ impl Request {
             return Err(format!("the store is still forming: {cause}"));
         };
         let (after, vacated) = self.record(before, survey, policy)?;
-        let forecast = Forecast::new(&after, survey);
+        // A machine seems unreachable if the member to be replaced is its only one.
+        let revived = if let Request::ReplaceMember(id, _) = self { Some(*id) } else { None };
+        let forecast = Forecast::with_machine(&after, survey, revived);
         if let Some(id) = vacated.into_iter().find(|id| forecast.placement.machine(*id).is_some()) {
             check_leaders(before, survey, id)?;
             return Err(obstacle(&forecast, id));

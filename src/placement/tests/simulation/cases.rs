@@ -220,3 +220,13 @@ fn a_removal_that_the_data_outgrows_names_its_remedies() {
     world.settle();
     assert_eq!(world.store.placement.removed, [4]);
 }
+
+#[test]
+fn the_forecast_of_a_replaced_member_expects_its_machine_to_run() {
+    let mut world = settled(&[0; 3], 1, 3);
+    world.host(3).is_up = false;
+    (0..10).for_each(|_| world.tick());
+    let (placement, survey) = world.observe();
+    let (_, forecast) = Request::ReplaceMember(3, 1).check(&placement, &survey).unwrap();
+    assert_eq!(forecast.placement.groups[0].voters().count(), 3);
+}
