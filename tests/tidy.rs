@@ -408,7 +408,7 @@ fn no_unfinished_work_remains() {
 }
 
 /// Files that may sleep, because they poll another process for a change that it does not announce.
-const WAITS_FOR_TIME: [&str; 12] = [
+const WAITS_FOR_TIME: [&str; 13] = [
     "src/bench/cluster.rs",
     "src/client/cluster/mod.rs",
     "src/client/collections/pop.rs",
@@ -419,6 +419,7 @@ const WAITS_FOR_TIME: [&str; 12] = [
     "src/machine/polling.rs",
     "src/server/logging/audit.rs",
     "src/server/startup/data/join.rs",
+    "src/server/startup/data/read_lease.rs",
     "src/server/startup/ports.rs",
     "tests/support/lib.rs",
 ];

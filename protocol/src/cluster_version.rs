@@ -219,6 +219,8 @@ rules! {
         isolates_applications,
         /// Consul's records have owners and further options, and hosts do not share ids.
         extends_consul,
+        /// A member keeps the promise of a read lease across a restart.
+        grants_read_leases,
     }
 }
 
@@ -269,7 +271,8 @@ pub fn features_above(held: u16) -> String {
             "the check of --resident-max within pipelines, shorter values at a limit, \
              shard rebuild, machine add --learner, --database-limits, users limited to databases \
              or services, flush_all with key patterns, etcdctl auth enable and disable, the \
-             protection of sessions and service instances, host names, gRPC checks",
+             protection of sessions and service instances, host names, gRPC checks, \
+             --read-lease-ms",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

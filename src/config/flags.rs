@@ -17,6 +17,11 @@ pub struct SettingFlags {
     #[arg(long, value_name = "N", help_heading = "Cluster")]
     pub hold_cluster_version: Option<String>,
 
+    /// Let the leader answer linearizable reads without contacting a follower; a failover then
+    /// takes at least this long; from 30 to 10000, on all voters [default: 0, no lease]
+    #[arg(long, value_name = "MS", help_heading = "Performance")]
+    pub read_lease_ms: Option<String>,
+
     /// Role that INFO, ROLE and HELLO report on the client port; with `master`, a library that
     /// checks the role writes through any node [default: actual]
     #[arg(long, value_name = "actual|master", help_heading = "Network")]
@@ -176,7 +181,7 @@ impl SettingFlags {
             machine_secret_file machine_group machine_members machine_adopted machine_peers
             memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
-            consul_exact_timers resident_max spill_everything database_limits
+            consul_exact_timers resident_max spill_everything database_limits read_lease_ms
         };
         base.into_iter().chain(own).collect()
     }

@@ -33,6 +33,8 @@ pub use kvorum_storage::Fsync;
 pub use machine::MachineSettings;
 pub use raw::{REBUILD_VARIABLE, RawConfig};
 pub use relaxed::Relaxed;
+#[doc(hidden)]
+pub use settings::READ_LEASE_MAX;
 pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};
 pub use settings::{parse_resident_max, resident_max_of};
 pub use suggest::{closest_name, setting_of_redis};

@@ -1,5 +1,7 @@
 //! All settings of a node: the released [`Config`], and the settings added since.
 
+use std::time::Duration;
+
 use kvorum_commands::DatabaseLimits;
 use kvorum_consul::target::Networks;
 use kvorum_etcd::limits::Limits;
@@ -12,6 +14,13 @@ use super::{
     number, size, value,
 };
 
+/// A shorter read lease would need more than 100 renewals a second.
+const READ_LEASE_MIN: Duration = Duration::from_millis(30);
+
+/// The longest read lease.
+#[doc(hidden)]
+pub const READ_LEASE_MAX: Duration = Duration::from_secs(10);
+
 /// All settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -20,6 +29,8 @@ pub struct Settings {
     pub base: Config,
     /// The cluster version does not rise above this one while this node is a member.
     pub hold_cluster_version: Option<u16>,
+    /// The duration of the read lease, if there is one.
+    pub read_lease: Option<Duration>,
     /// The settings for Redis clients.
     pub redis: RedisSettings,
     /// The settings for etcd clients.
@@ -236,7 +247,15 @@ impl Settings {
             }
             all => Ok(all),
         };
+        let lease = |word: &str| match word.parse().map(Duration::from_millis) {
+            Ok(Duration::ZERO) => Ok(None),
+            Ok(lease) if (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&lease) => Ok(Some(lease)),
+            _ => Err("0, or milliseconds from 30 to 10000".into()),
+        };
+        // The hold allows a downgrade to a release that would forget the promise.
+        let may_promise = held.is_none_or(|it| Rules::of(it).grants_read_leases);
         Ok(Settings {
+            read_lease: given(raw, "read_lease_ms", lease)?.flatten().filter(|_| may_promise),
             database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
@@ -258,6 +277,7 @@ impl From<Config> for Settings {
         Settings {
             base,
             hold_cluster_version: None,
+            read_lease: None,
             redis,
             etcd,
             memcached: None,

@@ -84,6 +84,8 @@ pub struct NodeConfig {
     /// are only lost when a connection breaks, which is reported immediately, so this can be long.
     /// Slow links require that.
     pub resend_timeout: Duration,
+    /// The duration of the read lease, if this member requests and promises one.
+    pub read_lease: Option<Duration>,
     /// A learner that lags by more entries is not promoted, because it could delay commits.
     pub promotion_lag_max: u64,
     /// The state hash is recorded at indexes that are multiples of this. It must be equal on all
@@ -121,6 +123,7 @@ impl NodeConfig {
             heartbeat: Duration::from_millis(50),
             election_timeout: Duration::from_millis(300),
             resend_timeout: Duration::from_secs(10),
+            read_lease: None,
             promotion_lag_max: PROMOTION_LAG_MAX,
             checkpoint_entries: CHECKPOINT_ENTRIES,
             slice_steps: SLICE_STEPS,
@@ -136,6 +139,7 @@ impl NodeConfig {
             heartbeat: self.heartbeat,
             election_timeout: self.election_timeout,
             resend_timeout: self.resend_timeout,
+            read_lease: self.read_lease,
             request_timeout: self.quorum_timeout,
             promotion_lag_max: self.promotion_lag_max,
             log_cache_bytes: self.log_cache_bytes,

@@ -29,8 +29,8 @@
 //!
 //! # The path of a GET
 //! [`Node::read`] (`requests/reads.rs`) replies from the store immediately on a single node or with
-//! R = 1. A cluster's leader also reads immediately, but holds the reply until a heartbeat round
-//! confirms its leadership. A follower requests a read index and waits until it has applied it.
+//! R = 1. A cluster's leader also reads immediately, but holds the reply until it has confirmed
+//! its leadership. A follower requests a read index and waits until it has applied it.
 //!
 //! # Snapshots
 //! A snapshot of the state at one index is written while later entries are applied.

@@ -34,7 +34,7 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 12] = [
+const NODE_FILES: [&str; 13] = [
     "archive.json",
     "hash-secret",
     "install",
@@ -42,6 +42,7 @@ const NODE_FILES: [&str; 12] = [
     "outdated",
     "outvoted",
     "peers",
+    "read-lease",
     REJECTED_NAME,
     kvorum_storage::RESERVE_NAME,
     "removed",

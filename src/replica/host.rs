@@ -94,6 +94,11 @@ pub trait Host {
         move || time
     }
 
+    /// Reads the clocks again. `now` is the time of the turn.
+    fn read_clocks(&mut self, now: &Now) -> Now {
+        *now
+    }
+
     /// Returns the [latency stamp](kvorum_core::ReplyTo::stamp) of a write that starts now.
     fn write_stamp(&self) -> u32 {
         0

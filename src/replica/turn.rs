@@ -10,7 +10,7 @@ use crate::{Host, LogJob, Replica};
 pub const RETRIED_BYTES_MIN: usize = 4 << 20;
 
 /// Prefetch limit: the items of more writes would be evicted from the CPU cache before they are
-/// applied.
+/// applied. A single write has no cache misses that could overlap.
 const PREFETCHED_WRITES_MAX: usize = 256;
 
 impl<C: Credentials> Replica<C> {
@@ -189,7 +189,7 @@ impl<H: Host> Turn<'_, H> {
         let prefetches = node.leads()
             && !self.host.has_ready()
             && writers.open == writers.waiting
-            && writers.open <= PREFETCHED_WRITES_MAX;
+            && (2..=PREFETCHED_WRITES_MAX).contains(&writers.open);
         let last = group.records.last().filter(|_| prefetches).cloned();
         self.host.write_log(LogJob::Append(group));
         if let Some((_, Record::Batch(batch))) = last {
@@ -203,6 +203,10 @@ impl<H: Host> Turn<'_, H> {
         let (waiting, applied_before) = (self.node().writers().waiting, self.node().applied());
         let began = (waiting > 0).then(&clock);
         let was_full = self.host.has_backlog() && is_full(self.node());
+        if self.node().raft().has_lease_setting() {
+            let now = self.host.read_clocks(&self.now);
+            self.node().raft_mut().check_lease(&now);
+        }
         self.node().decide();
         while self.host.run_commands(|replica| replica.node.poll(&mut replica.out)) {
             self.deliver()?;

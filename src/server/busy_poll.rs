@@ -21,6 +21,7 @@ const SYNCS: u32 = 3;
 
 /// No polling after a larger group: its writes amortize the wake-ups.
 const GROUP_BYTES_MAX: u64 = 32 << 10;
+const GROUP_ENTRIES_MAX: u64 = 8;
 
 /// Polling raises throughput only if the writers wait for each reply and then write again. A streak
 /// of this many groups in close succession shows that, and rarely occurs under a light load.
@@ -50,14 +51,16 @@ impl Window {
         Window { max, end: Instant::default(), streak: 0 }
     }
 
-    /// Returns the window after a group of `group_bytes`, which took `sync_time` from `start` on.
+    /// Returns the window after a group of this size, which took `sync_time` from `start` on.
     pub fn after_group(
         &mut self,
         start: Instant,
         sync_time: Duration,
-        group_bytes: u64,
+        bytes: u64,
+        entries: u64,
     ) -> Duration {
-        let is_worth_it = sync_time <= self.max && group_bytes <= GROUP_BYTES_MAX;
+        let is_worth_it =
+            sync_time <= self.max && bytes <= GROUP_BYTES_MAX && entries <= GROUP_ENTRIES_MAX;
         let window = if is_worth_it { self.max.min(SYNCS * sync_time) } else { Duration::ZERO };
         self.streak =
             if start <= self.end { STREAK_MAX.min(self.streak + 1) } else { self.streak / 2 };
@@ -150,7 +153,7 @@ mod tests {
         let starts =
             (1..=100).map(|number| Instant::default().after(number * (sync_us + gap_us) * US));
         let last = starts
-            .fold(None, |_, start| Some(window.after_group(start, sync_us * US, group_bytes)));
+            .fold(None, |_, start| Some(window.after_group(start, sync_us * US, group_bytes, 1)));
         last.unwrap().as_micros()
     }
 
@@ -158,6 +161,13 @@ mod tests {
     fn only_small_groups_on_a_quick_disk_have_a_window() {
         assert_eq!([30, 200, 501].map(|sync| window_us(500, sync, 50, 4096)), [90, 500, 0]);
         assert_eq!([window_us(500, 30, 50, 1 << 20), window_us(0, 30, 50, 4096)], [0, 0]);
+    }
+
+    #[test]
+    fn many_writers_have_no_window() {
+        let mut window = Window::new(500 * US);
+        let starts = (1..=100).map(|number| Instant::default().after(number * 80 * US));
+        assert!(starts.map(|at| window.after_group(at, 30 * US, 4096, 9)).all(|it| it.is_zero()));
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod monitoring;
 mod one_server;
 mod peer_port;
 mod peer_tls;
+mod reads;
 mod revocation;
 mod scripts;
 mod settings;

@@ -33,7 +33,9 @@ use std::ops::Range;
 
 use kvorum::crash::injected_bugs::Bug;
 
-use crate::cluster::{BLOCKING_SEEDS, CONSUL_SEEDS, ETCD_SEEDS, SICK_SEEDS, USER_SEEDS};
+use crate::cluster::{
+    BLOCKING_SEEDS, CONSUL_SEEDS, ETCD_SEEDS, LEASE_SEEDS, SICK_SEEDS, USER_SEEDS,
+};
 use crate::world::COLD_SEEDS;
 
 /// The short form.
@@ -73,7 +75,7 @@ fn seeds(text: &str) -> Range<u64> {
 fn bug() -> Option<Bug> {
     let name = variable("KVORUM_SIM_BUG")?;
     let all = [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS].concat();
-    let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS].concat();
+    let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS, &Bug::OF_READ_LEASES].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }
@@ -113,6 +115,11 @@ fn whole_clusters_keep_all_invariants() {
 #[test]
 fn a_fit_majority_writes_while_other_disks_are_full_or_stalled() {
     run(SICK_SEEDS..SICK_SEEDS + 18, |_| {});
+}
+
+#[test]
+fn reads_under_a_lease_are_linearizable() {
+    run(LEASE_SEEDS..LEASE_SEEDS + 12, |_| {});
 }
 
 #[test]

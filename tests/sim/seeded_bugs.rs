@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
-use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, SICK_SEEDS, USER_SEEDS};
+use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, LEASE_SEEDS, SICK_SEEDS, USER_SEEDS};
 use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -45,6 +45,11 @@ fn every_seeded_bug_of_limits_is_found() {
     find_all(&Bug::OF_LIMITS, "sim/limit_witnesses.txt");
 }
 
+#[test]
+fn every_seeded_bug_of_a_read_lease_is_found() {
+    find_all(&Bug::OF_READ_LEASES, "sim/cluster/lease_witnesses.txt");
+}
+
 /// Returns the seed at which the searches for a bug begin.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
@@ -52,6 +57,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
         Bug::WakeUpLost => BLOCKING_SEEDS,
         _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
+        _ if Bug::OF_READ_LEASES.contains(&bug) => LEASE_SEEDS,
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,

@@ -9,6 +9,7 @@ mod forward;
 pub mod frame;
 pub mod handshake;
 mod introduction;
+mod lease;
 mod message;
 mod presence;
 mod rejection;
@@ -18,6 +19,8 @@ pub mod wire;
 
 pub use forward::{Forward, ForwardReport};
 pub use introduction::Introduction;
+#[doc(hidden)]
+pub use lease::Lease;
 pub use message::{Append, Lane, Message, SnapshotChunk};
 pub use presence::{NamedClient, NamedClients, PRESENCE_BYTES_MAX, Presence, Row};
 pub use rejection::{Reason, Rejection};

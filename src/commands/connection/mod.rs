@@ -376,6 +376,10 @@ impl ConnectionState {
         self.queue.as_ref().is_some_and(|queue| queue.chosen().is_some())
     }
 
+    pub(crate) fn awaits_watch(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.awaits_watch())
+    }
+
     pub(crate) fn may_watch(&self, keys: usize) -> bool {
         self.queue.as_ref().map_or(0, |queue| queue.watched_keys()) + keys <= CHECKS_MAX
     }

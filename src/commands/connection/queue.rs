@@ -1,7 +1,6 @@
 //! A connection's commands queued since `MULTI`, and its watched keys.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
 
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
@@ -110,10 +109,8 @@ pub(crate) struct Queue {
     /// The commands since `MULTI`; `None` before it.
     commands: Option<Commands>,
     watched: Vec<Watched>,
-    /// The key count of each pending `WATCH`, in the order sent.
-    asked: VecDeque<usize>,
-    /// The number of leading entries of `asked` whose replies are to be ignored.
-    forgotten: usize,
+    /// The key count of the pending `WATCH`, which is 0 once its keys are forgotten.
+    asked: Option<usize>,
     /// The database that becomes selected if the pending `EXEC` executes. The other fields are
     /// empty while this is set.
     chosen: Option<u8>,
@@ -178,15 +175,15 @@ impl Queue {
     pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_none()
             && self.watched.is_empty()
-            && self.asked.is_empty()
+            && self.asked.is_none()
             && self.chosen.is_none()
     }
 
-    /// Discards the queued commands and watched keys. Pending `WATCH` replies may still arrive.
+    /// Discards the queued commands and watched keys. The reply to a `WATCH` may still arrive.
     pub(crate) fn forget(&mut self) {
         self.commands = None;
         self.watched.clear();
-        self.forgotten = self.asked.len();
+        self.asked = self.asked.and(Some(0));
     }
 
     /// `MULTI`.
@@ -251,7 +248,7 @@ impl Queue {
         if commands.is_broken {
             return Err(CommandError::Aborted);
         }
-        if !self.asked.is_empty() {
+        if self.awaits_watch() {
             return Ok(Exec::Later);
         }
         let mut transaction = Cow::Borrowed(&commands.transaction);
@@ -277,34 +274,34 @@ impl Queue {
     /// Records keys whose versions have been requested.
     pub(crate) fn watch(&mut self, database: u8, args: Arguments<'_>) {
         let keys = args.from(1);
-        self.asked.push_back(keys.len());
+        assert!(self.asked.replace(keys.len()).is_none(), "one WATCH at a time");
         self.watched.extend(keys.map(|key| Watched { database, key: key.into(), version: None }));
     }
 
     /// Undoes the last `watch`.
     pub(crate) fn forget_last(&mut self) {
-        let keys = self.asked.pop_back().expect("they were asked for");
+        let keys = self.asked.take().expect("they were asked for");
         self.watched.truncate(self.watched.len() - keys);
+    }
+
+    /// Whether the reply to a `WATCH` is pending.
+    pub(crate) fn awaits_watch(&self) -> bool {
+        self.asked.is_some()
     }
 
     pub(crate) fn watched_keys(&self) -> usize {
         self.watched.len()
     }
 
-    /// Stores the versions for the oldest pending `WATCH`. Returns false for any other response,
+    /// Stores the versions for the pending `WATCH`. Returns false for any other response,
     /// and its keys are then not watched.
     pub(crate) fn watched(&mut self, response: &Response<'_>) -> bool {
-        let keys = self.asked.pop_front().expect("each WATCH is answered once");
+        let keys = self.asked.take().expect("each WATCH is answered once");
         let versions = match response {
             Response::Reply { reply, .. } => versions(reply),
             _ => None,
         };
-        if self.forgotten > 0 {
-            self.forgotten -= 1;
-            return versions.is_some();
-        }
-        let first = self.watched.partition_point(|watched| watched.version.is_some());
-        let asked = first..first + keys;
+        let asked = self.watched.len() - keys..self.watched.len();
         let Some(versions) = versions else {
             self.watched.drain(asked);
             return false;

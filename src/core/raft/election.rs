@@ -52,9 +52,24 @@ impl Raft {
             return self.local.election_timer.suspend();
         }
         self.local.election_timer.resume(self.local.now, &mut self.local.rng);
+        let promised_until = self.local.promised_until();
+        inject_bug!(
+            self.local,
+            RefusalEndsPromise && self.following.lost_at.is_some(),
+            promised_until = {
+                self.local.promise_end = Some(self.local.now);
+                None
+            }
+        );
         match self.local.election_timer.deadline() {
             None if !self.local.election.is_lone_voter() => self.local.postpone_election(),
             Some(deadline) if self.local.now < deadline => {}
+            _ if promised_until.is_some() => {
+                let until = promised_until.expect("it was checked");
+                // The other voters are bound about as long, so the election is still urgent then.
+                self.following.lost_at = self.following.lost_at.map(|_| until);
+                self.local.election_timer.expire_soon(until, &mut self.local.rng);
+            }
             _ if self.local.may_campaign() => self.start_pre_vote(),
             _ => {
                 // A node that cannot campaign must still stop redirecting clients to a dead leader.
@@ -142,7 +157,7 @@ impl Raft {
             self.local.membership.list().members().iter().filter(|m| m.id != self.local.config.id);
         let mut leading =
             Leading::new(others, next, self.local.now, self.local.config.election_timeout);
-        inject_bug!(self.local, ReadsSurviveLeadership, leading.round = self.kept_round);
+        inject_bug!(self.local, ReadsSurviveLeadership, leading.rounds.last = self.kept_round);
         leading.send_heartbeats(&mut self.local);
         self.leading = Some(Box::new(leading));
     }
@@ -168,7 +183,7 @@ impl Raft {
     /// Steps down in the current term, if this node is the leader.
     pub(super) fn step_down(&mut self, reason: EventReason) {
         let Some(leading) = self.leading.take() else { return };
-        inject_bug!(self.local, ReadsSurviveLeadership, self.kept_round = leading.round);
+        inject_bug!(self.local, ReadsSurviveLeadership, self.kept_round = leading.rounds.last);
         self.local.events.record(self.local.election.term(), EventKind::SteppedDown, reason);
         if !self.local.election.is_voter() {
             self.local.election.set_successor(leading.transfer.map(|transfer| transfer.to));
@@ -184,9 +199,9 @@ impl Raft {
     }
 
     /// Whether the leader was in contact too recently to allow an election (Raft thesis, section
-    /// 4.2.3).
-    pub(super) fn has_live_leader(&self) -> bool {
-        if self.local.election.is_leader() {
+    /// 4.2.3), or may hold a read lease.
+    pub(super) fn has_live_leader(&mut self) -> bool {
+        if self.local.election.is_leader() || self.local.promised_until().is_some() {
             return true;
         }
         let last_contact = self.following.last_contact;

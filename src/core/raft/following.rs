@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::{Append, Message};
+use kvorum_protocol::peer::{Append, Lease, Message};
 use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
 use crate::conditions::Condition;
@@ -62,6 +62,8 @@ pub struct Following {
     pub matched: LogIndex,
     /// The highest round that the leader has asked for.
     pub round: u64,
+    /// The leader's request for a promise, until it is made.
+    pub lease_request: Option<Lease>,
     /// When the leader's last message arrived.
     pub last_contact: Option<Instant>,
     /// When the leader's process was found to be gone.

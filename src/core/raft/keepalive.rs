@@ -42,7 +42,7 @@ impl Raft {
         }
         let term = self.local.election.term();
         if let Some(leading) = &self.leading {
-            let (commit, round) = (self.local.log.committed(), leading.round);
+            let (commit, round) = (self.local.log.committed(), leading.rounds.last);
             inject_bug!(self.local, KeepaliveCommitsEarly, commit = self.local.log.end().index);
             let message = Message::Heartbeat { term, commit, round };
             return Some(Keepalive { to: None, message });

@@ -7,12 +7,14 @@ use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Term};
 
+use crate::raft::confirming::Rounds;
 use crate::raft::event::EventReason;
 use crate::raft::local::Local;
 use crate::raft::member_changes::is_voter;
 use crate::raft::outbox::Fetch;
 use crate::raft::progress::Progress;
-use crate::raft::quorum::{Condition, Needed, majority, reached_by};
+use crate::raft::quorum::{majority, reached_by};
+use crate::raft::read_lease::LeaderLease;
 use crate::raft::receive::Violation;
 use crate::raft::transfer::Transfer;
 use crate::raft::{Raft, Transition};
@@ -29,8 +31,9 @@ const FETCH_BYTES: usize = 4 << 20;
 pub struct Leading {
     /// All other members.
     pub members: Vec<Progress>,
-    /// The last heartbeat round that was begun to confirm reads.
-    pub round: u64,
+    /// The heartbeat rounds that confirm reads.
+    pub(super) rounds: Rounds,
+    pub(super) lease: LeaderLease,
     /// The leadership transfer in progress, if any.
     pub transfer: Option<Transfer>,
     heartbeat_at: Instant,
@@ -56,7 +59,8 @@ impl Leading {
         let progress = |member: &Member| Progress::new(member.id, is_voter(member.role), next, now);
         Leading {
             members: others.map(progress).collect(),
-            round: 0,
+            rounds: Rounds::default(),
+            lease: LeaderLease::default(),
             transfer: None,
             heartbeat_at: now,
             commit_notice_at: Instant::NEVER,
@@ -76,7 +80,7 @@ impl Leading {
     }
 
     fn next_heartbeat(&self) -> Instant {
-        self.heartbeat_at.min(self.commit_notice_at)
+        self.heartbeat_at.min(self.commit_notice_at).min(self.rounds.broadcast_at)
     }
 
     /// Returns the progress of another member.
@@ -128,9 +132,10 @@ impl Leading {
     /// Sends a heartbeat with the commit index and the current read round to all members.
     pub(super) fn send_heartbeats(&mut self, local: &mut Local) {
         let (term, commit) = (local.election.term(), local.log.committed());
-        self.heartbeat_at = local.now.after(local.config.heartbeat);
+        self.heartbeat_at = local.now.after(local.heartbeat_interval());
+        self.lease.is_due = true;
         (self.sent_commit, self.commit_notice_at) = (commit, Instant::NEVER);
-        let round = self.round;
+        let round = self.rounds.broadcast();
         let members: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
         for member in &members {
             local.send(*member, Message::Heartbeat { term, commit, round });
@@ -147,12 +152,14 @@ impl Leading {
         durable: LogIndex,
     ) -> Result<(), Violation> {
         let (now, last) = (local.now, local.log.end().index);
-        if matched > last || durable > matched || round > self.round {
+        if matched > last || durable > matched || round > self.rounds.last {
             return Err(Violation("it acknowledges entries that this leader never sent"));
         }
         let Some(member) = self.member_mut(from) else { return Ok(()) };
         member.last_contact = Some(now);
-        member.round = member.round.max(round);
+        if round > member.round {
+            (member.round, member.round_at) = (round, now);
+        }
         member.acknowledge(matched, durable, now);
         Ok(())
     }
@@ -219,7 +226,7 @@ impl Leading {
     /// Sends the commit index at once to the members whose clients wait for it.
     fn announce_awaited_commits(&mut self, local: &mut Local) {
         let (term, commit) = (local.election.term(), local.log.committed());
-        let round = self.round;
+        let round = self.rounds.last;
         // The Append of the open batch will carry the commit index soon enough for watchers.
         let is_idle = local.log.open_entries() == 0;
         for member in &mut self.members {
@@ -305,20 +312,6 @@ impl Leading {
 }
 
 impl Raft {
-    /// Whether enough voters have acknowledged the condition's round or a later one. The leader
-    /// itself counts for every round that it has begun.
-    pub(crate) fn is_confirmed(&self, condition: Condition) -> bool {
-        let Some(leading) = &self.leading else { return false };
-        let needed = match condition.voters {
-            Needed::Majority => majority(self.local.election.voters().len()),
-            Needed::Count(count) => count,
-        };
-        let others = leading.members.iter().filter(|member| member.is_voter);
-        let own = std::iter::repeat_n(leading.round, self.local.own_votes());
-        let rounds = others.map(|member| member.round).chain(own);
-        reached_by(needed, rounds).is_some_and(|confirmed| confirmed >= condition.round)
-    }
-
     /// Reports a new connection to `member`. Messages sent earlier may have been lost.
     pub(crate) fn member_connected(&mut self, now: &Now, member: NodeId) {
         self.local.now = now.monotonic;
@@ -331,7 +324,7 @@ impl Raft {
         progress.is_disconnected = false;
         progress.probe(self.local.now);
         let (term, commit) = (self.local.election.term(), self.local.log.committed());
-        let round = leading.round;
+        let round = leading.rounds.last;
         self.local.send(member, Message::Heartbeat { term, commit, round });
     }
 
@@ -419,27 +412,6 @@ impl Raft {
         }
     }
 
-    /// Returns the last heartbeat round that this leader has begun.
-    #[inline]
-    pub(crate) fn round(&self) -> u64 {
-        self.leading.as_ref().map_or(0, |leading| leading.round)
-    }
-
-    /// Starts a heartbeat round, which confirms the reads that have arrived so far.
-    pub(crate) fn begin_round(&mut self) {
-        let Some(leading) = &mut self.leading else { return };
-        leading.round += 1;
-        leading.send_heartbeats(&mut self.local);
-    }
-
-    /// Sends the commit index to all members now, unless the last heartbeat has carried it.
-    pub(crate) fn announce_commit(&mut self) {
-        let Some(leading) = &mut self.leading else { return };
-        if leading.sent_commit < self.local.log.committed() {
-            leading.send_heartbeats(&mut self.local);
-        }
-    }
-
     /// On a leader, sets which members have clients that wait for any commit, such as watchers and
     /// subscribers. These members receive each commit index at once. A new leader has none.
     pub fn set_watching_members(&mut self, has_watchers: impl Fn(NodeId) -> bool) {
@@ -461,7 +433,7 @@ impl Raft {
 impl Local {
     /// Returns this node's weight in quorums. A removed leader commits its removal without counting
     /// itself (Raft thesis, section 4.2.2).
-    fn own_votes(&self) -> usize {
+    pub(super) fn own_votes(&self) -> usize {
         inject_bug!(self, RemovedLeaderCounts, return 1);
         usize::from(self.election.is_voter())
     }

@@ -24,6 +24,8 @@ pub(super) struct Local {
     pub(super) config: RaftConfig,
     pub(super) election: Election,
     pub(super) election_timer: ElectionTimer,
+    /// The end of the last promise for a read lease; see [`Local::promised_until`].
+    pub(super) promise_end: Option<Instant>,
     pub(super) log: Log,
     pub(super) membership: Membership,
     pub(super) clocks: Clocks,

@@ -5,6 +5,8 @@
 //! - `log`: the in-memory log tail, with its `terms` and its disk `capacity`.
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
 //!   follower's side; `local`: the state that both borrow.
+//! - `confirming`: the proof of leadership that a read needs; `read_lease`: a proof without
+//!   messages.
 //! - `receive`: message dispatch; `outbox`: the output; `install`: snapshots and compaction.
 //! - `membership`: the current member list; `member_changes`: membership changes.
 //! - `clock`: log time; `throttle`: slowing writers down for a lagging voter; `keepalive`: staying
@@ -14,6 +16,7 @@
 
 mod capacity;
 mod clock;
+mod confirming;
 mod election;
 mod election_timer;
 mod event;
@@ -31,6 +34,7 @@ mod membership;
 mod outbox;
 mod progress;
 mod quorum;
+mod read_lease;
 mod receive;
 mod recorder;
 mod role;
@@ -63,6 +67,8 @@ use crate::time::{Instant, Now};
 
 pub use capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use clock::ClockJump;
+pub use confirming::Condition;
+pub(crate) use confirming::RoundDemand;
 pub use event::{ClusterEvent, EventKind, EventReason};
 pub use health::{Health, HealthReport};
 pub use keepalive::Keepalive;
@@ -71,7 +77,7 @@ pub use member_changes::ChangeRefusal;
 pub(crate) use outbox::Ready;
 pub use outbox::{Fetch, Record, SnapshotFetch, SnapshotPart};
 pub use progress::MemberProgress;
-pub use quorum::{Condition, Needed, majority, reached_by};
+pub use quorum::{Needed, majority, reached_by};
 pub use receive::Violation;
 pub use role::{Election, RaftRole};
 pub(crate) use space::Excessive;
@@ -84,6 +90,7 @@ pub(crate) struct RaftConfig {
     pub(crate) heartbeat: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) resend_timeout: Duration,
+    pub(crate) read_lease: Option<Duration>,
     /// The default timeout of a request.
     pub(crate) request_timeout: Duration,
     pub(crate) promotion_lag_max: u64,
@@ -152,6 +159,7 @@ impl Raft {
             election_timer: ElectionTimer::new(config.election_timeout),
             log: Log::new(stored.log, 0),
             membership: Membership::new(config.id, stored.lists),
+            promise_end: None,
             clocks: Clocks::default(),
             throttle: Throttle::default(),
             now: Instant::default(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use kvorum_protocol::peer::{Message, SnapshotChunk};
+use kvorum_protocol::peer::{Lease, Message, SnapshotChunk};
 use kvorum_protocol::{Batch, LogIndex, Lsn, NodeId, Term};
 
 use crate::raft::log::LogEnd;
@@ -92,6 +92,7 @@ pub struct SnapshotPart {
 pub(crate) struct Ready {
     pub(crate) records: Vec<(Lsn, Record)>,
     pub(crate) messages: Vec<(NodeId, Message)>,
+    pub(crate) leases: Vec<(NodeId, Lease)>,
     pub(crate) fetches: Vec<Fetch>,
     pub(crate) snapshot_fetches: Vec<SnapshotFetch>,
     /// Snapshot chunks received from the leader.

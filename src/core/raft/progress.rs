@@ -17,6 +17,7 @@ use std::time::Duration;
 use kvorum_protocol::{LogIndex, NodeId};
 
 use crate::raft::outbox::SnapshotPart;
+use crate::raft::read_lease::Promise;
 use crate::time::Instant;
 
 /// Maximum bytes of entries sent to one member and not yet durable there.
@@ -87,6 +88,10 @@ pub struct Progress {
     pub durable: LogIndex,
     /// The highest round that it has confirmed.
     pub round: u64,
+    /// When it confirmed that round.
+    pub round_at: Instant,
+    /// Its newest promise for the read lease.
+    pub(super) promise: Option<Promise>,
     /// When its last message of this term arrived.
     pub last_contact: Option<Instant>,
     /// When it last acknowledged new entries or a part of a snapshot.
@@ -123,6 +128,8 @@ impl Progress {
             matched: LogIndex(0),
             durable: LogIndex(0),
             round: 0,
+            round_at: now,
+            promise: None,
             last_contact: None,
             acked_at: None,
             acked_bytes: 0,

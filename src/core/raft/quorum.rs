@@ -38,22 +38,6 @@ pub enum Needed {
     Count(usize),
 }
 
-/// The confirmation that a read needs: a number of voters, in this round or a later one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Condition {
-    /// The round.
-    pub round: u64,
-    /// How many voters.
-    pub voters: Needed,
-}
-
-impl Condition {
-    /// Returns the condition for a read that arrives after round `begun` has started.
-    pub fn after(begun: u64, voters: Needed) -> Condition {
-        Condition { round: begun + 1, voters }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -29,6 +29,7 @@ fn start(id: NodeId) -> Raft {
         heartbeat: Duration::from_millis(50),
         election_timeout: Duration::from_millis(300),
         resend_timeout: Duration::from_millis(300),
+        read_lease: None,
         // These members apply no entries, which must not make them count as behind.
         request_timeout: Duration::from_secs(3600),
         promotion_lag_max: 0,

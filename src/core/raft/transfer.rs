@@ -105,6 +105,7 @@ impl Raft {
         let has_all = leading.member_mut(transfer.to).is_some_and(|member| member.matched == last);
         if has_all {
             leading.transfer = Some(Transfer { is_timeout_now_sent: true, ..transfer });
+            leading.lease.is_ended = true;
             let term = self.local.election.term();
             self.local.send(transfer.to, Message::TimeoutNow { term });
         }

@@ -1,6 +1,5 @@
-//! Reads on the leader. They execute immediately, and their replies are held until a heartbeat
-//! round that started after their arrival confirms leadership (Raft paper, section 8; thesis,
-//! section 6.4). One round confirms all reads of a turn.
+//! Reads on the leader. They execute immediately, and their replies are held until Raft has
+//! confirmed the leadership (`raft/confirming.rs`). One round confirms all reads of a turn.
 //!
 //! Executing before the round preserves the order on a connection: a later write cannot affect the
 //! read. It is also linearizable: if a majority still followed this leader after the read arrived,
@@ -12,7 +11,7 @@ use std::ops::Range;
 use kvorum_protocol::{LogIndex, NodeId, Read};
 
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo, Values};
-use crate::raft::Condition;
+use crate::raft::{Condition, Needed, RoundDemand};
 use crate::refusal::Refusal;
 use crate::requests::forwarding::UnansweredRead;
 use crate::requests::read_queue::{OwnedRead, ReadKind, SCAN_INTERVAL};
@@ -124,9 +123,26 @@ impl Rounds {
         self.held(condition).queries.push(queries);
     }
 
-    /// Whether a reply waits for a round after `begun`.
-    pub fn needs_round(&self, begun: u64) -> bool {
-        self.held.iter().any(|held| held.condition.round > begun)
+    /// Returns the work that the unconfirmed replies need, if round `begun` is the last one.
+    /// `writer` returns the connection of the last write in the open batch.
+    pub(crate) fn demand(
+        &self,
+        begun: u64,
+        is_confirmed: impl Fn(Condition) -> bool,
+        writer: impl Fn() -> Option<u64>,
+    ) -> RoundDemand {
+        let is_of_writer = |held: &Held| {
+            let is_of = |id| held.replies.iter().all(|it| it.reply.to.connection == id);
+            held.queries.is_empty() && writer().is_some_and(is_of)
+        };
+        let unconfirmed = self.held.iter().filter(|held| !is_confirmed(held.condition));
+        let demands = unconfirmed.map(|held| match held.condition.voters {
+            _ if held.condition.round <= begun => RoundDemand::Begun,
+            Needed::Count(_) => RoundDemand::All,
+            Needed::Majority if is_of_writer(held) => RoundDemand::Silent,
+            Needed::Majority => RoundDemand::Majority,
+        });
+        demands.max().unwrap_or(RoundDemand::None)
     }
 
     /// Releases the replies whose condition `is_confirmed`. Returns true if `out` fills up first.

@@ -54,6 +54,20 @@ fn sufficient_quorum(machine: &Machine, wanted: Option<Quorum>) -> Quorum {
     }
 }
 
+/// Whether a read is a `WATCH` that needs no confirmation. `EXEC` is confirmed, and compares the
+/// versions, which never repeat. So the stale version of a deposed leader can only fail the
+/// transaction. That is not true of a missing key, which may be missing again by then.
+fn watches_existing_keys(machine: &Machine, quorum: Quorum, read: &Read<'_>) -> bool {
+    let Read::Call(call) = read else { return false };
+    let (mut words, state) = (call.iter(), &machine.state);
+    quorum == Quorum::Majority
+        && words.next().is_some_and(|name| name.eq_ignore_ascii_case(b"WATCH"))
+        && words.all(|key| {
+            let item = state.store.item(state.metadata.db_index(call.database()), key);
+            item.is_some_and(|item| item.deadline().is_none_or(|it| it > state.read_time))
+        })
+}
+
 /// Returns the reason why a follower's requests would only wait for their timeout.
 #[inline]
 pub(super) fn lasting_refusal(machine: &Machine) -> Option<Refusal> {
@@ -235,6 +249,9 @@ impl Requests {
                 // Every entry on a voter that still follows this leader came from this log.
                 after = after.max(LogIndex(machine.raft.log().next_index().0 - 1));
             }
+            let is_confirmed = is_confirmed
+                || after <= machine.raft.log().applied()
+                    && watches_existing_keys(machine, quorum, read);
             inject_bug!(machine, ReadsWithoutRound, is_confirmed = true);
             if !is_confirmed {
                 let needed = match quorum {
@@ -299,7 +316,7 @@ impl Requests {
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        let condition = Condition::after(machine.raft.round(), needed);
+        let condition = machine.raft.condition(needed);
         if after > machine.raft.log().applied() {
             return self.wait_for(machine, after, context, read, deadline, Some(condition));
         }
@@ -364,9 +381,10 @@ impl Requests {
 
     /// Starts a heartbeat round if reads are waiting for one.
     pub(crate) fn begin_round(&self, machine: &mut Machine) {
-        if self.rounds.needs_round(machine.raft.round()) {
-            machine.raft.begin_round();
-        }
+        let raft = &machine.raft;
+        let writer = || self.writes.last_connection_after(raft.log().end().index);
+        let demand = self.rounds.demand(raft.round(), |it| raft.is_confirmed(it), writer);
+        machine.raft.confirm_reads(demand);
     }
 
     /// Releases the confirmed reads. Returns true if `out` fills up first.
@@ -381,12 +399,10 @@ impl Requests {
             |condition| machine.raft.is_confirmed(condition),
             |query| answers.push(query),
         );
-        if !answers.is_empty() {
-            // The follower cannot apply the read index until it learns that it is committed.
-            machine.raft.announce_commit();
-        }
         let term = machine.raft.term();
         for FollowerQuery { by, id, index } in answers {
+            // The follower cannot apply the read index until it learns that it is committed.
+            machine.raft.await_commit(Some(by), index);
             machine.raft.send(by, Message::ReadIndexReply { term, id, index });
         }
         more
@@ -400,7 +416,7 @@ impl Requests {
         // The follower retries if it gets no reply.
         let Some(time) = time_for_any(machine) else { return };
         let index = index.max(time);
-        let condition = Condition::after(machine.raft.round(), Needed::Majority);
+        let condition = machine.raft.condition(Needed::Majority);
         self.rounds.hold_query(condition, FollowerQuery { by: from, id, index });
     }
 

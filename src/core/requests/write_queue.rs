@@ -104,6 +104,11 @@ impl PendingWrites {
         push_last(queue, write);
     }
 
+    /// Returns the connection of the last write that waits for a majority, if it follows `index`.
+    pub fn last_connection_after(&self, index: LogIndex) -> Option<u64> {
+        self.common.back().filter(|write| write.index > index).map(|write| write.to.connection)
+    }
+
     #[cold]
     fn other_queue(&mut self, voters: usize) -> &mut VecDeque<PendingWrite> {
         let at = self.others.iter().position(|queue| queue.voters == voters);

@@ -48,6 +48,16 @@ pub enum Bug {
     ReadsWithinEntry,
     /// A leader serves reads without confirming its leadership.
     ReadsWithoutRound,
+    /// The commit of an entry that was sent before a read arrived confirms the read.
+    SentEntryConfirmsRead,
+    /// A leader keeps its read lease after it has sent `TimeoutNow`.
+    LeaseSurvivesTransfer,
+    /// A restarted voter votes although it has promised a read lease.
+    RestartForgetsPromise,
+    /// A read lease is measured only by a clock that stops while the machine is suspended.
+    LeaseIgnoresSuspension,
+    /// A refused connection to the leader releases a voter from its promise.
+    RefusalEndsPromise,
     /// Reads of an earlier leadership are confirmed by rounds of a later one.
     ReadsSurviveLeadership,
     /// A follower serves a read without waiting for the read index.
@@ -304,6 +314,15 @@ impl Bug {
     /// The bugs that need lasting faults of disks.
     pub const OF_HEALTH: [Bug; 3] =
         [Bug::FullDiskGoesUnnoticed, Bug::UnfitLeaderStays, Bug::LeadershipCircles];
+
+    /// The bugs that need a read lease, or the partitions of its seeds.
+    pub const OF_READ_LEASES: [Bug; 5] = [
+        Bug::SentEntryConfirmsRead,
+        Bug::LeaseSurvivesTransfer,
+        Bug::RestartForgetsPromise,
+        Bug::LeaseIgnoresSuspension,
+        Bug::RefusalEndsPromise,
+    ];
 
     /// The bugs that need small, unequal disks.
     pub const OF_LIMITS: [Bug; 2] = [Bug::AdmitsByOwnDisk, Bug::StoppedMemberGetsNoSnapshot];

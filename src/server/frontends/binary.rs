@@ -164,6 +164,7 @@ impl BinaryFrontend {
             min_version: head.min_version,
             hash: next.hash,
             is_authorized: false,
+            passes_writes: false,
             is_node_command: is_node_command(command),
             command,
             with_collections: head.with_collections,

@@ -14,6 +14,7 @@ mod health;
 mod poller;
 mod shutdown;
 mod stored_version;
+mod write_load;
 
 use std::io;
 use std::sync::Arc;
@@ -48,6 +49,7 @@ use group::{RaftGroup, Replica};
 use health::HealthMonitor;
 use poller::Poller;
 use stored_version::StoredVersion;
+use write_load::WriteLoad;
 
 const CLIENT_LISTENERS: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
@@ -73,6 +75,9 @@ pub struct Reactor {
     admin: Admin,
     health: HealthMonitor,
     stored_version: StoredVersion,
+    write_load: WriteLoad,
+    /// Whether the reactor sleeps until the current sync ends; see [`write_load`].
+    sleeps_through_sync: bool,
     is_stopping: bool,
 }
 
@@ -125,6 +130,8 @@ impl Reactor {
             admin,
             health,
             stored_version,
+            write_load: WriteLoad::default(),
+            sleeps_through_sync: false,
             is_stopping: false,
         })
     }
@@ -234,6 +241,10 @@ impl Reactor {
         if let Some(files) = self.value_files() {
             files.flush();
         }
+        if self.sleeps_through_sync {
+            let timeout = self.timeout().unwrap_or(Duration::MAX);
+            self.group.log.await_status(timeout.min(write_load::SLEEP_MAX));
+        }
         let has_writes = self.group.replica.has_writes_in_flight();
         let window = self.poller.busy_poll_window(has_writes, self.group.busy_poll_window);
         let awaits_log = self.group.replica.awaits_log() || self.clients.has_backlog();
@@ -261,7 +272,14 @@ impl Reactor {
             // before checking timeouts, so that live peers do not appear silent.
             self.poll_again(&now)?;
         }
-        Replica::turn(self, now, is_idle)
+        Replica::turn(self, now, is_idle)?;
+        let (replica, requests) = (&self.group.replica, self.clients.server.counters.requests);
+        // Halved writers keep the reactor busy during the sync.
+        self.sleeps_through_sync =
+            self.write_load.is_write_only(now.monotonic, requests, &replica.node)
+                && replica.log.is_busy()
+                && replica.group_commit.half().is_none();
+        Ok(())
     }
 
     // Polling
@@ -470,6 +488,10 @@ impl Host for Reactor {
 
     fn clock(&mut self, _: &Now) -> impl Fn() -> Instant + 'static {
         clock::monotonic
+    }
+
+    fn read_clocks(&mut self, _: &Now) -> Now {
+        clock::now()
     }
 
     fn write_stamp(&self) -> u32 {

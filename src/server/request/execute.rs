@@ -48,6 +48,8 @@ pub struct RequestOptions {
     pub timeout: Option<Duration>,
     /// A read waits until this index is applied.
     pub min_version: LogIndex,
+    /// A read need not wait for the connection's earlier writes, which cannot change its result.
+    pub passes_writes: bool,
     /// The hash of a read's key, if it is already known.
     pub hash: Option<KeyHash>,
     /// The request is already authorized.
@@ -398,7 +400,10 @@ impl ClientState {
                 is_timed: options.is_timed,
                 ..self.reply_to(turn, tag, Group::of_read(read))
             },
-            after: self.last_write.max(options.min_version),
+            after: match options.passes_writes {
+                true => options.min_version,
+                false => self.last_write.max(options.min_version),
+            },
             hash: options.hash,
             options: Options {
                 quorum: options.level.or(self.read_quorum),

@@ -89,10 +89,12 @@ impl Prepared {
         let is_reachable = ports.are_exposed();
         let awaited = data.recovery.open_change_of_users();
         warn_of_shared_eviction(&settings);
-        let (held_version, database_limits) =
-            (settings.hold_cluster_version, settings.database_limits.clone());
-        let node_config =
-            NodeConfig { held_version, database_limits, ..node_config(&config, start) };
+        let node_config = NodeConfig {
+            held_version: settings.hold_cluster_version,
+            database_limits: settings.database_limits.clone(),
+            read_lease: settings.read_lease,
+            ..node_config(&config, start)
+        };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
         configure(&mut node, &settings, &credentials);
         let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);

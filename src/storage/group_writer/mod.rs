@@ -21,6 +21,20 @@ pub struct Group {
     pub committed: LogIndex,
 }
 
+impl Group {
+    /// Returns the number of its entries.
+    #[must_use]
+    pub fn entries(&self) -> u64 {
+        let counts = self.records.iter().map(|(_, record)| match record {
+            Record::Batch(batch) => {
+                batch.header().last_index().next().0 - batch.header().first_index.0
+            }
+            _ => 0,
+        });
+        counts.sum()
+    }
+}
+
 /// The status of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogStatus {

@@ -6,7 +6,7 @@
 //! - [`clients`]: reads and writes, which [`frontend`] passes to the nodes; [`commands`]: expiry,
 //!   counters and transactions; [`locks`]: leases and locks; [`sessions`]: retries; [`forwarding`].
 //! - [`watchers`]: watches; [`etcd`]: the etcd keyspace; [`users`]: revocations; [`blocking`]:
-//!   blocked commands; [`consul`]: Consul's writes.
+//!   blocked commands; [`consul`]: Consul's writes; [`read_lease`].
 
 mod blocking;
 mod clients;
@@ -20,6 +20,7 @@ mod invariants;
 mod locks;
 mod nemesis;
 mod options;
+mod read_lease;
 mod sessions;
 mod sickness;
 mod users;
@@ -44,6 +45,7 @@ use frontend::{Frontend, Outcome};
 use invariants::Invariants;
 use nemesis::{Fault, PROMOTION_LAG_MAX, wrong_clock_ms};
 use options::Options;
+use read_lease::LeaseEvent;
 use sessions::WriteNumber;
 use users::Users;
 use watchers::Watchers;
@@ -51,6 +53,7 @@ use watchers::Watchers;
 pub use blocking::BLOCKING_SEEDS;
 pub use consul::CONSUL_SEEDS;
 pub use etcd::ETCD_SEEDS;
+pub use read_lease::LEASE_SEEDS;
 pub use sickness::SICK_SEEDS;
 pub use users::USER_SEEDS;
 
@@ -98,6 +101,7 @@ pub enum Event {
     /// A new consumer appears.
     Consumer,
     Blocking(Place, blocking::Request),
+    Lease(LeaseEvent),
     CheckDeadlines,
 }
 
@@ -110,6 +114,9 @@ impl Test for Cluster {
         let mut options = Options::draw(&mut chance);
         if seed & SICK_SEEDS != 0 {
             options.prepare_sickness(&mut chance);
+        }
+        if seed & LEASE_SEEDS != 0 {
+            options.prepare_read_lease(&mut chance);
         }
         let (nodes, setup) = (usize::from(options.machines()), options.setup());
         let cluster = Cluster {
@@ -128,6 +135,9 @@ impl Test for Cluster {
         let mut world = World::new(cluster, options, setup, chance, bug);
         if seed & BLOCKING_SEEDS != 0 {
             world.after(0, Event::Consumer);
+        }
+        if seed & LEASE_SEEDS != 0 {
+            world.after(2 * SECOND, Event::Lease(LeaseEvent::Fault));
         }
         world
     }
@@ -176,6 +186,7 @@ impl Test for Cluster {
             Event::Users => world.use_users(),
             Event::Consumer => world.add_consumer(),
             Event::Blocking(place, request) => world.receive_blocking(place, request),
+            Event::Lease(event) => world.handle_lease_event(&event),
             Event::CheckDeadlines => world.check_deadlines()?,
         }
         Ok(())
@@ -192,6 +203,7 @@ impl Test for Cluster {
                 checks.clocks.is_read(place, world.now, world.machines[place].clock.wall_offset_ms);
                 if node.leads() {
                     leader_times.note(world.now, node.machine().log_time_now(now));
+                    world.check_read_lease(place, node, now)?;
                 }
             }
             Observation::Sent(to, message) => checks.sends(place, to, message)?,
@@ -212,11 +224,12 @@ impl Test for Cluster {
         lines.collect()
     }
 
-    fn configure(world: &mut World, _: Place, base: NodeConfig) -> NodeConfig {
+    fn configure(world: &mut World, place: Place, base: NodeConfig) -> NodeConfig {
         NodeConfig {
             quorum_timeout: world.options.quorum_timeout,
             heartbeat: world.options.heartbeat,
             election_timeout: world.options.election_timeout,
+            read_lease: world.read_lease_of(place),
             promotion_lag_max: PROMOTION_LAG_MAX,
             history_bytes: world.test.watchers.history_bytes,
             etcd_retention: world.test.etcd.retention,

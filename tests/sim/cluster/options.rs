@@ -31,6 +31,7 @@ pub struct Options {
     pub heartbeat: Duration,
     pub election_timeout: Duration,
     pub quorum_timeout: Duration,
+    pub read_lease: Option<Duration>,
     /// How long faults last; then everything is healed.
     pub fault_duration: Time,
     pub snapshots: SnapshotOptions,
@@ -117,6 +118,7 @@ impl Options {
             spares: 0,
             holds_version: false,
             has_sick_disks: false,
+            read_lease: None,
             voters,
             learners,
             heartbeat: Duration::from_millis(heartbeat),

@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use kvorum::core::{Node, SnapshotPart};
 use kvorum::storage::SnapshotDone;
 use kvorum::wal::Fetcher;
-use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::{Lease, Message};
 use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Role};
 use kvorum_replica::Replica;
@@ -69,6 +69,7 @@ pub struct Process {
 
 pub enum Input {
     Message(NodeId, Message),
+    Lease(NodeId, Lease),
     Connected(Place),
     Lost(NodeId),
     Fetched(NodeId, LogIndex, Vec<Batch>),
@@ -86,7 +87,7 @@ impl Machine {
             group,
             id,
             held_version: None,
-            clock: Clock { pace: 1000, wall_offset_ms: 0 },
+            clock: Clock { pace: 1000, wall_offset_ms: 0, suspended: 0 },
             disk: MemoryDisk::new(),
             disk_bytes: None,
             process: None,

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use kvorum_protocol::DecodeError;
-use kvorum_protocol::peer::Message;
 use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 use kvorum_protocol::peer::wire::{self, Frame};
+use kvorum_protocol::peer::{Lease, Message};
 
 use super::chance::Chance;
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
@@ -223,9 +223,24 @@ impl<T: Test> World<T> {
 
     pub(super) fn send(&mut self, from: Place, to: Place, message: &Message) -> Checked {
         T::observe(self, from, Observation::Sent(to, message))?;
+        self.send_frame((from, to), &encode(message), || words(message))
+    }
+
+    pub(super) fn send_lease(&mut self, from: Place, to: Place, lease: &Lease) -> Checked {
+        let mut frame = Vec::new();
+        lease.encode_frame(&mut frame);
+        self.send_frame((from, to), &frame.into(), || format!("{lease:?}"))
+    }
+
+    fn send_frame(
+        &mut self,
+        (from, to): (Place, Place),
+        frame: &Bytes,
+        words: impl Fn() -> String,
+    ) -> Checked {
         let (now, id) = (self.now, self.machines[to].id);
         let Some(connection) = self.network.connection(from, to) else {
-            self.note_node(from, || format!("-> n{id} {} (no connection)", words(message)));
+            self.note_node(from, || format!("-> n{id} {} (no connection)", words()));
             return Ok(());
         };
         let arrivals = self.network.send(&mut self.chance, now, from, to);
@@ -235,15 +250,13 @@ impl<T: Test> World<T> {
                 [at] => format!("{} us", (at - now) / MICROSECOND),
                 all => format!("{} times", all.len()),
             };
-            format!("-> n{id} {} ({fate})", words(message))
+            format!("-> n{id} {} ({fate})", words())
         });
         let is_bounded = self.network.link(from, to).in_flight <= IN_FLIGHT_MAX;
         self.machines[from].ensure(is_bounded, "queues are bounded", format_args!("to n{id}"))?;
-        let frame = encode(message);
         for at in arrivals {
             let is_corrupt = self.chance.happens(self.network.options.flips);
-            let frame =
-                if is_corrupt { flip_bits(&mut self.chance, &frame) } else { frame.clone() };
+            let frame = if is_corrupt { flip_bits(&mut self.chance, frame) } else { frame.clone() };
             let packet = Packet { from, connection, frame, is_corrupt };
             self.schedule_for(to, at - now, ProcessEvent::Packet(packet));
         }
@@ -260,7 +273,8 @@ impl<T: Test> World<T> {
         let is_right = decoded.is_err() == packet.is_corrupt;
         self.machines[to].ensure(is_right, rule, format_args!("from n{id}: {decoded:?}"))?;
         match decoded {
-            Ok(message) => self.give(to, Input::Message(id, message)),
+            Ok(Payload::Message(message)) => self.give(to, Input::Message(id, message)),
+            Ok(Payload::Lease(lease)) => self.give(to, Input::Lease(id, lease)),
             Err(error) => {
                 self.note_node(to, || format!("closes the connection to n{id}: {error}"));
                 self.reconnect(packet.from, to);
@@ -278,14 +292,23 @@ fn encode(message: &Message) -> Bytes {
     frame.into()
 }
 
-fn decode(frame: &Bytes) -> Result<Message, DecodeError> {
-    match frame_bytes(frame, Phase::Open)? {
-        Some(length) if length == frame.len() => match wire::decode(frame)? {
-            Frame::Message(message) => Ok(message),
-            Frame::Durable { .. } => Err(DecodeError::Invalid("a frame that no core sends")),
-        },
-        // A wrong length would misalign all later frames.
-        _ => Err(DecodeError::Invalid("frame length")),
+#[derive(Debug)]
+enum Payload {
+    Message(Message),
+    Lease(Lease),
+}
+
+fn decode(frame: &Bytes) -> Result<Payload, DecodeError> {
+    // A wrong length would misalign all later frames.
+    if frame_bytes(frame, Phase::Open)? != Some(frame.len()) {
+        return Err(DecodeError::Invalid("frame length"));
+    }
+    if let Some(lease) = Lease::decode_frame(frame)? {
+        return Ok(Payload::Lease(lease));
+    }
+    match wire::decode(frame)? {
+        Frame::Message(message) => Ok(Payload::Message(message)),
+        Frame::Durable { .. } => Err(DecodeError::Invalid("a frame that no core sends")),
     }
 }
 

@@ -27,17 +27,20 @@ pub struct Clock {
     pub pace: u64,
     /// How far the wall clock is off.
     pub wall_offset_ms: i64,
+    /// How long the machine was suspended, which stops only the monotonic clock.
+    pub suspended: Time,
 }
 
 impl Clock {
     pub fn now(&self, time: Time) -> Now {
         let wall_ms = right_ms(time).saturating_add_signed(self.wall_offset_ms);
-        Now { monotonic: Instant(time / 1000 * self.pace), wall_ms }
+        Now { monotonic: Instant((time - self.suspended) / 1000 * self.pace), wall_ms }
     }
 
     /// The first time at which the node's monotonic clock shows `instant`.
     pub fn time_of(&self, instant: Instant) -> Option<Time> {
-        (instant != Instant::NEVER).then(|| instant.0.div_ceil(self.pace).saturating_mul(1000))
+        let running = instant.0.div_ceil(self.pace).saturating_mul(1000);
+        (instant != Instant::NEVER).then(|| running.saturating_add(self.suspended))
     }
 }
 

@@ -120,6 +120,9 @@ impl<T: Test> Host for Turn<'_, T> {
         for (to, message) in &replica.out.messages {
             world.send(place, first + place_of(*to), message)?;
         }
+        for (to, lease) in &replica.out.leases {
+            world.send_lease(place, first + place_of(*to), lease)?;
+        }
         let reads = replica.out.fetches.drain(..).map(ProcessEvent::ReadLog);
         for read in
             reads.chain(replica.out.snapshot_fetches.drain(..).map(ProcessEvent::ReadSnapshot))
@@ -212,6 +215,7 @@ impl<T: Test> Turn<'_, T> {
                     what,
                 )?;
             }
+            Input::Lease(from, lease) => node.raft_mut().receive_lease(from, lease),
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
                 world.note_node(place, || format!("is connected to n{id}"));

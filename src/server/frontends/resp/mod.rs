@@ -9,6 +9,7 @@ mod observation;
 mod plain;
 mod receivers;
 mod transaction;
+mod watched_writes;
 
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
@@ -40,6 +41,7 @@ use errors::{Errors, may_have_errors};
 use modes::error_in_mode;
 use receivers::Receivers;
 use transaction::{OpenExec, encode_reply};
+use watched_writes::WatchedWrites;
 
 /// How a GET begins.
 const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
@@ -60,6 +62,8 @@ pub struct RespFrontend {
     /// The length of the input, from the current command on.
     input_bytes: usize,
     exec: Option<Box<OpenExec>>,
+    /// Set by the first transaction that has watched keys.
+    watched_writes: Option<Box<WatchedWrites>>,
     /// Invalidations that follow the reply to `exec`, or a blocked command's reply if it arrives
     /// before the next flush.
     held: Vec<u8>,
@@ -272,6 +276,7 @@ impl RespFrontend {
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
             exec: None,
+            watched_writes: None,
             held: Vec::new(),
             errors: Errors::default(),
             queued_bytes: 0,

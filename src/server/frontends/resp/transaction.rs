@@ -8,7 +8,7 @@ use kvorum_commands::{CommandNumber, ConnectionState, LocalCommand, TransactionL
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version, elements, encode};
-use kvorum_protocol::{LogIndex, Request, Response};
+use kvorum_protocol::{Command, LogIndex, Op, Request, Response};
 
 use super::RespFrontend;
 use super::barrier::lists_clients;
@@ -66,6 +66,9 @@ impl RespFrontend {
         let is_large = self.state.queued_bytes() >= BYTES_PER_TIMEOUT;
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
+        let previous = client.last_write;
+        let passes_writes = shape == Shape::Watch
+            && self.watched_writes.as_ref().is_some_and(|it| it.spares(turn.node, previous, args));
         let RespFrontend { replies, state, exec, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
@@ -79,8 +82,13 @@ impl RespFrontend {
         // Authorize `EXEC` again: permissions may have changed since its commands were queued.
         let is_authorized = shape == Shape::Watch;
         let is_timed = matches!(shape, Shape::Exec);
-        let options =
-            RequestOptions { is_authorized, timeout, is_timed, ..RequestOptions::default() };
+        let options = RequestOptions {
+            is_authorized,
+            timeout,
+            is_timed,
+            passes_writes,
+            ..RequestOptions::default()
+        };
         let outcome = client.execute(turn, tag, request, &options, emit);
         match (shape, outcome) {
             (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
@@ -88,6 +96,15 @@ impl RespFrontend {
                 if outcome == Outcome::Waiting {
                     self.state.end_transaction();
                     self.note_messages(turn, tag, request);
+                    if let Request::Write(Command { op: Op::Transaction(writes), .. }) = request
+                        && client.last_write > previous
+                        && writes.checks().next().is_some()
+                    {
+                        let indexes = (previous, client.last_write);
+                        self.watched_writes
+                            .get_or_insert_default()
+                            .add(turn.node, indexes, *writes);
+                    }
                     if is_large {
                         // The next command would time out while it waits for this one.
                         client.pause_until_answered();

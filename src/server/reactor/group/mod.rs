@@ -261,6 +261,7 @@ impl RaftGroup {
             for (to, message) in &out.messages {
                 peers.send(now, *to, message);
             }
+            out.leases.iter().for_each(|(to, lease)| peers.send_lease(*to, lease));
         }
         if let Some(reader) = &mut self.reader {
             out.fetches.drain(..).for_each(|fetch| reader.submit(fetch));

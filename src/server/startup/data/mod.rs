@@ -9,6 +9,7 @@ pub mod directory;
 pub mod first_members;
 pub mod join;
 pub mod outvoted;
+mod read_lease;
 mod rebuild;
 pub mod rejected;
 pub mod removed;
@@ -75,6 +76,8 @@ pub fn open(
     let values = ValueHost::new(settings);
     let tiering = values::open(settings, values.clone())?;
     let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
+    read_lease::record(&*disk, settings.read_lease)
+        .map_err(ServeError::system("update the file `read-lease` in the data directory"))?;
     if let Some(order) = crate::restart::ordered_rebuild() {
         rebuild::execute(&order, data, &disk, manager);
     }

@@ -48,6 +48,8 @@ struct Mailbox {
     thread_waits: bool,
     /// The reactor must be woken for the next status.
     reactor_waits: bool,
+    /// The reactor sleeps on `status_signal`.
+    reactor_sleeps: bool,
     stop: bool,
 }
 
@@ -55,6 +57,7 @@ struct Mailbox {
 struct Shared {
     mailbox: Mutex<Mailbox>,
     group_signal: Condvar,
+    status_signal: Condvar,
 }
 
 const NO_PANIC: &str = "neither side panics while it holds the mailbox";
@@ -69,7 +72,11 @@ impl Shared {
         let mut mailbox = self.lock();
         let wakes = std::mem::take(&mut mailbox.reactor_waits) || status.is_err();
         mailbox.status = Some(status);
+        let is_asleep = mailbox.reactor_sleeps;
         drop(mailbox);
+        if is_asleep {
+            self.status_signal.notify_one();
+        }
         if wakes && let Err(error) = waker.wake() {
             log::error!("cannot wake the reactor: {error}");
         }
@@ -160,6 +167,17 @@ impl LogThread {
         mailbox.reactor_waits
     }
 
+    /// Sleeps until a status is ready, or for `timeout`.
+    pub fn await_status(&mut self, timeout: Duration) {
+        let mut mailbox = self.shared.lock();
+        mailbox.reactor_sleeps = true;
+        let waited = self
+            .shared
+            .status_signal
+            .wait_timeout_while(mailbox, timeout, |it| it.status.is_none());
+        waited.expect(NO_PANIC).0.reactor_sleeps = false;
+    }
+
     /// Returns the log's status, if it has changed. Cancels a requested wake-up.
     ///
     /// # Errors
@@ -240,6 +258,7 @@ impl LogLoop {
         let mut wake_at = self.log.maintain(Instant::now())?;
         self.publish_status();
         loop {
+            let mut entries = 0;
             let is_due = match self.next_task(wake_at) {
                 Task::Stop => return Ok(()),
                 Task::Release(index) => {
@@ -257,10 +276,11 @@ impl LogLoop {
                 Task::Maintain => self.log.has_space_again(),
                 Task::Group(group) => {
                     self.log.stage(&group);
+                    entries = group.entries();
                     true
                 }
             };
-            let timing = if is_due { self.write()? } else { SyncTiming::default() };
+            let timing = if is_due { self.write(entries)? } else { SyncTiming::default() };
             (wake_at, _) = self.measure(|log| log.maintain(Instant::now()))?;
             self.publish_status();
             self.busy_poll.wait(timing.window, || self.shared.lock().group.is_some().then_some(()));
@@ -268,12 +288,14 @@ impl LogLoop {
     }
 
     /// Writes and syncs the staged records, and notifies the reactor.
-    fn write(&mut self) -> Result<SyncTiming, WalError> {
+    fn write(&mut self, entries: u64) -> Result<SyncTiming, WalError> {
         let (start, bytes_before) = (clock::monotonic(), self.log.status().appended_bytes);
         let ((), sync_time) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
         let bytes = self.log.status().appended_bytes - bytes_before;
-        let timing =
-            SyncTiming { sync_time, window: self.window.after_group(start, sync_time, bytes) };
+        let timing = SyncTiming {
+            sync_time,
+            window: self.window.after_group(start, sync_time, bytes, entries),
+        };
         self.shared.lock().timing = timing;
         self.publish_status();
         Ok(timing)

@@ -60,6 +60,10 @@ impl Elections {
         self.leaders.get(&term).copied()
     }
 
+    pub fn last_term(&self) -> Term {
+        self.leaders.keys().last().copied().unwrap_or_default()
+    }
+
     /// How many elections were won.
     pub fn won(&self) -> usize {
         self.leaders.len()

@@ -344,6 +344,11 @@ impl Invariants {
         &self.ledger
     }
 
+    /// Returns the highest term that has had a leader.
+    pub fn last_elected_term(&self) -> kvorum_protocol::Term {
+        self.elections.last_term()
+    }
+
     /// How many elections were won.
     pub fn elections(&self) -> usize {
         self.elections.won()

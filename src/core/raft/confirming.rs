@@ -1,0 +1,156 @@
+//! Confirms that this node was still the leader when a read arrived (Raft thesis, section 6.4).
+//!
+//! Any of three events after the arrival proves that:
+//!
+//! - enough voters acknowledge a heartbeat *round*;
+//! - an entry is committed that was not yet sent at the arrival;
+//! - the leader finds that it holds the [read lease](super::read_lease).
+//!
+//! A round goes to just enough voters, those that have responded best. All others are asked only if
+//! the reads still wait after [`BROADCAST_DELAY`].
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::LogIndex;
+use kvorum_protocol::peer::Message;
+
+use crate::raft::Raft;
+use crate::raft::leading::Leading;
+use crate::raft::local::Local;
+use crate::raft::progress::Progress;
+use crate::raft::quorum::{Needed, majority, reached_by};
+use crate::time::Instant;
+
+/// The most that a late follower, or a slow write, adds to the latency of a read.
+const BROADCAST_DELAY: Duration = Duration::from_millis(2);
+
+/// The first events that can confirm a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// The first round that begins after its arrival.
+    pub round: u64,
+    /// The first entry that is sent after its arrival.
+    entry: LogIndex,
+    /// The first check of the lease after its arrival.
+    lease_check: u64,
+    /// How many voters must confirm it. Only a round confirms a number other than the majority.
+    pub voters: Needed,
+}
+
+/// The work that the unconfirmed reads need. Of two values, the greater one serves both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RoundDemand {
+    /// No read waits.
+    None,
+    /// Their round has begun.
+    Begun,
+    /// A new round without messages, because their client also waits for the open batch.
+    Silent,
+    /// A new round of a majority.
+    Majority,
+    /// A new round of all members.
+    All,
+}
+
+/// The heartbeat rounds of one leadership.
+#[derive(Debug)]
+pub(super) struct Rounds {
+    /// The last round that has begun.
+    pub(super) last: u64,
+    /// The last round that was sent to all members.
+    broadcast: u64,
+    /// When to send the last round to all members.
+    pub(super) broadcast_at: Instant,
+}
+
+impl Default for Rounds {
+    fn default() -> Rounds {
+        Rounds { last: 0, broadcast: 0, broadcast_at: Instant::NEVER }
+    }
+}
+
+impl Rounds {
+    /// Notes that all members are sent the last round, and returns it.
+    pub(super) fn broadcast(&mut self) -> u64 {
+        (self.broadcast, self.broadcast_at) = (self.last, Instant::NEVER);
+        self.last
+    }
+}
+
+impl Leading {
+    /// Sends the last round to the voters that complete a majority. It prefers those that have
+    /// acknowledged the newest round, and have done so first.
+    fn ask_majority(&mut self, local: &mut Local) {
+        let (term, commit, round) =
+            (local.election.term(), local.log.committed(), self.rounds.last);
+        let needed = majority(local.election.voters().len()) - local.own_votes();
+        let is_live =
+            |it: &&mut Progress| it.is_voter && it.last_contact.is_some() && !it.is_disconnected;
+        let mut voters = Vec::from_iter(self.members.iter_mut().filter(is_live));
+        if voters.len() < needed {
+            return self.send_heartbeats(local);
+        }
+        voters.sort_by_key(|it| (Reverse(it.round), it.round_at));
+        voters.truncate(needed);
+        for voter in voters {
+            voter.sent_commit = commit;
+            local.send(voter.id, Message::Heartbeat { term, commit, round });
+        }
+    }
+}
+
+impl Raft {
+    /// Returns the condition for a read that arrives at this leader now.
+    #[inline]
+    pub(crate) fn condition(&self, voters: Needed) -> Condition {
+        let (round, check) =
+            self.leading.as_ref().map_or((0, 0), |it| (it.rounds.last, it.lease.checks));
+        let entry = self.local.log.end().index.next();
+        inject_bug!(self.local, SentEntryConfirmsRead, entry = self.local.log.committed().next());
+        Condition { round: round + 1, entry, lease_check: check + 1, voters }
+    }
+
+    /// Whether a read with this condition may be answered. The leader itself counts for every round
+    /// that it has begun.
+    pub(crate) fn is_confirmed(&self, condition: Condition) -> bool {
+        let Some(leading) = &self.leading else { return false };
+        let needed = match condition.voters {
+            Needed::Majority
+                if condition.entry <= self.local.log.committed()
+                    || condition.lease_check <= leading.lease.held_at_check =>
+            {
+                return true;
+            }
+            Needed::Majority => majority(self.local.election.voters().len()),
+            Needed::Count(count) => count,
+        };
+        let others = leading.members.iter().filter(|member| member.is_voter);
+        let own = std::iter::repeat_n(leading.rounds.last, self.local.own_votes());
+        let rounds = others.map(|member| member.round).chain(own);
+        reached_by(needed, rounds).is_some_and(|confirmed| confirmed >= condition.round)
+    }
+
+    /// Returns the last heartbeat round that this leader has begun.
+    #[inline]
+    pub(crate) fn round(&self) -> u64 {
+        self.leading.as_ref().map_or(0, |leading| leading.rounds.last)
+    }
+
+    /// Begins a round if the reads need one, and times the broadcast of the last round.
+    pub(crate) fn confirm_reads(&mut self, demand: RoundDemand) {
+        let Some(leading) = &mut self.leading else { return };
+        leading.rounds.last += u64::from(demand > RoundDemand::Begun);
+        match demand {
+            RoundDemand::None => return leading.rounds.broadcast_at = Instant::NEVER,
+            RoundDemand::Begun | RoundDemand::Silent => {}
+            RoundDemand::Majority => leading.ask_majority(&mut self.local),
+            RoundDemand::All => leading.send_heartbeats(&mut self.local),
+        }
+        let rounds = &mut leading.rounds;
+        if rounds.broadcast < rounds.last {
+            rounds.broadcast_at = rounds.broadcast_at.min(self.local.now.after(BROADCAST_DELAY));
+        }
+    }
+}

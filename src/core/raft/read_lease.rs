@@ -1,0 +1,171 @@
+//! The read lease (Raft thesis, section 6.4.1): the leader confirms reads without a round while no
+//! successor can exist.
+//!
+//! With each periodic heartbeat, the leader asks the members for a *promise*: not to vote and not
+//! to campaign for a duration. The leader holds the lease while a majority of the voters, including
+//! itself, is bound. It counts each promise from before its request, and a member counts it from
+//! after the arrival, so delays only shorten the lease.
+//!
+//! | event | rule |
+//! |---|---|
+//! | clocks drift | the leader uses [`USED_PERCENT`] of a promise |
+//! | a machine is suspended, which stops its monotonic clock | the wall clock must agree too |
+//! | a thread is descheduled within a turn | [`Raft::check_lease`] gets a new clock reading |
+//! | a member restarts | it is bound from its start on, as it may have promised just before |
+//! | the leader's port refuses connections | the promise holds, because a firewall can cause that |
+//! | leadership is transferred | the voters ignore their promises, so `TimeoutNow` ends the lease |
+//!
+//! `TimeoutNow` can arrive at any later time, so the lease does not return in that term, even if
+//! the transfer is aborted. Without the lease, reads wait for a round as usual.
+
+use std::time::Duration;
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::NodeId;
+use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::peer::Lease;
+
+use crate::raft::Raft;
+use crate::raft::leading::Leading;
+use crate::raft::local::Local;
+use crate::raft::quorum::majority;
+use crate::time::{Instant, Now};
+
+/// The part of a promise on which the leader relies. It allows each clock to be 5 % fast or slow.
+const USED_PERCENT: u32 = 90;
+
+/// The leader sends this many requests within the duration, so that one late promise does no harm.
+const REQUESTS_PER_DURATION: u32 = 3;
+
+/// A member's promise, as its leader counts it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Promise {
+    requested_at: Now,
+    duration: Duration,
+}
+
+/// The leader's side of the lease.
+#[derive(Debug, Default)]
+pub(super) struct LeaderLease {
+    /// The number of checks in this term.
+    pub(super) checks: u64,
+    /// The last check at which the lease was held.
+    pub(super) held_at_check: u64,
+    /// Whether heartbeats were sent since the last check.
+    pub(super) is_due: bool,
+    /// Whether `TimeoutNow` was sent in this term.
+    pub(super) is_ended: bool,
+}
+
+impl Local {
+    /// Returns the interval of the heartbeats, which also renew the lease.
+    pub(super) fn heartbeat_interval(&self) -> Duration {
+        let renewal = self.config.read_lease.map_or(Duration::MAX, |it| it / REQUESTS_PER_DURATION);
+        self.config.heartbeat.min(renewal)
+    }
+
+    /// Returns the end of this member's promise, unless that has passed. The first call starts the
+    /// promise that the previous process may have made.
+    pub(super) fn promised_until(&mut self) -> Option<Instant> {
+        let duration = self.config.read_lease?;
+        inject_bug!(self, RestartForgetsPromise, duration = Duration::ZERO);
+        let until = *self.promise_end.get_or_insert(self.now.after(duration));
+        (self.now < until).then_some(until)
+    }
+}
+
+impl Leading {
+    fn holds_lease(&self, local: &Local, now: &Now) -> bool {
+        let is_binding = |promise: &Promise| {
+            let Promise { requested_at, duration } = promise;
+            let wall = Duration::from_millis(now.wall_ms.wrapping_sub(requested_at.wall_ms));
+            inject_bug!(local, LeaseIgnoresSuspension, wall = Duration::ZERO);
+            now.monotonic.since(requested_at.monotonic).max(wall) < *duration * USED_PERCENT / 100
+        };
+        let voters = self.members.iter().filter(|member| member.is_voter);
+        let bound = voters.filter(|member| member.promise.as_ref().is_some_and(is_binding)).count();
+        let is_ended = self.lease.is_ended;
+        inject_bug!(local, LeaseSurvivesTransfer, is_ended = false);
+        !is_ended && bound + local.own_votes() >= majority(local.election.voters().len())
+    }
+
+    fn request_promises(&self, local: &mut Local, now: &Now, duration: Duration) {
+        let grants = |id| local.versions.get(&id).map(|it| Rules::of(*it).grants_read_leases);
+        // While one member has an older release, any other may be downgraded and forget.
+        if self.lease.is_ended || self.members.iter().any(|it| grants(it.id) == Some(false)) {
+            return;
+        }
+        let request = Lease {
+            is_promise: false,
+            term: local.election.term(),
+            monotonic_ns: now.monotonic.0,
+            wall_ms: now.wall_ms,
+            duration_ms: u64::try_from(duration.as_millis()).expect("the setting is small"),
+        };
+        let voters = self.members.iter().filter(|it| it.is_voter && grants(it.id).is_some());
+        local.outbox.ready.leases.extend(voters.map(|member| (member.id, request)));
+    }
+}
+
+impl Raft {
+    /// Whether this member has `--read-lease-ms`, and so needs [`check_lease`](Raft::check_lease).
+    #[inline]
+    #[must_use]
+    pub fn has_lease_setting(&self) -> bool {
+        self.local.config.read_lease.is_some()
+    }
+
+    /// Whether this node is the leader, and no successor can exist at `now`.
+    #[must_use]
+    pub fn holds_lease(&self, now: &Now) -> bool {
+        let leading = self.leading.as_ref().filter(|_| self.has_lease_setting());
+        leading.is_some_and(|leading| leading.holds_lease(&self.local, now))
+    }
+
+    /// On a leader that holds the lease, confirms the reads that have arrived so far. On a
+    /// follower, makes the requested promise.
+    ///
+    /// The caller must have read `now` after those reads and that request had arrived. The time of
+    /// the turn is too early: the thread may have been stopped before it read the sockets.
+    pub fn check_lease(&mut self, now: &Now) {
+        let Some(duration) = self.local.config.read_lease else { return };
+        if let Some(leading) = &mut self.leading {
+            leading.lease.checks += 1;
+            if leading.holds_lease(&self.local, now) {
+                leading.lease.held_at_check = leading.lease.checks;
+            }
+            if std::mem::take(&mut leading.lease.is_due) {
+                leading.request_promises(&mut self.local, now, duration);
+            }
+        } else if let Some(request) = self.following.lease_request.take()
+            && let Some(leader) = self.local.election.leader()
+        {
+            // The own setting is the limit, because a restart is bound only for that long.
+            self.local.promise_end = Some(now.monotonic.after(duration));
+            let own_ms = u64::try_from(duration.as_millis()).expect("the setting is small");
+            let promise =
+                Lease { is_promise: true, duration_ms: request.duration_ms.min(own_ms), ..request };
+            self.local.outbox.ready.leases.push((leader, promise));
+        }
+    }
+
+    /// Handles a LEASE frame. It changes neither the term nor the leader: the heartbeat before it
+    /// does that.
+    pub fn receive_lease(&mut self, from: NodeId, lease: Lease) {
+        let Some(own) = self.local.config.read_lease.filter(|_| lease.term == self.term()) else {
+            return;
+        };
+        if !lease.is_promise {
+            if self.leader() == Some(from) && self.leading.is_none() {
+                self.following.lease_request = Some(lease);
+            }
+        } else if let Some(member) = self.leading.as_mut().and_then(|it| it.member_mut(from)) {
+            let requested_at =
+                Now { monotonic: Instant(lease.monotonic_ns), wall_ms: lease.wall_ms };
+            let duration = Duration::from_millis(lease.duration_ms).min(own);
+            if member.promise.is_none_or(|it| it.requested_at.monotonic <= requested_at.monotonic) {
+                member.promise = Some(Promise { requested_at, duration });
+            }
+        }
+    }
+}
