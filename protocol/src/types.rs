@@ -74,6 +74,7 @@ pub enum Quorum {
 
 impl Quorum {
     /// Returns the quorum size among `voters`, or `None` if it is 0 or exceeds `voters`.
+    #[inline]
     #[must_use]
     pub fn size(self, voters: usize) -> Option<usize> {
         let size = match self {

@@ -41,7 +41,7 @@ pub fn conflicts_with_import(op: &Op<'_>, cluster_version: u16, args: &mut Args)
 }
 
 /// Returns whether an entry may record an import position.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn may_begin_import(op: &Op<'_>) -> bool {
     match *op {

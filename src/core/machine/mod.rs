@@ -16,7 +16,7 @@ use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, NodeId, Op, Quorum, Read};
 use kvorum_state::State;
-use kvorum_state::outcome::Outcome;
+use kvorum_state::outcome::{Applied, Outcome};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
 use kvorum_state::store::tier::{self, Pressure, Tier};
@@ -34,6 +34,9 @@ use crate::time::{Instant, Now};
 pub(crate) use reported_users::ReportedUsers;
 pub use snapshots::SnapshotWalk;
 pub use versions::Versions;
+
+/// The buffer of a reply of this size is passed on instead of copied.
+const MOVED_REPLY_BYTES_MIN: usize = 64 << 10;
 
 /// Raft and the applied state of one node. Requests and duties borrow it to read the state and to
 /// propose entries.
@@ -133,7 +136,13 @@ impl Machine {
 
     /// Returns the answer to the entry that was applied last. Its reply is appended to `values`.
     #[inline]
-    pub(crate) fn answer(&self, outcome: Outcome, values: &mut Vec<u8>) -> Answer {
+    pub(crate) fn answer(&mut self, outcome: Outcome, values: &mut Vec<u8>) -> Answer {
+        let (version, end) = (outcome.version, self.state.reply.len());
+        if end >= MOVED_REPLY_BYTES_MIN && values.is_empty() && outcome.applied == Applied::Replied
+        {
+            std::mem::swap(values, &mut self.state.reply);
+            return Answer::Reply { version, start: 0, end };
+        }
         Answer::of(outcome, &self.state.reply, values, || self.gauges().refusal())
     }
 

@@ -117,10 +117,14 @@ impl Node {
                     this.machine.raft.log_mut().mark_applied(entry.index, entry.end);
                     this.hashes.on_applied(entry.index, || this.machine.state.hash());
                     match role {
-                        Match::Own => {
-                            this.requests.forwarding.answer_own_entry(&this.machine, outcome, out)
+                        Match::Own => this.requests.forwarding.answer_own_entry(
+                            &mut this.machine,
+                            outcome,
+                            out,
+                        ),
+                        _ => {
+                            this.requests.answer_write(&mut this.machine, entry.index, outcome, out)
                         }
-                        _ => this.requests.answer_write(&this.machine, entry.index, outcome, out),
                     }
                     let read_waits = this.requests.reads.first_index() == Some(entry.index);
                     if (read_waits && this.requests.answer_reads(&this.machine, steps_end, out))

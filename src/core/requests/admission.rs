@@ -130,7 +130,9 @@ impl Admission {
             return Ok(None);
         }
         let index = machine.raft.log_mut().push(command);
-        machine.limits.databases.add(&machine.state.store.limits, index, command);
+        if !machine.state.store.limits.is_empty() {
+            machine.limits.databases.add(&machine.state.store.limits, index, command);
+        }
         if changes_users(command) {
             self.last_user_change = index;
         }

@@ -31,7 +31,7 @@ impl Requests {
     #[inline]
     pub(crate) fn answer_write(
         &mut self,
-        machine: &Machine,
+        machine: &mut Machine,
         index: LogIndex,
         outcome: Outcome,
         out: &mut Output,

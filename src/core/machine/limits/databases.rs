@@ -31,7 +31,6 @@ pub(crate) struct Accounts {
 
 impl Accounts {
     /// Counts an entry for each limited database that it writes.
-    #[inline]
     pub(crate) fn add(&mut self, limits: &DatabaseLimits, index: LogIndex, command: &Command<'_>) {
         for (database, _) in limits.iter().filter(|it| has_database(&command.op, it.0)) {
             let bytes = bytes_in(command, database);

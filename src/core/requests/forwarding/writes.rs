@@ -422,7 +422,7 @@ impl Forwarding {
     /// Answers the first write, whose entry has just been applied.
     pub(crate) fn answer_own_entry(
         &mut self,
-        machine: &Machine,
+        machine: &mut Machine,
         outcome: Outcome,
         out: &mut Output,
     ) {
