@@ -71,9 +71,9 @@ pub use options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
     ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
-    Health, HealthReport, Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES,
-    Raft, RaftRole, Record, SnapshotFetch, SnapshotPart, TransferError, Violation, majority,
-    reached_by,
+    Health, HealthReport, Keepalive, Leadership, LogEnd, MemberProgress, NextSegment,
+    RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record, SnapshotFetch, SnapshotPart,
+    TransferError, Violation, majority, reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;

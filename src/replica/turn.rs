@@ -203,9 +203,9 @@ impl<H: Host> Turn<'_, H> {
         let (waiting, applied_before) = (self.node().writers().waiting, self.node().applied());
         let began = (waiting > 0).then(&clock);
         let was_full = self.host.has_backlog() && is_full(self.node());
-        if self.node().raft().has_lease_setting() {
+        if self.node().config().read_lease.is_some() {
             let now = self.host.read_clocks(&self.now);
-            self.node().raft_mut().check_lease(&now);
+            self.node().raft_mut().read_lease().expect("it has the setting").check(&now);
         }
         self.node().decide();
         while self.host.run_commands(|replica| replica.node.poll(&mut replica.out)) {

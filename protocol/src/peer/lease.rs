@@ -1,5 +1,5 @@
-//! The LEASE frame, with which a leader obtains its read lease. It is sent only to nodes that accept
-//! cluster version 10.
+//! The LEASE frame, with which a leader obtains its read lease. It is sent only to nodes that
+//! accept cluster version 10.
 
 use super::frame::{self, kind};
 use super::wire::{fields, leader_term};

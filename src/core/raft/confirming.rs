@@ -21,7 +21,7 @@ use crate::raft::leading::Leading;
 use crate::raft::local::Local;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::{Needed, majority, reached_by};
-use crate::time::Instant;
+use crate::time::{Instant, Now};
 
 /// The most that a late follower, or a slow write, adds to the latency of a read.
 const BROADCAST_DELAY: Duration = Duration::from_millis(2);
@@ -101,41 +101,66 @@ impl Leading {
     }
 }
 
-impl Raft {
+/// A view of the evidence that this node is the leader.
+#[derive(Clone, Copy)]
+pub struct Leadership<'a>(&'a Raft);
+
+impl Leadership<'_> {
     /// Returns the condition for a read that arrives at this leader now.
     #[inline]
-    pub(crate) fn condition(&self, voters: Needed) -> Condition {
+    pub(crate) fn condition(self, voters: Needed) -> Condition {
         let (round, check) =
-            self.leading.as_ref().map_or((0, 0), |it| (it.rounds.last, it.lease.checks));
-        let entry = self.local.log.end().index.next();
-        inject_bug!(self.local, SentEntryConfirmsRead, entry = self.local.log.committed().next());
+            self.0.leading.as_ref().map_or((0, 0), |it| (it.rounds.last, it.lease.checks));
+        let entry = self.0.local.log.end().index.next();
+        inject_bug!(
+            self.0.local,
+            SentEntryConfirmsRead,
+            entry = self.0.local.log.committed().next()
+        );
         Condition { round: round + 1, entry, lease_check: check + 1, voters }
     }
 
     /// Whether a read with this condition may be answered. The leader itself counts for every round
     /// that it has begun.
-    pub(crate) fn is_confirmed(&self, condition: Condition) -> bool {
-        let Some(leading) = &self.leading else { return false };
+    pub(crate) fn is_confirmed(self, condition: Condition) -> bool {
+        let Some(leading) = &self.0.leading else { return false };
         let needed = match condition.voters {
             Needed::Majority
-                if condition.entry <= self.local.log.committed()
+                if condition.entry <= self.0.local.log.committed()
                     || condition.lease_check <= leading.lease.held_at_check =>
             {
                 return true;
             }
-            Needed::Majority => majority(self.local.election.voters().len()),
+            Needed::Majority => majority(self.0.local.election.voters().len()),
             Needed::Count(count) => count,
         };
         let others = leading.members.iter().filter(|member| member.is_voter);
-        let own = std::iter::repeat_n(leading.rounds.last, self.local.own_votes());
+        let own = std::iter::repeat_n(leading.rounds.last, self.0.local.own_votes());
         let rounds = others.map(|member| member.round).chain(own);
         reached_by(needed, rounds).is_some_and(|confirmed| confirmed >= condition.round)
     }
 
     /// Returns the last heartbeat round that this leader has begun.
     #[inline]
-    pub(crate) fn round(&self) -> u64 {
-        self.leading.as_ref().map_or(0, |leading| leading.rounds.last)
+    pub(crate) fn round(self) -> u64 {
+        self.0.leading.as_ref().map_or(0, |leading| leading.rounds.last)
+    }
+
+    /// Whether this node holds the read lease, so that no successor can exist at `now`.
+    #[must_use]
+    pub fn holds_lease(self, now: &Now) -> bool {
+        let Raft { leading, local, .. } = self.0;
+        local.config.read_lease.is_some()
+            && leading.as_ref().is_some_and(|it| it.holds_lease(local, now))
+    }
+}
+
+impl Raft {
+    /// Returns the evidence that this node is the leader.
+    #[inline]
+    #[must_use]
+    pub fn leadership(&self) -> Leadership<'_> {
+        Leadership(self)
     }
 
     /// Begins a round if the reads need one, and times the broadcast of the last round.

@@ -67,8 +67,8 @@ use crate::time::{Instant, Now};
 
 pub use capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use clock::ClockJump;
-pub use confirming::Condition;
 pub(crate) use confirming::RoundDemand;
+pub use confirming::{Condition, Leadership};
 pub use event::{ClusterEvent, EventKind, EventReason};
 pub use health::{Health, HealthReport};
 pub use keepalive::Keepalive;
@@ -78,6 +78,7 @@ pub(crate) use outbox::Ready;
 pub use outbox::{Fetch, Record, SnapshotFetch, SnapshotPart};
 pub use progress::MemberProgress;
 pub use quorum::{Needed, majority, reached_by};
+pub use read_lease::ReadLease;
 pub use receive::Violation;
 pub use role::{Election, RaftRole};
 pub(crate) use space::Excessive;

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | clocks drift | the leader uses [`USED_PERCENT`] of a promise |
 //! | a machine is suspended, which stops its monotonic clock | the wall clock must agree too |
-//! | a thread is descheduled within a turn | [`Raft::check_lease`] gets a new clock reading |
+//! | a thread is descheduled within a turn | [`ReadLease::check`] gets a new clock reading |
 //! | a member restarts | it is bound from its start on, as it may have promised just before |
 //! | the leader's port refuses connections | the promise holds, because a firewall can cause that |
 //! | leadership is transferred | the voters ignore their promises, so `TimeoutNow` ends the lease |
@@ -75,7 +75,7 @@ impl Local {
 }
 
 impl Leading {
-    fn holds_lease(&self, local: &Local, now: &Now) -> bool {
+    pub(super) fn holds_lease(&self, local: &Local, now: &Now) -> bool {
         let is_binding = |promise: &Promise| {
             let Promise { requested_at, duration } = promise;
             let wall = Duration::from_millis(now.wall_ms.wrapping_sub(requested_at.wall_ms));
@@ -107,59 +107,60 @@ impl Leading {
     }
 }
 
+/// The read lease of a member that has the setting.
+pub struct ReadLease<'a> {
+    raft: &'a mut Raft,
+    duration: Duration,
+}
+
 impl Raft {
-    /// Whether this member has `--read-lease-ms`, and so needs [`check_lease`](Raft::check_lease).
+    /// Returns the read lease, if this member has the setting.
     #[inline]
-    #[must_use]
-    pub fn has_lease_setting(&self) -> bool {
-        self.local.config.read_lease.is_some()
+    pub fn read_lease(&mut self) -> Option<ReadLease<'_>> {
+        Some(ReadLease { duration: self.local.config.read_lease?, raft: self })
     }
+}
 
-    /// Whether this node is the leader, and no successor can exist at `now`.
-    #[must_use]
-    pub fn holds_lease(&self, now: &Now) -> bool {
-        let leading = self.leading.as_ref().filter(|_| self.has_lease_setting());
-        leading.is_some_and(|leading| leading.holds_lease(&self.local, now))
-    }
-
+impl ReadLease<'_> {
     /// On a leader that holds the lease, confirms the reads that have arrived so far. On a
     /// follower, makes the requested promise.
     ///
     /// The caller must have read `now` after those reads and that request had arrived. The time of
     /// the turn is too early: the thread may have been stopped before it read the sockets.
-    pub fn check_lease(&mut self, now: &Now) {
-        let Some(duration) = self.local.config.read_lease else { return };
-        if let Some(leading) = &mut self.leading {
+    pub fn check(self, now: &Now) {
+        let ReadLease { raft, duration } = self;
+        if let Some(leading) = &mut raft.leading {
             leading.lease.checks += 1;
-            if leading.holds_lease(&self.local, now) {
+            if leading.holds_lease(&raft.local, now) {
                 leading.lease.held_at_check = leading.lease.checks;
             }
             if std::mem::take(&mut leading.lease.is_due) {
-                leading.request_promises(&mut self.local, now, duration);
+                leading.request_promises(&mut raft.local, now, duration);
             }
-        } else if let Some(request) = self.following.lease_request.take()
-            && let Some(leader) = self.local.election.leader()
+        } else if let Some(request) = raft.following.lease_request.take()
+            && let Some(leader) = raft.local.election.leader()
         {
             // The own setting is the limit, because a restart is bound only for that long.
-            self.local.promise_end = Some(now.monotonic.after(duration));
+            raft.local.promise_end = Some(now.monotonic.after(duration));
             let own_ms = u64::try_from(duration.as_millis()).expect("the setting is small");
             let promise =
                 Lease { is_promise: true, duration_ms: request.duration_ms.min(own_ms), ..request };
-            self.local.outbox.ready.leases.push((leader, promise));
+            raft.local.outbox.ready.leases.push((leader, promise));
         }
     }
 
     /// Handles a LEASE frame. It changes neither the term nor the leader: the heartbeat before it
     /// does that.
-    pub fn receive_lease(&mut self, from: NodeId, lease: Lease) {
-        let Some(own) = self.local.config.read_lease.filter(|_| lease.term == self.term()) else {
+    pub fn receive(self, from: NodeId, lease: Lease) {
+        let ReadLease { raft, duration: own } = self;
+        if lease.term != raft.term() {
             return;
-        };
+        }
         if !lease.is_promise {
-            if self.leader() == Some(from) && self.leading.is_none() {
-                self.following.lease_request = Some(lease);
+            if raft.leader() == Some(from) && raft.leading.is_none() {
+                raft.following.lease_request = Some(lease);
             }
-        } else if let Some(member) = self.leading.as_mut().and_then(|it| it.member_mut(from)) {
+        } else if let Some(member) = raft.leading.as_mut().and_then(|it| it.member_mut(from)) {
             let requested_at =
                 Now { monotonic: Instant(lease.monotonic_ns), wall_ms: lease.wall_ms };
             let duration = Duration::from_millis(lease.duration_ms).min(own);

@@ -316,7 +316,7 @@ impl Requests {
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        let condition = machine.raft.condition(needed);
+        let condition = machine.raft.leadership().condition(needed);
         if after > machine.raft.log().applied() {
             return self.wait_for(machine, after, context, read, deadline, Some(condition));
         }
@@ -383,7 +383,11 @@ impl Requests {
     pub(crate) fn begin_round(&self, machine: &mut Machine) {
         let raft = &machine.raft;
         let writer = || self.writes.last_connection_after(raft.log().end().index);
-        let demand = self.rounds.demand(raft.round(), |it| raft.is_confirmed(it), writer);
+        let demand = self.rounds.demand(
+            raft.leadership().round(),
+            |it| raft.leadership().is_confirmed(it),
+            writer,
+        );
         machine.raft.confirm_reads(demand);
     }
 
@@ -396,7 +400,7 @@ impl Requests {
         let more = self.rounds.release(
             out,
             POLL_VALUES_BYTES_SOFT,
-            |condition| machine.raft.is_confirmed(condition),
+            |condition| machine.raft.leadership().is_confirmed(condition),
             |query| answers.push(query),
         );
         let term = machine.raft.term();
@@ -416,7 +420,7 @@ impl Requests {
         // The follower retries if it gets no reply.
         let Some(time) = time_for_any(machine) else { return };
         let index = index.max(time);
-        let condition = machine.raft.condition(Needed::Majority);
+        let condition = machine.raft.leadership().condition(Needed::Majority);
         self.rounds.hold_query(condition, FollowerQuery { by: from, id, index });
     }
 
@@ -438,7 +442,7 @@ impl Requests {
         {
             let read = waiting.read.borrow();
             if let Some(condition) = waiting.condition
-                && !machine.raft.is_confirmed(condition)
+                && !machine.raft.leadership().is_confirmed(condition)
             {
                 assert!(machine.raft.is_leader(), "conditions end with leadership");
                 self.rounds.hold(

@@ -410,7 +410,7 @@ impl Peers {
             return Ok(());
         }
         if let Some(lease) = Lease::decode_frame(frame)? {
-            node.raft_mut().receive_lease(from, lease);
+            node.raft_mut().read_lease().into_iter().for_each(|it| it.receive(from, lease));
             return Ok(());
         }
         match wire::decode(frame)? {

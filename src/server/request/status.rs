@@ -138,9 +138,9 @@ fn line(turn: &Turn<'_>) -> String {
     if turn.has_tiering() {
         line.extend([" tiering=", tiering::state(turn.node)]);
     }
-    if turn.node.leads() && turn.node.raft().has_lease_setting() {
-        line += [" read_lease=no", " read_lease=yes"]
-            [usize::from(turn.node.raft().holds_lease(turn.now))];
+    if turn.node.leads() && turn.node.config().read_lease.is_some() {
+        let is_held = turn.node.raft().leadership().holds_lease(turn.now);
+        line += if is_held { " read_lease=yes" } else { " read_lease=no" };
     }
     if turn.node.suspension().is_some() {
         line += " suspended=yes";

@@ -50,8 +50,8 @@ impl ClientState {
         tier::fetch(turn.node.store(), Waiter::Connection(self.id), demand)
     }
 
-    /// Calls `fetch` for the values of a pipelined command, unless the client may not run it. Returns
-    /// false if no further command should be fetched for now.
+    /// Calls `fetch` for the values of a pipelined command, unless the client may not run it.
+    /// Returns false if no further command should be fetched for now.
     pub fn fetch_ahead(
         &self,
         turn: &Turn<'_>,

@@ -84,7 +84,7 @@ impl World {
 
     pub fn check_read_lease(&self, place: Place, node: &Node, now: &Now) -> Checked {
         let last = self.test.checks.last_elected_term();
-        let is_safe = last <= node.raft().term() || !node.raft().holds_lease(now);
+        let is_safe = last <= node.raft().term() || !node.raft().leadership().holds_lease(now);
         let what = format_args!("term {last} has a leader");
         self.machines[place].ensure(is_safe, "a leader with a read lease has no successor", what)
     }

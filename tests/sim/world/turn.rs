@@ -215,7 +215,9 @@ impl<T: Test> Turn<'_, T> {
                     what,
                 )?;
             }
-            Input::Lease(from, lease) => node.raft_mut().receive_lease(from, lease),
+            Input::Lease(from, lease) => {
+                node.raft_mut().read_lease().into_iter().for_each(|it| it.receive(from, lease))
+            }
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
                 world.note_node(place, || format!("is connected to n{id}"));
