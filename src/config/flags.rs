@@ -17,8 +17,8 @@ pub struct SettingFlags {
     #[arg(long, value_name = "N", help_heading = "Cluster")]
     pub hold_cluster_version: Option<String>,
 
-    /// Let the leader answer linearizable reads without contacting a follower; a failover then
-    /// takes at least this long; from 30 to 10000, on all voters [default: 0, no lease]
+    /// Let the leader answer linearizable reads without contacting a follower; a failover and a
+    /// start then take about this long; from 30 to 2000, on all voters [default: 0, no lease]
     #[arg(long, value_name = "MS", help_heading = "Performance")]
     pub read_lease_ms: Option<String>,
 

@@ -17,9 +17,9 @@ use super::{
 /// A shorter read lease would need more than 100 renewals a second.
 const READ_LEASE_MIN: Duration = Duration::from_millis(30);
 
-/// The longest read lease.
+/// The longest read lease. A failover takes as long, and must end before clients get errors.
 #[doc(hidden)]
-pub const READ_LEASE_MAX: Duration = Duration::from_secs(10);
+pub const READ_LEASE_MAX: Duration = Duration::from_secs(2);
 
 /// All settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,12 +250,10 @@ impl Settings {
         let lease = |word: &str| match word.parse().map(Duration::from_millis) {
             Ok(Duration::ZERO) => Ok(None),
             Ok(lease) if (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&lease) => Ok(Some(lease)),
-            _ => Err("0, or milliseconds from 30 to 10000".into()),
+            _ => Err("0, or milliseconds from 30 to 2000".into()),
         };
-        // The hold allows a downgrade to a release that would forget the promise.
-        let may_promise = held.is_none_or(|it| Rules::of(it).grants_read_leases);
         Ok(Settings {
-            read_lease: given(raw, "read_lease_ms", lease)?.flatten().filter(|_| may_promise),
+            read_lease: given(raw, "read_lease_ms", lease)?.flatten(),
             database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,

@@ -205,7 +205,8 @@ impl<H: Host> Turn<'_, H> {
         let was_full = self.host.has_backlog() && is_full(self.node());
         if self.node().config().read_lease.is_some() {
             let now = self.host.read_clocks(&self.now);
-            self.node().raft_mut().read_lease().expect("it has the setting").check(&now);
+            let rules = self.node().state().metadata.rules();
+            self.node().raft_mut().read_lease().expect("it has the setting").check(&now, rules);
         }
         self.node().decide();
         while self.host.run_commands(|replica| replica.node.poll(&mut replica.out)) {

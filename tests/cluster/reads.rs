@@ -1,6 +1,7 @@
 //! The confirmation of reads: the read lease, and `WATCH` without a round.
 
 use crate::support::cluster::Cluster;
+use crate::support::disk::{self, SmallDisk};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
 use crate::support::until;
@@ -47,13 +48,22 @@ fn a_restart_without_the_lease_waits_for_the_last_promise() {
 }
 
 #[test]
+fn a_node_with_a_full_disk_starts_with_a_new_lease() {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(128)) else { return };
+    let data = disk.path().join("data");
+    assert_eq!(Server::start_in(&data, &[]).text().ask("SET key value"), "OK");
+    let _ballast = disk.fill_completely();
+    assert_eq!(Server::start_in(&data, &LEASE).text().ask("GET key"), "VALUE value");
+}
+
+#[test]
 fn an_invalid_lease_is_refused() {
-    for value in ["5", "10001", "1s", "yes"] {
+    for value in ["5", "2001", "1s", "yes"] {
         let data = tempfile::tempdir().unwrap();
         let Err(exit) = Server::try_start(data.path(), &["--read-lease-ms", value]) else {
             panic!("{value}")
         };
-        assert!(exit.stderr.contains("milliseconds from 30 to 10000"), "{}", exit.stderr);
+        assert!(exit.stderr.contains("milliseconds from 30 to 2000"), "{}", exit.stderr);
     }
 }
 
@@ -93,4 +103,43 @@ fn pipelined_watches_of_a_missing_and_an_existing_key_keep_their_versions() {
     client.send(&["WATCH", "missing"]);
     send_transaction(&mut client, "a");
     assert_eq!([(); 5].map(|()| client.next()).concat(), "+OK +OK +OK +QUEUED *1 :1 ");
+}
+
+#[test]
+fn a_pipelined_watch_passes_no_write_of_another_connection() {
+    let flags = ["--election-timeout-ms", "4000", "--quorum-timeout-ms", "60000"];
+    let cluster = Cluster::start_with(3, 0, &flags);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let [mut client, mut other] = [(); 2].map(|()| Resp::connect(cluster.address(leader)));
+    assert_eq!(ask(&mut client, "MSET a 0 b 0"), "+OK");
+    let last = || cluster.node(leader).status("last").parse::<u64>().unwrap();
+    let before = last();
+    followers.iter().for_each(|id| cluster.pause(*id));
+    other.send(&["SET", "b", "7"]);
+    until("the other write is in the log", || (last() > before).then_some(()));
+    ["a", "b"].iter().for_each(|key| send_transaction(&mut client, key));
+    until("the first transaction is in the log", || (last() > before + 1).then_some(()));
+    followers.iter().for_each(|id| cluster.resume(*id));
+    for count in [1, 8] {
+        let replies = [(); 4].map(|()| client.next());
+        assert_eq!(replies.concat(), format!("+OK +OK +QUEUED *1 :{count} "));
+    }
+}
+
+#[test]
+fn an_only_voter_with_a_lease_leads_when_it_is_ready() {
+    let mut cluster = Cluster::start_with(1, 1, &LEASE);
+    cluster.kill(1);
+    cluster.start_node(1);
+    assert_eq!(cluster.node(1).status("role"), "leader");
+}
+
+#[test]
+fn a_cluster_of_an_older_version_has_no_lease() {
+    let flags = [&LEASE[..], &["--hold-cluster-version", "9"]].concat();
+    let cluster = Cluster::start_with(3, 0, &flags);
+    let mut client = Resp::connect(cluster.address(cluster.leader()));
+    // Each read takes a round, after which a requested promise would have arrived.
+    (0..200).for_each(|_| assert_eq!(ask(&mut client, "EXISTS n"), ":0"));
+    assert_eq!(cluster.node(cluster.leader()).status("read_lease"), "no");
 }

@@ -376,18 +376,14 @@ impl ConnectionState {
         self.queue.as_ref().is_some_and(|queue| queue.chosen().is_some())
     }
 
-    pub(crate) fn awaits_watch(&self) -> bool {
-        self.queue.as_ref().is_some_and(|queue| queue.awaits_watch())
-    }
-
     pub(crate) fn may_watch(&self, keys: usize) -> bool {
         self.queue.as_ref().map_or(0, |queue| queue.watched_keys()) + keys <= CHECKS_MAX
     }
 
-    /// Records that the node accepted the `WATCH` in `args`.
-    pub fn watch(&mut self, args: Arguments<'_>) {
+    /// Records that the node accepted the `WATCH` in `args`, whose reply comes under `tag`.
+    pub fn watch(&mut self, tag: u32, args: Arguments<'_>) {
         let database = self.database;
-        self.queue.get_or_insert_default().watch(database, args);
+        self.queue.get_or_insert_default().watch(tag, database, args);
     }
 
     /// Undoes the last `watch`, because the node did not accept it.
@@ -400,9 +396,9 @@ impl ConnectionState {
 
     /// Handles the reply to a `WATCH`. Returns false if it is not a list of versions and must be
     /// sent to the client.
-    pub fn watched(&mut self, response: &Response<'_>) -> bool {
+    pub fn watched(&mut self, tag: u32, response: &Response<'_>) -> bool {
         let Some(queue) = &mut self.queue else { return true };
-        let is_watching = queue.watched(response);
+        let is_watching = queue.watched(tag, response);
         self.drop_empty_queue();
         is_watching
     }

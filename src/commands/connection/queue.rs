@@ -1,6 +1,8 @@
 //! A connection's commands queued since `MULTI`, and its watched keys.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
@@ -99,7 +101,7 @@ pub(crate) enum Queued {
 struct Watched {
     database: u8,
     key: Box<[u8]>,
-    /// `None` until the answer has come.
+    /// `None` until the reply has arrived, and after an error.
     version: Option<LogIndex>,
 }
 
@@ -109,8 +111,8 @@ pub(crate) struct Queue {
     /// The commands since `MULTI`; `None` before it.
     commands: Option<Commands>,
     watched: Vec<Watched>,
-    /// The key count of the pending `WATCH`, which is 0 once its keys are forgotten.
-    asked: Option<usize>,
+    /// The tag of each pending `WATCH`, and its keys in `watched`. Replies can arrive in any order.
+    asked: VecDeque<(u32, Range<usize>)>,
     /// The database that becomes selected if the pending `EXEC` executes. The other fields are
     /// empty while this is set.
     chosen: Option<u8>,
@@ -175,15 +177,15 @@ impl Queue {
     pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_none()
             && self.watched.is_empty()
-            && self.asked.is_none()
+            && self.asked.is_empty()
             && self.chosen.is_none()
     }
 
-    /// Discards the queued commands and watched keys. The reply to a `WATCH` may still arrive.
+    /// Discards the queued commands and watched keys. Replies to `WATCH` may still arrive.
     pub(crate) fn forget(&mut self) {
         self.commands = None;
         self.watched.clear();
-        self.asked = self.asked.and(Some(0));
+        self.asked.iter_mut().for_each(|(_, keys)| *keys = 0..0);
     }
 
     /// `MULTI`.
@@ -248,12 +250,12 @@ impl Queue {
         if commands.is_broken {
             return Err(CommandError::Aborted);
         }
-        if self.awaits_watch() {
+        if !self.asked.is_empty() {
             return Ok(Exec::Later);
         }
         let mut transaction = Cow::Borrowed(&commands.transaction);
         for Watched { database, key, version } in &self.watched {
-            let version = version.expect("each WATCH is answered");
+            let Some(version) = *version else { continue };
             let expected = Expected::Version(version);
             transaction.to_mut().check(&Check { database: *database, key, expected });
         }
@@ -272,40 +274,29 @@ impl Queue {
     }
 
     /// Records keys whose versions have been requested.
-    pub(crate) fn watch(&mut self, database: u8, args: Arguments<'_>) {
-        let keys = args.from(1);
-        assert!(self.asked.replace(keys.len()).is_none(), "one WATCH at a time");
+    pub(crate) fn watch(&mut self, tag: u32, database: u8, args: Arguments<'_>) {
+        let (keys, first) = (args.from(1), self.watched.len());
+        self.asked.push_back((tag, first..first + keys.len()));
         self.watched.extend(keys.map(|key| Watched { database, key: key.into(), version: None }));
     }
 
     /// Undoes the last `watch`.
     pub(crate) fn forget_last(&mut self) {
-        let keys = self.asked.take().expect("they were asked for");
-        self.watched.truncate(self.watched.len() - keys);
-    }
-
-    /// Whether the reply to a `WATCH` is pending.
-    pub(crate) fn awaits_watch(&self) -> bool {
-        self.asked.is_some()
+        let (_, keys) = self.asked.pop_back().expect("they were asked for");
+        self.watched.truncate(keys.start);
     }
 
     pub(crate) fn watched_keys(&self) -> usize {
         self.watched.len()
     }
 
-    /// Stores the versions for the pending `WATCH`. Returns false for any other response,
-    /// and its keys are then not watched.
-    pub(crate) fn watched(&mut self, response: &Response<'_>) -> bool {
-        let keys = self.asked.take().expect("each WATCH is answered once");
-        let versions = match response {
-            Response::Reply { reply, .. } => versions(reply),
-            _ => None,
-        };
-        let asked = self.watched.len() - keys..self.watched.len();
-        let Some(versions) = versions else {
-            self.watched.drain(asked);
-            return false;
-        };
+    /// Stores the versions for the pending `WATCH` with `tag`. Returns false for any other
+    /// response, and its keys are then not watched.
+    pub(crate) fn watched(&mut self, tag: u32, response: &Response<'_>) -> bool {
+        let at = self.asked.iter().position(|(asked, _)| *asked == tag);
+        let (_, asked) = at.and_then(|at| self.asked.remove(at)).expect("each WATCH has one reply");
+        let Response::Reply { reply, .. } = response else { return false };
+        let Some(versions) = versions(reply) else { return false };
         for (watched, version) in self.watched[asked].iter_mut().zip(versions) {
             watched.version = Some(version);
         }

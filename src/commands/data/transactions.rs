@@ -112,10 +112,6 @@ fn watch<'a>(
     if session.is_in_transaction() {
         return Err(CommandError::WatchInMulti);
     }
-    // The replies to two of them could arrive in the wrong order.
-    if session.awaits_watch() {
-        return Ok(Action::Later);
-    }
     if !session.may_watch(args.len() - 1) {
         let (limit, unit) = (CHECKS_MAX, "watched keys");
         return Err(CommandError::TransactionTooLarge { limit, unit, remedy: "split it" });

@@ -7,7 +7,7 @@
 //! - the leader finds that it holds the [read lease](super::read_lease).
 //!
 //! A round goes to just enough voters, those that have responded best. All others are asked only if
-//! the reads still wait after [`BROADCAST_DELAY`].
+//! the reads still wait after [`BROADCAST_DELAY`], or at once if the last round took that long.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -63,19 +63,34 @@ pub(super) struct Rounds {
     broadcast: u64,
     /// When to send the last round to all members.
     pub(super) broadcast_at: Instant,
+    /// A round whose duration is being measured, and when it was sent.
+    timed: Option<(u64, Instant)>,
+    /// Whether the last measured round took longer than [`BROADCAST_DELAY`].
+    is_slow: bool,
 }
 
 impl Default for Rounds {
     fn default() -> Rounds {
-        Rounds { last: 0, broadcast: 0, broadcast_at: Instant::NEVER }
+        Rounds { last: 0, broadcast: 0, broadcast_at: Instant::NEVER, timed: None, is_slow: false }
     }
 }
 
 impl Rounds {
-    /// Notes that all members are sent the last round, and returns it.
-    pub(super) fn broadcast(&mut self) -> u64 {
+    /// Returns a heartbeat with the commit index and the last round.
+    pub(super) fn heartbeat(&self, local: &Local) -> Message {
+        let (term, commit) = (local.election.term(), local.log.committed());
+        Message::Heartbeat { term, commit, round: self.last }
+    }
+
+    /// Notes that all members are sent the last round.
+    pub(super) fn note_broadcast(&mut self) {
         (self.broadcast, self.broadcast_at) = (self.last, Instant::NEVER);
-        self.last
+    }
+
+    pub(super) fn note_acknowledged(&mut self, round: u64, now: Instant) {
+        if let Some((_, sent_at)) = self.timed.take_if(|(timed, _)| *timed <= round) {
+            self.is_slow = now.since(sent_at) > BROADCAST_DELAY;
+        }
     }
 }
 
@@ -83,20 +98,19 @@ impl Leading {
     /// Sends the last round to the voters that complete a majority. It prefers those that have
     /// acknowledged the newest round, and have done so first.
     fn ask_majority(&mut self, local: &mut Local) {
-        let (term, commit, round) =
-            (local.election.term(), local.log.committed(), self.rounds.last);
+        self.rounds.timed.get_or_insert((self.rounds.last, local.now));
         let needed = majority(local.election.voters().len()) - local.own_votes();
         let is_live =
             |it: &&mut Progress| it.is_voter && it.last_contact.is_some() && !it.is_disconnected;
         let mut voters = Vec::from_iter(self.members.iter_mut().filter(is_live));
-        if voters.len() < needed {
+        if voters.len() < needed || self.rounds.is_slow {
             return self.send_heartbeats(local);
         }
         voters.sort_by_key(|it| (Reverse(it.round), it.round_at));
         voters.truncate(needed);
         for voter in voters {
-            voter.sent_commit = commit;
-            local.send(voter.id, Message::Heartbeat { term, commit, round });
+            voter.sent_commit = local.log.committed();
+            local.send(voter.id, self.rounds.heartbeat(local));
         }
     }
 }
@@ -144,6 +158,14 @@ impl Leadership<'_> {
     #[inline]
     pub(crate) fn round(self) -> u64 {
         self.0.leading.as_ref().map_or(0, |leading| leading.rounds.last)
+    }
+
+    /// Whether this node is the only voter, and will lead once the promise of its start has ended.
+    #[must_use]
+    pub fn awaits_end_of_promise(self) -> bool {
+        let Raft { leading, local, .. } = self.0;
+        let is_next = local.election.is_lone_voter() && local.may_campaign();
+        local.config.read_lease.is_some() && leading.is_none() && is_next
     }
 
     /// Whether this node holds the read lease, so that no successor can exist at `now`.

@@ -61,11 +61,10 @@ impl Raft {
                 None
             }
         );
-        match self.local.election_timer.deadline() {
-            None if !self.local.election.is_lone_voter() => self.local.postpone_election(),
-            Some(deadline) if self.local.now < deadline => {}
-            _ if promised_until.is_some() => {
-                let until = promised_until.expect("it was checked");
+        match (self.local.election_timer.deadline(), promised_until) {
+            (None, _) if !self.local.election.is_lone_voter() => self.local.postpone_election(),
+            (Some(deadline), _) if self.local.now < deadline => {}
+            (_, Some(until)) => {
                 // The other voters are bound about as long, so the election is still urgent then.
                 self.following.lost_at = self.following.lost_at.map(|_| until);
                 self.local.election_timer.expire_soon(until, &mut self.local.rng);
@@ -268,7 +267,7 @@ impl Local {
 
     /// Whether this node may campaign. A repaired node must first recover the entries that it lost,
     /// which may be committed. A node that is loading a snapshot has no state to serve.
-    fn may_campaign(&self) -> bool {
+    pub(super) fn may_campaign(&self) -> bool {
         inject_bug!(
             self,
             RepairedNodeStands,

@@ -129,16 +129,15 @@ impl Leading {
         Ok(())
     }
 
-    /// Sends a heartbeat with the commit index and the current read round to all members.
+    /// Sends a heartbeat to all members.
     pub(super) fn send_heartbeats(&mut self, local: &mut Local) {
-        let (term, commit) = (local.election.term(), local.log.committed());
         self.heartbeat_at = local.now.after(local.heartbeat_interval());
         self.lease.is_due = true;
-        (self.sent_commit, self.commit_notice_at) = (commit, Instant::NEVER);
-        let round = self.rounds.broadcast();
+        (self.sent_commit, self.commit_notice_at) = (local.log.committed(), Instant::NEVER);
+        self.rounds.note_broadcast();
         let members: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
         for member in &members {
-            local.send(*member, Message::Heartbeat { term, commit, round });
+            local.send(*member, self.rounds.heartbeat(local));
         }
         local.send_clock(&members);
     }
@@ -161,6 +160,9 @@ impl Leading {
             (member.round, member.round_at) = (round, now);
         }
         member.acknowledge(matched, durable, now);
+        if member.is_voter {
+            self.rounds.note_acknowledged(round, now);
+        }
         Ok(())
     }
 
@@ -225,15 +227,14 @@ impl Leading {
 
     /// Sends the commit index at once to the members whose clients wait for it.
     fn announce_awaited_commits(&mut self, local: &mut Local) {
-        let (term, commit) = (local.election.term(), local.log.committed());
-        let round = self.rounds.last;
+        let commit = local.log.committed();
         // The Append of the open batch will carry the commit index soon enough for watchers.
         let is_idle = local.log.open_entries() == 0;
         for member in &mut self.members {
             let awaited = if member.has_watchers && is_idle { commit } else { member.awaited };
             if member.sent_commit.max(self.sent_commit) < commit.min(awaited) {
                 member.sent_commit = commit;
-                local.send(member.id, Message::Heartbeat { term, commit, round });
+                local.send(member.id, self.rounds.heartbeat(local));
             }
         }
     }
@@ -323,9 +324,7 @@ impl Raft {
         let Some(progress) = leading.member_mut(member) else { return };
         progress.is_disconnected = false;
         progress.probe(self.local.now);
-        let (term, commit) = (self.local.election.term(), self.local.log.committed());
-        let round = leading.rounds.last;
-        self.local.send(member, Message::Heartbeat { term, commit, round });
+        self.local.send(member, leading.rounds.heartbeat(&self.local));
     }
 
     /// Reports that the connection to `member` broke, for an unknown reason. Membership changes do

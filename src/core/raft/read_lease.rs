@@ -1,7 +1,7 @@
 //! The read lease (Raft thesis, section 6.4.1): the leader confirms reads without a round while no
 //! successor can exist.
 //!
-//! With each periodic heartbeat, the leader asks the members for a *promise*: not to vote and not
+//! With each heartbeat to all, the leader asks the members for a *promise*: not to vote and not
 //! to campaign for a duration. The leader holds the lease while a majority of the voters, including
 //! itself, is bound. It counts each promise from before its request, and a member counts it from
 //! after the arrival, so delays only shorten the lease.
@@ -57,6 +57,10 @@ pub(super) struct LeaderLease {
     pub(super) is_ended: bool,
 }
 
+fn milliseconds(setting: Duration) -> u64 {
+    u64::try_from(setting.as_millis()).expect("the setting is small")
+}
+
 impl Local {
     /// Returns the interval of the heartbeats, which also renew the lease.
     pub(super) fn heartbeat_interval(&self) -> Duration {
@@ -90,19 +94,14 @@ impl Leading {
     }
 
     fn request_promises(&self, local: &mut Local, now: &Now, duration: Duration) {
-        let grants = |id| local.versions.get(&id).map(|it| Rules::of(*it).grants_read_leases);
-        // While one member has an older release, any other may be downgraded and forget.
-        if self.lease.is_ended || self.members.iter().any(|it| grants(it.id) == Some(false)) {
-            return;
-        }
         let request = Lease {
             is_promise: false,
             term: local.election.term(),
             monotonic_ns: now.monotonic.0,
             wall_ms: now.wall_ms,
-            duration_ms: u64::try_from(duration.as_millis()).expect("the setting is small"),
+            duration_ms: milliseconds(duration),
         };
-        let voters = self.members.iter().filter(|it| it.is_voter && grants(it.id).is_some());
+        let voters = self.members.iter().filter(|it| it.is_voter);
         local.outbox.ready.leases.extend(voters.map(|member| (member.id, request)));
     }
 }
@@ -127,14 +126,18 @@ impl ReadLease<'_> {
     ///
     /// The caller must have read `now` after those reads and that request had arrived. The time of
     /// the turn is too early: the thread may have been stopped before it read the sockets.
-    pub fn check(self, now: &Now) {
+    ///
+    /// `rules` are those of the cluster version in effect. Below the version that has the lease, a
+    /// member could be downgraded and forget its promise.
+    pub fn check(self, now: &Now, rules: Rules) {
         let ReadLease { raft, duration } = self;
         if let Some(leading) = &mut raft.leading {
             leading.lease.checks += 1;
             if leading.holds_lease(&raft.local, now) {
                 leading.lease.held_at_check = leading.lease.checks;
             }
-            if std::mem::take(&mut leading.lease.is_due) {
+            let is_due = std::mem::take(&mut leading.lease.is_due);
+            if is_due && !leading.lease.is_ended && rules.grants_read_leases {
                 leading.request_promises(&mut raft.local, now, duration);
             }
         } else if let Some(request) = raft.following.lease_request.take()
@@ -142,9 +145,8 @@ impl ReadLease<'_> {
         {
             // The own setting is the limit, because a restart is bound only for that long.
             raft.local.promise_end = Some(now.monotonic.after(duration));
-            let own_ms = u64::try_from(duration.as_millis()).expect("the setting is small");
-            let promise =
-                Lease { is_promise: true, duration_ms: request.duration_ms.min(own_ms), ..request };
+            let duration_ms = request.duration_ms.min(milliseconds(duration));
+            let promise = Lease { is_promise: true, duration_ms, ..request };
             raft.local.outbox.ready.leases.push((leader, promise));
         }
     }

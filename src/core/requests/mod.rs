@@ -35,7 +35,7 @@ use crate::requests::admission::Admission;
 use crate::requests::forwarding::{Forwarding, Origins};
 use crate::requests::read_index::ReadQueries;
 use crate::requests::read_queue::PendingReads;
-use crate::requests::read_rounds::Rounds;
+use crate::requests::read_rounds::HeldReads;
 use crate::requests::reads::ReadCounts;
 use crate::requests::replica_wait::Waits;
 use crate::requests::write_queue::PendingWrites;
@@ -47,7 +47,7 @@ pub(crate) struct Requests {
     kept_replies: KeptReplies,
     pub(crate) reads: PendingReads,
     pub(crate) queries: ReadQueries,
-    rounds: Rounds,
+    rounds: HeldReads,
     origins: Origins,
     pub(crate) waits: Waits,
     pub(crate) forwards: Forwards,
@@ -59,7 +59,7 @@ pub(crate) struct Requests {
     pub(crate) read_counts: ReadCounts,
     /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
     #[cfg(feature = "seeded-bugs")]
-    kept_rounds: Rounds,
+    kept_rounds: HeldReads,
 }
 
 impl Requests {
@@ -70,7 +70,7 @@ impl Requests {
             kept_replies: KeptReplies::default(),
             reads: PendingReads::default(),
             queries: ReadQueries::new(first_query_id),
-            rounds: Rounds::default(),
+            rounds: HeldReads::default(),
             origins: Origins::default(),
             waits: Waits::default(),
             forwards: Forwards::default(),
@@ -80,7 +80,7 @@ impl Requests {
             replies: Replies::default(),
             read_counts: ReadCounts::default(),
             #[cfg(feature = "seeded-bugs")]
-            kept_rounds: Rounds::default(),
+            kept_rounds: HeldReads::default(),
         }
     }
 

@@ -62,9 +62,9 @@ impl Held {
     }
 }
 
-/// The rounds of one leadership.
+/// The executed reads of one leadership whose replies await their confirmation.
 #[derive(Debug, Default)]
-pub struct Rounds {
+pub struct HeldReads {
     /// In arrival order.
     held: VecDeque<Held>,
     replies: usize,
@@ -73,7 +73,7 @@ pub struct Rounds {
     spare: Option<Held>,
 }
 
-impl Rounds {
+impl HeldReads {
     /// Returns the group of replies for `condition`, creating it if necessary.
     fn held(&mut self, condition: Condition) -> &mut Held {
         let at = self.held.iter().rposition(|held| held.condition == condition);

@@ -249,9 +249,6 @@ impl Requests {
                 // Every entry on a voter that still follows this leader came from this log.
                 after = after.max(LogIndex(machine.raft.log().next_index().0 - 1));
             }
-            let is_confirmed = is_confirmed
-                || after <= machine.raft.log().applied()
-                    && watches_existing_keys(machine, quorum, read);
             inject_bug!(machine, ReadsWithoutRound, is_confirmed = true);
             if !is_confirmed {
                 let needed = match quorum {
@@ -263,6 +260,10 @@ impl Requests {
                     return Some(Ok(ReadOutcome::Later));
                 };
                 after = after.max(time);
+                let executes_now = after <= machine.raft.log().applied();
+                if executes_now && watches_existing_keys(machine, quorum, read) {
+                    return None;
+                }
                 return Some(self.hold(machine, needed, after, context, read, deadline));
             }
         }

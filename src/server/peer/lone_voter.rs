@@ -43,6 +43,7 @@ impl Peers {
         let election = node.raft().election();
         election.is_lone_voter()
             && (self.election_at.is_some() || election.role() == RaftRole::Candidate)
+            || node.raft().leadership().awaits_end_of_promise()
     }
 
     /// Ends the delay once each member has accepted this node, or a dial has failed.

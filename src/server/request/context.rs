@@ -15,6 +15,7 @@ use kvorum_storage::wal::Identity;
 use super::control::Control;
 use super::lookahead::Lookahead;
 use super::unaware::ClosedClients;
+use super::watched_writes::WatchedWrites;
 use crate::admission::{Admission, BufferTotals, ClientTls};
 use crate::auth::Users;
 use crate::discovery::Discovery;
@@ -76,6 +77,8 @@ pub struct ServerContext {
     pub control: Control,
     /// Whether a redis-py client has sent a blocking command since the node started.
     pub has_python_workers: bool,
+    /// The keys of the unapplied transactions.
+    pub watched_writes: WatchedWrites,
     /// Counts of connections, requests and bytes.
     pub counters: Counters,
     /// Request and turn latencies.
@@ -117,6 +120,7 @@ impl ServerContext {
             users,
             control: Control::default(),
             has_python_workers: false,
+            watched_writes: WatchedWrites::default(),
             counters: Counters::default(),
             latencies: Latencies::default(),
             observers: Observers::new(audit),

@@ -53,12 +53,12 @@ impl Node {
             Action::Request { request, shape } => {
                 let version = self.session.version();
                 if shape == Shape::Watch {
-                    self.session.watch(args);
+                    self.session.watch(0, args);
                 }
                 let mut buffer = Vec::new();
                 let response = execute_request(&mut self.model, &request, &mut buffer);
                 match shape {
-                    Shape::Watch => assert!(self.session.watched(&response)),
+                    Shape::Watch => assert!(self.session.watched(0, &response)),
                     Shape::Exec => {
                         self.session.end_transaction();
                         self.session.transaction_answered(&response);

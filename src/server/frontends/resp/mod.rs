@@ -9,7 +9,6 @@ mod observation;
 mod plain;
 mod receivers;
 mod transaction;
-mod watched_writes;
 
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
@@ -41,7 +40,6 @@ use errors::{Errors, may_have_errors};
 use modes::error_in_mode;
 use receivers::Receivers;
 use transaction::{OpenExec, encode_reply};
-use watched_writes::WatchedWrites;
 
 /// How a GET begins.
 const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
@@ -62,8 +60,8 @@ pub struct RespFrontend {
     /// The length of the input, from the current command on.
     input_bytes: usize,
     exec: Option<Box<OpenExec>>,
-    /// Set by the first transaction that has watched keys.
-    watched_writes: Option<Box<WatchedWrites>>,
+    /// The last transaction that a `WATCH` may pass.
+    last_watched_write: LogIndex,
     /// Invalidations that follow the reply to `exec`, or a blocked command's reply if it arrives
     /// before the next flush.
     held: Vec<u8>,
@@ -208,7 +206,7 @@ impl Protocol for RespFrontend {
         }
         replies.complete(tag, out, |(version, shape), out| match (version, shape) {
             (_, Shape::Watch | Shape::Exec) => {
-                encode_reply(state, exec, version, shape, response, out);
+                encode_reply(state, exec, (tag, version, shape), response, out);
             }
             (Some(version), _) => encode(out, version, shape, response),
             (None, _) => {}
@@ -276,7 +274,7 @@ impl RespFrontend {
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
             exec: None,
-            watched_writes: None,
+            last_watched_write: LogIndex(0),
             held: Vec::new(),
             errors: Errors::default(),
             queued_bytes: 0,

@@ -55,7 +55,7 @@ impl RespFrontend {
         let (version, tag, command) =
             (self.reply_version(), self.replies.next_tag(), self.state.command());
         if shape == Shape::Watch {
-            self.state.watch(args);
+            self.state.watch(tag, args);
         } else if !self.state.local_commands().is_empty() {
             if !self.replies.is_empty() {
                 return Err(Pause::Replies);
@@ -68,7 +68,8 @@ impl RespFrontend {
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
         let previous = client.last_write;
         let passes_writes = shape == Shape::Watch
-            && self.watched_writes.as_ref().is_some_and(|it| it.spares(turn.node, previous, args));
+            && self.last_watched_write == previous
+            && turn.server.watched_writes.spares(turn.node, previous, args);
         let RespFrontend { replies, state, exec, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
@@ -77,7 +78,8 @@ impl RespFrontend {
             if may_have_errors(response) {
                 errors.note_response(command, shape, response);
             }
-            replies.reply(out, |out| encode_reply(state, exec, version, shape, response, out));
+            replies
+                .reply(out, |out| encode_reply(state, exec, (tag, version, shape), response, out));
         };
         // Authorize `EXEC` again: permissions may have changed since its commands were queued.
         let is_authorized = shape == Shape::Watch;
@@ -99,11 +101,9 @@ impl RespFrontend {
                     if let Request::Write(Command { op: Op::Transaction(writes), .. }) = request
                         && client.last_write > previous
                         && writes.checks().next().is_some()
+                        && turn.server.watched_writes.add(turn.node, client.last_write, *writes)
                     {
-                        let indexes = (previous, client.last_write);
-                        self.watched_writes
-                            .get_or_insert_default()
-                            .add(turn.node, indexes, *writes);
+                        self.last_watched_write = client.last_write;
                     }
                     if is_large {
                         // The next command would time out while it waits for this one.
@@ -199,13 +199,12 @@ fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
 pub(super) fn encode_reply(
     state: &mut ConnectionState,
     exec: &mut Option<Box<OpenExec>>,
-    version: Option<Version>,
-    shape: Shape,
+    (tag, version, shape): (u32, Option<Version>, Shape),
     response: &Response<'_>,
     out: &mut Vec<u8>,
 ) {
     let response = match shape {
-        Shape::Watch if state.watched(response) => &Response::Ok,
+        Shape::Watch if state.watched(tag, response) => &Response::Ok,
         Shape::Exec => {
             state.transaction_answered(response);
             match (exec, response) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kvorum_config::READ_LEASE_MAX;
 use kvorum_storage::disk::Disk;
 
-/// The file, which holds milliseconds.
+/// The file, which holds milliseconds. Other contents stand for the longest lease.
 const NAME: &str = "read-lease";
 
 /// Waits until a longer promise of the previous process has ended, and records the setting.
@@ -30,10 +30,8 @@ pub fn record(disk: &dyn Disk, setting: Option<Duration>) -> io::Result<()> {
         log::info!("waiting {} ms for the end of an earlier read lease", former.as_millis());
         std::thread::sleep(former);
     }
-    match setting {
-        Some(it) => {
-            disk.replace_file("read-lease.tmp", NAME, it.as_millis().to_string().as_bytes())
-        }
-        None => disk.remove(NAME),
-    }
+    let Some(setting) = setting else { return disk.remove(NAME) };
+    let write = |text: &str| disk.replace_file("read-lease.tmp", NAME, text.as_bytes());
+    // A full disk still takes an empty file.
+    write(&setting.as_millis().to_string()).or_else(|_| write(""))
 }
