@@ -221,6 +221,8 @@ rules! {
         extends_consul,
         /// A member keeps the promise of a read lease across a restart.
         grants_read_leases,
+        /// The data directory can have an incremental snapshot.
+        has_incremental_snapshots,
     }
 }
 
@@ -272,7 +274,7 @@ pub fn features_above(held: u16) -> String {
              shard rebuild, machine add --learner, --database-limits, users limited to databases \
              or services, flush_all with key patterns, etcdctl auth enable and disable, the \
              protection of sessions and service instances, host names, gRPC checks, \
-             --read-lease-ms",
+             --read-lease-ms, incremental snapshots",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

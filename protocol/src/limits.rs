@@ -277,6 +277,9 @@ pub const LOG_BYTES_BETWEEN_SNAPSHOTS_MIN: u64 = 128 << 20;
 /// snapshots then write a fifth as much as the log instead of just as much.
 pub const LOG_BYTES_BETWEEN_SNAPSHOTS_ROOMY: u64 = 512 << 20;
 
+/// Replaces both for incremental snapshots, which are small.
+pub const INCREMENTAL_LOG_BYTES_MIN: u64 = 32 << 20;
+
 /// The maximum log growth between two snapshots, whatever the data size. The disk needs this much
 /// space in addition to the snapshots.
 pub const LOG_BYTES_BETWEEN_SNAPSHOTS_MAX: u64 = 4 << 30;

@@ -7,7 +7,7 @@ use crate::element::{Head, PUT, Queue, REMOVE, take_sized, take_varint};
 use crate::large::decode_main;
 use crate::stream::{Phase, Stream, StreamEdit};
 use crate::tree::{Diff, Step};
-use crate::{Element, Invalid, Kind, Large};
+use crate::{Element, Invalid, Kind, Large, Page};
 
 /// The work of descending the trees for one step, in bytes of a chunk.
 const STEP_COST: usize = 32;
@@ -42,6 +42,12 @@ impl Changes {
                 None => return work > 0 || out.len() > start,
             }
         }
+    }
+
+    /// Returns pages that the next chunks need, from up to `count` leaves and pages. They may need
+    /// others too.
+    pub fn next_pages(&self, count: usize) -> impl Iterator<Item = &Page> {
+        self.passes.front().into_iter().flat_map(move |(_, diff)| diff.next_pages(count))
     }
 
     /// Queues the changes to at most one element. Returns the bytes read, or `None` at the end.

@@ -7,7 +7,6 @@ use std::ops::{Add, AddAssign, SubAssign};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::tree::total_len;
 use crate::{ELEMENT_BYTES_MAX, Invalid, Kind};
 
 /// The largest magnitude of a score that is encoded as an integer.
@@ -317,6 +316,12 @@ impl Head {
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
+}
+
+/// Returns the length of the concatenation of `parts`.
+#[inline(always)]
+pub(crate) fn total_len(parts: &[&[u8]]) -> usize {
+    parts.iter().map(|part| part.len()).sum()
 }
 
 /// Removes a varint of minimal length from the front of `bytes`.

@@ -4,14 +4,13 @@
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use crate::cpu::Shared;
-use crate::element::Head;
 use crate::keys::{ArrayIndex, Name, Scored, indexed_name, name_hash_in};
 use crate::stream::Stream;
-use crate::tree::{Cursor, Descent, Diff, Garbage, Records, Tree, clamp, prefix, total_len};
-use crate::{Element, Invalid, Kind, Piece, Summary};
+use crate::tree::{Cursor, Descent, Diff, Garbage, Records, Tree, clamp, prefix};
+use crate::{Element, Invalid, Kind, Page, Piece, Summary};
 
 /// The smallest collection whose searches are worth prefetching. A smaller one that is in constant
 /// use stays in the CPU cache.
@@ -83,6 +82,12 @@ impl Large {
         self.stream().map_or(self.0.summary, Stream::summary)
     }
 
+    /// Returns the bytes of the [`summary`](Self::summary), which is slower for a stream.
+    #[inline]
+    pub fn size(&self) -> u64 {
+        self.stream().map_or(self.0.summary.bytes, Stream::size)
+    }
+
     /// Estimates the allocated bytes in constant time. The estimate assumes typically filled
     /// leaves, so that it is the same on every node of a cluster.
     pub fn heap_bytes(&self) -> usize {
@@ -110,9 +115,20 @@ impl Large {
         self.0.main.descend(Name::new(self.kind(), name).prefix())
     }
 
-    /// Returns the current contents as a sequence of pieces. Later writes do not affect them.
-    pub fn pieces(&self) -> Pieces {
-        Pieces { large: self.clone(), rank: 0 }
+    /// Returns a clone that holds the pages that it reads only until it is dropped.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        Self(Shared::new(Trees::clone(&self.0)))
+    }
+
+    /// Returns the collection that one piece holds.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Piece::check`] and [`Self::extend`].
+    pub fn of_piece(kind: Kind, bytes: &[u8]) -> Result<Self, Invalid> {
+        let mut large = Self::new(kind);
+        large.extend(Piece::check(kind, bytes)?).map(|()| large)
     }
 
     /// Adds the elements of a piece.
@@ -169,6 +185,34 @@ impl Large {
             Kind::Array => Diff::sorted(old, new, |record| (&record[..size_of::<u64>()], &[])),
             Kind::List | Kind::Stream => Diff::unsorted(old, new),
         }
+    }
+
+    /// Returns the tree that can have pages: the elements of a list, or a stream's sealed blocks.
+    #[inline]
+    pub(crate) fn pageable(&self) -> Option<&Tree> {
+        self.stream().map(Stream::sealed).or((self.kind() == Kind::List).then_some(&self.0.main))
+    }
+
+    pub(crate) fn pageable_mut(&mut self) -> &mut Tree {
+        let Trees { main, stream, .. } = self.0.make_mut();
+        stream.as_deref_mut().map_or(main, Stream::sealed_mut)
+    }
+
+    /// Like [`Self::extend`], for a piece that is a page.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the page cannot continue this collection.
+    pub fn push_page(&mut self, page: Page) -> Result<(), Invalid> {
+        let Trees { kind, summary, main, stream, .. } = self.0.make_mut();
+        match (*kind, stream, page.contents.entries) {
+            _ if page.len() == 0 => return Err(Invalid::EMPTY),
+            (Kind::Stream, Some(stream), 1..) => return stream.load_page(page),
+            (Kind::List, _, 0) => *summary += page.contents.summary,
+            _ => return Err(Invalid::KIND),
+        }
+        main.push_page(page);
+        Ok(())
     }
 
     /// Returns the tree whose order is the order of the collection.
@@ -434,8 +478,12 @@ impl Trees {
             let records = main.range(0..ranks.start).chain(main.range(ranks.end..main.len()));
             records.map(|record| record.len() as u64).sum::<u64>()
         };
-        if ranks.len() <= main.len() / 2 || remaining_bytes() > summary.bytes / 2 {
-            return main.drain(ranks, |record| *summary -= summary_of(record));
+        if main.has_pages()
+            || ranks.len() <= main.len() / 2
+            || remaining_bytes() > summary.bytes / 2
+        {
+            let unread = main.drain(ranks, |record| *summary -= summary_of(record));
+            return *summary -= unread;
         }
         main.remove(ranks);
         *summary = Summary::default();
@@ -534,41 +582,6 @@ impl Large {
         }
         assert_eq!((total, indexed), (*summary, index.len()));
         main.verify() + index.verify()
-    }
-}
-
-/// Encodes a large collection piece by piece.
-#[derive(Clone, Debug)]
-pub struct Pieces {
-    large: Large,
-    /// The rank of the next element.
-    rank: usize,
-}
-
-impl Pieces {
-    /// Appends the next piece to `out` and returns true. Once all pieces have been returned, it
-    /// appends nothing and returns false. A piece exceeds `bytes_max` only if it has one element.
-    pub fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
-        let start = out.len();
-        let first = self.rank;
-        let mut put = |record: &[&[u8]]| {
-            let length = Head::varint(total_len(record) as u64);
-            let written = out.len() - start;
-            if written > 0 && written + length.bytes().len() + total_len(record) > bytes_max {
-                return ControlFlow::Break(());
-            }
-            out.extend_from_slice(length.bytes());
-            record.iter().for_each(|part| out.extend_from_slice(part));
-            self.rank += 1;
-            ControlFlow::Continue(())
-        };
-        _ = match self.large.stream() {
-            Some(stream) => stream.visit_records(first, |tag, contents| put(&[&[tag], contents])),
-            None => self.large.elements(first..self.large.len()).try_for_each(|element| {
-                put(&[element.head().bytes(), element.name(), element.value()])
-            }),
-        };
-        out.len() > start
     }
 }
 

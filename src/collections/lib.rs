@@ -8,7 +8,8 @@
 //!
 //! One tree implementation serves all kinds. Its leaves hold many elements in one allocation.
 //! Persistent collections such as those of `imbl` need an allocation and a pointer per element,
-//! which would double the memory of a 16-byte element.
+//! which would double the memory of a 16-byte element. Most of a long list or stream can leave the
+//! memory; see [`Backlog`].
 //!
 //! # Determinism
 //!
@@ -73,6 +74,7 @@
 //! of at most 64 bytes. Beyond these limits a collection becomes large. An empty one has no bytes.
 
 mod array;
+mod backlog;
 mod builder;
 mod changes;
 mod collection;
@@ -85,26 +87,29 @@ mod list;
 mod lookup;
 mod packed;
 mod piece;
+mod pieces;
 mod set;
 mod sorted_set;
 pub mod stream;
 mod tree;
 
 pub use array::{ARRAY_INDEX_MAX, Array, ArrayMut};
+pub use backlog::{Backlog, PAGE_BYTES, Run};
 pub use builder::Builder;
 pub use changes::{Changes, Edit};
 pub use collection::{Collection, CollectionRef};
 pub use cpu::prefetch;
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
-pub use large::{Large, Located, Pieces};
+pub use large::{Large, Located};
 pub use list::{List, ListMut};
 pub use lookup::Lookup;
 pub use packed::check_packed;
 pub use piece::Piece;
+pub use pieces::Pieces;
 pub use set::{Set, SetMut};
 pub use sorted_set::{SortedSet, SortedSetMut};
-pub use tree::{Descent, Garbage};
+pub use tree::{Descent, Garbage, Page, PageBytes, PageContents, PageSource};
 
 /// Maximum size of a field name, value, member or list element. Callers check it before they
 /// insert, because [`Piece::check`] rejects anything longer.

@@ -238,7 +238,8 @@ pub fn check_packed(kind: Kind, bytes: &[u8]) -> Result<(), Invalid> {
     }
     let (lengths, inline) = split(bytes).ok_or(Invalid::LENGTH)?;
     let total: usize = lengths.iter().copied().map(usize::from).sum();
-    if total != inline.len() || records(bytes).count() != len {
+    // That length byte would announce a spilled record.
+    if total != inline.len() || lengths.contains(&u8::MAX) {
         return Err(Invalid::LENGTH);
     }
     if kind == Kind::Set && flag {

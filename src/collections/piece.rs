@@ -1,6 +1,6 @@
 //! Pieces: the bounded chunks in which a snapshot stores a large collection.
 
-use crate::element::take_sized;
+use crate::element::{Head, take_sized, total_len};
 use crate::stream::{Part, Record};
 use crate::{Element, Invalid, Kind, Summary};
 
@@ -62,4 +62,10 @@ impl<'a> Piece<'a> {
 
 fn records(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || take_sized(&mut bytes))
+}
+
+/// Appends the concatenation of `parts` as a record of a piece.
+pub(crate) fn put_record(parts: &[&[u8]], out: &mut Vec<u8>) {
+    out.extend_from_slice(Head::varint(total_len(parts) as u64).bytes());
+    parts.iter().for_each(|part| out.extend_from_slice(part));
 }

@@ -57,14 +57,16 @@ impl Verb {
         matches!(self, Set | Cas | Lock | Unlock | Delete | DeleteCas | DeleteTree)
     }
 
-    /// Whether it needs the stored value of its key. A write that changes nothing keeps the
-    /// version.
+    /// Whether its result has the value of its key.
     #[must_use]
-    pub fn reads_value(self) -> bool {
-        matches!(
-            self,
-            Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock | Verb::Get | Verb::GetOrEmpty
-        )
+    pub fn returns_value(self) -> bool {
+        matches!(self, Verb::Get | Verb::GetOrEmpty)
+    }
+
+    /// Whether it stores a value. That changes nothing if the key has the same.
+    #[must_use]
+    pub fn stores_value(self) -> bool {
+        matches!(self, Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock)
     }
 
     /// Whether its key is a prefix.

@@ -66,7 +66,7 @@ pub use classify::memory::{Frees, MemoryNeed, frees, has_database};
 pub use classify::observed::{AuditClass, Observed};
 pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
-pub use classify::values::{Needed, each_needed_value};
+pub use classify::values::each_needed_value;
 pub use classify::{counts_as_write, each_read_key};
 pub use classify::{may_need_all_keys, runs_keyless_script};
 pub use command_error::{code_of_refusal, host_and_port};
@@ -100,6 +100,7 @@ pub use run::{
 };
 pub use script::trace::{ScriptCalls, ScriptTrace};
 pub use script::{ScriptKeys, Writes, run_for_script, table_work};
+pub use spec::needed::{Needed, Part};
 pub use spec::traits::{Blocking, Role};
 pub use stats::commands::{CommandStats, CommandUse, ErrorReply, Work, is_rejection};
 pub use stats::facts::{

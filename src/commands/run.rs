@@ -14,7 +14,7 @@ use crate::classify::memory::MemoryNeed;
 use crate::command_error::CommandError;
 use crate::data::import::Advance;
 use crate::data::transactions::watch_stamp;
-use crate::keyspace::{FLOOR_EXCEEDED, Keyspace, KeyspaceMut};
+use crate::keyspace::{FLOOR_EXCEEDED, Keyspace, KeyspaceMut, Transient};
 use crate::spec::traits::Role;
 use crate::spec::{Handler, StateHandler};
 use crate::table::plain::PlainCommand;
@@ -277,7 +277,9 @@ pub fn run_read_transaction(
 ) {
     let holds = transaction.checks().all(|check| holds(keys, &check));
     let Some((calls, end)) = begin(transaction, holds, out) else { return };
-    calls.for_each(|call| read_up_to(end, &*keys.of(call.database()), call, args, out));
+    for call in calls {
+        read_up_to(end, &Transient::new(&*keys.of(call.database())), call, args, out);
+    }
 }
 
 /// Starts a transaction's reply. Returns the commands to execute and the output limit for their

@@ -78,6 +78,11 @@ pub struct SettingFlags {
     )]
     pub resident_max: Option<String>,
 
+    /// With --resident-max, let snapshots refer to the cold values instead of copying them; a
+    /// damaged value then needs a peer or a backup [default: auto, with three or more voters]
+    #[arg(long, value_name = "auto|true|false", help_heading = "Memory and keys")]
+    pub incremental_snapshots: Option<String>,
+
     /// Memory limits and eviction policies of single databases, such as 1=512mb:lru,2=1gb; --evict
     /// does not apply to these databases [default: none]
     #[arg(long, value_name = "DB=SIZE:POLICY,...", help_heading = "Memory and keys")]
@@ -182,6 +187,7 @@ impl SettingFlags {
             memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
             consul_exact_timers resident_max spill_everything database_limits read_lease_ms
+            incremental_snapshots
         };
         base.into_iter().chain(own).collect()
     }

@@ -44,6 +44,8 @@ pub struct Settings {
     pub reduces_history: bool,
     /// The memory for keys and values, if cold values move to the disk.
     pub resident_max: Option<usize>,
+    /// Whether snapshots refer to the cold values, unless the number of voters decides.
+    pub incremental_snapshots: Option<bool>,
     #[doc(hidden)]
     pub database_limits: DatabaseLimits,
     /// Whether all values count as cold, for tests.
@@ -252,7 +254,12 @@ impl Settings {
             Ok(lease) if (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&lease) => Ok(Some(lease)),
             _ => Err("0, or milliseconds from 30 to 2000".into()),
         };
+        let incremental = |word: &str| match word {
+            "auto" => Ok(None),
+            _ => value::boolean(word).map(Some).map_err(|_| "auto, true or false".into()),
+        };
         Ok(Settings {
+            incremental_snapshots: given(raw, "incremental_snapshots", incremental)?.flatten(),
             read_lease: given(raw, "read_lease_ms", lease)?.flatten(),
             database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
             redis: RedisSettings::new(raw, &base)?,
@@ -282,6 +289,7 @@ impl From<Config> for Settings {
             consul,
             reduces_history: false,
             resident_max: None,
+            incremental_snapshots: None,
             database_limits: DatabaseLimits::default(),
             spills_everything: false,
             supervised: None,

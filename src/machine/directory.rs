@@ -34,7 +34,7 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 13] = [
+const NODE_FILES: [&str; 14] = [
     "archive.json",
     "hash-secret",
     "install",
@@ -43,6 +43,7 @@ const NODE_FILES: [&str; 13] = [
     "outvoted",
     "peers",
     "read-lease",
+    "verify-values",
     REJECTED_NAME,
     kvorum_storage::RESERVE_NAME,
     "removed",
@@ -196,6 +197,7 @@ pub(crate) fn delete(data: &Path, group: u32) -> Result<(), Error> {
         let values = path.join(VALUES_DIRECTORY);
         kvorum_values::Directory::clear(&values)?;
         _ = fs::remove_dir(values);
+        disk.discard_preserved()?;
         names.iter().filter(is_own).try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
         disk.remove(IDENTITY_NAME)?;

@@ -63,13 +63,18 @@ impl DiskBudget {
         let usage = Usage {
             data: store.databases.data_bytes(),
             floor: Tier::of(store).map(|_| store.databases.size(Size::Floor)),
+            keys: None,
             sessions: session_bytes(node),
             open_segments: self.open_segment_bytes,
             evicts: node.config().evicts_any(),
         };
-        let budget = self.budget.insert(Budget::of(volumes, usage));
+        let for_full = Budget::of(volumes, usage);
+        let keys = snapshots.keys_bytes_max(node, usage.data > for_full.data_max / 4 * 3);
+        let budget = keys.map_or(for_full, |_| Budget::of(volumes, Usage { keys, ..usage }));
+        let budget = self.budget.insert(budget);
         if let Some(tier) = Tier::of(store) {
-            tier.files().set_quota(budget.values.try_into().unwrap_or(usize::MAX));
+            let quota = budget.values.saturating_sub(snapshots.retired_bytes(node));
+            tier.files().set_quota(quota.try_into().unwrap_or(usize::MAX));
         }
         let log = snapshots.set_budget(now, node, budget, self.open_segment_bytes / 2);
         let limit = budget.data_max.min(snapshots.data_bytes_max(node));

@@ -1,6 +1,6 @@
 //! Measures file systems, and the files that members have on them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -72,9 +72,11 @@ impl DiskMeter {
     pub fn measure(&mut self, directories: &[PathBuf]) -> Vec<Option<Measurement>> {
         // For each device: a path on it, its state before the scan, and the size of the files.
         let mut found: BTreeMap<u64, (PathBuf, FileSystem, u64)> = BTreeMap::new();
+        let mut counted = BTreeSet::new();
         let mut scan = |path: &Path| {
             let before = file_system(path)?;
-            found.entry(before.device).or_insert((path.into(), before, 0)).2 += file_bytes(path)?;
+            found.entry(before.device).or_insert((path.into(), before, 0)).2 +=
+                file_bytes(path, &mut counted)?;
             Some(before.device)
         };
         let devices = directories.iter().map(|path| {
@@ -113,11 +115,13 @@ fn file_system(path: &Path) -> Option<FileSystem> {
 }
 
 /// Returns the space of the files that the budget covers. Other files may be in the directory too.
-fn file_bytes(directory: &Path) -> Option<u64> {
+/// A value file can have two names, so `counted` has the devices and inodes so far.
+fn file_bytes(directory: &Path, counted: &mut BTreeSet<(u64, u64)>) -> Option<u64> {
     let files = fs::read_dir(directory).ok()?.flatten().filter(|entry| {
         entry.file_name().to_str().is_some_and(is_budgeted) || Directory::owns(&entry.path())
     });
-    Some(files.filter_map(|entry| Some(entry.metadata().ok()?.blocks() * 512)).sum())
+    let files = files.filter_map(|entry| entry.metadata().ok());
+    Some(files.filter(|it| counted.insert((it.dev(), it.ino()))).map(|it| it.blocks() * 512).sum())
 }
 
 #[cfg(test)]

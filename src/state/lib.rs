@@ -31,6 +31,7 @@ use std::cell::Cell;
 use store::tier::Waiter;
 
 use kvorum_commands::reach::Target;
+use kvorum_commands::{Needed, Part};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Event, LogIndex, LogTimeMs, Read, Request, cluster_version};
@@ -42,7 +43,7 @@ use crate::metadata::StateMetadata;
 use crate::replies::Replies;
 use crate::sessions::{SessionBounds, Sessions};
 use crate::shards::{Route, route};
-use crate::store::{HashSecret, Item, KeyHash, Store};
+use crate::store::{HashSecret, Item, KeyHash, Store, Wanted};
 
 /// The state machine. Only [`apply`](crate::apply::apply) changes its replicated
 /// parts.
@@ -199,11 +200,16 @@ impl State {
         applied: LogIndex,
         mut each: impl FnMut(&Event<'a>),
     ) -> Step {
-        self.read_whole_history(position, applied, |notification| {
-            if let Notification::Event(event) = notification {
-                each(event);
-            }
-        })
+        self.read_whole_history(
+            position,
+            applied,
+            |_, _| true,
+            |notification| {
+                if let Notification::Event(event) = notification {
+                    each(event);
+                }
+            },
+        )
     }
 
     /// Like `read_history`, but also delivers keyspace notifications, pub/sub messages and gaps.
@@ -211,13 +217,14 @@ impl State {
         &'a self,
         position: &mut Position,
         applied: LogIndex,
+        wants: impl Fn(u8, &[u8]) -> bool,
         each: impl FnMut(&Notification<'a>),
     ) -> Step {
-        let find = |database, key: &[u8]| {
+        let find = |database, key: &[u8], version| {
             let item = self.store.item(self.metadata.db_index(database), key)?;
-            item.is_string().then(|| (item.version(), item.value()))
+            (item.is_string() && item.version() == version).then(|| item.value())
         };
-        self.history.read(position, applied, find, each)
+        self.history.read(position, applied, wants, find, each)
     }
 
     /// Like `read_whole_history`, but looks up no value, so a write may arrive as `Skipped`.
@@ -227,7 +234,7 @@ impl State {
         applied: LogIndex,
         each: impl FnMut(&Notification<'a>),
     ) -> Step {
-        self.history.read(position, applied, |_, _| None, each)
+        self.read_whole_history(position, applied, |_, _| false, each)
     }
 
     /// Returns the way in which a group of a sharded store treats a read. `note` is called for each
@@ -252,14 +259,27 @@ impl State {
         store::tier::fetch(&self.store, waiter, &|each| self.needed_items(request, each))
     }
 
-    /// Calls `each` for the items whose values a request declares.
-    pub fn needed_items<'a>(&'a self, request: &Request<'_>, each: &mut dyn FnMut(&'a Item)) {
+    /// Calls `each` for the values that a request declares.
+    pub fn needed_items<'a>(&'a self, request: &Request<'_>, each: &mut dyn FnMut(Wanted<'a>)) {
         let mut args = self.read_args.take();
         kvorum_commands::each_needed_value(request, &mut args, &mut |database, needed| {
-            store::needed_items(&self.store, self.metadata.db_index(database), needed, each);
+            self.wanted(database, needed, each);
         });
         args.trim();
         self.read_args.set(args);
+    }
+
+    /// Calls `each` for some values of a database.
+    #[inline]
+    pub fn wanted<'a>(
+        &'a self,
+        database: u8,
+        needed: Needed<'_>,
+        each: &mut dyn FnMut(Wanted<'a>),
+    ) {
+        if !matches!(needed, Needed::Key(_, Part::Reported)) || self.history.needs_cold_values() {
+            store::needed_items(&self.store, self.metadata.db_index(database), needed, each);
+        }
     }
 
     /// Returns the items of those keys that exist in a database.

@@ -8,6 +8,9 @@
 //! | the log between them | half the data, and three segments |
 //! | the value files and their compaction | twice the values that can be cold |
 //!
+//! With incremental snapshots, the first two rows apply only to the part that a key file holds. The
+//! rest of the data needs space for one full snapshot from the leader, and a quarter for the log.
+//!
 //! Each kind of file then keeps to its share, and delays writes if it has to. Below the limit, the
 //! log may use the space that the snapshots do not need yet. An archive on the same file system
 //! gets only a part of what is left, because no deletion would shrink it.
@@ -17,6 +20,9 @@ use crate::{RESERVE_NAME, snapshot, wal};
 /// The space for the snapshots and the log, and for the value files, in percent of their data.
 const DURABLE_PERCENT: u64 = 250;
 const VALUES_PERCENT: u64 = 200;
+
+/// Replaces [`DURABLE_PERCENT`] for the data to which a key file only refers.
+const LINKED_PERCENT: u64 = 125;
 
 /// A segment of the log takes at most this fraction of a member's even share.
 const SEGMENT_PART: u64 = 32;
@@ -54,6 +60,8 @@ pub struct Usage {
     pub data: u64,
     /// With tiering, the part of the data that cannot be cold.
     pub floor: Option<u64>,
+    /// With incremental snapshots, the most that a key file takes.
+    pub keys: Option<u64>,
     /// The sessions, which snapshots hold too.
     pub sessions: u64,
     /// The current and the next segment of the log.
@@ -129,7 +137,15 @@ impl Budget {
         let total = rest - rest.min(open) / 2;
 
         let floor = usage.floor.unwrap_or(usage.data);
-        let durable_need = scale(usage.data, DURABLE_PERCENT, 100);
+        // The need for snapshots and the log is the lower of two linear functions of the data.
+        let keys = scale(usage.keys.unwrap_or(u64::MAX), DURABLE_PERCENT - LINKED_PERCENT, 100);
+        let rates = [(DURABLE_PERCENT, 0), (LINKED_PERCENT, keys)];
+        let durable_for = |data| {
+            let [full, linked] =
+                rates.map(|(percent, fixed)| scale(data, percent, 100).saturating_add(fixed));
+            full.min(linked)
+        };
+        let durable_need = durable_for(usage.data);
         let values_need = scale(usage.data - floor, VALUES_PERCENT, 100);
         let needs = match values {
             Some(_) => [durable_need, values_need],
@@ -138,19 +154,20 @@ impl Budget {
         let main = volume.share(total, needs[0], usage.evicts);
         let separate = values.map(|it| it.share(it.usable(0), needs[1], usage.evicts));
         // All further data is assumed to be cold.
-        let data_in = |part: fn(Share) -> u64| {
+        let data_at = |part: fn(Share) -> u64, (percent, fixed): (u64, u64)| {
+            let main = part(main).saturating_sub(fixed);
             let with_values = match separate {
                 _ if usage.floor.is_none() => u64::MAX,
                 Some(share) => floor + scale(part(share), 100, VALUES_PERCENT),
                 None => {
-                    let bytes = part(main) + scale(floor, VALUES_PERCENT, 100);
-                    scale(bytes, 100, DURABLE_PERCENT + VALUES_PERCENT)
+                    scale(main + scale(floor, VALUES_PERCENT, 100), 100, percent + VALUES_PERCENT)
                 }
             };
-            with_values.min(scale(part(main), 100, DURABLE_PERCENT))
+            with_values.min(scale(main, 100, percent))
         };
+        let data_in = |part| data_at(part, rates[0]).max(data_at(part, rates[1]));
         let planned = data_in(|it| it.files);
-        let durable = separate.map_or(scale(planned, DURABLE_PERCENT, 100), |_| main.files);
+        let durable = separate.map_or(durable_for(planned), |_| main.files);
         let all_need = needs[0] + volume.others_need;
         let unneeded = total.saturating_sub(all_need + all_need / 4 + open + volume.unfreed);
         Budget {
@@ -209,6 +226,16 @@ mod tests {
             assert!(full.history >= data + data / 2 && full.archive == 0, "{full:?}");
             assert!(floor.is_none_or(|floor| full.values >= 2 * (data - floor)), "{full:?}");
         }
+    }
+
+    #[test]
+    fn incremental_snapshots_leave_the_data_almost_a_third_of_the_disk() {
+        let (capacity, keys) = (100_000 * MIB, 1000 * MIB);
+        let budget = |data| alone(capacity, Usage { keys: Some(keys), ..usage(data, Some(MIB)) });
+        let (data, full) = (budget(MIB).data_max, budget(budget(MIB).data_max));
+        assert_eq!((full.data_max, data * 100 / capacity), (data, 29));
+        assert!(full.history + data + full.values < capacity, "{full:?}");
+        assert!(full.history >= keys + data / 4 && full.values >= 2 * (data - MIB), "{full:?}");
     }
 
     #[test]

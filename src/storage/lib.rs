@@ -37,6 +37,6 @@ pub use on_demand::{OnDemand, ThreadOptions};
 pub use reserve::RESERVE_NAME;
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
 pub use snapshots::{
-    SnapshotCounts, SnapshotSizes, Snapshots, SnapshotsConfig, Trigger, log_bytes_min,
-    session_bytes,
+    IncrementalConfig, SnapshotCounts, SnapshotSizes, Snapshots, SnapshotsConfig, Trigger,
+    log_bytes_min, session_bytes,
 };

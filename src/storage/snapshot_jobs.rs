@@ -12,7 +12,7 @@ use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 
-use super::{hash_secret, reserve};
+use super::{hash_secret, reserve, wal};
 use crate::disk::{Disk, Throttle};
 use crate::snapshot::{self, SnapshotError, SnapshotInfo, SnapshotReceiver, SnapshotWriter};
 
@@ -29,6 +29,8 @@ pub enum SnapshotJob {
         bytes: u64,
         /// The hash secret, which determines the key order.
         secret: HashSecret,
+        /// Whether it refers to the cold values.
+        is_incremental: bool,
     },
     /// Sessions: their number, and their bytes.
     Sessions(u32, Vec<u8>),
@@ -108,6 +110,8 @@ pub struct SnapshotWork {
     writer: Option<(LogIndex, SnapshotWriter)>,
     receiver: SnapshotReceiver,
     throttle: Arc<Throttle>,
+    /// Whether it has met an incremental snapshot.
+    has_links: bool,
 }
 
 impl SnapshotWork {
@@ -115,7 +119,15 @@ impl SnapshotWork {
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, cluster: ClusterId, sessions: SessionBounds) -> SnapshotWork {
         let receiver = SnapshotReceiver::new(Arc::clone(&disk));
-        SnapshotWork { disk, cluster, sessions, writer: None, receiver, throttle: Arc::default() }
+        SnapshotWork {
+            disk,
+            cluster,
+            sessions,
+            writer: None,
+            receiver,
+            throttle: Arc::default(),
+            has_links: false,
+        }
     }
 
     /// Returns the throttle for writing and deleting local snapshots; see
@@ -127,9 +139,26 @@ impl SnapshotWork {
 
     /// Executes a job, and passes its results to `send`.
     pub fn handle(&mut self, job: SnapshotJob, send: &mut dyn FnMut(SnapshotDone)) {
+        use SnapshotJob::{Abort, Finish, Remove};
+        self.has_links |= matches!(&job, Remove(snapshot) if snapshot.is_incremental());
+        let frees_links = matches!(job, Finish | Abort | Remove(_));
+        self.execute(job, send);
+        if frees_links && self.has_links {
+            self.remove_unused_links();
+        }
+    }
+
+    fn remove_unused_links(&self) {
+        let in_use = self.writer.iter().flat_map(|(_, writer)| writer.linked_segments());
+        if let Err(error) = snapshot::remove_unused_links(&*self.disk, in_use) {
+            log::warn!("cannot free the value files of an old snapshot: {error}");
+        }
+    }
+
+    fn execute(&mut self, job: SnapshotJob, send: &mut dyn FnMut(SnapshotDone)) {
         match job {
-            SnapshotJob::Begin { head, bytes, secret } => {
-                self.begin(&head, bytes, secret).unwrap_or_else(send);
+            SnapshotJob::Begin { head, bytes, secret, is_incremental } => {
+                self.begin(&head, bytes, secret, is_incremental).unwrap_or_else(send);
             }
             SnapshotJob::Sessions(count, body) => {
                 self.write(send, |writer| writer.sessions(count, &body));
@@ -138,7 +167,7 @@ impl SnapshotWork {
                 self.write(send, |writer| writer.items(count, &body));
             }
             SnapshotJob::ColdItems(items) => {
-                self.write(send, |writer| writer.cold_items(&items).map(drop));
+                self.write(send, |writer| writer.cold_items(items));
             }
             SnapshotJob::Finish => {
                 if let Some((index, writer)) = self.writer.take() {
@@ -193,6 +222,7 @@ impl SnapshotWork {
         head: &SnapshotHead,
         bytes: u64,
         secret: HashSecret,
+        is_incremental: bool,
     ) -> Result<(), SnapshotDone> {
         // Drop the old writer first: both use the same file name.
         self.writer = None;
@@ -209,6 +239,18 @@ impl SnapshotWork {
         }
         let mut writer = SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head)
             .map_err(|error| SnapshotDone::Failed { index, error })?;
+        if is_incremental {
+            // An older release would ignore the snapshot.
+            wal::guard(&*self.disk, head.metadata.version).map_err(|error| {
+                let (path, source) =
+                    (self.disk.path(""), io::Error::other(error.finding().to_string()));
+                SnapshotDone::Failed {
+                    index,
+                    error: SnapshotError::Io { action: "write", path, source },
+                }
+            })?;
+            (writer, self.has_links) = (writer.incremental(), true);
+        }
         if is_scarce {
             writer.allocate(bytes);
         }
@@ -261,6 +303,8 @@ impl SnapshotWork {
         send(SnapshotDone::Kept { index: part.index, file: part.file, offset });
         if self.receiver.is_whole() {
             let (info, head) = self.receiver.finish(self.cluster)?;
+            // It may replace a damaged snapshot.
+            self.remove_unused_links();
             send(SnapshotDone::Arrived(info, Box::new(head)));
         }
         Ok(())

@@ -4,13 +4,14 @@ use std::cell::RefCell;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use memmap2::{Advice, Mmap, MmapOptions, UncheckedAdvice};
 use rustix::fs::{OFlags, fcntl_setfl};
 
+use crate::links::{is_out_of_space, link_name};
 use crate::volume::{ALIGNMENT, SegmentFile, Volume};
 
 const EXTENSION: &str = "values";
@@ -22,7 +23,8 @@ const KEPT_BYTES_MAX: usize = 64 << 10;
 pub struct Directory {
     path: PathBuf,
     /// Keeps out a node whose `values` is a link to the same directory.
-    _lock: Option<File>,
+    lock: Option<File>,
+    can_link: bool,
 }
 
 impl Directory {
@@ -54,20 +56,70 @@ impl Directory {
                 }
             }
         }
-        Ok(Directory { path: path.to_owned(), _lock: lock })
+        Ok(Directory { path: path.to_owned(), lock, can_link: false })
+    }
+
+    /// Tests whether the files can have links in the parent directory. They cannot on another
+    /// mount, even of the same file system.
+    pub fn try_links(&mut self) {
+        let trial = self.file(0, 0);
+        _ = fs::remove_file(&trial.link);
+        let linked = trial.file().and_then(|_| trial.link());
+        self.can_link = linked.err().is_none_or(|error| is_out_of_space(&error));
+        _ = fs::remove_file(&trial.link);
+        drop(trial);
+        _ = self.lock.is_none().then(|| fs::remove_dir(&self.path));
+    }
+
+    fn file(&self, number: u32, capacity: usize) -> DirectFile {
+        let path = self.path.join(format!("{number:08}.{EXTENSION}"));
+        let link = self.path.with_file_name(link_name(number));
+        DirectFile {
+            path,
+            link,
+            is_adopted: false,
+            capacity,
+            file: OnceLock::new(),
+            map: OnceLock::new(),
+        }
     }
 }
 
 impl Volume for Directory {
-    fn segment(&self, number: u64, capacity: usize) -> Box<dyn SegmentFile> {
-        let path = self.path.join(format!("{number:08}.{EXTENSION}"));
-        Box::new(DirectFile { path, capacity, file: OnceLock::new(), map: OnceLock::new() })
+    fn segment(&self, number: u32, capacity: usize) -> Box<dyn SegmentFile> {
+        Box::new(self.file(number, capacity))
     }
+
+    fn can_link(&self) -> bool {
+        self.can_link
+    }
+
+    fn open_link(&self, number: u32) -> io::Result<(Box<dyn SegmentFile>, usize)> {
+        let mut linked = self.file(number, 0);
+        let file = with_direct_io(File::open(&linked.link)?);
+        let len = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+        (linked.capacity, linked.file, linked.is_adopted) = (len, file.into(), true);
+        // With that name, the budget of the disk still counts the file when no snapshot has it.
+        _ = fs::hard_link(&linked.link, &linked.path);
+        Ok((Box::new(linked), len))
+    }
+}
+
+fn with_direct_io(file: File) -> File {
+    // Without it, the values also pass through the page cache.
+    _ = fcntl_setfl(&file, OFlags::DIRECT);
+    // Otherwise each read would check the access time.
+    _ = rustix::fs::fcntl_getfl(&file)
+        .and_then(|flags| fcntl_setfl(&file, flags | OFlags::NOATIME));
+    file
 }
 
 /// The file stays open, so it is readable even if an operator deletes it.
 struct DirectFile {
     path: PathBuf,
+    link: PathBuf,
+    /// It was opened by its link, and may lack the other name.
+    is_adopted: bool,
     capacity: usize,
     file: OnceLock<File>,
     map: OnceLock<Option<Mmap>>,
@@ -82,18 +134,13 @@ impl DirectFile {
         _ = self.path.parent().map(|parent| DirBuilder::new().mode(0o700).create(parent));
         let file =
             File::options().read(true).write(true).create_new(true).mode(0o600).open(&self.path)?;
-        // Without direct I/O, the values also pass through the page cache.
-        _ = fcntl_setfl(&file, OFlags::DIRECT);
-        // Otherwise each read would check the access time.
-        _ = rustix::fs::fcntl_getfl(&file)
-            .and_then(|flags| fcntl_setfl(&file, flags | OFlags::NOATIME));
-        Ok(self.file.get_or_init(|| file))
+        Ok(self.file.get_or_init(|| with_direct_io(file)))
     }
 }
 
 impl SegmentFile for DirectFile {
     fn path(&self) -> PathBuf {
-        self.path.clone()
+        if self.is_adopted { &self.link } else { &self.path }.clone()
     }
 
     fn write(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
@@ -142,12 +189,28 @@ impl SegmentFile for DirectFile {
             _ = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
         }
     }
+
+    fn link(&self) -> io::Result<()> {
+        match fs::hard_link(&self.path, &self.link) {
+            Err(error) if !self.link.exists() => return Err(error),
+            _ => {}
+        }
+        let (own, linked) = (self.file()?.metadata()?, fs::metadata(&self.link)?);
+        let is_same = (own.dev(), own.ino()) == (linked.dev(), linked.ino());
+        is_same.then_some(()).ok_or_else(|| io::Error::other("another file has its name"))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        // Unlike `sync_data`, this also covers the number of links.
+        self.file()?.sync_all()
+    }
 }
 
 impl Drop for DirectFile {
     fn drop(&mut self) {
         if self.file.get().is_some()
             && let Err(error) = fs::remove_file(&self.path)
+            && !self.is_adopted
         {
             log::warn!(
                 "cannot delete the obsolete value file {}: {error}; no data is affected",

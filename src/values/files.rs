@@ -3,14 +3,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
+use crate::links::LinkedSegments;
 use crate::queue::{Queue, lock};
 use crate::ring::{Fetch, Results, Ring};
 use crate::segment::{
-    CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, Location, Record, Segment, Shared, read_all,
+    Append, CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, LoadedPages, Location, PageRecord,
+    Record, Segment, Shared, read_all,
 };
 use crate::volume::{ALIGNMENT, Damage, Host, Volume};
 
@@ -25,6 +27,9 @@ const UNWRITTEN_BLOCKS_MAX: usize = 8;
 
 /// A new segment takes this fraction of the live values, so that few files are open.
 const SEGMENT_PART: usize = 32;
+
+/// A start compacts the short segments beyond this number.
+const SHORT_SEGMENTS_MAX: usize = 128;
 const SEGMENT_BYTES_MAX: usize = 3 << 30;
 
 /// The quota is at least this many blocks.
@@ -62,6 +67,10 @@ pub struct Statistics {
     pub file_bytes: usize,
     /// The bytes written to segments.
     pub written_bytes: u64,
+    /// The size of the dropped segments that snapshots had linked.
+    pub retired_bytes: u64,
+    /// The links that were deleted, and could not be restored.
+    pub lost_links: u64,
     /// The values that were read for commands.
     pub reads: u64,
     /// Those of them for which the reactor has waited.
@@ -90,7 +99,7 @@ struct Files {
 #[derive(Default)]
 struct Tail {
     segments: Vec<Weak<Segment>>,
-    last_number: u64,
+    last_number: u32,
     /// The newest segment and its capacity, while it takes records.
     open: Option<(Arc<Segment>, usize)>,
     /// The free bytes of its last block, while that takes records.
@@ -101,16 +110,9 @@ impl ValueFiles {
     /// Creates an empty set. Jobs run only on request until [`start`](Self::start) is called.
     #[must_use]
     pub fn new(volume: Box<dyn Volume>, host: Arc<dyn Host>, sizes: Sizes) -> ValueFiles {
-        let shared = Arc::new(Shared {
-            host,
-            jobs: Queue::new(),
-            damage: OnceLock::new(),
-            verified: Mutex::default(),
-            counters: Counters::default(),
-        });
         let (tail, writing, has_failed, completed) = Default::default();
-        ValueFiles(Arc::new(Files {
-            shared,
+        let files = Arc::new(Files {
+            shared: Shared::new(host),
             volume,
             sizes,
             tail,
@@ -120,7 +122,9 @@ impl ValueFiles {
             quota_bytes: AtomicUsize::new(usize::MAX),
             completed,
             ring: OnceLock::new(),
-        }))
+        });
+        _ = files.shared.files.set(Arc::downgrade(&files) as _);
+        ValueFiles(files)
     }
 
     /// Starts the threads.
@@ -174,6 +178,15 @@ impl ValueFiles {
     /// Writes a block on this thread. Returns false if there is none, or if the write fails.
     pub fn write_block(&self) -> bool {
         self.0.shared.blocking(|| self.0.write_block())
+    }
+
+    /// Writes the blocks up to that of a record on this thread, unless the disk refuses them.
+    pub fn write_up_to(&self, extent: &Extent) {
+        while !extent.is_written() && !self.has_failed() {
+            if !self.0.write_block() {
+                self.0.end_block(&mut lock(&self.0.tail));
+            }
+        }
     }
 
     /// Waits until there is [capacity](Self::has_capacity), and returns true. If the disk is full,
@@ -250,8 +263,10 @@ impl ValueFiles {
             }));
         }
         drop(sender);
-        while self.run_job(0) {}
-        values.iter().for_each(|(position, value)| each(position, &value));
+        self.0.shared.blocking(|| {
+            while self.run_job(0) {}
+            values.iter().for_each(|(position, value)| each(position, &value));
+        });
     }
 
     /// Starts to copy values to the newest segment, in their order.
@@ -266,6 +281,122 @@ impl ValueFiles {
                 .map(|((tag, extent), value)| (*tag, extent.location(), files.append(&value)));
             Ok(Completed::Moved(moved.collect()))
         });
+    }
+
+    /// Starts to move about `bytes_soft` of pages out of the sparse segments. Returns false if
+    /// these have no further pages.
+    #[must_use]
+    pub fn relocate_pages(&self, bytes_soft: usize) -> bool {
+        let (mut pages, mut bytes) = (Vec::new(), 0);
+        for segment in self.segments().iter().filter(|it| it.is_sparse.load(Relaxed)) {
+            while bytes < bytes_soft
+                && let Some(page) = lock(&segment.pages).pop()
+            {
+                pages.extend(page.upgrade().map(|page| (page.extent(), page)).inspect(
+                    |(it, _)| {
+                        bytes += it.value_len();
+                    },
+                ));
+            }
+        }
+        let has_pages = !pages.is_empty();
+        if has_pages {
+            // Their order on the disk is the order in which consumers read them.
+            self.0.submit(move |files| {
+                let (extents, mut values) =
+                    (Vec::from_iter(pages.iter().map(|it| &it.0)), Vec::new());
+                read_all(&extents, |position, value| values.push((position, value.to_vec())))?;
+                values.iter().for_each(|(at, value)| pages[*at].1.relocate(files.append(value)));
+                Ok(Completed::Moved(Vec::new()))
+            });
+        }
+        has_pages
+    }
+
+    /// Returns the extents of about `bytes_soft` of pages, from a position that it advances. After
+    /// the last page it returns none.
+    pub fn next_pages(&self, (number, at): &mut (u32, usize), bytes_soft: usize) -> Vec<Extent> {
+        let (mut extents, mut bytes, first) = (Vec::new(), 0, *number);
+        for segment in self.segments().iter().filter(|it| it.number >= first) {
+            (*number, *at) = (segment.number, if segment.number == first { *at } else { 0 });
+            let pages = lock(&segment.pages).get(*at..).unwrap_or_default().to_vec();
+            for page in pages {
+                *at += 1;
+                extents.extend(page.upgrade().as_deref().map(PageRecord::extent).inspect(|it| {
+                    bytes += it.value_len();
+                }));
+                if bytes >= bytes_soft {
+                    return extents;
+                }
+            }
+        }
+        extents
+    }
+
+    /// Starts to read values only in order to find [damage](Self::damage).
+    pub fn verify(&self, extents: Vec<Extent>) {
+        let job = move || _ = read_all(&Vec::from_iter(&extents), |_, _| {});
+        self.0.shared.jobs.push(Box::new(job));
+    }
+
+    /// Starts to create the links again that an operator has deleted.
+    pub fn restore_links(&self) {
+        let mut linked = self.segments();
+        linked.retain(|segment| segment.is_linked.load(Relaxed));
+        self.0.shared.jobs.push(Box::new(move || {
+            for segment in linked {
+                if segment.file().link().is_err_and(|it| it.kind() == io::ErrorKind::NotFound) {
+                    segment.set_unlinkable();
+                    segment.shared.counters.lost_links.fetch_add(1, Relaxed);
+                    segment.is_linked.store(false, Relaxed);
+                }
+            }
+        }));
+    }
+
+    /// Returns the segments, in the order of their numbers.
+    fn segments(&self) -> Vec<Arc<Segment>> {
+        let mut all = Vec::from_iter(lock(&self.0.tail).segments.iter().filter_map(Weak::upgrade));
+        all.sort_unstable_by_key(|segment| segment.number);
+        all
+    }
+
+    /// Returns the pages that are in memory. No page can be loaded until the result is dropped.
+    pub fn loaded_pages(&self) -> MutexGuard<'_, LoadedPages> {
+        lock(&self.0.shared.loaded_pages)
+    }
+
+    /// Whether snapshots can refer to the records.
+    #[must_use]
+    pub fn can_link(&self) -> bool {
+        self.0.volume.can_link()
+    }
+
+    /// Lets new segments have greater numbers than one that has a link.
+    pub fn skip_number(&self, number: u32) {
+        let last = &mut lock(&self.0.tail).last_number;
+        *last = number.max(*last);
+    }
+
+    /// Opens the link of a segment, whose records the store will have. Nothing is appended to it.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn adopt(&self, number: u32, segments: &mut LinkedSegments) -> io::Result<()> {
+        let (file, len) = self.0.volume.open_link(number)?;
+        let segment = Segment::adopted(&self.0.shared, number, file, len);
+        // Each restart leaves a short segment, which takes a file descriptor.
+        if segments.0.len() >= SHORT_SEGMENTS_MAX && len < self.0.sizes.segment_bytes_min / 2 {
+            segment.set_unlinkable();
+        }
+        lock(&self.0.tail).segments.push(Arc::downgrade(&segment));
+        segments.0.insert(number, segment);
+        Ok(())
+    }
+
+    /// Records damage that the reader of a snapshot has found.
+    pub fn report(&self, damage: &Damage) {
+        self.0.shared.report(damage);
     }
 
     /// Starts a turn of the store, and returns the results since the last one.
@@ -314,7 +445,10 @@ impl ValueFiles {
     pub fn mark_sparse(&self, memory_bytes: usize) -> bool {
         let (total, quota, has_failed) = (self.statistics(), self.quota(), self.has_failed());
         let is_scarce = has_failed || total.file_bytes > quota / 4 * 3;
-        if !is_scarce && total.file_bytes <= 2 * (total.live_bytes + self.0.sizes.segment_bytes_min)
+        let has_unlinkable = self.0.shared.has_unlinkable.swap(false, Relaxed);
+        if !is_scarce
+            && !has_unlinkable
+            && total.file_bytes <= 2 * (total.live_bytes + self.0.sizes.segment_bytes_min)
         {
             return false;
         }
@@ -329,19 +463,21 @@ impl ValueFiles {
         );
         segments.sort_by_key(|(live_bytes, len, _)| live_bytes * 100 / len);
         for (live_bytes, len, segment) in segments {
-            let is_sparse = live_bytes < if is_scarce { len / 4 * 3 } else { len / 2 }
+            let live_min = if is_scarce { len / 4 * 3 } else { len / 2 };
+            let is_sparse = (live_bytes < live_min || segment.is_unlinkable.load(Relaxed))
                 && (live_bytes <= space || garbage_bytes == 0 && !has_failed);
             segment.is_sparse.store(is_sparse, Relaxed);
             if is_sparse && live_bytes > 0 {
                 space = space.saturating_sub(live_bytes);
-                garbage_bytes += len - live_bytes;
+                garbage_bytes += len.saturating_sub(live_bytes).max(1);
             }
         }
         if tail.open.as_ref().is_some_and(|(segment, _)| segment.is_sparse.load(Relaxed)) {
             self.0.end_block(&mut tail);
             tail.open = None;
         }
-        garbage_bytes > if is_scarce { 0 } else { total.live_bytes / SEGMENT_PART }
+        garbage_bytes
+            > if is_scarce || has_unlinkable { 0 } else { total.live_bytes / SEGMENT_PART }
     }
 
     /// Returns the size of the blocks that wait for the disk.
@@ -372,6 +508,8 @@ impl ValueFiles {
             live_bytes: counters.live_bytes.load(Relaxed),
             file_bytes: counters.file_bytes.load(Relaxed),
             written_bytes: counters.written_bytes.load(Relaxed),
+            retired_bytes: counters.retired_bytes.load(Relaxed),
+            lost_links: counters.lost_links.load(Relaxed),
             reads: counters.reads.load(Relaxed),
             blocking_reads: counters.blocking_reads.load(Relaxed),
         }
@@ -387,6 +525,20 @@ impl Drop for ValueFiles {
     fn drop(&mut self) {
         self.0.blocks.close();
         self.0.shared.jobs.close();
+    }
+}
+
+impl Append for Files {
+    fn append_blocking(&self, value: &[u8]) -> Record {
+        // On a full disk, the blocks wait in memory for as long as that is safe.
+        let unwritten_max = || match self.has_failed.load(Relaxed) {
+            true => self.shared.host.emergency_bytes(),
+            false => UNWRITTEN_BLOCKS_MAX * self.sizes.block_bytes,
+        };
+        while self.shared.counters.unwritten_bytes.load(Relaxed) >= unwritten_max() {
+            self.shared.blocking(|| self.write_or_pause());
+        }
+        self.append(value)
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! Internal crate, no stable API.
 //!
-//! They are a cache: the log and the snapshots hold all data. So they are never synced, and a node
-//! deletes them when it starts. They have no keys and no headers either, because only the store's
-//! items refer to them.
+//! They are a cache: the log and the snapshots hold all data. So a node deletes them at its start,
+//! and syncs only those to which a snapshot has `links`. They have no keys and no headers either,
+//! because only the store's items and these snapshots refer to them.
 //!
 //! A file is a *segment*: a sequence of records, each of which is a value and its checksum.
 //! [`ValueFiles::append`] adds a record to a block in memory, from which it can be read until the
@@ -16,6 +16,7 @@
 
 mod directory;
 mod files;
+mod links;
 mod queue;
 mod ring;
 mod segment;
@@ -23,5 +24,8 @@ mod volume;
 
 pub use directory::Directory;
 pub use files::{Completed, Sizes, Statistics, ValueFiles};
-pub use segment::{Extent, Location, Record, read_all};
+pub use links::{LinkError, LinkedSegments, Linker, link_name, linked_segment};
+pub use segment::{
+    Extent, LoadedPage, LoadedPages, Location, PageRecord, Place, Record, WeakExtent, read_all,
+};
 pub use volume::{ALIGNMENT, Damage, Host, SegmentFile, Volume};

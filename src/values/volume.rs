@@ -11,7 +11,20 @@ pub const ALIGNMENT: usize = 4096;
 /// The place of the segments.
 pub trait Volume: Send + Sync {
     /// Returns the file of a new segment without any I/O. It never exceeds `capacity` bytes.
-    fn segment(&self, number: u64, capacity: usize) -> Box<dyn SegmentFile>;
+    fn segment(&self, number: u32, capacity: usize) -> Box<dyn SegmentFile>;
+
+    /// Whether its files can have [links](SegmentFile::link).
+    fn can_link(&self) -> bool {
+        false
+    }
+
+    /// Opens the link of a segment for reading, and returns its length. A drop leaves the link.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn open_link(&self, _number: u32) -> io::Result<(Box<dyn SegmentFile>, usize)> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// A file that its first write creates, and that is deleted when this is dropped.
@@ -45,6 +58,22 @@ pub trait SegmentFile: Send + Sync {
 
     /// Frees the memory of the mapped bytes. They stay readable.
     fn release(&self) {}
+
+    /// Gives the file its [second name](crate::link_name), unless it has that.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn link(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Makes the written bytes durable.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The process that uses the files. Any thread may call it.
@@ -72,13 +101,12 @@ pub trait Host: Send + Sync {
 
 /// A value that cannot be read.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error(
-    "cannot read the value file {} at offset {offset}: {cause}; a restart rebuilds it from the \
-     snapshot and the log; check the disk if this repeats",
-    path.display()
-)]
+#[error("cannot read the value file {} at offset {offset}: {cause}", path.display())]
 pub struct Damage {
-    pub(crate) path: PathBuf,
-    pub(crate) offset: usize,
-    pub(crate) cause: String,
+    /// The file.
+    pub path: PathBuf,
+    /// The start of the record.
+    pub offset: usize,
+    /// The fault.
+    pub cause: String,
 }

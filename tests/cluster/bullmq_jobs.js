@@ -13,7 +13,7 @@ async function enqueue(first, last) {
   const jobs = [];
   for (let number = first; number <= last; number++) {
     const options = [{}, { priority: 1 }, { delay: 1 }][number % 3];
-    jobs.push(await queue.add("record", { number }, options));
+    jobs.push(await queue.add("record", { number, payload: process.env.PAYLOAD }, options));
   }
   // A worker runs during the second phase. Events are read with a blocking XREAD.
   for (const job of first > 0 ? jobs : []) {

@@ -5,7 +5,8 @@ use std::process::{Command, Stdio};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Process, Run as _};
-use crate::support::resp::Resp;
+use crate::support::resp::{Resp, ask};
+use crate::support::server::Server;
 use crate::support::until;
 
 /// The number of jobs that each phase enqueues. A job adds its number to the set `done`.
@@ -68,4 +69,35 @@ fn rq_jobs_survive_a_failover() {
 #[test]
 fn bullmq_jobs_survive_a_failover() {
     jobs_survive_their_leader("node bullmq_jobs.js", "node bullmq_jobs.js");
+}
+
+/// Enqueues jobs of ten times `--resident-max`, restarts the server, and then starts a worker.
+fn a_cold_backlog_drains(enqueue: &str, work: &str) {
+    const BACKLOG: usize = 10 << 10;
+    let mut server = Server::start(&["--resident-max=16mb", "--incremental-snapshots=true"]);
+    let mut producer = command(&format!("{enqueue} 0 {}", BACKLOG - 1), server.address());
+    let output = producer.env("PAYLOAD", "x".repeat(16 << 10)).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let info = ask(&mut Resp::connect(server.address()), "INFO tiering");
+    let cold = info.lines().find_map(|it| it.strip_prefix("cold_bytes:")?.parse::<usize>().ok());
+    assert!(cold > Some(140 << 20), "{info}");
+    server.kill();
+    server.start_again();
+
+    let _worker = Process::start(&mut command(work, server.address()));
+    let mut client = Resp::connect(server.address());
+    for goal in (0..=BACKLOG).step_by(256) {
+        let mut done = || ask(&mut client, "SCARD done")[1..].parse::<usize>().unwrap();
+        until("more jobs have run", || (done() >= goal).then_some(()));
+    }
+}
+
+#[test]
+fn sidekiq_drains_a_cold_backlog() {
+    a_cold_backlog_drains("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
+}
+
+#[test]
+fn bullmq_drains_a_cold_backlog() {
+    a_cold_backlog_drains("node bullmq_jobs.js", "node bullmq_jobs.js");
 }

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvorum_core::state::store::Store;
 use kvorum_core::state::store::tier::{self, Tier, Tiering};
-use kvorum_values::{ALIGNMENT, Damage, Host, SegmentFile, Sizes, ValueFiles, Volume};
+use kvorum_storage::disk::{AlignedBuffer, Disk};
+use kvorum_values::{ALIGNMENT, Damage, Host, SegmentFile, Sizes, ValueFiles, Volume, link_name};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -26,12 +27,23 @@ pub struct MemoryVolume(Arc<Mutex<Contents>>);
 
 #[derive(Default)]
 struct Contents {
-    files: BTreeMap<u64, Vec<u8>>,
+    files: BTreeMap<u32, Vec<u8>>,
     fault: Option<Fault>,
     is_woken: bool,
+    /// The data directory, in which a link is a copy of its file.
+    disk: Option<Arc<dyn Disk>>,
 }
 
 impl MemoryVolume {
+    /// Returns a volume whose files can have links on a disk.
+    pub fn beside(disk: Arc<dyn Disk>) -> MemoryVolume {
+        MemoryVolume(Arc::new(Contents { disk: Some(disk), ..Contents::default() }.into()))
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        self.contents().disk.clone().expect("the volume has links")
+    }
+
     /// Returns the settings of a node with `--resident-max`.
     pub fn tiering(&self, resident_max: usize, sizes: Sizes) -> Tiering {
         let files = ValueFiles::new(Box::new(self.clone()), Arc::new(self.clone()), sizes);
@@ -75,14 +87,25 @@ impl Host for MemoryVolume {
 }
 
 impl Volume for MemoryVolume {
-    fn segment(&self, number: u64, capacity: usize) -> Box<dyn SegmentFile> {
+    fn segment(&self, number: u32, capacity: usize) -> Box<dyn SegmentFile> {
         Box::new(File { volume: self.clone(), number, capacity })
+    }
+
+    fn can_link(&self) -> bool {
+        self.contents().disk.is_some()
+    }
+
+    fn open_link(&self, number: u32) -> io::Result<(Box<dyn SegmentFile>, usize)> {
+        let bytes = self.disk().read(&link_name(number))?.to_vec();
+        let capacity = bytes.len();
+        self.contents().files.insert(number, bytes);
+        Ok((self.segment(number, capacity), capacity))
     }
 }
 
 struct File {
     volume: MemoryVolume,
-    number: u64,
+    number: u32,
     capacity: usize,
 }
 
@@ -114,6 +137,22 @@ impl SegmentFile for File {
         }
         take(&bytes);
         Ok(())
+    }
+
+    fn link(&self) -> io::Result<()> {
+        let (disk, name) = (self.volume.disk(), link_name(self.number));
+        let file = disk.open(&name).or_else(|_| disk.create_zeroed(&name, 0))?;
+        let copied = usize::try_from(disk.open_to_read(&name)?.bytes()?).unwrap();
+        let mut rest = AlignedBuffer::new();
+        let (contents, from) = (self.volume.contents(), copied / ALIGNMENT * ALIGNMENT);
+        rest.extend_from_slice(contents.files[&self.number].get(from..).unwrap_or_default());
+        rest.pad_to(ALIGNMENT);
+        if rest.is_empty() { Ok(()) } else { file.write_at(from as u64, rest.as_slice()) }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.link()?;
+        self.volume.disk().open(&link_name(self.number))?.sync()
     }
 }
 

@@ -14,7 +14,8 @@ use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, Term};
 pub fn contents(item: &Item) -> Vec<u8> {
     let Some(large) = item.large() else { return item.value().to_vec() };
     let mut bytes = Vec::new();
-    large.pieces().next(usize::MAX, &mut bytes);
+    let mut pieces = large.pieces();
+    while pieces.next(usize::MAX, &mut bytes) {}
     bytes
 }
 

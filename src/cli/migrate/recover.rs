@@ -215,7 +215,7 @@ impl Source {
                 is_last = store.walk(usize::MAX, SLICE_BYTES, &mut body).is_last;
                 each_item_in(&body, |item| values.item(item))?;
                 while let Some(items) = ColdItems::take(store) {
-                    each_item_in(&items.encode().map_err(failed)?.1, |item| values.item(item))?;
+                    each_item_in(&items.encode().map_err(failed)?, |item| values.item(item))?;
                 }
             }
             drop(store.end_walk());

@@ -44,7 +44,7 @@ impl Host for Spill {
 }
 
 impl Volume for Spill {
-    fn segment(&self, _: u64, _: usize) -> Box<dyn SegmentFile> {
+    fn segment(&self, _: u32, _: usize) -> Box<dyn SegmentFile> {
         let path = self.directory.join(format!(".kvorum-{:016x}.values", rand::random::<u64>()));
         Box::new(UnlinkedFile { path, file: OnceLock::new() })
     }

@@ -102,7 +102,7 @@ impl<'a> Names<'a> {
 /// A run of consecutive entries, which corresponds to a node of a stream in Redis. It is never
 /// empty.
 #[derive(Clone, Copy, Debug)]
-pub struct Block<'a>(pub(super) &'a [u8]);
+pub struct Block<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Block<'a> {
     /// Returns the number of entries.

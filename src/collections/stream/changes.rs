@@ -216,7 +216,9 @@ impl Stream {
             }
             Some(_) => {
                 self.len += block.entry_count();
-                self.summary += Tag::Block.summary(block.0);
+                let added = Tag::Block.summary(block.0);
+                self.summary += added;
+                self.sealed_bytes += added.bytes;
                 self.sealed.insert(rank, &[block.0]);
                 Ok(())
             }

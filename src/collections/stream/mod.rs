@@ -49,12 +49,11 @@ pub use groups::{
 };
 pub use id::{StreamId, Text};
 pub use records::Part;
-pub(crate) use records::Record;
-use records::Tag;
+pub(crate) use records::{Record, Tag};
 use tail::Tail;
 
 use crate::cpu::Shared;
-use crate::tree::Tree;
+use crate::tree::{Tree, bisect};
 use crate::{Invalid, Summary};
 
 /// The ids and the counter that a stream keeps even when it has no entries.
@@ -76,6 +75,8 @@ pub struct Stream {
     len: usize,
     /// All blocks but the last.
     sealed: Tree,
+    /// Their bytes in the summary.
+    sealed_bytes: u64,
     /// The last block, which grows in place.
     tail: Option<Shared<Tail>>,
     last_serial: u64,
@@ -252,6 +253,24 @@ impl Stream {
         [self.sealed, self.members, self.serials, self.pending, self.owned]
     }
 
+    pub(crate) fn sealed(&self) -> &Tree {
+        &self.sealed
+    }
+
+    /// Returns the sealed blocks, for changes that keep the records.
+    pub(crate) fn sealed_mut(&mut self) -> &mut Tree {
+        &mut self.sealed
+    }
+
+    pub(crate) fn sealed_bytes(&self) -> u64 {
+        self.sealed_bytes
+    }
+
+    /// Whether no sealed block can contain `id`, or any greater one.
+    pub(crate) fn is_in_last_block(&self, id: StreamId) -> bool {
+        self.last_block().is_some_and(|block| block.base_id() <= id)
+    }
+
     fn last_block(&self) -> Option<Block<'_>> {
         self.tail.as_ref().map(|tail| Block(&tail.bytes))
     }
@@ -270,8 +289,12 @@ impl Stream {
 
     /// Returns the rank of the only block that can contain `id`.
     fn block_rank(&self, id: StreamId) -> usize {
-        if self.last_block().is_some_and(|block| block.base_id() <= id) {
+        if self.is_in_last_block(id) {
             return self.sealed.len();
+        }
+        if self.sealed.has_pages() {
+            let is_before = |rank| self.block(rank).is_some_and(|block| block.last_id() < id);
+            return bisect(self.sealed.ranks_around(&id.to_bytes()), is_before);
         }
         self.sealed.search(|ms| ms.cmp(&id.ms), |block| Block(block).last_id().cmp(&id)).0
     }
@@ -287,7 +310,13 @@ impl Stream {
     fn push_block(&mut self, block: Vec<u8>) {
         let tail = Tail::new(block);
         self.summary += tail.summary;
-        if let Some(full) = self.tail.replace(Shared::new(tail)) {
+        self.seal_tail();
+        self.tail = Some(Shared::new(tail));
+    }
+
+    fn seal_tail(&mut self) {
+        if let Some(full) = self.tail.take() {
+            self.sealed_bytes += full.summary.bytes;
             self.sealed.insert(self.sealed.len(), &[&full.bytes]);
         }
     }
@@ -296,19 +325,25 @@ impl Stream {
         let Some(former) = self.sealed.get(rank) else {
             return self.change_tail(|tail| *tail = Tail::new(block));
         };
-        self.summary -= Tag::Block.summary(former);
-        self.summary += Tag::Block.summary(&block);
+        let (former, new) = (Tag::Block.summary(former), Tag::Block.summary(&block));
+        self.summary -= former;
+        self.summary += new;
+        self.sealed_bytes = self.sealed_bytes + new.bytes - former.bytes;
         self.sealed.replace(rank, &[&block]);
     }
 
     fn remove_block(&mut self, rank: usize) {
         if let Some(block) = self.sealed.get(rank) {
-            self.summary -= Tag::Block.summary(block);
+            let removed = Tag::Block.summary(block);
+            self.summary -= removed;
+            self.sealed_bytes -= removed.bytes;
             return self.sealed.remove(rank..rank + 1);
         }
         self.summary -= self.tail.take().map(|tail| tail.summary).unwrap_or_default();
         if let Some(block) = self.sealed.range(0..rank).next_back() {
-            self.tail = Some(Shared::new(Tail::new(block.to_vec())));
+            let tail = Tail::new(block.to_vec());
+            self.sealed_bytes -= tail.summary.bytes;
+            self.tail = Some(Shared::new(tail));
             self.sealed.remove(rank - 1..rank);
         }
     }

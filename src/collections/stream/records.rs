@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::groups::{check_member, check_pending};
 use super::{Block, Consumer, Entry, Group, Metadata, Pending, Stream, StreamId};
-use crate::{Invalid, Summary};
+use crate::{Invalid, Page, Summary};
 
 const METADATA_BYTES: usize = 48;
 
@@ -30,7 +30,7 @@ pub enum Part<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Tag {
+pub(crate) enum Tag {
     Metadata,
     Block,
     /// A group or a consumer.
@@ -42,7 +42,7 @@ impl Tag {
     pub(super) const ALL: [Self; 4] = [Self::Metadata, Self::Block, Self::Member, Self::Pending];
 
     /// Returns the share of a record in the summary.
-    pub(super) fn summary(self, contents: &[u8]) -> Summary {
+    pub(crate) fn summary(self, contents: &[u8]) -> Summary {
         let bytes = contents.len() as u64 + Summary::ELEMENT_OVERHEAD;
         Summary { len: 1, bytes, digest: xxh3_64_with_seed(contents, self as u64) }
     }
@@ -101,6 +101,12 @@ impl Stream {
         self.summary + Tag::Metadata.summary(&self.metadata_record())
     }
 
+    /// Returns the bytes of the summary.
+    #[inline]
+    pub(crate) fn size(&self) -> u64 {
+        self.summary.bytes + METADATA_BYTES as u64 + Summary::ELEMENT_OVERHEAD
+    }
+
     /// Calls `visit` with the tag and the contents of each record from `rank` on, until it breaks.
     pub(crate) fn visit_records(
         &self,
@@ -154,6 +160,20 @@ impl Stream {
         }
         self.len = len;
         self.push_block(block.0.to_vec());
+        Ok(())
+    }
+
+    /// Adds a page of blocks to a stream that is being loaded. The last block follows it.
+    pub(crate) fn load_page(&mut self, page: Page) -> Result<(), Invalid> {
+        let len = self.len + page.contents.entries as usize;
+        if len as u64 > self.metadata.entries_added {
+            return Err(Invalid::FLAG);
+        }
+        self.seal_tail();
+        self.len = len;
+        self.summary += page.contents.summary;
+        self.sealed_bytes += page.contents.summary.bytes;
+        self.sealed.push_page(page);
         Ok(())
     }
 

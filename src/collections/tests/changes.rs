@@ -7,7 +7,7 @@ use crate::stream::{Activity, Pending, Progress, Stream, StreamId};
 const ALL_KINDS: [Kind; 6] =
     [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Array];
 
-fn chunks(base: &Large, target: &Large, bytes_max: usize) -> Vec<Vec<u8>> {
+pub(super) fn chunks(base: &Large, target: &Large, bytes_max: usize) -> Vec<Vec<u8>> {
     let mut changes = target.changes_since(base);
     let next = || {
         let mut chunk = Vec::new();
@@ -18,9 +18,10 @@ fn chunks(base: &Large, target: &Large, bytes_max: usize) -> Vec<Vec<u8>> {
     std::iter::from_fn(next).collect()
 }
 
-fn contents(large: &Large) -> (Summary, Vec<u8>) {
+pub(super) fn contents(large: &Large) -> (Summary, Vec<u8>) {
     let mut bytes = Vec::new();
-    large.pieces().next(usize::MAX, &mut bytes);
+    let mut pieces = large.pieces();
+    while pieces.next(usize::MAX, &mut bytes) {}
     (large.summary(), bytes)
 }
 
@@ -28,7 +29,7 @@ fn id(ms: u64) -> StreamId {
     StreamId { ms, seq: 0 }
 }
 
-fn append(stream: &mut Stream, value: &[u8]) -> StreamId {
+pub(super) fn append(stream: &mut Stream, value: &[u8]) -> StreamId {
     let id = id(stream.metadata().last_id.ms + 1);
     stream.append(id, [(&b"f"[..], value)].into_iter()).unwrap();
     id
@@ -56,7 +57,7 @@ fn write_stream(rng: &mut SmallRng, stream: &mut Stream, value: &[u8]) {
 }
 
 /// Returns a later version of `large`.
-fn write(rng: &mut SmallRng, large: &Large, writes: usize) -> Large {
+pub(super) fn write(rng: &mut SmallRng, large: &Large, writes: usize) -> Large {
     let mut collection = Collection::Large(large.clone());
     for _ in 0..writes {
         let number = rng.random_range(0..200);

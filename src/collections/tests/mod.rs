@@ -1,5 +1,6 @@
 //! Tests of the public API. The tree has its own, which cover deep trees.
 
+mod backlog;
 mod bulk;
 mod changes;
 mod formats;

@@ -1,7 +1,7 @@
 //! Writes of one record at a position that a search has found.
 //!
 //! A write follows the recorded path without comparing or counting. It returns to the inner nodes
-//! only if the leaf has a new first record, or has to be split or merged.
+//! only if the leaf has a new first record, or has to be split or merged. No path leads to a page.
 
 use super::leaf::{Leaf, WEIGHT_MAX, WEIGHT_MIN};
 use super::records::{Position, Records};
@@ -52,6 +52,7 @@ impl Tree {
         loop {
             match &*subtree.node {
                 Node::Leaf(leaf) => return Cursor { path, position: leaf.records().seek(rank) },
+                Node::Page(_) => unreachable!("the page was thawed"),
                 Node::Inner(children) => {
                     let (at, rest) = locate(children, subtree.len, rank);
                     path.set(depth, at);
@@ -83,6 +84,7 @@ impl Tree {
         loop {
             match &*subtree.node {
                 Node::Leaf(leaf) => return Some(leaf.records().at(position)),
+                Node::Page(_) => unreachable!("the page was thawed"),
                 Node::Inner(children) => subtree = &children[path.pop()],
             }
         }
@@ -163,6 +165,7 @@ impl Tree {
             subtree.len = subtree.len.wrapping_add_signed(added);
             match subtree.node.make_mut() {
                 Node::Leaf(leaf) => return (leaf, is_last),
+                Node::Page(_) => unreachable!("the page was thawed"),
                 Node::Inner(children) => {
                     let at = path.pop();
                     is_last &= at + 1 == children.len();

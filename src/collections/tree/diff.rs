@@ -1,13 +1,14 @@
 //! The differences between two trees, found in small steps.
 //!
 //! A subtree or a long record that both trees share has one address, and is skipped unread. The
-//! addresses themselves never reach the result, which is therefore deterministic.
+//! addresses themselves never reach the result, but the places of pages affect its length.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::leaf::{WEIGHT_MAX, is_spilled};
-use super::{Node, Subtree, Tree, locate};
+use super::pages::address_of;
+use super::{Node, Page, Span, Subtree, Tree, locate};
 
 /// Returns the two parts of a record by which its tree is sorted.
 pub(crate) type KeyOf = fn(&[u8]) -> (&[u8], &[u8]);
@@ -71,10 +72,20 @@ impl Diff {
         Self { old: Side { tree: old, rank: 0 }, new: Side { tree: new, rank: 0 }, order }
     }
 
+    /// Returns the pages among the next `count` leaves and pages, if it is certain to read them.
+    pub(crate) fn next_pages(&self, count: usize) -> impl Iterator<Item = &Page> {
+        let count = if self.old.rank == self.old.tree.len() { count } else { 0 };
+        self.new.tree.spans(self.new.rank, false).take(count).filter_map(Span::page)
+    }
+
     /// Advances by at most one difference, reading about one leaf or record of each tree. Returns
     /// `None` at the end of both trees.
     pub(crate) fn step(&mut self) -> Option<Step<'_>> {
         let Self { old, new, order } = self;
+        [&mut old.tree, &mut new.tree]
+            .into_iter()
+            .filter(|it| it.held() > 1)
+            .for_each(Tree::release);
         let (ranks, lens) = ([old.rank, new.rank], [old.tree.len(), new.tree.len()]);
         if ranks == lens {
             return None;
@@ -133,11 +144,10 @@ impl Gap {
             return;
         }
         for (side, tree) in trees.into_iter().enumerate() {
-            let Some((rank, anchor)) = tree.anchor(next[side]) else {
+            let Some((rank, address)) = tree.anchor(next[side]) else {
                 next[side] = tree.len();
                 continue;
             };
-            let address = anchor.as_ptr().addr();
             if let Some(&other) = seen.get(&(1 - side, address)) {
                 *self = Self::Until(if side == 0 { [rank, other] } else { [other, rank] });
                 return;
@@ -177,13 +187,19 @@ impl Tree {
         self.leaf_at(rank).map_or(0, |(records, index)| records.len() - index)
     }
 
-    /// Returns the first anchor from `rank` on, and its rank. An anchor is a record at the start of
-    /// an allocation: the first one of a leaf, or a spilled one.
-    fn anchor(&self, rank: usize) -> Option<(usize, &[u8])> {
-        let (records, index) = self.leaf_at(rank)?;
-        let next_leaf = rank - index + records.len();
-        let mut rest = (rank..).zip(records.slice(index..records.len()));
-        rest.find(|(_, record)| index == 0 || is_spilled(record))
-            .or_else(|| Some((next_leaf, self.get(next_leaf)?)))
+    /// Returns the rank and the address of the first anchor from `rank` on. An anchor is a record
+    /// at the start of an allocation: the first one of a leaf or a page, or a spilled one.
+    fn anchor(&self, rank: usize) -> Option<(usize, usize)> {
+        self.spans(rank, false).find_map(|span| match span {
+            Span::Paged(ranks, page) => {
+                (ranks.start >= rank).then(|| (ranks.start, address_of(page)))
+            }
+            Span::Resident(ranks, records) => {
+                let first = ranks.start.max(rank);
+                let mut rest = (first..).zip(records.slice(first - ranks.start..records.len()));
+                let (at, record) = rest.find(|(at, it)| *at == ranks.start || is_spilled(it))?;
+                Some((at, record.as_ptr().addr()))
+            }
+        })
     }
 }

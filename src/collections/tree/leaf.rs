@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::prefix;
 use super::records::{Position, Records, SPILLED, Spilled};
+use crate::element::total_len;
 
 /// Maximum [`Leaf::weight`]. Smaller leaves spend more memory on nodes, and larger ones move more
 /// bytes per write.
@@ -181,12 +182,6 @@ impl Leaf {
 /// Returns whether a record has its own allocation.
 pub(super) fn is_spilled(record: &[u8]) -> bool {
     record.len() >= SPILLED.into()
-}
-
-/// Returns the length of the concatenation of `parts`.
-#[inline(always)]
-pub(crate) fn total_len(parts: &[&[u8]]) -> usize {
-    parts.iter().map(|part| part.len()).sum()
 }
 
 /// Writes the concatenation of `parts` to the start of `bytes`.

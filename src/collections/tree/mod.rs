@@ -7,23 +7,31 @@
 //! All leaves have the same depth, and no node is empty. Every node is at least a quarter full,
 //! except for the root and the first and last leaf. A write copies the nodes on its path that are
 //! shared with a clone, and changes the others in place.
+//!
+//! A tree that is only changed by rank can also have [pages](pages), which are not in memory.
 
 mod cursor;
 mod diff;
 mod leaf;
+mod pages;
 mod records;
 mod search;
 
 use std::ops::Range;
 
+pub(crate) use crate::element::total_len;
 pub(crate) use cursor::Cursor;
 pub(crate) use diff::{Diff, KeyOf, Step};
 use leaf::{Leaf, WEIGHT_MAX, WEIGHT_MIN};
-pub(crate) use leaf::{concat_into, resize_at, total_len};
+pub(crate) use leaf::{concat_into, resize_at};
+use pages::Paging;
+pub(crate) use pages::Span;
+pub use pages::{Page, PageBytes, PageContents, PageSource};
 use records::Spilled;
 pub(crate) use records::{Found, Position, Records};
 pub(crate) use search::{Key, interpolate};
 
+use crate::Summary;
 use crate::cpu::Shared;
 
 const CHILDREN_MAX: usize = 32;
@@ -31,6 +39,8 @@ const CHILDREN_MAX: usize = 32;
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
     root: Option<Subtree>,
+    /// Exists while there are pages.
+    paging: Option<Box<Paging>>,
 }
 
 #[derive(Clone)]
@@ -46,6 +56,7 @@ struct Subtree {
 enum Node {
     Leaf(Leaf),
     Inner(Vec<Subtree>),
+    Page(Box<Page>),
 }
 
 impl Tree {
@@ -69,11 +80,17 @@ impl Tree {
 
     /// Inserts the concatenation of `parts` as the record at `rank`.
     pub(crate) fn insert<const N: usize>(&mut self, rank: usize, parts: &[&[u8]; N]) {
-        self.insert_at(self.seek(rank), parts);
+        if !self.has_pages() || !self.insert_beside_page(rank, parts) {
+            self.insert_at(self.seek(rank), parts);
+        }
     }
 
     /// Replaces the existing record at `rank` with the concatenation of `parts`.
     pub(crate) fn replace<const N: usize>(&mut self, rank: usize, parts: &[&[u8]; N]) {
+        if self.has_pages() {
+            self.limit_thawed();
+            self.thaw(rank);
+        }
         self.replace_at(self.seek(rank), parts);
     }
 
@@ -81,9 +98,13 @@ impl Tree {
         self.drain(ranks, |_| {});
     }
 
-    /// Removes records, and calls `visit` with each of them.
-    pub(crate) fn drain(&mut self, ranks: Range<usize>, mut visit: impl FnMut(&[u8])) {
-        let ranks = clamp(ranks, self.len());
+    /// Removes records, and calls `visit` with each of them. Whole pages are not read: it returns
+    /// their totals instead.
+    pub(crate) fn drain(&mut self, ranks: Range<usize>, mut visit: impl FnMut(&[u8])) -> Summary {
+        let (mut unread, mut ranks) = (Summary::default(), clamp(ranks, self.len()));
+        if self.has_pages() {
+            (unread, ranks) = self.remove_pages(ranks);
+        }
         if ranks.len() == 1 {
             self.remove_at(self.seek(ranks.start), visit);
         } else if let Some(root) = self.root.take_if(|root| root.len == ranks.len()) {
@@ -94,15 +115,18 @@ impl Tree {
             root.drain(ranks, &mut visit);
             root.collapse();
         }
+        unread
     }
 
-    /// Returns the leaf that holds `rank`, and the index in it.
+    /// Returns the leaf that holds `rank`, and the index in it. Each record of a page counts as a
+    /// leaf.
     #[inline(always)]
     fn leaf_at(&self, mut rank: usize) -> Option<(Records<'_>, usize)> {
         let mut subtree = self.root.as_ref().filter(|root| rank < root.len)?;
         loop {
             match &*subtree.node {
                 Node::Leaf(leaf) => return Some((leaf.records(), rank)),
+                Node::Page(page) => return Some((Records::one(self.paged_record(page, rank)), 0)),
                 Node::Inner(children) => {
                     let (at, rest) = locate(children, subtree.len, rank);
                     (subtree, rank) = (&children[at], rest);
@@ -116,13 +140,16 @@ impl Subtree {
     fn new(node: Node) -> Self {
         let len = match &node {
             Node::Leaf(leaf) => leaf.len(),
+            Node::Page(page) => page.len(),
             Node::Inner(children) => children.iter().map(|child| child.len).sum(),
         };
         Self { len, prefix: node.prefix(), node: Shared::new(node) }
     }
 
+    /// Returns the first record, or only its start if it is in a page.
     fn first(&self) -> Option<&[u8]> {
         match &*self.node {
+            Node::Page(page) => Some(&page.contents.first),
             Node::Leaf(leaf) => leaf.records().next(),
             Node::Inner(children) => children.first()?.first(),
         }
@@ -132,6 +159,7 @@ impl Subtree {
         match &*self.node {
             Node::Leaf(leaf) => leaf.records().for_each(visit),
             Node::Inner(children) => children.iter().for_each(|child| child.for_each(visit)),
+            Node::Page(_) => unreachable!("pages are removed first"),
         }
     }
 
@@ -150,6 +178,7 @@ impl Subtree {
         let node = self.node.make_mut();
         match node {
             Node::Leaf(leaf) => leaf.drain(ranks.clone(), visit),
+            Node::Page(_) => unreachable!("pages are removed first"),
             Node::Inner(children) => {
                 let (first, mut start) = locate(children, self.len, ranks.start);
                 let (mut at, mut remaining) = (first, ranks.len());
@@ -177,6 +206,7 @@ impl Node {
     fn prefix(&self) -> u64 {
         match self {
             Self::Leaf(leaf) => leaf.prefix(),
+            Self::Page(page) => prefix(&page.contents.first),
             Self::Inner(children) => children.first().map_or(0, |child| child.prefix),
         }
     }
@@ -185,6 +215,7 @@ impl Node {
         match self {
             Self::Leaf(leaf) => leaf.weight() < WEIGHT_MIN,
             Self::Inner(children) => children.len() < CHILDREN_MAX / 4,
+            Self::Page(_) => false,
         }
     }
 
@@ -192,6 +223,7 @@ impl Node {
         match self {
             Self::Leaf(leaf) => leaf.weight() > WEIGHT_MAX,
             Self::Inner(children) => children.len() > CHILDREN_MAX,
+            Self::Page(_) => false,
         }
     }
 
@@ -200,6 +232,7 @@ impl Node {
     fn split(&mut self) -> Subtree {
         Subtree::new(match self {
             Self::Leaf(leaf) => Self::Leaf(leaf.split()),
+            Self::Page(_) => unreachable!("a page is never overfull"),
             Self::Inner(children) => {
                 let right = children.split_off(children.len() / 2);
                 children.shrink_to_fit();
@@ -231,6 +264,9 @@ impl Node {
 fn refill(children: &mut Vec<Subtree>, mut at: usize) {
     while children.len() > 1 && children.get(at).is_some_and(|child| child.node.is_underfull()) {
         at = at.min(children.len() - 2);
+        if children[at..at + 2].iter().any(|child| matches!(*child.node, Node::Page(_))) {
+            return;
+        }
         merge(children, at);
     }
 }
@@ -381,7 +417,7 @@ impl Garbage {
                 Some(Node::Inner(children)) => {
                     self.nodes.extend(children.into_iter().map(|child| child.node));
                 }
-                None => {}
+                Some(Node::Page(_)) | None => {}
             }
         }
         self.nodes.is_empty() && self.spilled.is_empty()
@@ -445,6 +481,7 @@ impl Descent<'_> {
                 lengths.into_iter().chain(near).for_each(|byte| prefetch(byte));
                 return false;
             }
+            (Node::Page(_), _) => return false,
             (Node::Inner(children), None) => {
                 let at = estimate(children.len());
                 let child = children.as_ptr().wrapping_add(at);

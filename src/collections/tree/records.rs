@@ -69,6 +69,11 @@ impl<'a> Records<'a> {
         Self { lengths, inline, spilled: &[] }
     }
 
+    /// Returns a single record of any length. Its length byte is that of a spilled one.
+    pub(super) fn one(record: &'a [u8]) -> Self {
+        Self::new(&[SPILLED], record)
+    }
+
     /// Returns the distance that some of the `lengths` cover.
     #[inline(always)]
     fn measure(&self, lengths: &[u8]) -> Position {
@@ -114,7 +119,7 @@ impl<'a> Records<'a> {
     #[inline(always)]
     pub(super) fn at(&self, at: Position) -> &'a [u8] {
         match self.lengths[at.index] {
-            SPILLED => &self.spilled[at.spilled],
+            SPILLED => self.spilled.get(at.spilled).map_or(self.inline, |record| record),
             length => &self.inline[at.offset..][..length.into()],
         }
     }
@@ -215,7 +220,7 @@ impl<'a> Iterator for Records<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
         match *self.lengths.split_off_first()? {
-            SPILLED => self.spilled.split_off_first().map(|record| &**record),
+            SPILLED => Some(self.spilled.split_off_first().map_or(self.inline, |record| record)),
             length => self.inline.split_off(..usize::from(length)),
         }
     }
@@ -229,7 +234,7 @@ impl DoubleEndedIterator for Records<'_> {
     #[inline(always)]
     fn next_back(&mut self) -> Option<Self::Item> {
         match *self.lengths.split_off_last()? {
-            SPILLED => self.spilled.split_off_last().map(|record| &**record),
+            SPILLED => Some(self.spilled.split_off_last().map_or(self.inline, |record| record)),
             length => self.inline.split_off(self.inline.len().checked_sub(length.into())?..),
         }
     }

@@ -89,6 +89,7 @@ impl Tree {
             let children = match &*subtree.node {
                 Node::Leaf(leaf) => return Some((path, leaf, bounds)),
                 Node::Inner(children) => &children[..],
+                Node::Page(_) => unreachable!("a tree with pages has its own search"),
             };
             let mut at = key.estimate(bounds, children.len()).min(children.len() - 1);
             while at > 0 && key.compare(children[at].prefix).is_gt() {
@@ -127,6 +128,7 @@ impl Node {
         match self {
             Self::Leaf(leaf) => leaf.records().next_back().map_or(0, prefix),
             Self::Inner(children) => children.last().map_or(0, |child| child.prefix),
+            Self::Page(_) => self.prefix(),
         }
     }
 }

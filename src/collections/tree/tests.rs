@@ -14,7 +14,7 @@ impl Tree {
 
     fn height(&self) -> usize {
         let path = std::iter::successors(self.root.as_ref(), |subtree| match &*subtree.node {
-            Node::Leaf(_) => None,
+            Node::Leaf(_) | Node::Page(_) => None,
             Node::Inner(children) => children.first(),
         });
         path.count()
@@ -42,6 +42,7 @@ impl Subtree {
                 assert!(is_first || is_last || !self.node.is_underfull());
                 leaf.verify()
             }
+            Node::Page(_) => unreachable!("the tests of pages compare only the records"),
             Node::Inner(children) => {
                 assert_eq!(self.len, children.iter().map(|child| child.len).sum());
                 assert!((2..=CHILDREN_MAX).contains(&children.len()));

@@ -3,50 +3,15 @@
 
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Command, Expected, Op};
-use kvorum_protocol::limits::{CONSUL_TREE_OPERATIONS_MAX, PAGE_BYTES_MAX, REPLY_BYTES_MAX};
+use kvorum_protocol::limits::{CONSUL_TREE_OPERATIONS_MAX, PAGE_BYTES_MAX};
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::consul::{Operation, Verb};
 use crate::data::range::ListOptions;
+use crate::spec::needed::{Needed, Part};
 use crate::spec::traits::Role;
 use crate::table::resolve;
-
-/// Some values of one database.
-#[derive(Clone, Copy, Debug)]
-pub enum Needed<'a> {
-    /// The value of a key.
-    Key(&'a [u8]),
-    /// The first strings with a prefix, in the order of their keys.
-    Range {
-        /// The start of their keys.
-        prefix: &'a [u8],
-        /// The key after which they start.
-        after: Option<&'a [u8]>,
-        /// The limit of their number.
-        count_max: usize,
-        /// Whether the collections in between count towards that limit.
-        counts_collections: bool,
-        /// They end with the key and the value that reach this total size.
-        bytes_soft: usize,
-    },
-    /// The next page of `CHANGES READ`, in any database.
-    Changes,
-}
-
-impl Needed<'_> {
-    /// Returns the strings with a prefix that fit in a reply.
-    #[must_use]
-    pub fn tree(prefix: &str) -> Needed<'_> {
-        Needed::Range {
-            prefix: prefix.as_bytes(),
-            after: None,
-            count_max: usize::MAX,
-            counts_collections: false,
-            bytes_soft: REPLY_BYTES_MAX,
-        }
-    }
-}
 
 /// Calls `each` with the values that a request needs, and their database.
 #[inline]
@@ -56,15 +21,17 @@ pub fn each_needed_value(
     each: &mut dyn FnMut(u8, Needed<'_>),
 ) {
     match *request {
-        Request::Read(Read::Get(key)) => each(0, Needed::Key(key)),
-        Request::Read(Read::GetMany(keys)) => keys.iter().for_each(|key| each(0, Needed::Key(key))),
+        Request::Read(Read::Get(key)) => each(0, Needed::string(key)),
+        Request::Read(Read::GetMany(keys)) => {
+            keys.iter().for_each(|key| each(0, Needed::string(key)))
+        }
         Request::Read(Read::Call(call)) | Request::Write(Command { op: Op::Call(call), .. }) => {
             of_call(call, args, each)
         }
         Request::Read(Read::Transaction(all))
         | Request::Write(Command { op: Op::Transaction(all), .. }) => {
             let compared = all.checks().filter(|it| matches!(it.expected, Expected::Value(_)));
-            compared.for_each(|check| each(check.database, Needed::Key(check.key)));
+            compared.for_each(|check| each(check.database, Needed::string(check.key)));
             all.calls(true).chain(all.calls(false)).for_each(|call| of_call(call, args, each));
         }
         _ => {}
@@ -79,14 +46,21 @@ fn of_call(call: Call<'_>, args: &mut Args, each: &mut dyn FnMut(u8, Needed<'_>)
             args = args.rest(3);
             continue;
         }
-        row.needed_values(args).for_each(|key| each(Needed::Key(key)));
+        row.needed_values(args).for_each(&mut each);
         match row.name {
             "list" => listed_values(args).into_iter().for_each(each),
             "changes|read" => each(Needed::Changes),
             "consul|txn" | "consul|remove" => {
                 let operations = Operation::parse_all(args).unwrap_or_default();
-                let reads = operations.iter().filter(|it| it.verb.reads_value());
-                reads.for_each(|it| each(Needed::Key(it.key.as_bytes())));
+                for Operation { verb, key, value, .. } in &operations {
+                    match verb {
+                        _ if verb.returns_value() => each(Needed::string(key.as_bytes())),
+                        _ if verb.stores_value() => {
+                            each(Needed::Key(key.as_bytes(), Part::Compared(value)));
+                        }
+                        _ => {}
+                    }
+                }
                 let trees = operations.iter().filter(|it| it.verb == Verb::GetTree);
                 trees.take(CONSUL_TREE_OPERATIONS_MAX).for_each(|it| each(Needed::tree(&it.key)));
             }

@@ -5,6 +5,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
 use super::keys::delete_one;
+use crate::Part;
 use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
@@ -22,6 +23,7 @@ const WRITE: About = About {
     keys: &[KeySpec::one(1, KeyUse::Update)],
     group: "generic",
     arguments: &[KEY],
+    part: |_, _| Part::Reported,
     ..ABOUT
 };
 

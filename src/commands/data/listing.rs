@@ -140,7 +140,7 @@ impl LongReply for LongListing {
         version: Version,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
-        let LongListing { collection, listing } = self;
+        let (collection, listing) = (&self.collection.detached(), &self.listing);
         let (end, reply) = (out.len() + bytes, &mut Reply::new(out, version));
         if from == 0 {
             listing.put_header(reply);

@@ -7,6 +7,7 @@
 mod changes;
 mod leases;
 mod scripts;
+mod transient;
 mod value;
 
 use std::borrow::Cow;
@@ -25,8 +26,10 @@ use crate::key_order::{Visit, position};
 pub use changes::{ChangesRefusal, ChangesRequest, RoundEnd};
 pub use leases::{Lease, LeaseDirectory, LeaseOwner, Leases};
 pub use scripts::{Function, Library, Script};
+pub(crate) use transient::Transient;
 pub use value::{
     Attributes, ColdValue, Found, LazyValue, OwnedValue, SharedBytes, SharedString, Value,
+    spillable_len_of,
 };
 
 /// The permissions of the user for whom a script or a lease command runs.
@@ -477,6 +480,9 @@ pub const KEY_OVERHEAD_BYTES: usize = 32;
 
 /// A shorter value saves too little memory to be worth a read from the disk.
 pub const COLD_VALUE_BYTES_MIN: usize = 128;
+
+/// The size up to which a large collection can be cold as a whole.
+pub const COLD_COLLECTION_BYTES_MAX: u64 = 64 << 10;
 
 /// The error of a script or a command that exceeds [`KeyspaceMut::floor_headroom`].
 pub const FLOOR_EXCEEDED: &str = "OOM the data would far exceed --resident-max or another \

@@ -4,10 +4,10 @@ use std::any::Any;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use kvorum_collections::{Collection, CollectionRef, Kind};
+use kvorum_collections::{Collection, CollectionRef, Kind, Large};
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
-use super::KeyspaceMut;
+use super::{COLD_COLLECTION_BYTES_MAX, COLD_VALUE_BYTES_MIN, KeyspaceMut};
 use crate::command_error::CommandError;
 
 /// The value of a key.
@@ -38,7 +38,7 @@ impl<'a> Value<'a> {
                 bytes.len()
             }
             Value::Collection(CollectionRef::Large(large)) => {
-                usize::try_from(large.summary().bytes).unwrap_or(usize::MAX)
+                usize::try_from(large.size()).unwrap_or(usize::MAX)
             }
         }
     }
@@ -53,13 +53,30 @@ impl<'a> Value<'a> {
     }
 }
 
-/// A string or a packed collection that the store has moved to the disk.
+/// Returns the part of a large collection's size that can be cold; see
+/// [`LazyValue::spillable_len`].
+#[inline]
+#[must_use]
+pub fn spillable_len_of(large: &Large) -> u64 {
+    match large.size() {
+        size if size < COLD_VALUE_BYTES_MIN as u64 => 0,
+        size @ ..=COLD_COLLECTION_BYTES_MAX => size,
+        _ => large.backlog().map_or(0, |it| it.total().bytes / 128 * 127),
+    }
+}
+
+/// A value that the store has moved to the disk as a whole.
 pub trait ColdValue: std::fmt::Debug {
     /// Returns the type of a collection, and the size.
     fn describe(&self) -> (Option<Kind>, usize);
 
     /// Returns the value, and waits for the disk if it was not fetched ahead.
     fn load(&self) -> Value<'_>;
+
+    /// Reads a large collection without keeping it, if this turn has loaded too many values.
+    fn copy_if_excessive(&self) -> Option<Large> {
+        None
+    }
 }
 
 /// A [`Value`] that is read only if a command needs more than its type and its size.
@@ -112,6 +129,19 @@ impl<'a> LazyValue<'a> {
         match self {
             LazyValue::Resident(value) => value.size(),
             LazyValue::Cold(value) => value.describe().1,
+        }
+    }
+
+    /// Returns the part of the size that can be cold, whether or not it is. The outcome of log
+    /// entries depends on it, so it can only change with a cluster version.
+    #[must_use]
+    pub fn spillable_len(self) -> u64 {
+        match self {
+            LazyValue::Resident(Value::Collection(CollectionRef::Large(it))) => {
+                spillable_len_of(it)
+            }
+            _ if self.size() < COLD_VALUE_BYTES_MIN => 0,
+            _ => self.size() as u64,
         }
     }
 

@@ -13,7 +13,7 @@ use crate::classify::reach;
 use crate::classify::read_only::changes_data;
 use crate::command_error::CommandError;
 use crate::data::string::extended::Extended;
-use crate::keyspace::{Found, Keyspace, KeyspaceMut, Permissions};
+use crate::keyspace::{Found, Keyspace, KeyspaceMut, Permissions, Transient};
 use crate::spec::traits::{Role, ScriptWork};
 use crate::spec::{CommandSpec, StateHandler};
 use crate::table::resolve_in;
@@ -248,12 +248,14 @@ fn run_on_state<'a>(
     match (state, keys) {
         (StateHandler::Answer(run), _) => run(args, reply),
         (StateHandler::Read(run), ScriptKeys::Read(keys, number)) if keys.database() == *number => {
-            run(args, *keys, reply)
+            run(args, &Transient::new(*keys), reply)
         }
         (StateHandler::Read(run), ScriptKeys::Read(keys, number)) => {
-            run(args, &*keys.of(*number), reply)
+            run(args, &Transient::new(&*keys.of(*number)), reply)
         }
-        (StateHandler::Read(run), ScriptKeys::Write(keys, _)) => run(args, *keys, reply),
+        (StateHandler::Read(run), ScriptKeys::Write(keys, _)) => {
+            run(args, &Transient::new(*keys), reply)
+        }
         (StateHandler::Write(run), ScriptKeys::Write(keys, Writes::All)) => run(args, *keys, reply),
         (StateHandler::Write(run), ScriptKeys::Write(keys, writes @ Writes::WithoutMemory)) => {
             if row.grows_data() {

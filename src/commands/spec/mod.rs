@@ -3,6 +3,7 @@
 pub(crate) mod flag;
 pub(crate) mod key_spec;
 pub(crate) mod legacy;
+pub(crate) mod needed;
 pub(crate) mod traits;
 
 use kvorum_protocol::catalog::arity_allows;
@@ -17,6 +18,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::stats::facts::Facts;
 use flag::Flag;
 use key_spec::{KeySpec, KeyUse};
+use needed::{Needed, Part};
 use traits::{Blocking, Growth, Reach, Role, ScriptWork, Targets};
 
 /// One command or subcommand. `about` holds the fields that have defaults.
@@ -151,6 +153,9 @@ pub(crate) struct CommandContext<'s> {
     pub(crate) after: After,
 }
 
+/// See [`About::part`].
+type NeededPart = for<'a> fn(Arguments<'a>, usize) -> Part<'a>;
+
 /// The remaining fields of Redis's COMMAND and COMMAND DOCS replies. The commands of a family share
 /// most of them.
 #[derive(Clone, Copy, Debug)]
@@ -175,6 +180,8 @@ pub(crate) struct About {
     pub(crate) reads_unnamed_keys: Option<fn(Arguments<'_>) -> bool>,
     /// Returns whether it reads the values of its keys, if their specifications suggest otherwise.
     pub(crate) needs_values: Option<fn(Arguments<'_>) -> bool>,
+    /// Returns what it needs of the value of the key at a position.
+    pub(crate) part: NeededPart,
     /// The arguments to redact as passwords.
     pub(crate) secrets: Option<Secrets>,
     /// The cluster version that adds the command. The leader admits it only from this version on,
@@ -281,6 +288,12 @@ impl CommandSpec {
         })
     }
 
+    /// Sets [`About::part`].
+    pub(crate) const fn needs_part(mut self, part: NeededPart) -> CommandSpec {
+        self.about.part = part;
+        self
+    }
+
     /// Sets [`About::needs_values`].
     pub(crate) const fn needs_values(mut self, needs: fn(Arguments<'_>) -> bool) -> CommandSpec {
         self.about.needs_values = Some(needs);
@@ -291,14 +304,14 @@ impl CommandSpec {
     pub(crate) fn needed_values<'a>(
         &self,
         args: Arguments<'a>,
-    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let is_needed = self.about.needs_values.map(|needs| needs(args));
+    ) -> impl Iterator<Item = Needed<'a>> + use<'a> {
+        let (is_needed, part) = (self.about.needs_values.map(|needs| needs(args)), self.about.part);
         let is_read = |usage| {
             !matches!(usage, KeyUse::Create | KeyUse::Overwrite | KeyUse::Remove | KeyUse::NotKey)
         };
         self.keys(args)
             .filter(move |(_, usage)| is_needed.unwrap_or(is_read(*usage)))
-            .map(move |(at, _)| args.get(at))
+            .map(move |(at, _)| Needed::Key(args.get(at), part(args, at)))
     }
 
     /// Returns the position, among `count` arguments, of a field or member of the first key. Only
@@ -415,6 +428,7 @@ pub(crate) const ABOUT: About = About {
     blocking: None,
     reads_unnamed_keys: None,
     needs_values: None,
+    part: |_, _| Part::Ends,
     secrets: None,
     cluster_version: COMMANDS,
     options_version: None,

@@ -6,6 +6,7 @@ use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::shards::hash_slot;
 
 use super::{NUMBERED, NUMBERS, numbered};
+use crate::Needed;
 use crate::connection::CommandNumber;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{Find, KeySpec};
@@ -104,7 +105,7 @@ impl PlainCommand {
     pub fn needed_values<'a>(
         &self,
         args: Arguments<'a>,
-    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    ) -> impl Iterator<Item = Needed<'a>> + use<'a> {
         self.row.needed_values(args)
     }
 

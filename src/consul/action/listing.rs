@@ -15,6 +15,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_state::consul::{Facts, Keys};
 use kvorum_state::history::Step;
 use kvorum_state::store::Item;
+use kvorum_state::store::Wanted;
 use kvorum_state::store::tier::{Waiter, fetch};
 use serde::Serialize;
 
@@ -145,7 +146,8 @@ impl Listing {
             (self.size, self.cursor) = (Size::Estimating(Estimate::new(self.version)), cursor);
             return self.estimate(context, &found);
         }
-        if !self.only_names && !fetch(store, waiter, &|each| found.iter().for_each(|it| each(it.1)))
+        if !self.only_names
+            && !fetch(store, waiter, &|each| found.iter().for_each(|it| each(Wanted::Value(it.1))))
         {
             return Ok(Some(Slice::Fetching));
         }

@@ -14,7 +14,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{Limits, MemberList, NodeId, Watch};
 use kvorum_state::State;
 use kvorum_state::consul::{Keys, Registry};
-use kvorum_state::store::{Item, needed_items};
+use kvorum_state::store::{Wanted, needed_items};
 pub(crate) use listing::{Listing, entry};
 pub(crate) use rendering::{Budget, Stage};
 pub use rendering::{Rendering, SLICE_BYTES, Slice};
@@ -224,13 +224,13 @@ impl Read {
     }
 
     /// Calls `each` for the items whose values it needs to begin.
-    fn needed_items<'a>(&self, context: &Context<'a>, each: &mut dyn FnMut(&'a Item)) {
+    fn needed_items<'a>(&self, context: &Context<'a>, each: &mut dyn FnMut(Wanted<'a>)) {
         let Context { state, settings, .. } = *context;
         let db_index = state.metadata.db_index(settings.database);
         let mut visit = |needed| needed_items(&state.store, db_index, needed, each);
         for need in &self.needs {
             match need {
-                Need::Key(key) => visit(Needed::Key(key.as_bytes())),
+                Need::Key(key) => visit(Needed::string(key.as_bytes())),
                 Need::Tree(prefix) => visit(Needed::tree(prefix)),
                 Need::Listing(_) | Need::Catalog => {}
             }

@@ -42,9 +42,10 @@ impl Machine {
     pub fn read_whole_history<'a>(
         &'a self,
         position: &mut Position,
+        wants: impl Fn(u8, &[u8]) -> bool,
         each: impl FnMut(&Notification<'a>),
     ) -> Step {
-        self.state.read_whole_history(position, self.applied(), each)
+        self.state.read_whole_history(position, self.applied(), wants, each)
     }
 
     /// Pins the history after `position` until the next call, regardless of size limits. For a

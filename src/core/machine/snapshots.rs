@@ -53,6 +53,11 @@ impl SnapshotWalk<'_> {
         })
     }
 
+    /// Prepares the walk that has just begun for an incremental snapshot.
+    pub fn write_back(self) {
+        ColdItems::write_back(&mut self.machine.state.store);
+    }
+
     /// Appends about `bytes_max` bytes of the snapshot's sessions, visiting at most `slots_max`
     /// table slots. Must be called until all sessions are written.
     pub fn next_sessions(

@@ -69,7 +69,7 @@ impl Node {
                 self,
                 |this| &this.machine.state.store,
                 |this, entry| {
-                    if Tier::of(this.store()).is_some() && this.awaits_values(entry) {
+                    if Tier::of(this.store()).is_some() && this.awaits_values(entry, time) {
                         return ControlFlow::Break(());
                     }
                     let role = match this.requests.forwarding.has_sent() {

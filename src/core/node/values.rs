@@ -3,11 +3,11 @@
 use kvorum_commands::each_needed_value;
 use kvorum_protocol::batch::{self, BATCH_HEADER_BYTES, Batch};
 use kvorum_protocol::resp::Args;
-use kvorum_protocol::{LogIndex, Request};
+use kvorum_protocol::{LogIndex, LogTimeMs, Request};
 use kvorum_state::State;
 use kvorum_state::apply::Entry;
-use kvorum_state::store::needed_items;
 use kvorum_state::store::tier::{self, Pressure, Tier, Waiter};
+use kvorum_state::store::{Wanted, needed_items};
 
 use super::Node;
 use crate::machine::limits::admission::needs_no_memory;
@@ -41,16 +41,15 @@ impl Node {
         let State { store, metadata, .. } = &mut self.machine.state;
         tier::maintain(store, |store| {
             let (mut keys, mut args) = (Vec::new(), Args::new());
+            let mut keep = |wanted: Wanted<'_>| {
+                if let Wanted::Value(item) = wanted {
+                    keys.push(store.table.hash_in(item.database(), item.key()));
+                }
+            };
             self.requests.retain_reads(|_, read| {
-                each_needed_value(
-                    &Request::Read(read.borrow()),
-                    &mut args,
-                    &mut |database, needed| {
-                        needed_items(store, metadata.db_index(database), needed, &mut |item| {
-                            keys.push(store.table.hash_in(item.database(), item.key()));
-                        });
-                    },
-                );
+                each_needed_value(&Request::Read(read.borrow()), &mut args, &mut |database, it| {
+                    needed_items(store, metadata.db_index(database), it, &mut keep);
+                });
                 true
             });
             keys
@@ -75,9 +74,9 @@ impl Node {
             let Some((batch, offset)) = &mut ahead.batch else { return };
             let (command, end) = batch::entry_at(batch.bytes(), *offset);
             let (mut has_begun, mut bytes) = (ahead.window_bytes < WINDOW_BYTES_MAX, 0);
-            state.needed_items(&Request::Write(command), &mut |item| {
-                has_begun = has_begun && tier.fetch_ahead(item);
-                bytes += if item.is_absent() { item.value_len() } else { 0 };
+            state.needed_items(&Request::Write(command), &mut |wanted| {
+                bytes += wanted.absent_bytes();
+                has_begun = has_begun && tier.fetch_ahead(wanted);
             });
             if !has_begun {
                 return;
@@ -89,7 +88,7 @@ impl Node {
 
     /// Pauses applying if an entry must wait for values or for memory, and returns whether it must.
     #[inline(never)]
-    pub(super) fn awaits_values(&mut self, entry: &Entry<'_>) -> bool {
+    pub(super) fn awaits_values(&mut self, entry: &Entry<'_>, time: LogTimeMs) -> bool {
         let (machine, state) = (&self.machine, &self.machine.state);
         // On a full disk, deletions are the way out, and a leader admits no other writes.
         let must_apply = || machine.raft.is_leader() || needs_no_memory(machine, &entry.command);
@@ -97,8 +96,13 @@ impl Node {
             tier.holds_entries()
                 && !(tier.files().has_failed() && (tier.can_overflow() || must_apply()))
         });
-        let waits = !machine.is_midway()
-            && (lacks_memory || !state.fetch(Waiter::Entry, &Request::Write(entry.command)));
+        let has_values = || {
+            tier::fetch(&state.store, Waiter::Entry, &|each| {
+                tier::expired_hashes(&state.store, time, each);
+                state.needed_items(&Request::Write(entry.command), each);
+            })
+        };
+        let waits = !machine.is_midway() && (lacks_memory || !has_values());
         if waits {
             self.machine.applying.await_values();
         }

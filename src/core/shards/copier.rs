@@ -13,8 +13,8 @@ use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 use kvorum_state::shards::items::MovedItem;
 use kvorum_state::store::leases::{Lock, Terms};
-use kvorum_state::store::tier::{self, Waiter};
-use kvorum_state::store::{EncodedItem, Fields, Form, Item, Name, Store, name_of, slot_of};
+use kvorum_state::store::tier::{self, PAGES_AHEAD, Waiter};
+use kvorum_state::store::{EncodedItem, Fields, Form, Item, Name, Store, Wanted, name_of, slot_of};
 use kvorum_state::{State, leases};
 
 /// One call visits about this many items of the table, so that clients are served in between.
@@ -91,7 +91,7 @@ fn put_whole(
         return Err(Pinned(hash_slot(item.key())));
     }
     let is_long = item.is_string() && item.database() < DATABASES && item.value_len() > piece_bytes;
-    if is_long || item.is_absent() || item.large().is_some() {
+    if is_long || item.is_absent() || item.is_large() {
         return Ok(false);
     }
     let (mut encoded, value) = (portable(state, item), &mut Vec::new());
@@ -135,7 +135,10 @@ impl Copier {
         let mut visited = 0;
         self.awaits_values = false;
         while out.len() < piece_bytes && visited < VISITED_SOFT && !self.has_ended_round(state) {
-            if self.transfer.is_some() {
+            if !self.fetch(&state.store, piece_bytes - out.len()) {
+                self.awaits_values = true;
+                break;
+            } else if self.transfer.is_some() {
                 let before = out.len();
                 self.continue_transfer(state, piece_bytes - before, out);
                 if let Some(transfer) = self.transfer.as_mut().filter(|_| self.is_resending) {
@@ -145,9 +148,6 @@ impl Copier {
                     }
                 }
                 visited += VISITED_SOFT / BASELESS_PART;
-            } else if !self.fetch(&state.store, piece_bytes - out.len()) {
-                self.awaits_values = true;
-                break;
             } else if let Some(name) = self.round.pop_first() {
                 self.put_named(state, name, piece_bytes, out)?;
                 visited += 1;
@@ -167,8 +167,25 @@ impl Copier {
         Ok(())
     }
 
-    /// Returns whether the round's next value is in memory. If not, fetches about `bytes_soft`.
+    /// Returns whether the next value or pages are in memory. If not, fetches about `bytes_soft`.
     fn fetch(&self, store: &Store, bytes_soft: usize) -> bool {
+        if let Some(Transfer { rest, .. }) = &self.transfer {
+            let pages = |count| -> Vec<Wanted<'_>> {
+                match rest {
+                    Rest::Pieces { pieces, .. } => {
+                        pieces.next_pages(count).map(Wanted::page).collect()
+                    }
+                    Rest::Changes { changes, .. } => {
+                        changes.next_pages(count).map(Wanted::page).collect()
+                    }
+                    Rest::String(_) => Vec::new(),
+                }
+            };
+            return pages(2).iter().all(|page| page.absent_bytes() == 0)
+                || tier::fetch(store, Waiter::Move, &|each| {
+                    pages(PAGES_AHEAD).into_iter().for_each(each)
+                });
+        }
         let find = |name: &Name| store.stored_items().get(name[0], &name[1..]);
         !self.round.first().and_then(find).is_some_and(Item::is_absent)
             || tier::fetch(store, Waiter::Move, &|each| {
@@ -177,7 +194,7 @@ impl Copier {
                 while bytes < bytes_soft
                     && let Some(item) = items.next()
                 {
-                    each(item);
+                    each(Wanted::Value(item));
                     bytes += item.bytes();
                 }
             })

@@ -12,6 +12,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::resp::{Args, WRONG_TYPE};
 use kvorum_protocol::{LogIndex, Quorum, Read, SessionSequence};
+use kvorum_state::store::tier::Tier;
 
 use super::source::{Source, Target, item, stream};
 use super::turns::next_ticket;
@@ -120,6 +121,7 @@ impl<C: Credentials> Waiters<C> {
             is_timed: request.is_timed,
             forwards,
             is_confirmed: false,
+            empty_at: LogIndex(0),
             call: call.as_bytes().into(),
             session,
             options,
@@ -163,6 +165,7 @@ impl<C: Credentials> Waiters<C> {
         let blocking = blocking_of(args.load(call)).and_then(Result::ok).expect("it was admitted");
         if is_read {
             if self.enqueue_read(slot, call, &blocking, node) {
+                self.note_empty(slot, node);
                 self.redirect(slot, now, node, stamp);
             }
         } else {
@@ -173,7 +176,11 @@ impl<C: Credentials> Waiters<C> {
                 None => Target::SortedSet,
             };
             let source = |key: &[u8]| Source { database, key: key.into(), target: target.clone() };
-            if self.queues.enqueue(slot, blocking.keys().map(source))
+            let is_queued = self.queues.enqueue(slot, blocking.keys().map(source));
+            if is_queued && blocking.consumer.is_some() {
+                self.note_empty(slot, node);
+            }
+            if is_queued
                 && !self.redirect(slot, now, node, stamp)
                 && must_run(database, &blocking, node)
             {
@@ -181,6 +188,15 @@ impl<C: Credentials> Waiters<C> {
             }
         }
         self.run_ready(now, node, stamp);
+    }
+
+    /// Records that a waiter's streams have nothing for it, while they are still in memory.
+    fn note_empty(&mut self, slot: usize, node: &Node) {
+        if Tier::of(node.store()).is_some()
+            && self.queues.sources(slot).all(|it| it.supply(node) == 0)
+        {
+            self.queues.request_mut(slot).empty_at = node.applied();
+        }
     }
 
     /// Replaces the ids of a waiter's `call` with explicit ones, and enqueues the waiter. Returns

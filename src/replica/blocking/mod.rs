@@ -131,6 +131,8 @@ pub struct Blocked<C = ()> {
     pub forwards: bool,
     /// Whether this node has caught up since the timeout.
     is_confirmed: bool,
+    /// With tiering, the applied index at which its keys had nothing for it.
+    empty_at: LogIndex,
     call: Rc<[u8]>,
     session: Option<SessionSequence>,
     options: Options,
@@ -547,7 +549,9 @@ impl<C: Credentials> Waiters<C> {
     /// Starts the last step of a waiter that has timed out.
     fn time_out(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) {
         let blocked = self.queues.request(slot);
-        if blocked.session.is_some() || self.queues.sources(slot).any(|it| it.supply(node) > 0) {
+        let has_supply =
+            |it: &source::Source| !it.is_cold_since(blocked.empty_at, node) && it.supply(node) > 0;
+        if blocked.session.is_some() || self.queues.sources(slot).any(has_supply) {
             return self.submit_now(slot, now, node, stamp);
         }
         if blocked.is_read || blocked.is_confirmed {

@@ -4,6 +4,7 @@ use kvorum_collections::stream::{Stream, StreamId};
 use kvorum_collections::{CollectionRef, Kind};
 
 use kvorum_core::Node;
+use kvorum_protocol::LogIndex;
 use kvorum_state::store::Item;
 
 /// The most entries that are counted for a consumer group, because counting visits them. It also
@@ -54,7 +55,7 @@ impl Source {
     /// counts as one element until the first pop has brought it into memory.
     pub fn supply(&self, node: &Node) -> usize {
         let found = item(node, self.database, &self.key);
-        let stream = found.and_then(as_stream);
+        let stream = || found.and_then(as_stream);
         match &self.target {
             Target::List | Target::SortedSet => {
                 match found.filter(|it| it.form().kind() == Some(self.target.kind())) {
@@ -62,11 +63,18 @@ impl Source {
                     found => found.and_then(Item::collection).map_or(0, |it| it.len()),
                 }
             }
-            Target::After(id) if stream.is_some_and(|it| it.has_entry_after(*id)) => usize::MAX,
+            Target::After(id) if stream().is_some_and(|it| it.has_entry_after(*id)) => usize::MAX,
             Target::After(_) => 0,
             // Without the group, every waiter gets an error.
-            Target::Group(name) => stream.and_then(|it| backlog(it, name)).unwrap_or(usize::MAX),
+            Target::Group(name) => stream().and_then(|it| backlog(it, name)).unwrap_or(usize::MAX),
         }
+    }
+
+    /// Whether its key is only on the disk, and has not changed since an index. The stream of an
+    /// idle consumer need not be read at each timeout then.
+    pub fn is_cold_since(&self, index: LogIndex, node: &Node) -> bool {
+        item(node, self.database, &self.key)
+            .is_some_and(|it| it.is_absent() && it.version() <= index)
     }
 
     /// Returns the error for a consumer whose stream or group no longer exists.
@@ -92,7 +100,8 @@ pub fn item<'n>(node: &'n Node, database: u8, key: &[u8]) -> Option<&'n Item> {
 }
 
 fn as_stream(item: &Item) -> Option<&Stream> {
-    CollectionRef::Large(item.large()?).stream()
+    let is_stream = item.form().kind() == Some(Kind::Stream);
+    CollectionRef::Large(is_stream.then(|| item.large())??).stream()
 }
 
 /// Like [`item`], for a stream.

@@ -142,6 +142,7 @@ impl Watchers {
     /// sent to live watches.
     pub fn open(&mut self, node: &Node) -> LogIndex {
         node.state().history.expect_watches();
+        node.state().history.set_watched(true);
         let live = self.live.filter(|_| !self.is_empty()).unwrap_or_else(|| node.machine().here());
         self.live = Some(live);
         live.delivered()
@@ -297,6 +298,7 @@ impl Watchers {
 
     /// Sends the events of the entries applied since the last call.
     pub fn listen(&mut self, now: Instant, node: &Node, listeners: &mut impl Listeners) {
+        node.state().history.set_watched(!self.is_empty());
         let Some(mut live) = self.live.filter(|_| !self.is_empty()) else { return };
         let (mut events, mut gaps) = (Vec::new(), Vec::new());
         loop {
@@ -304,7 +306,8 @@ impl Watchers {
             let before = live;
             events.clear();
             let mut handover = None;
-            let step = node.machine().read_whole_history(&mut live, |item| match *item {
+            let wants = |database, key: &[u8]| self.index.has(database, key);
+            let step = node.machine().read_whole_history(&mut live, wants, |item| match *item {
                 Notification::Handover(encoded) => handover = Some(encoded),
                 Notification::Skipped { version, database, key } => {
                     gaps.push((version, database, key))
@@ -468,7 +471,8 @@ impl Watchers {
             events.clear();
             let (mut is_replaced, mut has_gap, mut handover) = (false, false, None);
             let (watch, target) = (&self.watches[id], &self.watches[id].target);
-            let step = node.machine().read_whole_history(&mut position, |item| {
+            let wants = |database, key: &[u8]| target.contains(database, key);
+            let step = node.machine().read_whole_history(&mut position, wants, |item| {
                 if let Notification::Skipped { database, key, .. } = *item {
                     has_gap |= target.contains(database, key);
                 } else if let Notification::Handover(encoded) = *item {

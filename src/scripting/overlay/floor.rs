@@ -1,7 +1,6 @@
 //! Checks a script's writes against the limit of the floor, before any of them is applied.
 
-use kvorum_collections::CollectionRef;
-use kvorum_commands::keyspace::{COLD_VALUE_BYTES_MIN, KEY_OVERHEAD_BYTES, LazyValue, Value};
+use kvorum_commands::keyspace::{KEY_OVERHEAD_BYTES, LazyValue};
 
 use super::pending::Content;
 use super::{Base, WriteOverlay};
@@ -40,10 +39,5 @@ impl WriteOverlay<'_> {
 
 /// Returns a key's part of the floor. It is the same whether or not the value is cold.
 fn size(key: &[u8], value: LazyValue<'_>) -> u64 {
-    let stays = match value {
-        LazyValue::Resident(Value::Collection(CollectionRef::Large(_))) => true,
-        LazyValue::Resident(Value::Collection(it)) if it.first_deadline().is_some() => true,
-        _ => value.size() < COLD_VALUE_BYTES_MIN,
-    };
-    (key.len() + KEY_OVERHEAD_BYTES + if stays { value.size() } else { 0 }) as u64
+    (key.len() + KEY_OVERHEAD_BYTES + value.size()) as u64 - value.spillable_len()
 }

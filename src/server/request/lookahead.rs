@@ -80,10 +80,12 @@ impl Lookahead {
                 continue;
             };
             let args = next.args.of(bytes);
-            let mut items = turn.node.state().items(database, command.needed_values(args));
-            if !client
-                .fetch_ahead(turn, args, database, |tier| _ = items.all(|it| tier.fetch_ahead(it)))
-            {
+            let fetch = |tier: Tier<'_>| {
+                for needed in command.needed_values(args) {
+                    turn.node.state().wanted(database, needed, &mut |it| _ = tier.fetch_ahead(it));
+                }
+            };
+            if !client.fetch_ahead(turn, args, database, fetch) {
                 return;
             }
         }

@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_core::{Evict, Node, NodeConfig};
+use kvorum_protocol::limits::INCREMENTAL_LOG_BYTES_MIN;
 use kvorum_protocol::peer::Secret;
 use kvorum_protocol::shards::ROOT;
 use kvorum_storage::archive::{ArchiveConfig, ArchiveSizes};
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::SnapshotInfo;
-use kvorum_storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
+use kvorum_storage::{
+    IncrementalConfig, LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min,
+};
 
 use super::addresses::Addresses;
 use super::certificates::Certificates;
@@ -97,7 +100,12 @@ impl Prepared {
         };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
         configure(&mut node, &settings, &credentials);
-        let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);
+        let snapshots = snapshots_config(
+            (&config, settings.incremental_snapshots),
+            &*disk,
+            data.snapshots,
+            data.log_bytes,
+        );
         let (identity, retention) = (*data.writer.identity(), config.archive_retention);
         let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };
         let archive = config.archive_dir.clone().map(|path| (path, archive));
@@ -246,7 +254,7 @@ fn node_config(config: &Config, start: Start) -> NodeConfig {
 
 /// Builds the snapshot configuration.
 fn snapshots_config(
-    config: &Config,
+    (config, is_enabled): (&Config, Option<bool>),
     disk: &dyn Disk,
     kept: Vec<SnapshotInfo>,
     log_bytes: u64,
@@ -256,7 +264,10 @@ fn snapshots_config(
         log_percent: config.snapshot_log_percent,
         log_bytes_min: config.snapshot_log_bytes_min.unwrap_or_else(suits_disk),
     };
-    SnapshotsConfig { trigger, sizes: SnapshotSizes::default(), kept, log_bytes }
+    // A start replays the log, which should not take much longer than loading the keys.
+    let log_bytes_min = config.snapshot_log_bytes_min.unwrap_or(INCREMENTAL_LOG_BYTES_MIN);
+    let incremental = IncrementalConfig { is_enabled, log_bytes_min };
+    SnapshotsConfig { trigger, sizes: SnapshotSizes::default(), incremental, kept, log_bytes }
 }
 
 /// The contents of the configured credential files.

@@ -1,5 +1,6 @@
 //! Connects the value files to the reactor, and restarts the process if one is damaged.
 
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,6 +10,9 @@ use mio::Waker;
 use crate::logging::AuditFile;
 use crate::stats::histogram::SharedHistogram;
 use kvorum_config::Settings;
+
+/// The empty file that makes the next start check the values of its snapshot.
+pub const VERIFY_NAME: &str = "verify-values";
 
 /// The server's side of the value files.
 #[derive(Debug, Default)]
@@ -23,6 +27,7 @@ pub struct ValueHost {
     is_supervised: bool,
     /// Half of this process's share of the physical memory.
     emergency_bytes: usize,
+    data_directory: PathBuf,
 }
 
 impl ValueHost {
@@ -32,6 +37,7 @@ impl ValueHost {
         Arc::new(ValueHost {
             is_supervised: settings.supervised.is_some(),
             emergency_bytes: (share / 2).try_into().unwrap_or(usize::MAX),
+            data_directory: settings.base.data.clone(),
             ..ValueHost::default()
         })
     }
@@ -56,10 +62,16 @@ impl Host for ValueHost {
         self.read_times.add(took);
     }
 
-    /// Starts the program again in this process, unless the damage has occurred during startup.
+    /// Starts the program again in this process, unless the next start would fail in the same way.
     fn abort(&self, damage: &Damage) -> ! {
-        let restarts = self.waker.get().is_some() && !self.is_supervised;
-        log::error!("{damage}; {}", if restarts { "restarting" } else { "exiting" });
+        let marker = self.data_directory.join(VERIFY_NAME);
+        let is_marked = std::fs::File::create_new(marker).is_ok();
+        let restarts = is_marked && !self.is_supervised;
+        log::error!(
+            "{damage}; the next start checks the snapshot, and recovers the value if it can; check \
+             the disk if this repeats; {}",
+            if restarts { "restarting" } else { "exiting" }
+        );
         self.audit.get().into_iter().for_each(AuditFile::finish);
         if restarts {
             crate::restart::restart(None);

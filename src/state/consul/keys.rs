@@ -19,7 +19,7 @@ use kvorum_protocol::shards::ROOT;
 use super::{Checked, Entry, Facts, Failure, Outcome, Writer, check_limit};
 use crate::settings::last_swap;
 use crate::store::registry::Lock;
-use crate::store::{Item, Store};
+use crate::store::{Item, Store, may_equal};
 
 /// An upper bound of the bytes that a reply needs for a key, beyond its name and its value.
 const ENTRY_BYTES: usize = 256;
@@ -194,7 +194,9 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
 
     fn execute(&mut self, operation: &'o Operation<'o>) -> Result<(), Failure> {
         let (key, item) = (&*operation.key, self.keys.any(&operation.key));
-        let found = self.get(key, item.filter(|it| it.is_string()), operation.verb.reads_value());
+        let (string, Operation { verb, value, .. }) = (item.filter(|it| it.is_string()), operation);
+        let is_compared = verb.stores_value() && string.is_some_and(|it| may_equal(it, value));
+        let found = self.get(key, string, verb.returns_value() || is_compared);
         self.check(operation, found.as_ref().map(|(_, facts)| facts))?;
         match operation.verb {
             Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock => {
@@ -291,7 +293,10 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
         }
         // A write removes the TTL or the lease that another protocol has set.
         let is_temporary = item.is_some_and(|it| it.deadline().is_some() || it.lease().is_some());
-        if is_temporary || found.is_none_or(|old| (old.0, &old.1) != (value, &facts)) {
+        // `found` lacks a stored value that is known to differ.
+        let is_other =
+            !self.changes.contains_key(&**key) && item.is_some_and(|it| !may_equal(it, value));
+        if is_temporary || is_other || found.is_none_or(|old| (old.0, &old.1) != (value, &facts)) {
             facts.modified = version;
             self.change(key, Some((value, facts.clone())));
         }

@@ -9,10 +9,11 @@
 
 mod notes;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
 
 use kvorum_protocol::{Batch, Class, Command, Event, LogIndex, Notices, Op, What, batch};
+use kvorum_values::{Extent, WeakExtent};
 
 use crate::store::{Buffer, Item};
 
@@ -45,12 +46,14 @@ pub struct History {
     /// Total size of the segments.
     bytes: usize,
     /// Long values, shared with the store until their keys change.
-    items: Queue<Buffer>,
+    items: Queue<KeptValue>,
     /// Long messages of scripts, until the reader that holds the history has passed them.
     messages: Queue<Box<[u8]>>,
     bytes_max: usize,
     /// See [`History::reduce`].
     is_reduced: Cell<bool>,
+    /// Whether a client watches keys at this node.
+    is_watched: Cell<bool>,
     /// The segments from this number on are kept beyond the budget, for a reader that must not miss
     /// anything.
     held: Option<u64>,
@@ -58,6 +61,25 @@ pub struct History {
     notices: Notices,
     /// Maximum age of a segment, relative to the newest one.
     ms_max: Option<u64>,
+}
+
+/// A value that the history has not copied.
+enum KeptValue {
+    Shared(Buffer),
+    /// It is read if a watch resumes before its event. Compaction does not wait for that.
+    Cold(Box<(WeakExtent, OnceCell<Vec<u8>>)>),
+}
+
+impl KeptValue {
+    fn get(&self, is_wanted: impl FnOnce() -> bool) -> Option<&[u8]> {
+        match self {
+            KeptValue::Shared(buffer) => Some(buffer.as_ref()),
+            KeptValue::Cold(cold) => {
+                let extent = cold.0.upgrade().filter(|_| is_wanted())?;
+                Some(cold.1.get_or_init(|| extent.read_now(<[u8]>::to_vec)))
+            }
+        }
+    }
 }
 
 /// A batch and its notes, starting at the first entry that this node applied from it.
@@ -184,6 +206,18 @@ impl History {
     #[inline]
     pub fn expect_watches(&self) {
         self.is_reduced.set(false);
+    }
+
+    /// Sets whether any watch is open.
+    #[inline]
+    pub fn set_watched(&self, is_watched: bool) {
+        self.is_watched.set(is_watched);
+    }
+
+    /// Whether the cold value of an event is worth fetching ahead.
+    #[inline]
+    pub(crate) fn needs_cold_values(&self) -> bool {
+        self.is_watched.get()
     }
 
     /// Sets which keyspace notifications are recorded.
@@ -328,7 +362,10 @@ impl History {
     /// later watch of its key that starts before them finds a gap.
     pub(crate) fn release(&mut self, value: &Buffer) {
         if value.as_ref().len() > COPIED_ON_WRITE_BYTES_MAX {
-            self.items.drop_while(|| value.is_shared(), |it| it.shares_with(value));
+            self.items.drop_while(
+                || value.is_shared(),
+                |it| matches!(it, KeptValue::Shared(it) if it.shares_with(value)),
+            );
         }
     }
 
@@ -346,10 +383,28 @@ impl History {
         let Some(segment) = self.segments.back() else { return };
         let value = segment.store(value, self.bytes_max).unwrap_or_else(|| {
             let Some(buffer) = item().and_then(Item::buffer) else { return Stored::Absent };
-            let stored = self.items.push(version, buffer.heap_bytes(), buffer.clone());
+            let stored =
+                self.items.push(version, buffer.heap_bytes(), KeptValue::Shared(buffer.clone()));
             self.drop_surplus();
             stored
         });
+        self.write(&Note { version, kind: Kind::Set, database, key, value });
+    }
+
+    /// Like `note_set`, for a value that is only on the disk.
+    pub(crate) fn note_cold(
+        &mut self,
+        version: LogIndex,
+        database: u8,
+        key: &[u8],
+        extent: &Extent,
+    ) {
+        if self.segments.is_empty() {
+            return;
+        }
+        let kept = KeptValue::Cold(Box::new((extent.downgrade(), OnceCell::new())));
+        let value = self.items.push(version, extent.value_len(), kept);
+        self.drop_surplus();
         self.write(&Note { version, kind: Kind::Set, database, key, value });
     }
 
@@ -448,12 +503,14 @@ impl History {
     }
 
     /// Calls `each` for every event of the next entry, in order. Entries after `applied` are not
-    /// read. `find` looks up a key of a database in the state.
+    /// read. `find` looks up a version of a key in the state. The write of a key that the reader
+    /// does not `want` may arrive as `Skipped`, which saves reading a cold value.
     pub fn read<'a>(
         &'a self,
         position: &mut Position,
         applied: LogIndex,
-        find: impl Fn(u8, &[u8]) -> Option<(LogIndex, &'a [u8])>,
+        wants: impl Fn(u8, &[u8]) -> bool,
+        find: impl Fn(u8, &[u8], LogIndex) -> Option<&'a [u8]>,
         mut each: impl FnMut(&Notification<'a>),
     ) -> Step {
         loop {
@@ -485,7 +542,9 @@ impl History {
             {
                 position.note = end;
                 did_nothing |= note.kind == Kind::Nothing;
-                if is_new && let Some(notification) = self.notification(segment, &note, &find) {
+                if is_new
+                    && let Some(notification) = self.notification(segment, &note, &wants, &find)
+                {
                     each(&notification);
                 }
             }
@@ -510,7 +569,8 @@ impl History {
         &'a self,
         segment: &'a Segment,
         note: &Note<'a>,
-        find: impl Fn(u8, &[u8]) -> Option<(LogIndex, &'a [u8])>,
+        wants: impl Fn(u8, &[u8]) -> bool,
+        find: impl Fn(u8, &[u8], LogIndex) -> Option<&'a [u8]>,
     ) -> Option<Notification<'a>> {
         let &Note { version, kind, database, key, value } = note;
         let value = match value {
@@ -519,7 +579,7 @@ impl History {
                 Some(&segment.batch.bytes()[start as usize..][..len as usize])
             }
             Stored::Queued(number) if kind == Kind::Set => {
-                self.items.get(number).map(Buffer::as_ref)
+                self.items.get(number).and_then(|it| it.get(|| wants(database, key)))
             }
             Stored::Queued(number) => self.messages.get(number).map(|message| &**message),
             Stored::Absent => None,
@@ -533,8 +593,9 @@ impl History {
         };
         let what = match kind {
             Kind::Set => {
-                let current = || find(database, key).filter(|found| found.0 == version);
-                match value.or_else(|| current().map(|found| found.1)) {
+                match value
+                    .or_else(|| wants(database, key).then(|| find(database, key, version))?)
+                {
                     Some(value) => What::Set { key, value },
                     None => return Some(Notification::Skipped { version, database, key }),
                 }
@@ -588,7 +649,13 @@ mod tests {
         history.follow(&gap.seal(Term(1), LogTimeMs(1), 0).unwrap(), first, BATCH_HEADER_BYTES);
         for delivered in [0, 50, 100] {
             let mut position = history.position(LogIndex(delivered), applied).unwrap();
-            let step = history.read(&mut position, applied, |_, _| None, |_| panic!("an event"));
+            let step = history.read(
+                &mut position,
+                applied,
+                |_, _| false,
+                |_, _, _| None,
+                |_| panic!("an event"),
+            );
             assert!(matches!(step, Step::End));
             assert_eq!(position.delivered(), applied);
         }

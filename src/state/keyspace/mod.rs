@@ -146,6 +146,9 @@ impl<'a> KeyspaceWriter<'a> {
             if let Some(kind) = item.form().kind() {
                 return self.note_collection(key, kind, true);
             }
+            if let Some(extent) = item.absent_extent() {
+                return self.history.note_cold(self.version, self.database, key, extent);
+            }
             let shared = || may_share.then_some(item);
             self.history.note_set(self.version, self.database, key, item.value(), shared);
         }

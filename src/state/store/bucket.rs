@@ -117,6 +117,10 @@ impl Bucket {
         self.groups[cell / GROUP_CELLS].items[cell % GROUP_CELLS].as_ref()
     }
 
+    pub(super) fn at_mut(&mut self, cell: usize) -> Option<&mut Item> {
+        self.groups[cell / GROUP_CELLS].items[cell % GROUP_CELLS].as_mut()
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Item> {
         self.groups.iter().flat_map(|group| group.items.iter().flatten())
     }

@@ -15,8 +15,7 @@ use crate::digest::{KeyPrint, Sum};
 #[inline(always)]
 pub(super) fn data_bytes_of(item: &Item) -> u64 {
     let overhead = KEY_OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
-    let value = item.large().map_or(item.value_len() as u64, |large| large.summary().bytes);
-    (item.key().len() + overhead) as u64 + value
+    (item.key().len() + overhead) as u64 + item.size()
 }
 
 /// A measure of the data that follows from the applied entries alone.

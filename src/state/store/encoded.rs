@@ -82,6 +82,29 @@ impl<'a> EncodedItem<'a> {
     /// The item is invalid or truncated.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<(EncodedItem<'a>, &'a [u8]), DecodeError> {
+        let (start, value_len, rest) = EncodedItem::decode_start(bytes)?;
+        let (value, rest) = rest.split_at_checked(value_len).ok_or(DecodeError::Truncated)?;
+        let item @ EncodedItem { fields, key, .. } = EncodedItem { value, ..start };
+        if fields.database == LEASES && !are_sound(key, value) {
+            return Err(DecodeError::Invalid("lease"));
+        }
+        if matches!(fields.database, ETCD | CONSUL)
+            && (fields.deadline.is_some() || fields.lease.is_some())
+        {
+            return Err(DecodeError::Invalid("record of etcd or Consul"));
+        }
+        if fields.form != Form::String {
+            item.check_collection()?;
+        }
+        Ok((item, rest))
+    }
+
+    /// Decodes everything before the value. Returns the item with an empty value, the length of the
+    /// value, and the remaining bytes.
+    #[inline(always)]
+    pub(super) fn decode_start(
+        bytes: &'a [u8],
+    ) -> Result<(EncodedItem<'a>, usize, &'a [u8]), DecodeError> {
         let (word, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
         let (value_word, rest) = rest.split_first_chunk::<4>().ok_or(DecodeError::Truncated)?;
         let (word, value_word) = (u64::from_le_bytes(*word), u32::from_le_bytes(*value_word));
@@ -96,20 +119,7 @@ impl<'a> EncodedItem<'a> {
         };
         let key_len = (word & 0xffff) as usize;
         let (key, rest) = rest.split_at_checked(key_len).ok_or(DecodeError::Truncated)?;
-        let (value, rest) = rest.split_at_checked(value_len).ok_or(DecodeError::Truncated)?;
-        if fields.database == LEASES && !are_sound(key, value) {
-            return Err(DecodeError::Invalid("lease"));
-        }
-        if matches!(fields.database, ETCD | CONSUL)
-            && (fields.deadline.is_some() || fields.lease.is_some())
-        {
-            return Err(DecodeError::Invalid("record of etcd or Consul"));
-        }
-        let item = EncodedItem { version, fields, key, value };
-        if fields.form != Form::String {
-            item.check_collection()?;
-        }
-        Ok((item, rest))
+        Ok((EncodedItem { version, fields, key, value: &[] }, value_len, rest))
     }
 
     fn check_collection(&self) -> Result<(), DecodeError> {
@@ -213,10 +223,10 @@ impl Item {
     /// The part of the term that depends on the version and the value.
     #[inline(always)]
     pub(super) fn value_term(&self, key: KeyPrint) -> u64 {
-        match self.large() {
-            Some(large) => digest::item(key, self.version(), &[])
-                .wrapping_add(digest::elements(key, large.summary().digest)),
-            None => digest::of_prints(key, self.version(), self.value_print()),
+        match self.is_large() {
+            true => digest::item(key, self.version(), &[])
+                .wrapping_add(digest::elements(key, self.value_print())),
+            false => digest::of_prints(key, self.version(), self.value_print()),
         }
     }
 

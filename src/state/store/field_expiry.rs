@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use super::{Item, Name, Store, name_of};
+use super::{Item, Name, Store, name_of, tier};
 
 /// The memory of an entry without its key.
 const ENTRY_BYTES: usize = 64;
@@ -30,21 +30,12 @@ pub struct FieldExpiry {
     pub(super) last_entry: LogIndex,
 }
 
-#[inline(always)]
-pub(super) fn first_deadline(item: &Item) -> Option<u64> {
-    // A hash with a field TTL is never cold.
-    if item.is_string() || item.is_cold() {
-        return None;
-    }
-    item.collection()?.first_deadline()
-}
-
 /// Returns the time of an item's entry.
 #[inline]
 fn due_time(item: &Item) -> Option<u64> {
     match item.database() {
         SETTINGS => item.encoded().scheduled_flush().map(|(_, time)| time.0),
-        _ => first_deadline(item),
+        _ => item.first_deadline(),
     }
 }
 
@@ -90,6 +81,12 @@ impl FieldExpiry {
         self.bytes
     }
 
+    /// Returns the store indexes and the keys of the hashes that are due by `time`, in order.
+    pub(super) fn due(&self, time: LogTimeMs) -> impl Iterator<Item = (u8, &[u8])> {
+        let due = self.entries.iter().take_while(move |entry| entry.0 <= time);
+        due.map(|(_, database, key)| (*database, &**key))
+    }
+
     /// Whether a hash field has expired by `time` and is not removed yet, or a flush is due.
     #[inline]
     #[must_use]
@@ -104,6 +101,7 @@ impl Store {
     /// the record of a flush that is due.
     pub fn take_hash_with_expired_fields(&mut self) -> Option<(u8, Box<[u8]>)> {
         while self.field_expiry.has_expired(self.clock.time) {
+            tier::load_expired_hashes(self);
             let (_, database, key) = self.field_expiry.entries.pop_first()?;
             self.field_expiry.bytes -= ENTRY_BYTES + key.len();
             if database == SETTINGS {

@@ -1,14 +1,16 @@
 //! Loads an empty store in parallel. Each loader owns a contiguous range of buckets.
 
-use kvorum_collections::{CollectionRef, Large};
+use kvorum_collections::{CollectionRef, Large, Page};
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::limits::DB_SLOTS;
+use kvorum_values::{PageRecord, Record};
 
 use super::databases::Database;
 use super::field_expiry::FieldExpiry;
 use super::hasher::{KeyHash, KeyHasher};
 use super::leases::Leases;
-use super::tier::Tiering;
+use super::linked::{Facts, Link};
+use super::tier::{Tiering, Totals, page_out_rest};
 use super::{BUCKETS, Bucket, EncodedItem, Fields, Form, Item, Store, bucket_of};
 
 /// Fills a range of buckets. Its result must be passed to [`Store::take_in`], which updates the
@@ -31,7 +33,7 @@ pub struct BucketLoader<'a> {
 pub struct Loaded {
     databases: [Database; DB_SLOTS],
     item_bytes: usize,
-    spillable_bytes: isize,
+    tier: Totals,
     table_bytes: usize,
     deadlines: Vec<(LogTimeMs, KeyHash)>,
     leases: Leases,
@@ -67,7 +69,7 @@ impl Store {
             database.take_in(part);
         }
         self.item_bytes += loaded.item_bytes;
-        self.tier.iter_mut().for_each(|tier| tier.spillable_bytes += loaded.spillable_bytes);
+        self.tier.iter_mut().for_each(|tier| tier.totals.take_in(loaded.tier));
         self.table.bytes += loaded.table_bytes;
         self.deadlines.extend(loaded.deadlines);
         self.leases.take_in(loaded.leases);
@@ -75,44 +77,67 @@ impl Store {
     }
 }
 
+/// The record that has the value of an encoded item, if any.
+type Stored = Option<(Record, Facts)>;
+
 /// Creates the item of a key from its first record.
 #[inline]
-fn first_item(encoded: &EncodedItem<'_>) -> Option<Item> {
+fn first_item(encoded: &EncodedItem<'_>, stored: Stored) -> Option<Item> {
     let &EncodedItem { version, ref fields, key, value } = encoded;
-    match fields.form {
-        Form::String | Form::Packed(_) => Some(Item::new(version, fields, key, value)),
-        Form::Large(kind) => {
+    match (fields.form, stored) {
+        (Form::Continuation(_), _) => None,
+        (_, Some((record, Facts::Value(facts)))) => {
+            Some(Item::of_record(version, fields, key, (record, facts)))
+        }
+        (Form::String | Form::Packed(_), _) => Some(Item::new(version, fields, key, value)),
+        (Form::Large(kind), stored) => {
             let mut large = Large::new(kind);
-            large.extend(encoded.piece()?).ok()?;
+            extend(&mut large, encoded, stored)?;
             Some(Item::of_collection(version, fields, key, CollectionRef::Large(&large)))
         }
-        Form::Continuation(_) => None,
+    }
+}
+
+/// Adds a piece or a page to a large collection.
+fn extend(large: &mut Large, encoded: &EncodedItem<'_>, stored: Stored) -> Option<()> {
+    match stored {
+        None => large.extend(encoded.piece()?).ok(),
+        Some((record, Facts::Page(contents))) => {
+            large.push_page(Page { source: PageRecord::new(record), contents }).ok()
+        }
+        Some((_, Facts::Value(_))) => None,
     }
 }
 
 impl Loaded {
+    /// Counts an item. With `spills`, it first moves what it can to the disk.
     #[inline]
-    fn add(&mut self, item: &Item) {
+    fn add(&mut self, item: &mut Item, tiering: Option<&Tiering>, spills: bool) {
         self.item_bytes += item.bytes();
         self.databases[usize::from(item.database())].add(item);
         self.field_expiry.insert(item);
+        let Some(tiering) = tiering else { return };
+        let (is_whole, bytes) =
+            (tiering.may_spill(item), self.item_bytes - self.tier.paged_bytes());
+        // The pages of a stream follow a piece without entries.
+        if spills
+            && item
+                .resident_large()
+                .and_then(|it| CollectionRef::Large(it).stream())
+                .is_none_or(|it| !it.is_empty())
+            && (is_whole && !item.is_cold() || tiering.backlog_of(item).is_some())
+            && tiering.files.await_capacity(tiering.must_spill(bytes))
+        {
+            if is_whole { item.spill(&tiering.files) } else { page_out_rest(tiering, item) }
+        }
+        self.tier.count(tiering, 1, item);
     }
 
-    /// Adds a continuation to the large collection of `item`. Returns false if it is none of it.
-    fn extend(&mut self, item: &mut Item, next: &EncodedItem<'_>) -> bool {
-        let (Form::Continuation(kind), Some(piece)) = (next.fields.form, next.piece()) else {
-            return false;
-        };
-        let fields = Fields { form: Form::Large(kind), ..next.fields };
-        if (item.version(), item.fields()) != (next.version, fields) {
-            return false;
-        }
+    fn subtract(&mut self, item: &Item, tiering: Option<&Tiering>) {
         self.item_bytes -= item.bytes();
         self.databases[usize::from(item.database())].subtract(item);
         self.field_expiry.remove(item);
-        let is_valid = item.large_mut().is_some_and(|large| large.extend(piece).is_ok());
-        self.add(item);
-        is_valid
+        tiering.into_iter().for_each(|tiering| self.tier.count(tiering, -1, item));
     }
 }
 
@@ -122,6 +147,17 @@ impl BucketLoader<'_> {
     #[inline]
     #[must_use]
     pub fn insert_own(&mut self, item: &EncodedItem<'_>) -> bool {
+        self.insert(item, None)
+    }
+
+    /// Like `insert_own`, for an item whose value stays in the `record` of its `link`.
+    #[must_use]
+    pub fn insert_linked(&mut self, item: &EncodedItem<'_>, link: Link, record: Record) -> bool {
+        self.insert(item, Some((record, link.facts)))
+    }
+
+    #[inline(always)]
+    fn insert(&mut self, item: &EncodedItem<'_>, stored: Stored) -> bool {
         let hash = self.hasher.hash_in(item.fields.database, item.key);
         let own = bucket_of(hash).checked_sub(self.first_bucket);
         let Some(bucket) = own.and_then(|own| self.buckets.get_mut(own)) else { return true };
@@ -130,18 +166,20 @@ impl BucketLoader<'_> {
         }
         if let Some(found) = bucket.find_mut(hash, |found| found.is(item.fields.database, item.key))
         {
-            return self.loaded.extend(found, item);
+            let Form::Continuation(kind) = item.fields.form else { return false };
+            let fields = Fields { form: Form::Large(kind), ..item.fields };
+            if (found.version(), found.fields()) != (item.version, fields) {
+                return false;
+            }
+            self.loaded.subtract(found, self.tiering);
+            let extended = found.large_mut().and_then(|large| extend(large, item, stored));
+            // The collection would be read again for each of its short pieces.
+            let is_long = self.tiering.is_some_and(|it| it.backlog_of(found).is_some());
+            self.loaded.add(found, self.tiering, self.spills && is_long);
+            return extended.is_some();
         }
-        let Some(mut item) = first_item(item) else { return false };
-        self.loaded.add(&item);
-        self.loaded.spillable_bytes += self.tiering.map_or(0, |it| it.spillable_bytes(&item));
-        if let Some(tiering) = self.tiering
-            && self.spills
-            && tiering.may_spill(&item)
-            && tiering.files.await_capacity(tiering.must_spill(self.loaded.item_bytes))
-        {
-            item.spill(&tiering.files);
-        }
+        let Some(mut item) = first_item(item, stored) else { return false };
+        self.loaded.add(&mut item, self.tiering, self.spills);
         if item.has_to_do_with_leases() {
             self.loaded.leases.insert(hash, &item);
         }

@@ -28,15 +28,17 @@ pub use fields::{Fields, Form};
 pub use garbage::Discarded;
 pub use hasher::{HashSecret, KeyHash};
 pub use item::{Item, SharedItem, VERSION_END};
+pub use linked::{Link, LinkedItem};
 pub use load::{BucketLoader, Loaded};
 pub(crate) use moving::Receiver;
 pub use moving::{Name, StoredItems, Tracker, Tracking, name_of};
-pub use needed::needed_items;
+pub(crate) use needed::may_equal;
+pub use needed::{Wanted, needed_items};
 pub use scan::DatabaseView;
 pub use slots::{SlotState, Slots, slot_of};
 pub use table::{BUCKETS, Table};
 pub use usage::{Eviction, Measure, Usage};
-pub use walk::{ColdItems, WalkSlice};
+pub use walk::{Body, ColdItems, WalkSlice};
 
 use bucket::Bucket;
 use journal::Journal;
@@ -64,6 +66,7 @@ mod item;
 mod journal;
 mod key_set;
 pub mod leases;
+mod linked;
 mod load;
 pub mod maintenance;
 mod moving;
@@ -256,8 +259,9 @@ impl Store {
             live.map(|item| Size::Floor.of(item)).sum::<u64>()
         );
         if let Some(tier) = &self.tier {
-            let spillable = self.table.items().map(|item| tier.settings.spillable_bytes(item));
-            assert_eq!(spillable.sum::<isize>(), tier.spillable_bytes);
+            let mut totals = tier::Totals::default();
+            self.table.items().for_each(|item| totals.count(&tier.settings, 1, item));
+            assert_eq!(totals, tier.totals);
         }
         bytes += self.field_expiry.bytes() + self.registry.bytes;
         bytes + deadlines.bytes() + leases.bytes() + self.orders.bytes() + self.stray_bytes()
@@ -420,7 +424,7 @@ impl Store {
         self.leave_indexes(hash, item);
         if !item.is_string() {
             self.field_expiry.remove(item);
-            self.discarded.add(item.large());
+            self.discarded.add(item.resident_large());
         }
         if !self.databases.is_flushed(item) {
             self.databases[item.database()].subtract(item);

@@ -203,7 +203,9 @@ impl Table {
     /// about one key in a hundred follows an unrelated one with the same tag.
     #[inline]
     pub(super) fn likely_large(&self, hash: KeyHash) -> Option<&Large> {
-        self.buckets[bucket_of(hash)].find(hash, |item| item.large().is_some())?.large()
+        self.buckets[bucket_of(hash)]
+            .find(hash, |item| item.resident_large().is_some())?
+            .resident_large()
     }
 
     /// Returns each bucket once, starting at the one that the random value `random` selects.

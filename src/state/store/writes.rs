@@ -6,7 +6,6 @@ use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::census::Count;
-use super::field_expiry::first_deadline;
 use super::hasher::KeyHash;
 use super::{Buffer, Fields, Item, PackedAttributes, Store};
 use crate::digest;
@@ -209,7 +208,7 @@ impl Store {
         let print = digest::key(key);
         let (term, count, bytes) = (item.value_term(print), Count::of(item), item.bytes());
         totals.spillable_bytes -= item.spillable_len();
-        let field_deadline = first_deadline(item);
+        let field_deadline = item.first_deadline();
         let created = if self.keeps_creation { former.created } else { version };
         let mut fields = Fields { created, ..former };
         self.has_lapsed = false;
@@ -238,7 +237,7 @@ impl Store {
             self.leases.insert(hash, item);
         }
         // An expired hash, which exists while expiry is suspended, may have left the index.
-        if first_deadline(item) != field_deadline || self.clock.suspended_at().is_some() {
+        if item.first_deadline() != field_deadline || self.clock.suspended_at().is_some() {
             self.field_expiry.replace(item, field_deadline);
         }
         Some(result)
@@ -321,7 +320,7 @@ impl Store {
         }
         let item = self.table.find_mut(hash, database, key)?;
         if item.is_cold() {
-            *item = item.with_fields(item.version(), &item.fields());
+            item.make_resident();
         }
         let buffer = item.buffer_mut()?;
         self.item_bytes -= buffer.heap_bytes();

@@ -423,7 +423,7 @@ impl Archiver {
         }
         feed.claim_space(base.info.bytes)?;
         let copied = self.transfer(&base, archive, feed);
-        if let Err(SnapshotError::Corrupt { .. }) = copied {
+        if let Err(SnapshotError::Corrupt { .. } | SnapshotError::Values { .. }) = copied {
             self.rejected = Some(base.info.index);
         }
         let info = copied?;

@@ -4,8 +4,11 @@ use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{OnceLock, Weak};
 
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
+
+use kvorum_values::{Damage, ValueFiles};
 
 use super::fallbacks::{
     disable_copy_on_write, is_locking_unsupported, open_direct, read, read_around_faults,
@@ -21,6 +24,8 @@ const AMPLE_FREE_BYTES: u64 = 1 << 30;
 pub struct FileDisk {
     directory: PathBuf,
     access: Access,
+    /// See [`Disk::report_damage`].
+    pub value_files: OnceLock<Weak<ValueFiles>>,
 }
 
 enum Access {
@@ -101,14 +106,18 @@ impl FileDisk {
             return Err(locked());
         }
         let access = Access::Exclusive { _lock: lock, direct_io };
-        Ok(FileDisk { directory: directory.to_owned(), access })
+        Ok(FileDisk { directory: directory.to_owned(), value_files: OnceLock::new(), access })
     }
 
     /// Opens a directory read-only without locking it. Files are read instead of mapped, because
     /// another process may be writing them.
     #[must_use]
     pub fn open_read_only(directory: &Path) -> FileDisk {
-        FileDisk { directory: directory.to_owned(), access: Access::ReadOnly }
+        FileDisk {
+            directory: directory.to_owned(),
+            value_files: OnceLock::new(),
+            access: Access::ReadOnly,
+        }
     }
 
     /// Opens a stopped node's directory read-only, and prevents a node from starting there.
@@ -137,7 +146,11 @@ impl FileDisk {
             Some(Err(TryLockError::Error(source))) => return Err(io("lock")(source)),
             Some(Ok(())) | None => lock,
         };
-        Ok(FileDisk { directory: directory.to_owned(), access: Access::Stopped { lock } })
+        Ok(FileDisk {
+            directory: directory.to_owned(),
+            value_files: OnceLock::new(),
+            access: Access::Stopped { lock },
+        })
     }
 
     fn direct_io(&self) -> io::Result<bool> {
@@ -151,6 +164,27 @@ impl FileDisk {
 }
 
 impl Disk for FileDisk {
+    fn preserve(&self, names: &[String]) -> io::Result<()> {
+        let directory = self.path(super::PRESERVED_NAME);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        for name in names.iter().filter(|name| !directory.join(name).exists()) {
+            fs::hard_link(self.path(name), directory.join(name))?;
+        }
+        File::open(directory)?.sync_all()?;
+        self.sync_dir()
+    }
+
+    fn discard_preserved(&self) -> io::Result<()> {
+        match fs::remove_dir_all(self.path(super::PRESERVED_NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+
+    fn report_damage(&self, damage: &Damage) {
+        self.value_files.get().and_then(Weak::upgrade).inspect(|files| files.report(damage));
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }

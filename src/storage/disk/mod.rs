@@ -30,6 +30,9 @@ pub use throttle::Throttle;
 /// The unit of writes: the file system's block size and the alignment for direct I/O.
 pub const BLOCK_BYTES: usize = 4096;
 
+/// See [`Disk::preserve`].
+pub const PRESERVED_NAME: &str = "before-repair";
+
 /// A directory of files. Shared with the thread that prepares segments.
 pub trait Disk: Send + Sync {
     /// Returns the full path of `name`, for messages.
@@ -118,6 +121,26 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// Any I/O error. Changes since the last call may or may not be durable.
     fn sync_dir(&self) -> io::Result<()>;
+
+    /// Durably gives files a second name in the subdirectory [`PRESERVED_NAME`], unless they have
+    /// one. It then is a data directory with the state before a repair.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn preserve(&self, _names: &[String]) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Deletes that subdirectory, if it exists.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn discard_preserved(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Notifies the node that runs on this directory, if any, of a damaged value in its snapshot.
+    fn report_damage(&self, _damage: &kvorum_values::Damage) {}
 }
 
 /// An open file of whole blocks.

@@ -104,7 +104,7 @@ fn decode_table(start: &[u8], file_bytes: u64) -> Result<Vec<Section>, &'static 
 /// The file is unreadable, or its table is corrupt.
 pub fn sections(disk: &dyn Disk, name: &str) -> Result<Vec<Section>, SnapshotError> {
     let io = |source| io_error(disk, "read", name, source);
-    let file = disk.open_to_read(name).map_err(io)?;
+    let file = super::open(disk, name)?;
     let (file_bytes, mut start) = (file.bytes().map_err(io)?, AlignedBuffer::new());
     start.extend_zeros(table_bytes(GROUPS_MAX));
     let found = file.read_at(0, start.as_mut_slice()).map_err(io)?;

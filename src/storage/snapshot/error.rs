@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use kvorum_protocol::{ClusterId, LogIndex};
+use kvorum_values::Damage;
 
 use super::layout::{FORMAT_VERSION, Fault};
 use crate::disk::advice;
@@ -44,6 +45,17 @@ pub enum SnapshotError {
         offset: u64,
         /// The fault.
         fault: Fault,
+    },
+    /// A value of an incremental snapshot is damaged or missing.
+    #[error(
+        "{path} is incomplete: {damage}; put a missing file back, copy the data from the node's \
+         peers with `kvorum repair`, or restore a backup or the archive"
+    )]
+    Values {
+        /// The key file.
+        path: PathBuf,
+        /// The value.
+        damage: Damage,
     },
     /// The table of a backup of several groups is corrupt, or does not match the file.
     #[error("{path}: {fault}; use another backup")]
@@ -124,6 +136,7 @@ impl SnapshotError {
             self,
             SnapshotError::NotSnapshot { .. }
                 | SnapshotError::Corrupt { .. }
+                | SnapshotError::Values { .. }
                 | SnapshotError::OtherIndex { .. }
         )
     }

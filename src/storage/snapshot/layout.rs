@@ -38,7 +38,7 @@ const _: () = assert!(ALL_SESSIONS_BYTES_MAX <= BODY_BYTES_MAX);
 
 const CHUNK_MAGIC: u32 = u32::from_le_bytes(MAGIC);
 const HEAD_FIELDS_BYTES: usize = 12;
-const END_BYTES: usize = 32;
+pub(super) const END_BYTES: usize = 32;
 
 /// The name of the snapshot of this index. Names sort as the indexes do.
 #[must_use]
@@ -54,6 +54,18 @@ pub fn snapshot_index(name: &str) -> Option<LogIndex> {
     (snapshot_name(index) == name).then_some(index)
 }
 
+/// Returns the name of the key file of the incremental snapshot at an index. It is not a backup, so
+/// scripts that copy `snapshot-*.kv` must not find it.
+#[must_use]
+pub fn keys_name(index: LogIndex) -> String {
+    format!("snapshot-{:016x}.keys", index.0)
+}
+
+/// Returns the index of the key file with this name.
+pub(super) fn keys_index(name: &str) -> Option<LogIndex> {
+    snapshot_index(&format!("{}.kv", name.strip_suffix(".keys")?))
+}
+
 /// The type of a chunk's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -67,10 +79,22 @@ pub enum Kind {
     Strays,
     /// The last chunk, with the totals.
     End,
+    /// Items that may refer to value files.
+    Linked,
+    /// The list of those files.
+    Links,
 }
 
 impl Kind {
-    const ALL: [Kind; 5] = [Kind::Head, Kind::Sessions, Kind::Items, Kind::Strays, Kind::End];
+    const ALL: [Kind; 7] = [
+        Kind::Head,
+        Kind::Sessions,
+        Kind::Items,
+        Kind::Strays,
+        Kind::End,
+        Kind::Linked,
+        Kind::Links,
+    ];
 
     fn number(self) -> u8 {
         match self {
@@ -79,6 +103,8 @@ impl Kind {
             Kind::Items => 3,
             Kind::Strays => 4,
             Kind::End => 5,
+            Kind::Linked => 6,
+            Kind::Links => 7,
         }
     }
 }
@@ -137,6 +163,8 @@ pub enum Fault {
     Count(&'static str),
     /// The contents do not match the state hash in the head.
     StateHash,
+    /// It is the key file of an incremental snapshot, under another name.
+    Incremental,
 }
 
 impl ChunkHeader {
@@ -300,6 +328,9 @@ impl fmt::Display for Fault {
             Fault::TooNew => {
                 f.write_str("the chunk contains changes made after the snapshot's index")
             }
+            Fault::Incremental => f.write_str(
+                "it is only one file of an incremental snapshot, which needs its whole directory",
+            ),
             Fault::Duplicate => f.write_str("duplicate key or session"),
             Fault::Count(what) => write!(f, "the number of {what} differs from the declared count"),
             Fault::StateHash => f.write_str("the contents do not match the snapshot's state hash"),

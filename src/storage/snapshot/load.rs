@@ -3,7 +3,6 @@
 
 use std::borrow::Cow;
 use std::collections::HashSet;
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -12,16 +11,18 @@ use kvorum_core::state::State;
 use kvorum_core::state::consul::Registry;
 use kvorum_core::state::settings::database_limits;
 use kvorum_core::state::store::tier::{self, Tier, Tiering};
-use kvorum_core::state::store::{BucketLoader, HashSecret, Loaded};
+use kvorum_core::state::store::{BucketLoader, HashSecret, LinkedItem, Loaded};
 use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
+use kvorum_values::LinkedSegments;
 
-use super::SnapshotInfo;
 use super::error::SnapshotError;
-use super::layout::{CHUNK_HEADER_BYTES, Fault, Kind, snapshot_name};
+use super::incremental::{Links, Portion};
+use super::layout::{CHUNK_HEADER_BYTES, ChunkHeader, Fault, Kind};
 use super::reader::{corrupt, read_head};
 use super::sequence::{ChunkLocation, Sequence};
-use crate::disk::{AlignedBuffer, BLOCK_BYTES, Contents, Disk, ReadFile};
+use super::{SnapshotInfo, io_error, read_unaligned};
+use crate::disk::{Contents, Disk, ReadFile};
 
 /// The minimum encoded size of an item.
 const ITEM_BYTES_MIN: u64 = 12;
@@ -64,17 +65,25 @@ pub fn load_with(
     bounds: SessionBounds,
     LoadOptions { on_chunk, tiering }: LoadOptions<'_>,
 ) -> Result<(SnapshotHead, State), SnapshotError> {
-    let (threads, on_chunk) =
-        (if tiering.is_some() { 1 } else { threads }, on_chunk.unwrap_or(&|| {}));
-    let name = snapshot_name(info.index);
-    let io = |source| SnapshotError::Io { action: "read", path: disk.path(&name), source };
-    let opened = match tiering {
-        Some(_) => disk.open_to_read(&name).and_then(|it| Ok((it.bytes()?, File::Open(it.into())))),
-        None => disk.read(&name).map(|it| (it.len() as u64, File::Whole(it))),
+    let (name, on_chunk) = (info.name(), on_chunk.unwrap_or(&|| {}));
+    let io = |source| io_error(disk, "read", &name, source);
+    let (mut values, mut threads) = (None, threads);
+    let (file_bytes, file) = if tiering.is_some() || info.is_incremental() {
+        let file = disk.open_to_read(&name).map_err(io)?;
+        if info.is_incremental() {
+            let links = Links::read(disk, &name, &*file)?;
+            values = Some(match tiering.as_ref().filter(|it| it.files.can_link()) {
+                Some(tiering) => Values::Adopted(links.adopt(disk, &name, &tiering.files)?),
+                None => Values::Copied(links.open(disk, &name)?, links.full_bytes),
+            });
+        }
+        threads = 1;
+        (file.bytes().map_err(io)?, File::Open(file.into()))
+    } else {
+        disk.read(&name).map(|it| (it.len() as u64, File::Whole(it))).map_err(io)?
     };
-    let (file_bytes, file) = opened.map_err(io)?;
-    let is_streamed = threads == 1;
-    let source = Source { disk, name: &name, file: &file, file_bytes, is_streamed, on_chunk };
+    let (is_streamed, file, values) = (threads == 1, &file, values.as_ref());
+    let source = Source { disk, name: &name, file, file_bytes, values, is_streamed, on_chunk };
     let Outline { head, locations, last } = source.outline(cluster)?;
     if head.end.index != info.index {
         let (found, expected) = (head.end.index, info.index);
@@ -120,11 +129,20 @@ enum File {
     Open(Mutex<Box<dyn ReadFile>>),
 }
 
+/// The linked values of an incremental snapshot.
+enum Values {
+    /// They stay in their files, unread.
+    Adopted(LinkedSegments),
+    /// They are read, as from a full snapshot of this length.
+    Copied(LinkedSegments, u64),
+}
+
 struct Source<'a> {
     disk: &'a dyn Disk,
     name: &'a str,
     file: &'a File,
     file_bytes: u64,
+    values: Option<&'a Values>,
     /// Whether a single thread reads the file in one pass, so that pages can be released after use.
     is_streamed: bool,
     on_chunk: &'a (dyn Fn() + Sync),
@@ -136,7 +154,8 @@ type Stop = (ChunkLocation, SnapshotError);
 impl<'a> Source<'a> {
     /// Reads all headers, and the first and the last chunk.
     fn outline(&self, cluster: Option<ClusterId>) -> Result<Outline, SnapshotError> {
-        let mut sequence = Sequence::new(self.file_bytes);
+        let new = if self.values.is_some() { Sequence::of_key_file } else { Sequence::new };
+        let mut sequence = new(self.file_bytes);
         let first = self.next_location(&mut sequence)?;
         let (_, head) = read_head(self.disk, self.name, &first, &self.bytes(&first)?, cluster)?;
         let mut locations = Vec::new();
@@ -196,7 +215,7 @@ impl<'a> Source<'a> {
                 contents.read_ahead_of(start..start + len).map(|()| contents[start..][..len].into())
             }
             File::Open(file) => {
-                read_unaligned(&**file.lock().unwrap_or_else(PoisonError::into_inner), start, len)
+                read_unaligned(&**file.lock().unwrap_or_else(PoisonError::into_inner), offset, len)
                     .map(Cow::Owned)
             }
         };
@@ -236,8 +255,10 @@ impl<'a> Source<'a> {
         let keys = usize::try_from(head.keys).unwrap_or(usize::MAX);
         // The items that must stay in memory may come last, so none stays unless all fit.
         let tiering = Tier::of(&state.store).map(Tier::settings);
-        let spills = tiering
-            .is_some_and(|it| it.spills_everything || self.file_bytes > it.resident_max as u64 / 2);
+        let bytes =
+            if let Some(Values::Copied(_, bytes)) = self.values { *bytes } else { self.file_bytes };
+        let spills =
+            tiering.is_some_and(|it| it.spills_everything || bytes > it.resident_max as u64 / 2);
         let mut loaders = state.store.loaders(threads, keys);
         loaders.iter_mut().for_each(|loader| loader.spills = spills);
         // The first fault stops all threads, since the load has failed.
@@ -273,7 +294,7 @@ impl<'a> Source<'a> {
         stopped: &AtomicBool,
     ) -> Result<Loaded, Stop> {
         for location in locations {
-            if !matches!(location.header.kind, Kind::Items | Kind::Strays) {
+            if !matches!(location.header.kind, Kind::Items | Kind::Strays | Kind::Linked) {
                 continue;
             }
             if stopped.load(Ordering::Relaxed) {
@@ -295,20 +316,43 @@ impl<'a> Source<'a> {
         head: &SnapshotHead,
     ) -> Result<(), SnapshotError> {
         let bytes = self.bytes(location)?;
-        let body = self.body(location, &bytes)?;
-        let loaded = location.items(body, head.end.index, |item| {
-            let is_new = loader.insert_own(&item);
-            is_new.then_some(()).ok_or(Fault::Duplicate)
-        });
-        loaded.map_err(|fault| corrupt(self.disk, self.name, location, fault))
+        let (mut body, path) = (self.body(location, &bytes)?, self.disk.path(self.name));
+        let corrupt = |fault| location.corrupt(&path, fault);
+        let mut load = |location: &ChunkLocation, body: &[u8]| {
+            location.items(body, head.end.index, |item| {
+                loader.insert_own(&item).then_some(()).ok_or(Fault::Duplicate)
+            })
+        };
+        let mut keys = 0;
+        match self.values.filter(|_| location.header.kind == Kind::Linked) {
+            None => return load(location, body).map_err(corrupt),
+            Some(Values::Copied(segments, _)) => {
+                while !body.is_empty() {
+                    (self.on_chunk)();
+                    let portion = Portion::take(&mut body).map_err(corrupt)?;
+                    let header = ChunkHeader { items: portion.keys(), ..location.header };
+                    let expanded = portion.expand(segments, &path)?;
+                    load(&ChunkLocation { header, ..*location }, &expanded).map_err(corrupt)?;
+                    keys += header.items;
+                }
+            }
+            Some(Values::Adopted(segments)) => {
+                while !body.is_empty() {
+                    let (LinkedItem { item, link, .. }, rest) =
+                        LinkedItem::decode(body).map_err(|it| corrupt(Fault::Body(it)))?;
+                    let record = link.map(|link| segments.record(link.place)).transpose();
+                    let record = record
+                        .map_err(|damage| SnapshotError::Values { path: path.clone(), damage })?;
+                    let is_new = match link.zip(record) {
+                        _ if item.version > head.end.index => return Err(corrupt(Fault::TooNew)),
+                        Some((link, record)) => loader.insert_linked(&item, link, record),
+                        None => loader.insert_own(&item),
+                    };
+                    is_new.then_some(()).ok_or_else(|| corrupt(Fault::Duplicate))?;
+                    (keys, body) = (keys + u32::from(item.is_key()), rest);
+                }
+            }
+        }
+        (keys == location.header.items).then_some(()).ok_or_else(|| corrupt(Fault::Count("keys")))
     }
-}
-
-fn read_unaligned(file: &dyn ReadFile, start: usize, len: usize) -> io::Result<Vec<u8>> {
-    let skipped = start % BLOCK_BYTES;
-    let mut buffer = AlignedBuffer::new();
-    buffer.extend_zeros((skipped + len).next_multiple_of(BLOCK_BYTES));
-    let read = file.read_at((start - skipped) as u64, buffer.as_mut_slice())?;
-    let bytes = buffer.as_slice()[..read].get(skipped..skipped + len);
-    Ok(bytes.ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
 }

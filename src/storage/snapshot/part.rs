@@ -56,6 +56,11 @@ impl PartReader {
         index: Option<LogIndex>,
         offset: u64,
     ) -> Result<SnapshotPart, SnapshotError> {
+        // A snapshot can be written again at its index, so all its transfers share one file.
+        let index = match index {
+            Some(_) => index,
+            None => list(&*self.disk)?.first().map(|newest| newest.index),
+        };
         let known = self.open.iter().position(|open| index == Some(open.info.index));
         let open = match known {
             Some(at) => self.open.remove(at),
@@ -66,7 +71,7 @@ impl PartReader {
         }
         self.open.push(open);
         let Open { info, term, number, file, readers } = self.open.last_mut().expect("just opened");
-        let fail = |source| io_error(&*self.disk, "read", &snapshot_name(info.index), source);
+        let fail = |source| io_error(&*self.disk, "read", &info.name(), source);
         let block = BLOCK_BYTES as u64;
         let (start, skipped) = (offset / block * block, offset % block);
         let mut buffer = AlignedBuffer::new();
@@ -105,20 +110,21 @@ impl PartReader {
             let name = snapshot_name(index.unwrap_or_default());
             return Err(io_error(disk, "read", &name, io::ErrorKind::NotFound.into()));
         };
-        let name = snapshot_name(info.index);
-        let term = Reader::open(disk, &name, None)?.head().end.term;
-        let file = disk.open_to_read(&name);
+        let name = info.name();
         let fail = |source| io_error(disk, "read", &name, source);
-        let file = file.map_err(fail)?;
-        let number = number(&*file, info.bytes).map_err(fail)?;
+        let stored = disk.open_to_read(&name).map_err(fail)?;
+        let number = number(&*stored).map_err(fail)?;
+        let file = super::as_full(disk, &name, stored)?;
+        let info = SnapshotInfo { bytes: file.bytes().map_err(fail)?, ..info };
+        let term = Reader::open(disk, &name, None)?.head().end.term;
         Ok(Open { info, term, number, file, readers: 0 })
     }
 }
 
 /// The checksum of the last block: it holds the header of the last chunk, which is chained to the
 /// headers before it, and so to every byte of the file.
-fn number(file: &dyn ReadFile, bytes: u64) -> io::Result<u64> {
-    let block = BLOCK_BYTES as u64;
+fn number(file: &dyn ReadFile) -> io::Result<u64> {
+    let (bytes, block) = (file.bytes()?, BLOCK_BYTES as u64);
     let mut last = AlignedBuffer::new();
     last.extend_zeros(BLOCK_BYTES);
     let start = (bytes / block).saturating_sub(1) * block;

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::ops::Range;
+use std::path::Path;
 
 use kvorum_core::SnapshotHead;
 use kvorum_core::state::digest::{self, Sum};
@@ -12,6 +13,7 @@ use super::backup::Section;
 use super::error::SnapshotError;
 use super::layout::{CHUNK_HEADER_BYTES, Fault, HeadBody, Kind};
 use super::sequence::{ChunkLocation, Sequence};
+use super::{io_error, unwrap_error};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, ReadFile};
 
 /// Reads a snapshot, holding one chunk in memory. Only [`load`](super::load) detects duplicate
@@ -115,11 +117,11 @@ impl<'a> Reader<'a> {
         cluster: Option<ClusterId>,
         extent: Option<Range<u64>>,
     ) -> Result<Reader<'a>, SnapshotError> {
-        let io = |source| SnapshotError::Io { action: "read", path: disk.path(name), source };
-        let file = disk.open_to_read(name).map_err(io)?;
+        let (file, io) = (super::open(disk, name)?, |source| io_error(disk, "read", name, source));
         let mut sequence = Sequence::within(extent.unwrap_or(0..file.bytes().map_err(io)?));
         let mut buffer = AlignedBuffer::new();
-        let location = read_chunk(disk, name, &*file, &mut sequence, &mut buffer)?;
+        let location = read_chunk(&disk.path(name), &*file, &mut sequence, &mut buffer)
+            .map_err(|it| unwrap_error(disk, it))?;
         let (cluster, head) = read_head(disk, name, &location, buffer.as_slice(), cluster)?;
         let (sessions, sums) = (HashSet::new(), <(Sum, Sum)>::default());
         Ok(Reader { disk, name, file, sequence, buffer, cluster, head, sessions, keys: 0, sums })
@@ -186,12 +188,14 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         let Reader { disk, name, sequence, buffer, .. } = self;
-        let location = read_chunk(*disk, name, &*self.file, sequence, buffer)?;
+        let location = read_chunk(&disk.path(name), &*self.file, sequence, buffer)
+            .map_err(|it| unwrap_error(*disk, it))?;
         let corrupt = |fault| corrupt(self.disk, self.name, &location, fault);
         let body = location.body(self.buffer.as_slice()).map_err(corrupt)?;
         let (count, cut) = (location.header.items, self.head.end.index);
         match location.header.kind {
             Kind::Head => unreachable!("only the first chunk is a head"),
+            Kind::Linked | Kind::Links => unreachable!("the sequence is that of a full snapshot"),
             Kind::Sessions => {
                 let (ids, sum) = (&mut self.sessions, &mut self.sums.1);
                 let checked = location.sessions(body, cut, |id, session| {
@@ -224,20 +228,19 @@ impl<'a> Reader<'a> {
 }
 
 /// Reads the next chunk into `buffer`.
-fn read_chunk(
-    disk: &dyn Disk,
-    name: &str,
+pub(super) fn read_chunk(
+    path: &Path,
     file: &dyn ReadFile,
     sequence: &mut Sequence,
     buffer: &mut AlignedBuffer,
 ) -> Result<ChunkLocation, SnapshotError> {
     let (chunk, offset) = (sequence.chunk(), sequence.offset());
-    let io = |source| SnapshotError::Io { action: "read", path: disk.path(name), source };
+    let io = |source| SnapshotError::Io { action: "read", path: path.to_owned(), source };
     let fault = |fault| match fault {
         Fault::NoChunk | Fault::Cut if chunk == 0 && offset == 0 => {
-            SnapshotError::NotSnapshot { path: disk.path(name) }
+            SnapshotError::NotSnapshot { path: path.to_owned() }
         }
-        fault => SnapshotError::Corrupt { path: disk.path(name), chunk, offset, fault },
+        fault => SnapshotError::Corrupt { path: path.to_owned(), chunk, offset, fault },
     };
     sequence.expect_header().map_err(fault)?;
     buffer.clear();
@@ -286,6 +289,5 @@ pub(super) fn corrupt(
     location: &ChunkLocation,
     fault: Fault,
 ) -> SnapshotError {
-    let ChunkLocation { chunk, offset, .. } = *location;
-    SnapshotError::Corrupt { path: disk.path(name), chunk, offset, fault }
+    location.corrupt(&disk.path(name), fault)
 }

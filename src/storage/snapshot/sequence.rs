@@ -1,12 +1,14 @@
 //! Validates the order of a file's chunks and their bodies.
 
 use std::ops::Range;
+use std::path::Path;
 
 use kvorum_core::state::sessions::Session;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_protocol::LogIndex;
 
-use super::layout::{CHUNK_HEADER_BYTES, ChunkHeader, Fault, Kind, Totals};
+use super::error::SnapshotError;
+use super::layout::{CHUNK_HEADER_BYTES, ChunkHeader, END_BYTES, Fault, Kind, Totals};
 use crate::disk::BLOCK_BYTES;
 
 /// A chunk's header and location.
@@ -42,6 +44,17 @@ impl ChunkLocation {
             return Err(Fault::Padding);
         }
         Ok(body)
+    }
+
+    /// Like `body`, for bytes that have passed it.
+    pub fn checked_body<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        &bytes[CHUNK_HEADER_BYTES..][..self.header.body_bytes as usize]
+    }
+
+    /// Returns the error for a fault of this chunk.
+    pub fn corrupt(&self, path: &Path, fault: Fault) -> SnapshotError {
+        let ChunkLocation { chunk, offset, .. } = *self;
+        SnapshotError::Corrupt { path: path.to_owned(), chunk, offset, fault }
     }
 
     /// Calls `each` for every item in the body. `cut` is the snapshot's index.
@@ -97,7 +110,7 @@ pub fn padded_bytes(body_bytes: usize) -> usize {
 }
 
 /// Walks the chunk headers of a file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Sequence {
     /// The part of the file that the snapshot takes.
     extent: Range<u64>,
@@ -108,6 +121,7 @@ pub struct Sequence {
     /// The totals of the chunks so far.
     totals: Totals,
     has_ended: bool,
+    is_key_file: bool,
 }
 
 impl Sequence {
@@ -121,7 +135,13 @@ impl Sequence {
     #[must_use]
     pub fn within(extent: Range<u64>) -> Sequence {
         let (next, totals) = ((extent.start, 0, 0), Totals::default());
-        Sequence { extent, next, last_bucket: 0, totals, has_ended: false }
+        Sequence { extent, next, last_bucket: 0, totals, has_ended: false, is_key_file: false }
+    }
+
+    /// Like `new`, for the key file of an incremental snapshot.
+    #[must_use]
+    pub fn of_key_file(file_bytes: u64) -> Sequence {
+        Sequence { is_key_file: true, ..Sequence::new(file_bytes) }
     }
 
     /// Returns the part of the file that the snapshot takes.
@@ -186,13 +206,18 @@ impl Sequence {
             Kind::Items => self.last_bucket = header.last_bucket,
             Kind::End if end < self.extent.end => return Err(Fault::TrailingBytes),
             Kind::End => self.has_ended = true,
-            Kind::Head | Kind::Sessions | Kind::Strays => {}
+            Kind::Linked | Kind::Links if !self.is_key_file => return Err(Fault::Incremental),
+            Kind::Head | Kind::Sessions | Kind::Strays | Kind::Linked | Kind::Links => {}
         }
         match header.kind {
-            Kind::Items | Kind::Strays => self.totals.keys += u64::from(header.items),
+            Kind::Items | Kind::Strays | Kind::Linked => {
+                self.totals.keys += u64::from(header.items)
+            }
             Kind::Sessions => self.totals.sessions += u64::from(header.items),
-            Kind::Head | Kind::End if header.items > 0 => return Err(Fault::Count("items")),
-            Kind::Head | Kind::End => {}
+            Kind::Head | Kind::End | Kind::Links if header.items > 0 => {
+                return Err(Fault::Count("items"));
+            }
+            Kind::Head | Kind::End | Kind::Links => {}
         }
         self.totals.chunks = chunk + 1;
         self.totals.bytes = end - self.extent.start;
@@ -205,6 +230,7 @@ impl Sequence {
     /// # Errors
     /// A count does not match.
     pub fn check_totals(&self, body: &[u8], keys: u64) -> Result<(), Fault> {
+        let body = body.get(..END_BYTES).filter(|_| self.is_key_file).unwrap_or(body);
         let declared = Totals::decode(body).map_err(Fault::Body)?;
         let found = &self.totals;
         for (what, declared, found) in [

@@ -8,11 +8,13 @@ use kvorum_core::state::State;
 use kvorum_core::state::store::ColdItems;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_protocol::{ClusterId, LogIndex};
+use kvorum_values::Linker;
 
 use super::error::SnapshotError;
+use super::incremental::{Links, Portion};
 use super::layout::{
     BODY_BYTES_SOFT, CHUNK_HEADER_BYTES, ChunkHeader, HeadBody, Kind, SLICE_BYTES_MAX, Totals,
-    snapshot_name,
+    keys_name, snapshot_name,
 };
 use super::sequence::padded_bytes;
 use super::{SNAPSHOT_TMP_NAME, SnapshotInfo};
@@ -30,6 +32,12 @@ pub struct SnapshotWriter {
     index: LogIndex,
     items: Chunk,
     sessions: Chunk,
+    linked: Chunk,
+    /// Exists if the snapshot may be incremental.
+    linker: Option<Linker>,
+    /// The length of the written chunks in a full snapshot, and whether that differs.
+    full_bytes: u64,
+    has_linked_chunks: bool,
     /// `crc` of the last header written.
     prev: u32,
     totals: Totals,
@@ -59,6 +67,10 @@ impl SnapshotWriter {
             index: head.end.index,
             items: Chunk::new(Kind::Strays),
             sessions: Chunk::new(Kind::Sessions),
+            linked: Chunk::new(Kind::Linked),
+            linker: None,
+            full_bytes: 0,
+            has_linked_chunks: false,
             prev: 0,
             totals: Totals::default(),
             unsynced_bytes: 0,
@@ -75,6 +87,17 @@ impl SnapshotWriter {
     /// Makes the writer pause between short writes while `throttle` is on.
     pub(crate) fn with_throttle(self, throttle: Arc<Throttle>) -> SnapshotWriter {
         SnapshotWriter { throttle, ..self }
+    }
+
+    /// Makes the snapshot refer to its cold values, if it has any.
+    #[must_use]
+    pub fn incremental(self) -> SnapshotWriter {
+        SnapshotWriter { linker: Some(Linker::default()), ..self }
+    }
+
+    /// Returns the numbers of the segments that it has linked.
+    pub(crate) fn linked_segments(&self) -> impl Iterator<Item = u32> {
+        self.linker.iter().flat_map(Linker::segments)
     }
 
     /// Claims disk space for a file of up to `bytes`, before other files take it.
@@ -116,14 +139,22 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Adds items whose values are in the value files, and returns their number.
+    /// Adds items whose values are in the value files.
     ///
     /// # Errors
     /// An I/O operation failed.
-    pub fn cold_items(&mut self, items: &ColdItems) -> Result<u32, SnapshotError> {
-        let (count, body) =
-            items.encode().map_err(|it| self.file.error("write", io::Error::other(it)))?;
-        self.items(count, &body).map(|()| count)
+    pub fn cold_items(&mut self, items: ColdItems) -> Result<(), SnapshotError> {
+        let keys = items.keys();
+        let Some(linker) = &mut self.linker else {
+            let body =
+                items.encode().map_err(|it| self.file.error("write", io::Error::other(it)))?;
+            return self.items(keys, &body);
+        };
+        let body = items.encode_linked(linker).map_err(|it| self.file.error("write", it))?;
+        if body.len() > BODY_BYTES_SOFT {
+            self.close(Self::linked_mut)?;
+        }
+        self.put(Self::linked_mut, keys, &body)
     }
 
     /// Completes the snapshot. On return it is durable under its final name.
@@ -131,8 +162,15 @@ impl SnapshotWriter {
     /// # Errors
     /// An I/O operation failed.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
-        for chunk in [Self::sessions_mut, Self::items_mut] {
+        for chunk in [Self::sessions_mut, Self::items_mut, Self::linked_mut] {
             self.close(chunk)?;
+        }
+        let (links_at, full_bytes) = (self.file.offset, self.full_bytes + BLOCK_BYTES as u64);
+        let linker = self.linker.take().filter(|_| self.has_linked_chunks);
+        if let Some(linker) = &linker {
+            let mut chunk = Chunk::new(Kind::Links);
+            chunk.append(&Links { full_bytes, segments: linker.segments().collect() }.encode(), 0);
+            self.write(&mut chunk)?;
         }
         let totals = Totals {
             chunks: self.totals.chunks + 1,
@@ -141,8 +179,20 @@ impl SnapshotWriter {
         };
         let mut chunk = Chunk::new(Kind::End);
         chunk.append(&totals.encode(), 0);
+        let Some(linker) = linker else {
+            self.write(&mut chunk)?;
+            return self.file.publish(self.index);
+        };
+        chunk.append(&links_at.to_le_bytes(), 0);
         self.write(&mut chunk)?;
-        self.file.publish(self.index)
+        let synced = linker.sync().and_then(|()| self.file.disk.sync_dir());
+        synced.map_err(|source| self.file.error("sync the value files of", source))?;
+        let keys = self.file.publish_as(self.index, &keys_name(self.index))?;
+        Ok(SnapshotInfo { bytes: full_bytes, keys_bytes: Some(keys.bytes), ..keys })
+    }
+
+    fn linked_mut(&mut self) -> &mut Chunk {
+        &mut self.linked
     }
 
     fn sessions_mut(&mut self) -> &mut Chunk {
@@ -186,6 +236,8 @@ impl SnapshotWriter {
     }
 
     fn write(&mut self, chunk: &mut Chunk) -> Result<(), SnapshotError> {
+        self.full_bytes += chunk.full_bytes();
+        self.has_linked_chunks |= chunk.kind == Kind::Linked;
         self.prev = chunk.seal(self.prev);
         self.totals.chunks += 1;
         let piece_bytes = if self.throttle.is_on() { PIECE_BYTES } else { chunk.buffer.len() };
@@ -216,6 +268,20 @@ impl Chunk {
 
     fn body_bytes(&self) -> usize {
         self.buffer.len() - CHUNK_HEADER_BYTES
+    }
+
+    /// Returns its length in a full snapshot.
+    fn full_bytes(&self) -> u64 {
+        let mut body = &self.buffer.as_slice()[CHUNK_HEADER_BYTES..];
+        if self.kind != Kind::Linked {
+            return padded_bytes(body.len()) as u64;
+        }
+        let mut bytes = 0;
+        while !body.is_empty() {
+            bytes +=
+                padded_bytes(Portion::take(&mut body).expect("the store encodes items").full_len());
+        }
+        bytes as u64
     }
 
     fn append(&mut self, body: &[u8], count: u32) {
@@ -299,23 +365,28 @@ impl TemporaryFile {
     }
 
     /// Syncs the file and durably renames it to the snapshot name for `index`.
-    pub fn publish(mut self, index: LogIndex) -> Result<SnapshotInfo, SnapshotError> {
+    pub fn publish(self, index: LogIndex) -> Result<SnapshotInfo, SnapshotError> {
+        self.publish_as(index, &snapshot_name(index))
+    }
+
+    fn publish_as(mut self, index: LogIndex, name: &str) -> Result<SnapshotInfo, SnapshotError> {
         if self.allocated > self.offset {
             // The file is complete even if it keeps these blocks.
             _ = self.file.truncate(self.offset);
         }
         self.sync()?;
-        let name = snapshot_name(index);
-        let renamed = self.disk.rename(self.name, &name);
+        let is_new =
+            self.disk.open_to_read(name).is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        let renamed = self.disk.rename(self.name, name);
         renamed.map_err(|source| self.error("rename", source))?;
         self.is_published = true;
         self.disk.sync_dir().map_err(|source| {
-            // A power failure could undo the rename, so remove the file. If that fails too, the
-            // next start syncs the directory before relying on it.
-            let _ = self.disk.remove(&name);
+            // A power failure could undo the rename, so remove the file, unless it has replaced one
+            // of the same state. If that fails too, the next start syncs the directory first.
+            _ = is_new.then(|| self.disk.remove(name));
             self.error("sync the directory of", source)
         })?;
-        Ok(SnapshotInfo { index, bytes: self.offset, path: self.disk.path(&name) })
+        Ok(SnapshotInfo { index, bytes: self.offset, path: self.disk.path(name), keys_bytes: None })
     }
 
     fn error(&self, action: &'static str, source: io::Error) -> SnapshotError {
@@ -345,11 +416,22 @@ pub fn write(
     cluster: ClusterId,
     head: &SnapshotHead,
     state: &mut State,
+    progress: impl FnMut(u64),
+) -> Result<SnapshotInfo, SnapshotError> {
+    write_with(SnapshotWriter::create(disk, cluster, head)?, state, progress)
+}
+
+/// Like [`write()`], with a new writer for that snapshot.
+///
+/// # Errors
+/// An I/O operation failed. No snapshot is created.
+pub fn write_with(
+    mut writer: SnapshotWriter,
+    state: &mut State,
     mut progress: impl FnMut(u64),
 ) -> Result<SnapshotInfo, SnapshotError> {
-    let mut writer = SnapshotWriter::create(disk, cluster, head)?;
     let (mut body, mut keys) = (Vec::new(), 0);
-    state.sessions.begin_walk(head.end.index);
+    state.sessions.begin_walk(writer.index);
     loop {
         body.clear();
         let slice = state.sessions.walk(usize::MAX, SLICE_BYTES, &mut body);
@@ -360,14 +442,15 @@ pub fn write(
     }
     // A replayed log can leave a rehash in progress.
     state.store.settle();
-    state.store.begin_walk(head.end.index);
+    state.store.begin_walk(writer.index);
     loop {
         body.clear();
         let slice = state.store.walk(usize::MAX, SLICE_BYTES, &mut body);
         writer.items(slice.items, &body)?;
         keys += u64::from(slice.items);
         while let Some(items) = ColdItems::take(&mut state.store) {
-            keys += u64::from(writer.cold_items(&items)?);
+            keys += u64::from(items.keys());
+            writer.cold_items(items)?;
         }
         progress(keys);
         if slice.is_last {

@@ -45,14 +45,15 @@ impl Snapshots {
     }
 
     /// Registers a durable snapshot. Keeps one older snapshot if it is small, as a fallback in case
-    /// the newest is damaged.
+    /// the newest is damaged. Incremental ones would share their damage.
     pub(super) fn add(&mut self, snapshot: SnapshotInfo, node: &Node) {
-        self.kept.retain(|kept| kept.index != snapshot.index);
-        self.kept.push(snapshot);
+        self.kept.retain(|kept| kept.name() != snapshot.name());
+        self.kept.insert(0, snapshot);
         self.kept.sort_by_key(|kept| std::cmp::Reverse(kept.index));
         let log_bytes = self.log_bytes_max(node);
         let keeps = |older: &SnapshotInfo| {
-            older.index >= node.raft().log().floor()
+            !self.kept.iter().any(SnapshotInfo::is_incremental)
+                && older.index >= node.raft().log().floor()
                 && older.bytes + log_bytes <= self.sizes.older_bytes_max
                 && !self.space.is_freeing()
                 && !self.space.is_exceeded_by(self.file_bytes() + 2 * log_bytes)
@@ -72,9 +73,15 @@ impl Snapshots {
         self.compaction.at = now.monotonic.after(COMPACTION_INTERVAL);
         // Bound the log: a member with a full disk is reachable but makes no progress.
         let fits = !self.space.is_exceeded_by(self.file_bytes());
-        let has_space =
-            fits && self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
+        let has_space = fits
+            && self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.full_log_bytes_max(node));
         let limit = if fits { oldest.min(self.archive_limit(node)) } else { oldest };
+        // With frequent snapshots, each restart of a member would otherwise cost a full one.
+        let is_short = self.log_bytes <= self.full_log_bytes_max(node) / 2;
+        let limit = match self.incremental.tier(node).filter(|_| fits && is_short) {
+            Some(_) => limit.min(reached_by_members(node)),
+            None => limit,
+        };
         let upto = node.raft_mut().compact(limit, has_space);
         if upto <= self.compaction.released {
             return None;
@@ -86,8 +93,15 @@ impl Snapshots {
     /// Returns the last entry that may be compacted as far as the archive is concerned. A failed
     /// snapshot usually means that the disk is full, so the archive then loses its claim.
     pub(super) fn archive_limit(&self, node: &Node) -> LogIndex {
-        let bytes_max = self.log_bytes_max(node).saturating_mul(ARCHIVE_LOG_FACTOR);
+        let bytes_max = self.full_log_bytes_max(node).saturating_mul(ARCHIVE_LOG_FACTOR);
         let has_space = !self.has_failed && self.log_bytes <= bytes_max.max(ARCHIVE_LOG_BYTES_MIN);
         self.compaction.archived.filter(|_| has_space).unwrap_or(LogIndex(u64::MAX))
     }
+}
+
+/// Returns the last entry that all members have, reachable or not, except those that need a
+/// snapshot.
+fn reached_by_members(node: &Node) -> LogIndex {
+    let reached = node.raft().progress().map(|member| member.matched);
+    reached.filter(|it| *it >= node.raft().log().floor()).min().unwrap_or(LogIndex(u64::MAX))
 }

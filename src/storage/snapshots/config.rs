@@ -4,6 +4,7 @@ use kvorum_protocol::limits::{
     LOG_BYTES_BETWEEN_SNAPSHOTS_MIN, LOG_BYTES_BETWEEN_SNAPSHOTS_ROOMY, OLDER_SNAPSHOT_BYTES_MAX,
 };
 
+use super::IncrementalConfig;
 use crate::snapshot::SnapshotInfo;
 
 /// When to take a snapshot.
@@ -55,6 +56,8 @@ pub struct SnapshotsConfig {
     pub trigger: Trigger,
     /// Slice, chunk and retention sizes.
     pub sizes: SnapshotSizes,
+    /// Whether they refer to the cold values.
+    pub incremental: IncrementalConfig,
     /// Existing snapshots, newest first.
     pub kept: Vec<SnapshotInfo>,
     /// Bytes of log after the newest snapshot.

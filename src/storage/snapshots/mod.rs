@@ -1,13 +1,15 @@
-//! Schedules snapshots, takes them incrementally, and then drops older snapshots and the log that
+//! Schedules snapshots, takes them in slices, and then drops older snapshots and the log that
 //! they cover.
 //!
 //! A snapshot begins on request, or when the log has grown by the size of the data set. Each turn
 //! then copies a slice, first of the sessions and then of the key table, for
 //! [`SnapshotWork`](super::SnapshotWork) to write. Copying takes a fixed share of the time under
 //! load, and all of it when the node is idle. A small disk needs earlier snapshots (`space`).
+//! With tiering, they can leave the cold values in their files (`incremental`).
 
 mod compaction;
 mod config;
+mod incremental;
 mod loading;
 mod space;
 mod stopped;
@@ -26,10 +28,11 @@ use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 
 use super::{SnapshotDone, SnapshotJob};
-use crate::budget::Budget;
+use crate::budget::{Budget, scale};
 use crate::snapshot::{SnapshotError, SnapshotInfo};
 use crate::wal::{LogBudget, is_out_of_space};
 use compaction::Compaction;
+use incremental::Incremental;
 use loading::Loading;
 use space::{Figures, Space};
 use stopped::StoppedMembers;
@@ -37,6 +40,7 @@ use throttle::Throttle;
 use walking::Walking;
 
 pub use config::{SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
+pub use incremental::IncrementalConfig;
 
 /// The most chunks in flight to the disk.
 const CHUNKS_MAX: usize = 4;
@@ -94,12 +98,15 @@ pub struct Snapshots {
     phase: Phase,
     loading: Loading,
     space: Space,
+    incremental: Incremental,
     stopped: StoppedMembers,
     /// A snapshot is due, but the state is not ready for it.
     is_delayed: bool,
     /// The estimated size of the current snapshot, and the part that is written.
     expected_bytes: u64,
     written_bytes: u64,
+    /// Its estimated size as a full snapshot.
+    expected_full_bytes: u64,
     /// Snapshots on disk, newest first.
     kept: Vec<SnapshotInfo>,
     /// Chunks that are not written yet.
@@ -132,9 +139,13 @@ impl Snapshots {
     /// Resumes from the snapshots found at startup.
     #[must_use]
     pub fn new(config: SnapshotsConfig, now: &Now) -> Snapshots {
-        let SnapshotsConfig { trigger, sizes, kept, log_bytes } = config;
+        let SnapshotsConfig { trigger, sizes, incremental, mut kept, log_bytes } = config;
+        // A crash has left the older ones, which are no fallback beside an incremental one.
+        let count = if kept.iter().any(SnapshotInfo::is_incremental) { 1 } else { kept.len() };
         Snapshots {
-            jobs: Vec::new(),
+            jobs: kept.drain(count..).map(SnapshotJob::Remove).collect(),
+            incremental: Incremental::new(incremental, kept.first()),
+            expected_full_bytes: 0,
             sizes,
             trigger,
             phase: Phase::Idle,
@@ -174,11 +185,33 @@ impl Snapshots {
     }
 
     fn file_bytes(&self) -> u64 {
-        self.log_bytes + self.kept.iter().map(|it| it.bytes).sum::<u64>()
+        self.log_bytes + self.kept.iter().map(SnapshotInfo::file_bytes).sum::<u64>()
     }
 
     fn log_allowance(&self) -> u64 {
-        self.space.allowance(self.kept.first().map_or(0, |newest| newest.bytes))
+        self.space.allowance(self.kept.first().map_or(0, SnapshotInfo::file_bytes))
+    }
+
+    /// Returns the most that a key file takes, if the next snapshot is incremental. `is_disk_small`
+    /// is whether the data exceeds the budget for full ones.
+    pub fn keys_bytes_max(&mut self, node: &Node, is_disk_small: bool) -> Option<u64> {
+        self.incremental.is_disk_small = is_disk_small;
+        let status = self.incremental.tier(node)?.status();
+        Some(status.resident_max.max(status.floor_bytes) as u64)
+    }
+
+    /// Returns the size of the value files that only the newest snapshot keeps.
+    #[must_use]
+    pub fn retired_bytes(&self, node: &Node) -> u64 {
+        self.incremental.retired_bytes(node)
+    }
+
+    /// Returns an upper estimate for the file of the next snapshot.
+    fn next_file_bytes(&self, node: &Node) -> u64 {
+        let resident = self.incremental.tier(node).map_or(u64::MAX, |tier| {
+            (tier.resident_bytes() + tier.files().unwritten_bytes()) as u64
+        });
+        framed(node.store().databases.data_bytes().min(resident) + session_bytes(node))
     }
 
     /// Takes the budget of the disk, and the present length of a `segment`. Returns the log's part.
@@ -198,12 +231,14 @@ impl Snapshots {
         let (is_log_full, has_archive) =
             (node.raft().log().capacity().is_last(), self.compaction.archived.is_some());
         let values = Tier::of(node.store()).map_or(u64::MAX, |it| it.files().quota() as u64);
+        self.incremental.scrub(now, node);
         let figures = Figures {
             share,
             segment,
             snapshot,
             deletions,
             files,
+            retired: self.retired_bytes(node),
             values,
             is_log_full,
             has_archive,
@@ -234,6 +269,7 @@ impl Snapshots {
     #[must_use]
     pub fn data_bytes_max(&self, node: &Node) -> u64 {
         let Some(bytes) = self.space.snapshot_bytes_max() else { return u64::MAX };
+        let bytes = scale(bytes, estimated_bytes(node), self.next_file_bytes(node));
         // Eviction lets the data exceed its limit a little.
         (bytes - bytes / 32).saturating_sub(FRAME_BYTES + session_bytes(node))
     }
@@ -365,7 +401,7 @@ impl Snapshots {
                 log::info!(
                     "saved the snapshot at index {} ({} bytes)",
                     snapshot.index,
-                    snapshot.bytes
+                    snapshot.file_bytes()
                 );
                 if self.is_current(snapshot.index) {
                     let answer = Answer::Number(snapshot.index.0);
@@ -373,7 +409,8 @@ impl Snapshots {
                     self.phase = Phase::Idle;
                     self.counts.finished += 1;
                     self.counts.took = now.monotonic.since(self.begun_at);
-                    self.counts.bytes = snapshot.bytes;
+                    self.counts.bytes = snapshot.file_bytes();
+                    self.incremental.on_success();
                     (self.recovered_bytes, self.covered_bytes) = (0, self.begun_at_bytes);
                 }
                 self.succeed(now);
@@ -404,14 +441,16 @@ impl Snapshots {
             }
             SnapshotDone::Arrived(snapshot, head) => {
                 self.begin_again(now.monotonic, node);
-                self.expected_bytes = snapshot.bytes;
+                self.expected_full_bytes = snapshot.bytes;
                 self.succeed(now);
+                self.incremental.on_arrival();
                 if let Some(former) = node.install(now, *head) {
                     self.jobs.push(SnapshotJob::Drop(Box::new(former)));
                     self.loading.begin(snapshot.clone());
-                    self.jobs.extend(self.loading.next_job(now, node));
                 }
+                // Loading may need the space of the former snapshot.
                 self.add(snapshot, node);
+                self.jobs.extend(self.loading.next_job(now, node));
                 (self.recovered_bytes, self.covered_bytes) = (0, self.appended_bytes);
                 self.compaction.at = now.monotonic;
             }
@@ -424,11 +463,24 @@ impl Snapshots {
     /// Records that the current or a recent state is on disk.
     fn succeed(&mut self, now: &Now) {
         (self.saved_at_s, self.has_failed) = (now.wall_ms / 1000, false);
-        self.space.on_success(self.expected_bytes);
+        self.space.on_success(self.expected_full_bytes);
     }
 
     /// How much the log may grow before the next snapshot.
     fn log_bytes_max(&self, node: &Node) -> u64 {
+        if self.incremental.tier(node).is_none() {
+            return self.full_log_bytes_max(node);
+        }
+        // A byte of a key file costs more to write than a byte of the log costs to replay.
+        let newest = self.kept.first().and_then(|newest| newest.keys_bytes);
+        let keys = newest.map_or_else(|| self.next_file_bytes(node), |bytes| 2 * bytes);
+        let grown = keys.saturating_mul(self.trigger.log_percent) / 100;
+        grown.max(self.incremental.config.log_bytes_min).min(self.log_allowance() / 2)
+    }
+
+    /// Like `log_bytes_max`, for full snapshots. Members and the archive may lag by about that
+    /// much.
+    fn full_log_bytes_max(&self, node: &Node) -> u64 {
         let live = node.status().memory_bytes as u64;
         let grown = live.saturating_mul(self.trigger.log_percent) / 100;
         // With a fixed limit, the bytes written would grow with the square of data that only the
@@ -448,12 +500,30 @@ impl Snapshots {
         self.is_asked_for()
             || self.space.wants_snapshot()
             || self.uncovered_bytes() > self.log_bytes_max(node)
+            || self.is_outdated(node)
+    }
+
+    /// Whether the newest snapshot should be written again, even if the state is the same.
+    #[inline]
+    fn is_outdated(&self, node: &Node) -> bool {
+        let is_log_full = || node.raft().log().capacity().is_last();
+        // After a mistaken deletion, `space` decides how long the old files stay.
+        let frees_much = || {
+            (!self.space.has_shrunk() || self.space.wants_snapshot())
+                && self.incremental.has_much_retired(node, is_log_full())
+        };
+        (self.incremental.has_changed(node) || frees_much())
+            && !self.kept.is_empty()
+            && !node.machine().is_loading()
     }
 
     fn begin(&mut self, now: &Now, node: &mut Node, replies: &mut Vec<Reply>) {
         self.space.on_begin();
-        (self.expected_bytes, self.written_bytes) = (estimated_bytes(node), 0);
-        if node.applied() == LogIndex(0) || node.applied() == self.newest() {
+        (self.expected_bytes, self.written_bytes) = (self.next_file_bytes(node), 0);
+        self.expected_full_bytes = estimated_bytes(node);
+        if node.applied() == LogIndex(0)
+            || node.applied() == self.newest() && !self.is_outdated(node)
+        {
             if self.space.is_freeing() {
                 self.keep_newest(1);
             }
@@ -467,7 +537,11 @@ impl Snapshots {
         let bytes = self.expected_bytes;
         let index = head.end.index;
         let secret = node.store().secret();
-        self.jobs.push(SnapshotJob::Begin { head: Box::new(head), bytes, secret });
+        let is_incremental = self.incremental.on_begin(node);
+        if is_incremental {
+            node.machine_mut().snapshot_walk().write_back();
+        }
+        self.jobs.push(SnapshotJob::Begin { head: Box::new(head), bytes, secret, is_incremental });
         self.waiting = std::mem::take(&mut self.wanted);
         self.is_wanted = false;
         (self.begun_at, self.begun_at_bytes) = (now.monotonic, self.appended_bytes);
@@ -584,9 +658,12 @@ pub fn session_bytes(node: &Node) -> u64 {
     (node.state().bytes() - node.store().bytes()) as u64
 }
 
-/// Returns an upper estimate for the size of a snapshot.
+/// Returns an upper estimate for the size of a full snapshot.
 fn estimated_bytes(node: &Node) -> u64 {
-    let bytes = node.store().databases.data_bytes() + session_bytes(node);
+    framed(node.store().databases.data_bytes() + session_bytes(node))
+}
+
+fn framed(bytes: u64) -> u64 {
     bytes + bytes / FRAME_PART + FRAME_BYTES
 }
 

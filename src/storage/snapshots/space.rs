@@ -43,6 +43,8 @@ pub(super) struct Figures {
     pub deletions: u64,
     /// The snapshots and the log on the disk.
     pub files: u64,
+    /// The value files that only the newest snapshot keeps.
+    pub retired: u64,
     /// The quota of the value files. A start needs as much of it as the snapshot and the log hold.
     pub values: u64,
     pub is_log_full: bool,
@@ -80,7 +82,8 @@ impl Space {
     }
 
     pub fn update(&mut self, now: Instant, figures: Figures) {
-        let Figures { share, snapshot, files, is_log_full, has_archive, .. } = figures;
+        let Figures { share, snapshot, is_log_full, has_archive, .. } = figures;
+        let files = figures.files + figures.retired;
         let before = self.figures.replace(figures);
         let was_full = before.is_some_and(|it| it.is_log_full);
         if before.is_some_and(|it| it.snapshot > snapshot) {
@@ -150,6 +153,11 @@ impl Space {
     #[inline]
     pub fn wants_snapshot(&self) -> bool {
         self.is_wanted
+    }
+
+    #[inline]
+    pub fn has_shrunk(&self) -> bool {
+        self.shrunk_since.is_some()
     }
 
     /// Whether the last snapshot has begun in order to free the disk.

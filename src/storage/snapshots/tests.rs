@@ -20,7 +20,13 @@ impl Stage {
     fn new() -> Stage {
         let trigger = Trigger { log_percent: 100, log_bytes_min: 1 << 30 };
         let sizes = SnapshotSizes::default();
-        let config = SnapshotsConfig { trigger, sizes, kept: Vec::new(), log_bytes: 0 };
+        let config = SnapshotsConfig {
+            trigger,
+            sizes,
+            incremental: IncrementalConfig::default(),
+            kept: Vec::new(),
+            log_bytes: 0,
+        };
         let snapshots = Snapshots::new(config, &Now::default());
         let members = MemberList::lone(NodeId(1), "a:1").unwrap();
         let config = NodeConfig::new(NodeId(1), members);
@@ -44,7 +50,7 @@ impl Stage {
 }
 
 fn info(index: u64) -> SnapshotInfo {
-    SnapshotInfo { index: LogIndex(index), bytes: 4096, path: "snapshot".into() }
+    SnapshotInfo { index: LogIndex(index), bytes: 4096, path: "snapshot".into(), keys_bytes: None }
 }
 
 fn head(index: u64) -> SnapshotHead {

@@ -51,6 +51,8 @@ pub struct Repair {
     pub kept: LogIndex,
     /// The last list of members that was found.
     pub members: Option<MemberList>,
+    /// The last list in the entries that follow a damaged snapshot, which are dropped.
+    pub dropped_members: Option<MemberList>,
     plan: Plan,
 }
 
@@ -158,7 +160,12 @@ pub fn diagnose(
         }
         _ => plan,
     };
-    Ok(Some(Repair { damage, kept: position.state.end.index, members: kept.members, plan }))
+    let mut dropped = Kept { snapshot_index: claimed, members: None };
+    if claimed > snapshot_index {
+        read_whole_part(disk, &identity, first_run, claimed, &mut dropped)?;
+    }
+    let (members, dropped_members) = (kept.members, dropped.members);
+    Ok(Some(Repair { damage, kept: position.state.end.index, members, dropped_members, plan }))
 }
 
 /// Returns the highest index that the log has held, according to its last segment.

@@ -26,25 +26,24 @@ fn set_short(key: usize) -> String {
 }
 
 #[test]
-fn field_ttls_do_not_bring_all_cold_hashes_back() {
+fn short_writes_do_not_bring_all_cold_hashes_back() {
     let server = Server::start(&[TIERED]);
     let mut client = Resp::connect(server.address());
-    let fields = String::from_iter((0..100).map(|it| format!(" {it:060} {it:060}")));
-    let hashes = (0..5000).map(|key| format!("HSET {key}{fields}"));
-    assert_eq!(run_until_refused(&mut client, 100, hashes), None);
-    let ttls = (0..5000).map(|key| format!("HEXPIRE {key} 9999 FIELDS 1 {:060}", 1));
-    let (_, error) = run_until_refused(&mut client, 5000, ttls).unwrap();
+    let hashes = (0..1000).map(|key| format!("HSET {key} first {}", "x".repeat(65_480)));
+    assert_eq!(run_until_refused(&mut client, 20, hashes), None);
+    let ttls = (0..1000).map(|key| format!("HEXPIRE {key} 9999 FIELDS 1 first"));
+    assert_eq!(run_until_refused(&mut client, 20, ttls), None);
+    // With this field, a hash is too large to be cold.
+    let fields = (0..1000).map(|key| format!("HSET {key} second {:060}", 1));
+    let (_, error) = run_until_refused(&mut client, 1000, fields).unwrap();
     assert!(error.starts_with("-OOM") && error.contains("--resident-max"), "{error}");
     assert!(floor_mib(&mut client) < 32);
     assert!(ask(&mut client, "ACL SETUSER new").starts_with("-OOM"));
     // A script may only shrink the floor now, and is never applied in part.
-    let grow = format!(
-        "EVAL redis.call('DEL',4998)redis.call('HEXPIRE',4999,99,'FIELDS',1,'{:060}') 0",
-        1
-    );
+    let grow = format!("EVAL redis.call('DEL',998)redis.call('HSET',999,'second','{:060}') 0", 1);
     assert!(ask(&mut client, &grow).starts_with("-OOM"));
-    assert_eq!(ask(&mut client, "EVAL return(redis.call('DEL',4998)) 0"), ":1");
-    assert_eq!(ask(&mut client, &format!("HPERSIST 0 FIELDS 1 {:060}", 1)), "*1 :1");
+    assert_eq!(ask(&mut client, "EVAL return(redis.call('DEL',998)) 0"), ":1");
+    assert_eq!(ask(&mut client, "HPERSIST 0 FIELDS 1 first"), "*1 :1");
 }
 
 #[test]

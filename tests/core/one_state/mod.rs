@@ -164,7 +164,7 @@ impl Walk {
             self.writer.items(items, &strays).unwrap();
         }
         while let Some(items) = ColdItems::take(&mut state.store) {
-            self.writer.cold_items(&items).unwrap();
+            self.writer.cold_items(items).unwrap();
         }
         slice.is_last
     }

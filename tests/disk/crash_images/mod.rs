@@ -4,6 +4,7 @@
 mod damage;
 mod disk;
 mod format;
+mod incremental;
 mod model;
 mod power;
 mod repair;

@@ -169,7 +169,12 @@ fuzz_target!(|input: &[u8]| {
     let bytes = forge(input);
     let disk = MemoryDisk::new();
     let name = snapshot::snapshot_name(CUT);
-    let info = SnapshotInfo { index: CUT, bytes: bytes.len() as u64, path: name.clone().into() };
+    let info = SnapshotInfo {
+        index: CUT,
+        bytes: bytes.len() as u64,
+        path: name.clone().into(),
+        keys_bytes: None,
+    };
     disk.tamper(&name, bytes.clone());
     bounded(MEMORY_BYTES + decoder_bytes(&bytes), || {
         let verified = snapshot::verify(&disk, &name, Some(CLUSTER));

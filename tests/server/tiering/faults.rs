@@ -24,11 +24,11 @@ const KEYS: usize = 8;
 /// Writes, and then reads a key that it does not declare.
 const SCRIPT: [&str; 3] = ["EVAL", "redis.call('incr', 'runs') return #redis.call('get', 0)", "0"];
 
-fn value(key: usize) -> String {
+pub(super) fn value(key: usize) -> String {
     format!("{key:08}").repeat(VALUE_BYTES / 8)
 }
 
-fn connect(server: &Server) -> Resp {
+pub(super) fn connect(server: &Server) -> Resp {
     Resp::connect(server.address())
 }
 
@@ -37,13 +37,13 @@ fn set(client: &mut Resp, key: usize) -> String {
     client.next()
 }
 
-fn store(server: &Server, keys: impl Iterator<Item = usize>) {
+pub(super) fn store(server: &Server, keys: impl Iterator<Item = usize>) {
     let mut client = connect(server);
     keys.for_each(|key| assert_eq!(set(&mut client, key), "+OK "));
 }
 
 /// Stores values in an empty server, and waits until they are only in its value files.
-fn store_cold(server: &Server, keys: usize) {
+pub(super) fn store_cold(server: &Server, keys: usize) {
     store(server, 0..keys);
     let mut client = connect(server);
     until("the values are written", || {
@@ -54,7 +54,7 @@ fn store_cold(server: &Server, keys: usize) {
 }
 
 #[track_caller]
-fn check(server: &Server, keys: impl Iterator<Item = usize>) {
+pub(super) fn check(server: &Server, keys: impl Iterator<Item = usize>) {
     let mut client = connect(server);
     for key in keys {
         let reply = ask(&mut client, &format!("GET {key}"));
@@ -85,7 +85,7 @@ fn recovers(damage: fn(&mut Vec<u8>), cause: &str, command: &[&str]) {
     server.next_line().expect("the server restarts");
     check(&server, 0..KEYS);
     let log = server.kill().stderr;
-    for part in [first_file(&server).to_str().unwrap(), cause, "a restart rebuilds it"] {
+    for part in [first_file(&server).to_str().unwrap(), cause, "recovers the value"] {
         assert!(log.contains(part), "{log}");
     }
 }

@@ -1,6 +1,8 @@
 //! The reactor does not wait for the cold values of any reader, and the offline tools do not hold
 //! all values.
 
+use std::io::{Read as _, Write as _};
+
 use kvorum::client::{Client, Options, Value};
 
 use crate::support::client::Raw;
@@ -89,16 +91,18 @@ fn forms(docs: &Value) -> Vec<String> {
 }
 
 /// Returns the commands that create the types of keys with which a group of commands is tested.
-fn creators(group: &str) -> [&'static str; 2] {
+fn creators(group: &str) -> [String; 3] {
     let other = match group {
         "hash" => "HSET # 1 1",
         "set" => "SADD # 1 2",
         "sorted-set" | "geo" => "ZADD # 1 1 2 2",
         "array" => "ARSET # 1 1",
         "hyperloglog" => "PFADD # 1",
+        "stream" => "XADD # 1 1 1",
         _ => "RPUSH # 1 2",
     };
-    ["SET # 1", other]
+    // A long element makes a large collection, and a backlog of a list.
+    ["SET # 1".to_owned(), other.to_owned(), format!("{other}{}", "1".repeat(300))]
 }
 
 #[test]
@@ -136,7 +140,8 @@ fn commands_on_keys_alone_read_no_value() {
     fill(&mut client);
     ask(&mut client, "HSET hash field value");
     let lines = "EXISTS k1 hash,TTL k1,TYPE hash,STRLEN k1,SCAN 0 COUNT 99 TYPE hash,LIST k,\
-                 LIST h WITHVALUES WITHTYPES,DEL k1,SET k2 new,SET k3 new EX 99,SET hash new";
+                 LIST h WITHVALUES WITHTYPES,DEL k1,SET k2 new,SET k3 new EX 99,\
+                 EXPIRE k4 99,PERSIST k4,EXPIRE hash 99,SET hash new";
     for line in lines.split(',') {
         assert!(!ask(&mut client, line).starts_with('-'), "{line}");
         assert_eq!(info(&mut client, "cold_reads"), 0, "{line}");
@@ -212,6 +217,32 @@ fn memcached_reads_fetch_their_values() {
         assert!(has_all_values(&String::from_utf8_lossy(&raw.rest())), "{request}");
     }
     assert_fetched(&mut client, 3 * KEYS);
+}
+
+#[test]
+fn memcached_s_and_consul_s_writes_read_no_value() {
+    let [memcached, consul] = [(); 2].map(|()| free_address());
+    let flags = ["--memcached-database=0", "--consul-database=0"];
+    let ports = ["--memcached-listen", &memcached, "--consul-listen", &consul];
+    let (_server, mut client) = start(&[&flags[..], &ports].concat());
+    fill(&mut client);
+    let mut raw = Raw::connect(&memcached);
+    raw.send(b"touch k1 99\r\ndelete k2\r\nreplace k3 0 0 1\r\nx\r\n");
+    raw.finish();
+    assert_eq!(raw.rest(), b"TOUCHED\r\nDELETED\r\nSTORED\r\n");
+    let put = |key, value: &str| {
+        let head = format!("PUT /v1/kv/{key} HTTP/1.1\r\nHost: {consul}\r\n");
+        assert_eq!(http::try_send(&consul, &head, value).unwrap().body, "true");
+    };
+    put("k4", &"x".repeat(value(4).len()));
+    put("k5", "");
+    assert_eq!(info(&mut client, "cold_reads"), 0);
+    assert_eq!(ask(&mut client, "STRLEN k5"), ":0");
+    // Only the value can show that a write changes nothing.
+    let version = ask(&mut client, "VERSION k6");
+    put("k6", &value(6));
+    assert_eq!(ask(&mut client, "VERSION k6"), version);
+    assert_fetched(&mut client, 1);
 }
 
 #[test]
@@ -342,4 +373,16 @@ fn restore_and_recover_move_values_to_temporary_files() {
     succeeds(recover.env("TMPDIR", scratch.path()));
     check(&target);
     assert_eq!(scratch.path().read_dir().unwrap().count(), 2);
+}
+
+#[test]
+fn a_long_reply_does_not_keep_the_pages_that_it_has_sent() {
+    let server = Server::start(&["--resident-max=16mb"]);
+    let (mut client, element) = (Resp::connect(server.address()), "x".repeat(60_000));
+    (0..1600).for_each(|_| _ = ask(&mut client, &format!("RPUSH list {element}")));
+    let mut reader = std::net::TcpStream::connect(server.address()).unwrap();
+    reader.write_all(&crate::support::resp::encode(&[b"LRANGE", b"list", b"0", b"-1"])).unwrap();
+    reader.read_exact(&mut vec![0; 70 << 20]).unwrap();
+    let is_small = |client: &mut Resp| info(client, "resident_bytes") < 24 << 20;
+    crate::support::until("the pages are unloaded", || is_small(&mut client).then_some(()));
 }

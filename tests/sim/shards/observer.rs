@@ -346,24 +346,30 @@ impl Observer {
         let position = state.history.position(LogIndex(index.0 - 1), index);
         let mut position = position.expect("the history has the last entry");
         let mut checked = Ok(());
-        let step = state.read_whole_history(&mut position, index, |notification| {
-            let what = || format!("group {number} at index {index}: {notification:?}");
-            let result = match notification {
-                // Hash fields expire with any entry, and with `Take` those that were hidden.
-                Notification::Collection(_, Kind::Hash) if is_step => Ok(()),
-                Notification::Event(event) | Notification::Collection(event, _) => {
-                    let owner = event.what.key().and_then(tag_of).map(|it| self.slots[it].owner);
-                    let is_own = owner.is_none_or(|owner| owner == Some(number));
-                    ensure(!is_step && is_own, "watchers get no event for a move", what)
-                }
-                Notification::Published { message, .. } => {
-                    let is_new = messages.insert(message.to_vec());
-                    ensure(is_new, "a pub/sub message is delivered at most once", what)
-                }
-                _ => Ok(()),
-            };
-            checked = checked.clone().and(result);
-        });
+        let step = state.read_whole_history(
+            &mut position,
+            index,
+            |_, _| true,
+            |notification| {
+                let what = || format!("group {number} at index {index}: {notification:?}");
+                let result = match notification {
+                    // Hash fields expire with any entry, and with `Take` those that were hidden.
+                    Notification::Collection(_, Kind::Hash) if is_step => Ok(()),
+                    Notification::Event(event) | Notification::Collection(event, _) => {
+                        let owner =
+                            event.what.key().and_then(tag_of).map(|it| self.slots[it].owner);
+                        let is_own = owner.is_none_or(|owner| owner == Some(number));
+                        ensure(!is_step && is_own, "watchers get no event for a move", what)
+                    }
+                    Notification::Published { message, .. } => {
+                        let is_new = messages.insert(message.to_vec());
+                        ensure(is_new, "a pub/sub message is delivered at most once", what)
+                    }
+                    _ => Ok(()),
+                };
+                checked = checked.clone().and(result);
+            },
+        );
         assert_eq!(step, HistoryStep::Entry, "group {number} at index {index}");
         checked
     }

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use kvorum::core::{LogEnd, Node, NodeConfig, Recovery};
 use kvorum::snapshot::{self, SnapshotInfo};
-use kvorum::storage::{LogQueue, Snapshots, SnapshotsConfig};
+use kvorum::storage::{IncrementalConfig, LogQueue, Snapshots, SnapshotsConfig};
 use kvorum::wal::{self, Fetcher, Identity, WalConfig};
 use kvorum_protocol::LogIndex;
 use kvorum_replica::Replica;
@@ -70,7 +70,10 @@ impl<T: Test> World<T> {
         self.bug.into_iter().for_each(|bug| node.machine_mut().seed_bug(bug));
         T::on_start(self, place, &mut node);
         let (trigger, sizes) = (self.setup.snapshots.trigger, self.setup.snapshots.sizes);
-        let snapshots = Snapshots::new(SnapshotsConfig { trigger, sizes, kept, log_bytes }, &now);
+        let incremental =
+            IncrementalConfig { is_enabled: Some(true), log_bytes_min: trigger.log_bytes_min };
+        let config = SnapshotsConfig { trigger, sizes, incremental, kept, log_bytes };
+        let snapshots = Snapshots::new(config, &now);
         let queue = LogQueue::new(&node, self.setup.disk.group_bytes_max);
         let mut replica = Replica::new(node, queue, snapshots);
         self.bug.into_iter().for_each(|bug| replica.seed_bug(bug));
@@ -109,7 +112,7 @@ impl<T: Test> World<T> {
     /// Reads a disk. The inner error is that of a disk that cannot be read.
     pub fn recover(&mut self, place: Place) -> Checked<Result<Recovered, Box<dyn Error>>> {
         let (node, disk) = (self.machines[place].id, self.machines[place].disk.handle());
-        let values = self.draw_value_threads();
+        let values = self.draw_value_threads(place);
         let tiering = values.as_ref().map(|threads| &threads.tiering);
         let (kept, loaded) = match self.load_newest_snapshot(place, tiering) {
             Ok(found) => found,

@@ -21,10 +21,13 @@ pub struct ValueThreads {
 }
 
 impl<T: Test> World<T> {
-    /// Decides whether a process that starts has cold values.
-    pub(super) fn draw_value_threads(&mut self) -> Option<ValueThreads> {
+    /// Decides whether a process that starts has cold values, and incremental snapshots.
+    pub(super) fn draw_value_threads(&mut self, place: Place) -> Option<ValueThreads> {
         (self.has_cold_values && self.chance.happens(0.7)).then(|| {
-            let volume = MemoryVolume::default();
+            let volume = match self.chance.happens(0.8) {
+                true => MemoryVolume::beside(self.machines[place].disk.handle()),
+                false => MemoryVolume::default(),
+            };
             ValueThreads { tiering: volume.spilling_everything(), volume, is_scheduled: false }
         })
     }

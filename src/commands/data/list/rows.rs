@@ -2,11 +2,14 @@
 
 use kvorum_protocol::cluster_version::COLLECTIONS;
 
+use kvorum_protocol::resp::{Arguments, parse_integer};
+
 use super::ranks::End::{Back, Front};
 use super::{
     ends_of_move, lindex, linsert, llen, lpos, lrange, lrem, lset, ltrim, move_element, pop, push,
     push_existing,
 };
+use crate::Part;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::Growth;
@@ -56,6 +59,7 @@ const PUSH: About = About {
     keys: &[KeySpec::one(1, KeyUse::Insert)],
     complexity: "O(log N) for each element, where N is the length of the list",
     arguments: &[KEY, many(ELEMENT)],
+    part: |_, _| Part::Head,
     ..READ
 };
 
@@ -63,6 +67,7 @@ pub(crate) const POP: About = About {
     flags: &[Flag::Write, Flag::Fast],
     keys: &[KeySpec::one(1, KeyUse::ReadDelete)],
     arguments: &[KEY, optional(COUNT)],
+    part: READ.part,
     ..PUSH
 };
 
@@ -72,6 +77,19 @@ pub(crate) const MOVE: About = About {
     arguments: &[SOURCE, DESTINATION, FROM, TO],
     ..WRITE
 };
+
+/// The elements that are fetched for a search. It reads any further cold ones itself.
+const SEARCHED_ELEMENTS: i64 = 4096;
+
+/// Returns the number at a position, or else 0.
+fn rank(args: Arguments<'_>, at: usize) -> i64 {
+    args.from(at).next().and_then(parse_integer).unwrap_or(0)
+}
+
+/// Returns the element whose rank is the argument at `AT`.
+fn element<const AT: usize>(args: Arguments<'_>, _: usize) -> Part<'_> {
+    Part::Ranks(rank(args, AT), rank(args, AT))
+}
 
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("lpush", -3, Handler::Write(|args, keys, reply| push(args, keys, reply, Front)), PUSH)
@@ -95,10 +113,13 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     .summary("Appends elements to a list if it exists.")
     .since("2.2.0"),
     row("lpop", -2, Handler::Write(|args, keys, reply| pop(args, keys, reply, Front)), POP)
+        .needs_part(|args, _| Part::Ranks(0, rank(args, 2).max(1) - 1))
         .summary("Removes and returns the first elements of a list."),
     row("rpop", -2, Handler::Write(|args, keys, reply| pop(args, keys, reply, Back)), POP)
+        .needs_part(|args, _| Part::Ranks(-rank(args, 2).max(1), -1))
         .summary("Removes and returns the last elements of a list."),
     row("llen", 2, Handler::Read(llen), READ)
+        .needs_part(PUSH.part)
         .summary("Returns the length of a list.")
         .flags(&[Flag::ReadOnly, Flag::Fast])
         .categories(&["@read", "@list", "@fast"])
@@ -106,13 +127,16 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .complexity("O(1)")
         .arguments(&[KEY]),
     row("lrange", 4, Handler::Read(lrange), READ)
+        .needs_part(|args, _| Part::Ranks(rank(args, 2), rank(args, 3)))
         .summary("Returns the elements of a list between two indexes.")
         .complexity("O(log N + M) where M of N elements are returned")
         .arguments(RANGE),
     row("lindex", 3, Handler::Read(lindex), READ)
+        .needs_part(element::<2>)
         .summary("Returns the element at an index of a list.")
         .arguments(&[KEY, INDEX]),
     row("lset", 4, Handler::Write(lset), WRITE)
+        .needs_part(element::<2>)
         .growth(Growth::Unless(super::lset_shortens))
         .summary("Replaces the element at an index of a list.")
         .key_specs(&[KeySpec::one(1, KeyUse::Update)])
@@ -132,9 +156,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Removes occurrences of an element from a list.")
         .arguments(&[KEY, COUNT, ELEMENT]),
     row("ltrim", 4, Handler::Write(ltrim), REMOVE)
+        .needs_part(|args, at| match rank(args, 2) {
+            0 => element::<3>(args, at),
+            _ => element::<2>(args, at),
+        })
         .summary("Keeps only the elements of a list between two indexes.")
         .arguments(RANGE),
     row("lpos", -3, Handler::Read(lpos), READ)
+        .needs_part(|_, _| Part::Ranks(0, SEARCHED_ELEMENTS))
         .summary("Returns the indexes at which an element occurs in a list.")
         .since("6.0.6")
         .complexity("O(N) where N is the length of the list")

@@ -65,10 +65,23 @@ impl<'a> Stored<'a> {
     /// Returns the item of a key. A key of another type has none.
     #[inline]
     pub fn find(keys: &'a (impl Keyspace + ?Sized), key: &'a [u8]) -> Option<Stored<'a>> {
+        Stored::find_with(keys, key, true)
+    }
+
+    /// Like `find`. Unless it `needs_value`, that is left empty, so that a cold one is not read.
+    #[inline]
+    pub(super) fn find_with(
+        keys: &'a (impl Keyspace + ?Sized),
+        key: &'a [u8],
+        needs_value: bool,
+    ) -> Option<Stored<'a>> {
         let (found, attributes) = keys.find_with_attributes(key)?;
         let item = Item {
             key,
-            value: found.value.as_string()?,
+            value: match needs_value {
+                true => found.value.as_string()?,
+                false => found.value.string_len().map(|_| &[])?,
+            },
             flags: attributes.flags,
             token: attributes.token.unwrap_or(found.version).0,
             ttl: ttl(found.deadline, keys.time()),

@@ -16,6 +16,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::databases::FLUSH;
 use super::keys::delete_one;
 use super::string::VALUE;
+use crate::Part;
 use crate::command_error::{Checked, CommandError};
 use crate::data::shrinking::shortens_key;
 use crate::glob;
@@ -108,6 +109,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .arguments(&[argument("expiry", Kind::Integer), many(KEY)]),
     row("mcgetex", -2, Handler::Write(|args, keys, reply| fetch(args, GETEX, keys, reply)), WRITE)
         .summary("Returns a Memcached item, changes its TTL, or selects a client to compute it.")
+        .needs_part(|args, _| match Options::parse(args, 2, GETEX) {
+            Ok(options) if options.omits_value => Part::Reported,
+            _ => Part::Head,
+        })
         .arguments(GETEX),
     row("mcgetadd", -2, Handler::Write(|args, keys, reply| fetch(args, GETADD, keys, reply)), GROW)
         .summary("Like MCGETEX, but can create an empty item.")
@@ -120,17 +125,16 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         }))
         .key_specs(&[KeySpec::one(1, KeyUse::Update)])
         .needs_values(|args| {
-            Options::parse(args, 3, SET).is_ok_and(|it| {
-                it.token.is_some()
-                    || matches!(it.mode, Mode::Replace | Mode::Append | Mode::Prepend)
-            })
+            Options::parse(args, 3, SET)
+                .is_ok_and(|it| matches!(it.mode, Mode::Append | Mode::Prepend))
         })
         .arguments(SET),
     row("mcdel", -2, Handler::Write(delete), WRITE)
         .summary("Deletes a Memcached item, or marks it as stale.")
         .categories(&["@keyspace", "@write", "@fast"])
         .key_specs(&[KeySpec::one(1, KeyUse::Remove)])
-        .needs_values(|_| true)
+        .needs_values(|args| Options::parse(args, 2, DELETE).is_ok_and(|it| it.invalidates))
+        .needs_part(|_, _| Part::Reported)
         .arguments(DELETE),
     row("mcincr", -2, Handler::Write(increment), GROW)
         .summary("Changes an unsigned Memcached counter.")
@@ -148,7 +152,7 @@ fn get(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Check
     for key in args.from(1) {
         let found = Stored::find(keys, key);
         check_capacity(found, reply)?;
-        put(found, false, reply);
+        put(found, reply);
     }
     Ok(())
 }
@@ -160,9 +164,8 @@ fn check_capacity<'a>(items: impl IntoIterator<Item = Stored<'a>>, reply: &Reply
     fits.then_some(()).ok_or(CommandError::ReplyTooLarge)
 }
 
-fn put(found: Option<Stored<'_>>, omits_value: bool, reply: &mut Reply<'_>) {
+fn put(found: Option<Stored<'_>>, reply: &mut Reply<'_>) {
     match found {
-        Some(Stored { item, .. }) if omits_value => Item { value: b"", ..item }.put(reply),
         Some(Stored { item, .. }) => item.put(reply),
         None => reply.null(),
     }
@@ -225,9 +228,12 @@ fn fetch(
 fn fetch_one(keys: &mut dyn KeyspaceMut, key: &[u8], options: &Options, reply: &mut Reply<'_>) {
     let is_new = options.creates() && keys.find(key).is_none();
     let new = is_new.then(|| Stored::new(key, b"", keys.version()));
-    let Some(mut stored) = new.or_else(|| Stored::find(keys, key)) else { return reply.null() };
+    let Some(mut stored) = new.or_else(|| Stored::find_with(keys, key, !options.omits_value))
+    else {
+        return reply.null();
+    };
     let has_changed = stored.advance(options, keys.time(), is_new);
-    put(Some(stored), options.omits_value, reply);
+    put(Some(stored), reply);
     let stored = stored.with(key, b"");
     if is_new || has_changed {
         write(keys, stored, if is_new { Change::Value("set") } else { Change::Metadata });
@@ -253,9 +259,9 @@ fn admit(keys: &dyn Keyspace, new: &mut Stored<'_>, options: &Options) -> Result
     let key = new.item.key;
     match (options.mode, options.token) {
         (Mode::Add, _) => keys.find(key).map_or(Ok(()), |_| Err(NOT_STORED)),
-        (Mode::Replace, None) => Stored::find(keys, key).map(drop).ok_or(NOT_STORED),
+        (Mode::Replace, None) => Stored::find_with(keys, key, false).map(drop).ok_or(NOT_STORED),
         (_, None) => Ok(()),
-        (_, Some(token)) => match Stored::find(keys, key).ok_or(NOT_FOUND)? {
+        (_, Some(token)) => match Stored::find_with(keys, key, false).ok_or(NOT_FOUND)? {
             old if old.item.token == token => Ok(()),
             old if options.invalidates && (1..old.item.token).contains(&token) => {
                 (new.item.is_stale, new.item.winner) = (true, old.item.winner);
@@ -293,7 +299,7 @@ fn concatenate(
 
 fn delete(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, options) = (args.get(1), Options::parse(args, 2, DELETE)?);
-    let old = Stored::find(keys, key).map(|old| old.with(key, b"")).ok_or(NOT_FOUND);
+    let old = Stored::find_with(keys, key, false).map(|old| old.with(key, b"")).ok_or(NOT_FOUND);
     let deleted = old.and_then(|mut stored| {
         check_token(&stored, &options)?;
         if options.invalidates {

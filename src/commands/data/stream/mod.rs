@@ -9,6 +9,7 @@ mod entries;
 mod groups;
 mod id;
 mod info;
+mod parts;
 mod pending;
 pub(crate) mod read;
 mod release;

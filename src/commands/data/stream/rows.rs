@@ -2,7 +2,8 @@
 
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, STREAMS};
 
-use super::{claim, delete, entries, groups, info, pending, read, release, trim};
+use super::{claim, delete, entries, groups, info, parts, pending, read, release, trim};
+use crate::Part;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::Growth;
@@ -126,6 +127,7 @@ const PENDING_FILTERS: Argument = argument(
 
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("xadd", -5, Handler::Write(entries::xadd), ADD)
+        .needs_part(parts::of_xadd)
         .summary("Appends an entry to a stream, and optionally trims the stream.")
         .complexity("O(log N + M) where M of N entries are trimmed")
         .arguments(&[
@@ -143,6 +145,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         RANGE,
     )
     .summary("Returns the entries of a stream between two ids.")
+    .needs_part(parts::of_range::<false>)
     .arguments(&[KEY, START, END, COUNT]),
     row(
         "xrevrange",
@@ -151,13 +154,16 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         RANGE,
     )
     .summary("Returns the entries of a stream between two ids, newest first.")
+    .needs_part(parts::of_range::<true>)
     .arguments(&[KEY, END, START, COUNT]),
     row("xlen", 2, Handler::Read(entries::xlen), READ)
+        .needs_part(|_, _| Part::Head)
         .summary("Returns the number of entries in a stream.")
         .flags(&[Flag::ReadOnly, Flag::Fast])
         .categories(&["@read", "@stream", "@fast"])
         .key_specs(&[KeySpec::one(1, KeyUse::Inspect)]),
     row("xdel", -3, Handler::Write(delete::xdel), FAST_WRITE)
+        .needs_part(parts::entry::<2>)
         .summary("Deletes entries from a stream.")
         .arguments(&[KEY, many(ID)]),
     row(
@@ -194,6 +200,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             optional(token("MAXDELETEDID", "max-deleted-id", Kind::String)),
         ]),
     row("xread", -4, Handler::Read(read::xread), RANGE)
+        .needs_part(parts::of_read::<false>)
         .summary("Returns the entries after given ids from several streams, or waits for some.")
         .flags(&[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys])
         .categories(&["@read", "@stream", "@slow", "@blocking"])
@@ -201,6 +208,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .key_specs(&[KeySpec::after("STREAMS", 1, read::first_key, KeyUse::Read).rest(2)])
         .arguments(&[COUNT, BLOCK, SOURCES]),
     row("xreadgroup", -7, Handler::Write(read::xreadgroup), WRITE)
+        .needs_part(parts::of_read::<true>)
         .summary("Delivers new or pending entries to a consumer of a group, or waits for some.")
         .flags(&[Flag::Write, Flag::Blocking, Flag::MovableKeys])
         .categories(&["@write", "@stream", "@slow", "@blocking"])
@@ -214,6 +222,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             SOURCES,
         ]),
     row("xack", -4, Handler::Write(pending::xack), FAST_WRITE)
+        .needs_part(|_, _| Part::Head)
         .growth(Growth::Never)
         .summary("Acknowledges pending entries of a consumer group.")
         .key_specs(ADD.keys)
@@ -239,9 +248,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         ])
         .cluster_version(RELEASE_0_1_3),
     row("xpending", -3, Handler::Read(pending::xpending), RANGE)
+        .needs_part(|_, _| Part::Head)
         .summary("Counts or lists the pending entries of a consumer group.")
         .arguments(&[KEY, GROUP, optional(PENDING_FILTERS)]),
     row("xclaim", -6, Handler::Write(claim::xclaim), FAST_WRITE)
+        .needs_part(parts::entry::<5>)
         .summary("Transfers pending entries to a consumer, by their ids.")
         .key_specs(ADD.keys)
         .arguments(&[

@@ -108,7 +108,7 @@ fn can_spill(machine: &Machine, may_wait: bool, command: &Command<'_>) -> Result
 #[cold]
 pub(crate) fn needs_no_memory(machine: &Machine, command: &Command<'_>) -> bool {
     let (mut has_cold, store) = (false, &machine.state.store);
-    machine.state.needed_items(&Request::Write(*command), &mut |item| has_cold |= item.is_cold());
+    machine.state.needed_items(&Request::Write(*command), &mut |it| has_cold |= it.is_cold());
     (!has_cold || Tier::of(store).is_none_or(Tier::has_reserve))
         && need_of(machine, command) <= MemoryNeed::Reserve
 }

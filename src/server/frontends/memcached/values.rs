@@ -2,6 +2,7 @@
 
 use kvorum_memcached::{Action, Context, Decoded, Decoder, Operation, Verb};
 use kvorum_protocol::resp::Args;
+use kvorum_state::store::Wanted;
 
 use super::{Exchange, MemcachedFrontend};
 use crate::request::{ClientState, Turn};
@@ -19,7 +20,8 @@ impl MemcachedFrontend {
         operation: &Operation<'_>,
     ) -> bool {
         let Exchange { client, turn, .. } = exchange;
-        let items = || turn.node.state().items(self.port.database, operation.keys);
+        let items =
+            || turn.node.state().items(self.port.database, operation.keys).map(Wanted::Value);
         !is_read(operation) || client.fetch(turn, &|each| items().for_each(each))
     }
 
@@ -47,7 +49,7 @@ impl MemcachedFrontend {
                 && is_read(operation)
             {
                 let args = args.load(operation.call(database, &mut call));
-                let mut items = state.items(database, operation.keys);
+                let mut items = state.items(database, operation.keys).map(Wanted::Value);
                 if !client.fetch_ahead(turn, args, database, |tier| {
                     _ = items.all(|it| tier.fetch_ahead(it))
                 }) {
@@ -60,5 +62,5 @@ impl MemcachedFrontend {
 }
 
 fn is_read(operation: &Operation<'_>) -> bool {
-    matches!(operation.verb, Verb::Get | Verb::Fetch)
+    matches!(operation.verb, Verb::Get | Verb::Fetch) && operation.options.expiry().is_none()
 }

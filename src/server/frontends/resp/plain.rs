@@ -6,7 +6,7 @@
 use kvorum_commands::{Action, CommandNumber, Mode, PlainCommand};
 use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::{LogIndex, Quorum, Response};
-use kvorum_state::store::{Item, KeyHash};
+use kvorum_state::store::KeyHash;
 
 use super::{RespFrontend, send_bulk};
 use crate::output::Replies;
@@ -78,12 +78,12 @@ impl RespFrontend {
         let db_index = state.metadata.db_index(database);
         let is_absent = |hash: KeyHash| {
             let item = state.store.item_hashed(hash.in_database(db_index), db_index, args.get(1));
-            item.is_some_and(Item::is_absent)
+            item.is_some_and(|item| item.is_absent() || item.has_pages())
         };
         let may_be_absent = !command.has_one_key() || hash.is_none_or(is_absent);
         client.fetch(turn, &|each| {
             if may_be_absent {
-                state.items(database, command.needed_values(args)).for_each(each);
+                command.needed_values(args).for_each(|it| state.wanted(database, it, each));
             }
         })
     }

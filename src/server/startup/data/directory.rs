@@ -20,6 +20,7 @@ use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, W
 use super::repair::repair;
 use crate::service_manager::ServiceManager;
 use crate::startup::error::ServeError;
+use crate::workers::values::VERIFY_NAME;
 use kvorum_config::Config;
 
 /// The interval between progress messages during a long recovery.
@@ -38,7 +39,8 @@ pub struct Data {
 }
 
 /// Recovers the directory, or starts a log for `cluster` in an empty one. Repairs damage if
-/// `--repair-from-peers` is set.
+/// `--repair-from-peers` is set. A damaged cold value that has ended the last run needs no flag,
+/// as with full snapshots. Missing files do, because the operator may be able to put them back.
 ///
 /// # Errors
 /// Durable data is missing or unreadable.
@@ -50,11 +52,22 @@ pub fn open(
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
     let error = match read(config, disk, cluster, tiering, manager) {
+        Err(error @ ServeError::Snapshot(SnapshotError::Values { .. })) if is_suspect(&**disk) => {
+            error
+        }
         Err(error) if config.repair_from_peers && is_damage(&error) => error,
         other => return other,
     };
     log::error!("{error}");
-    let repaired = repair(disk, &config.data, config.members.as_ref())?.ok_or(error)?;
+    let repaired = match repair(disk, &config.data, config.members.as_ref()) {
+        Ok(Some(repaired)) => repaired,
+        Err(cause) if config.repair_from_peers => return Err(cause),
+        Err(cause) => {
+            log::error!("{cause}");
+            return Err(error);
+        }
+        Ok(None) => return Err(error),
+    };
     log::warn!("{repaired}");
     read(config, disk, cluster, tiering, manager)
 }
@@ -132,6 +145,8 @@ fn read(
         }
         snapshot::set_aside(&**disk, &info).map_err(ServeError::Snapshot)?;
     }
+    // The file rarely exists.
+    _ = disk.remove(VERIFY_NAME);
     let Replay { recovery, log_bytes, .. } = replay;
     Ok(Data { writer, recovery, snapshots, log_bytes })
 }
@@ -155,8 +170,14 @@ fn load_newest(
     manager: &ServiceManager,
 ) -> Result<Loaded, ServeError> {
     let disk = &**disk;
-    let mut snapshots = snapshot::list(disk).map_err(ServeError::Snapshot)?;
     let identity = wal::read_identity(disk).map_err(ServeError::Log)?;
+    if let Some(identity) = &identity {
+        snapshot::remove_replaced(disk, identity.cluster).map_err(ServeError::Snapshot)?;
+    }
+    if let Some(tiering) = tiering {
+        snapshot::skip_linked_numbers(disk, &tiering.files).map_err(ServeError::Snapshot)?;
+    }
+    let mut snapshots = snapshot::list(disk).map_err(ServeError::Snapshot)?;
     if let (None, Some(newest)) = (&identity, snapshots.first()) {
         return Err(ServeError::NoLog { snapshot: newest.path.clone() });
     }
@@ -169,7 +190,9 @@ fn load_newest(
         let (bounds, on_chunk) = (SessionBounds::default(), || manager.progress());
         let options =
             snapshot::LoadOptions { on_chunk: Some(&on_chunk), tiering: tiering.cloned() };
-        match snapshot::load_with(disk, newest, cluster, threads, secret, bounds, options) {
+        let load =
+            |()| snapshot::load_with(disk, newest, cluster, threads, secret, bounds, options);
+        match verify_if_suspect(disk, newest, manager).and_then(load) {
             Ok(loaded) => {
                 let (keys, index, took) = (loaded.0.keys, newest.index, start.elapsed());
                 if took >= PROGRESS_INTERVAL {
@@ -186,6 +209,28 @@ fn load_newest(
         }
     }
     Ok(Loaded { snapshots, newest: None, damaged })
+}
+
+/// Whether the last run has found a damaged value.
+fn is_suspect(disk: &dyn Disk) -> bool {
+    disk.open_to_read(VERIFY_NAME).is_ok()
+}
+
+/// Reads all values of an incremental snapshot, if one [may be damaged](is_suspect).
+fn verify_if_suspect(
+    disk: &dyn Disk,
+    info: &SnapshotInfo,
+    manager: &ServiceManager,
+) -> Result<(), SnapshotError> {
+    if info.is_incremental() && is_suspect(disk) {
+        log::info!("checking all values of {}, because one was damaged", info.path.display());
+        let name = info.name();
+        let mut reader = snapshot::Reader::open(disk, &name, None)?;
+        while reader.next_chunk()?.is_some() {
+            manager.progress();
+        }
+    }
+    Ok(())
 }
 
 /// Replays the log into the core, and logs progress if that takes long.

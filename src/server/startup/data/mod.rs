@@ -55,7 +55,8 @@ pub fn open(
     manager: &ServiceManager,
 ) -> Result<Opened, ServeError> {
     let config = &settings.base;
-    let disk = open_disk(config)?;
+    let file_disk = Arc::new(open_disk(config)?);
+    let disk: Arc<dyn Disk> = file_disk.clone();
     if removed::is_recorded(&*disk) {
         return Err(ServeError::Removed { directory: config.data.clone(), id: config.id });
     }
@@ -76,6 +77,7 @@ pub fn open(
     let values = ValueHost::new(settings);
     let tiering = values::open(settings, values.clone())?;
     let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
+    tiering.inspect(|it| _ = file_disk.value_files.set(Arc::downgrade(&it.files)));
     read_lease::record(&*disk, settings.read_lease)
         .map_err(ServeError::system("update the file `read-lease` in the data directory"))?;
     if let Some(order) = crate::restart::ordered_rebuild() {
@@ -91,7 +93,13 @@ pub fn open(
     {
         return Err(ServeError::Forgot { directory: config.data.clone(), id: config.id, refusal });
     }
+    let cluster = data.writer.identity().cluster;
     if let Some(former) = recovery.former_end() {
+        // The flags may not name the present members, and the repaired log may be empty.
+        let head = kvorum_storage::snapshot::key_file_head(&*disk, cluster);
+        invitation = head
+            .filter(|head| head.end.index > recovery.last_index())
+            .map(|head| Invitation { cluster, members: head.members, index: head.members_index });
         log::warn!(
             "the log was repaired and ends at index {} instead of index {} of term {}; until it \
              has caught up, this node cannot become leader and votes only for candidates whose \
@@ -106,7 +114,6 @@ pub fn open(
     {
         invitation = Some(join::wait_for_invitation(config.id, servers, ask, manager));
     }
-    let cluster = data.writer.identity().cluster;
     let start = first_members::at_start(config, recovery, cluster, invitation)?;
     let is_alone = start.members.voters().all(|voter| voter.id == config.id);
     if is_alone && recovery.former_end().is_some() {
@@ -117,7 +124,7 @@ pub fn open(
 }
 
 /// Locks the directory, and refuses it if its node was outvoted.
-fn open_disk(config: &Config) -> Result<Arc<dyn Disk>, ServeError> {
+fn open_disk(config: &Config) -> Result<FileDisk, ServeError> {
     let disk = FileDisk::open(&config.data, DIRECT_IO).map_err(ServeError::Disk)?;
     match outvoted::recorded(&disk)
         .map_err(ServeError::system("read the file `outvoted` in the data directory"))?
@@ -125,7 +132,7 @@ fn open_disk(config: &Config) -> Result<Arc<dyn Disk>, ServeError> {
         Some(words) => {
             Err(ServeError::Outvoted { directory: config.data.clone(), id: config.id, words })
         }
-        None => Ok(Arc::new(disk)),
+        None => Ok(disk),
     }
 }
 

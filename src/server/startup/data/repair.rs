@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use kvorum_core::EntryId;
 use kvorum_protocol::{LogIndex, MemberList, NodeId};
-use kvorum_storage::disk::Disk;
-use kvorum_storage::snapshot::{self, Reader, SnapshotInfo, snapshot_name};
+use kvorum_storage::budget::is_budgeted;
+use kvorum_storage::disk::{Disk, PRESERVED_NAME};
+use kvorum_storage::snapshot::{self, Reader, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 
 use crate::startup::error::ServeError;
@@ -67,9 +68,21 @@ pub fn repair(
         _ => found.members.clone(),
     };
     let configured = configured.filter(|list| list.cluster_id() == identity.cluster);
-    let members = members.as_ref().or(configured);
-    if members.is_none_or(|members| !names_others(members, identity.node)) {
+    let head = snapshot::key_file_head(files, identity.cluster).filter(|_| valid.is_none());
+    let members = head.as_ref().map(|head| &head.members).or(members.as_ref()).or(configured);
+    let is_alone = |members| !names_others(members, identity.node);
+    if members.is_none_or(is_alone) || found.dropped_members.as_ref().is_some_and(is_alone) {
         return Err(ServeError::NoOtherVoter { directory: directory.to_owned() });
+    }
+    if damaged.iter().any(SnapshotInfo::is_incremental) {
+        // One damaged value costs the whole log, and the other members may be damaged too.
+        let preserved = files.list().and_then(|mut names| {
+            names.retain(|name| name == wal::IDENTITY_NAME || is_budgeted(name));
+            names.retain(|name| name != kvorum_storage::RESERVE_NAME);
+            files.preserve(&names)
+        });
+        let path = files.path(PRESERVED_NAME);
+        preserved.map_err(|source| ServeError::File { path, source })?;
     }
     found.order(files).map_err(ServeError::Log)?;
     // Only now: until the repair is recorded, the log depends on these snapshots.
@@ -104,7 +117,7 @@ fn verify_snapshots(disk: &dyn Disk, identity: &Identity) -> Result<Snapshots, S
     let listed = snapshot::list(disk).map_err(ServeError::Snapshot)?;
     let mut damaged = Vec::new();
     for info in listed {
-        match snapshot::verify(disk, &snapshot_name(info.index), Some(identity.cluster)) {
+        match snapshot::verify(disk, &info.name(), Some(identity.cluster)) {
             Ok(_) => return Ok(Snapshots { valid: Some(info), damaged }),
             Err(error) if error.is_damage() => {
                 log::error!("{error}; skipping this snapshot");
@@ -121,7 +134,7 @@ fn members_of(
     info: &SnapshotInfo,
     identity: &Identity,
 ) -> Result<MemberList, ServeError> {
-    let name = snapshot_name(info.index);
+    let name = info.name();
     let reader = Reader::open(disk, &name, Some(identity.cluster));
     Ok(reader.map_err(ServeError::Snapshot)?.head().members.clone())
 }

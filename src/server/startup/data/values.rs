@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_state::store::tier::Tiering;
-use kvorum_values::{Directory, Host, Sizes, ValueFiles};
+use kvorum_values::{Directory, Host, Sizes, ValueFiles, Volume as _};
 use rustix::fs::{Access, access};
 
 use crate::disk_meter::VALUES_DIRECTORY;
@@ -21,7 +21,7 @@ const TEST_RESIDENT_MAX: usize = 1 << 30;
 /// directory must be locked.
 pub fn open(settings: &Settings, host: Arc<dyn Host>) -> Result<Option<Tiering>, ServeError> {
     let path = settings.base.data.join(VALUES_DIRECTORY);
-    let directory = clear(&path).map_err(|source| ServeError::File { path, source });
+    let directory = clear(&path).map_err(|source| ServeError::File { path: path.clone(), source });
     let spills_everything = settings.spills_everything;
     let resident_max = match (settings.resident_max, &settings.supervised) {
         (Some(total), Some(member)) => claim_resident_share(member, total)
@@ -36,7 +36,18 @@ pub fn open(settings: &Settings, host: Arc<dyn Host>) -> Result<Option<Tiering>,
         }
     };
     let sizes = if spills_everything { TEST_SIZES } else { Sizes::default() };
-    let files = Arc::new(ValueFiles::new(Box::new(directory?), host, sizes));
+    let mut directory = directory?;
+    if settings.incremental_snapshots != Some(false) {
+        directory.try_links();
+    }
+    if settings.incremental_snapshots == Some(true) && !directory.can_link() {
+        let source = io::Error::other(
+            "its files cannot have hard links in the data directory, which incremental snapshots \
+             need; keep it on the same mount, or set --incremental-snapshots false",
+        );
+        return Err(ServeError::File { path, source });
+    }
+    let files = Arc::new(ValueFiles::new(Box::new(directory), host, sizes));
     files.start().map_err(ServeError::system("start the threads of the value files"))?;
     Ok(Some(Tiering { files, resident_max, spills_everything }))
 }

@@ -1,38 +1,55 @@
 //! Items whose value is in the value files.
 //!
 //! A cold item is *absent* until its value is *loaded*. It stays cold until the value changes, so
-//! spilling it again writes nothing.
+//! spilling it again writes nothing. The record of a large collection is one piece.
 
 use std::cell::OnceCell;
 
-use kvorum_collections::Kind;
-use kvorum_commands::keyspace::{COLD_VALUE_BYTES_MIN, ColdValue, LazyValue, Value};
+use kvorum_collections::{CollectionRef, Kind, Large};
+use kvorum_commands::keyspace::{
+    COLD_VALUE_BYTES_MIN, ColdValue, LazyValue, Value, spillable_len_of,
+};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_values::{Extent, Record, ValueFiles};
 
-use super::{Buffer, Fields, INDIRECT, Item, LONG_VALUE_BYTES, Storage, allocated_bytes};
+use super::{Buffer, Fields, Form, INDIRECT, Item, LONG_VALUE_BYTES, Storage, allocated_bytes};
 use crate::digest;
-use crate::store::field_expiry::first_deadline;
 
 /// The reference of a cold item.
 pub(super) struct Cold {
     record: Record,
-    /// The value's part in the state hash.
+    /// See [`ValueFacts::print`].
     print: u64,
     /// The value as an item without a key, which takes only one word here.
     loaded: OnceCell<Item>,
 }
 
-impl Cold {
-    fn load(&self, value: &[u8]) -> &Item {
-        self.loaded.get_or_init(|| {
-            let item = Item::new(LogIndex(0), &Fields::plain(LogIndex(0)), &[], value);
-            self.record.account(0, item.bytes().cast_signed());
-            item
-        })
-    }
+/// The reference of a cold item that has [`CollectionFacts`].
+pub(super) struct ColdCollection {
+    cold: Cold,
+    facts: CollectionFacts,
+}
 
+/// The metadata of a cold value, which stays in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ValueFacts {
+    /// Its part in the state hash: [`digest::value`], or the digest of a large collection.
+    pub print: u64,
+    pub collection: Option<CollectionFacts>,
+}
+
+/// The further facts of a large collection, or of a packed hash with a field TTL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CollectionFacts {
+    /// [`Large::size`] and [`Large::heap_bytes`], or 0 if it is packed.
+    pub size: u32,
+    pub heap_bytes: u32,
+    /// The earliest deadline of a field, or `u64::MAX`.
+    pub first_deadline: u64,
+}
+
+impl Cold {
     fn unload(&mut self) {
         if let Some(item) = self.loaded.take() {
             self.record.account(0, -item.bytes().cast_signed());
@@ -41,31 +58,78 @@ impl Cold {
 }
 
 impl Item {
-    /// Whether the item can be cold, if its value is long enough. Expiry and leases read values
-    /// without fetching them ahead.
-    #[inline(always)]
-    pub(crate) fn can_be_cold(&self) -> bool {
-        self.database() < DATABASES && self.lease().is_none() && first_deadline(self).is_none()
+    /// Creates an absent item.
+    pub(crate) fn of_record(
+        version: LogIndex,
+        fields: &Fields,
+        key: &[u8],
+        (record, facts): (Record, ValueFacts),
+    ) -> Item {
+        let cold = Cold { record, print: facts.print, loaded: OnceCell::new() };
+        let item = match facts.collection {
+            Some(facts) => Item::of_reference(version, fields, key, ColdCollection { cold, facts }),
+            None => Item::of_reference(version, fields, key, cold),
+        };
+        item.cold().expect("it was just created").record.account(item.saved_bytes(), 0);
+        item
     }
 
-    /// Returns the length of the value if it can be cold, or else 0. The outcome of log entries
-    /// depends on it, so it can only change with a cluster version.
+    #[inline(always)]
+    fn cold(&self) -> Option<&Cold> {
+        self.reference().or_else(|| Some(&self.reference::<ColdCollection>()?.cold))
+    }
+
+    fn cold_mut(&mut self) -> Option<&mut Cold> {
+        match self.reference::<Cold>() {
+            Some(_) => self.reference_mut(),
+            None => Some(&mut self.reference_mut::<ColdCollection>()?.cold),
+        }
+    }
+
+    /// Returns the facts of a large collection that is cold.
+    #[inline(always)]
+    fn cold_large_facts(&self) -> Option<CollectionFacts> {
+        Some(self.reference::<ColdCollection>()?.facts).filter(|facts| facts.size > 0)
+    }
+
+    /// Whether the item can be cold, if its value suits. Leases read values without fetching them
+    /// ahead.
+    #[inline(always)]
+    pub(crate) fn can_be_cold(&self) -> bool {
+        self.database() < DATABASES && self.lease().is_none()
+    }
+
+    /// Returns the size of the value, without reading it; see [`Value::size`].
+    #[inline(always)]
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        match self.resident_large() {
+            Some(large) => large.size(),
+            None => self.cold_large_facts().map_or(self.value_len() as u64, |it| it.size.into()),
+        }
+    }
+
+    /// Returns [`LazyValue::spillable_len`], or 0 if the item cannot be cold.
     #[inline(always)]
     pub(crate) fn spillable_len(&self) -> u64 {
-        let len = self.value_len();
-        if len >= COLD_VALUE_BYTES_MIN && self.can_be_cold() { len as u64 } else { 0 }
+        let len = self.resident_large().map_or_else(|| self.size(), spillable_len_of);
+        if len >= COLD_VALUE_BYTES_MIN as u64 && self.can_be_cold() { len } else { 0 }
     }
 
     /// Returns the memory that the item needs at least.
     #[must_use]
     pub fn floor_bytes(&self) -> usize {
-        if self.spillable_len() > 0 { self.bytes_with(Storage::of::<Cold>()) } else { self.bytes() }
+        match (self.spillable_len(), self.resident_large().and_then(Large::backlog)) {
+            (0, _) => self.bytes(),
+            (len, Some(it)) if len < self.size() => self.bytes() - it.saved_bytes(it.total()),
+            _ => self.bytes_if_absent(),
+        }
     }
 
     /// Returns the place of the value if the item is cold.
     #[inline(always)]
     pub fn extent(&self) -> Option<&Extent> {
-        self.reference::<Cold>().map(|cold| cold.record.extent())
+        self.cold().map(|cold| cold.record.extent())
     }
 
     /// Returns the extent of a value that is only on the disk.
@@ -77,79 +141,178 @@ impl Item {
     /// Whether the value is on the disk. It may also be loaded.
     #[inline]
     pub fn is_cold(&self) -> bool {
-        self.extent().is_some()
+        self.cold().is_some()
     }
 
     /// Whether the value is only on the disk.
     #[inline(always)]
     pub fn is_absent(&self) -> bool {
-        self.reference::<Cold>().is_some_and(|cold| cold.loaded.get().is_none())
+        self.cold().is_some_and(|cold| cold.loaded.get().is_none())
+    }
+
+    /// Whether the value is a list or a stream that has pages.
+    #[inline]
+    pub fn has_pages(&self) -> bool {
+        self.resident_large().is_some_and(Large::has_pages)
+    }
+
+    /// Whether the value is a large collection, which may be cold.
+    #[inline]
+    pub fn is_large(&self) -> bool {
+        self.resident_large().is_some() || self.cold_large_facts().is_some()
     }
 
     #[inline(always)]
     pub(crate) fn loaded(&self) -> Option<&Item> {
-        self.reference::<Cold>()?.loaded.get()
+        self.cold()?.loaded.get()
     }
 
     pub(super) fn loaded_mut(&mut self) -> Option<&mut Item> {
-        self.reference_mut::<Cold>()?.loaded.get_mut()
+        self.cold_mut()?.loaded.get_mut()
     }
 
     /// Returns the value for a command, without reading it.
     #[inline(always)]
     pub(crate) fn lazy_value(&self) -> LazyValue<'_> {
-        match self.extent() {
-            Some(_) => LazyValue::Cold(self),
-            None => LazyValue::Resident(self.load()),
+        if self.is_cold() { LazyValue::Cold(self) } else { LazyValue::Resident(self.load()) }
+    }
+
+    /// Returns [`ValueFacts::print`], without reading the value.
+    #[inline(always)]
+    pub(crate) fn value_print(&self) -> u64 {
+        if !self.shape().has(INDIRECT) {
+            return digest::value(self.value());
+        }
+        match (self.resident_large(), self.cold()) {
+            (Some(large), _) => large.summary().digest,
+            (_, Some(cold)) => cold.print,
+            _ => digest::value(self.value()),
         }
     }
 
-    /// Returns [`digest::value`], without reading the value.
+    /// Returns the earliest deadline of a hash's fields, without reading the value.
     #[inline(always)]
-    pub(crate) fn value_print(&self) -> u64 {
-        match self.shape().has(INDIRECT).then(|| self.reference::<Cold>()) {
-            Some(Some(cold)) => cold.print,
-            _ => digest::value(self.value()),
+    pub(crate) fn first_deadline(&self) -> Option<u64> {
+        match self.reference::<ColdCollection>() {
+            Some(cold) => Some(cold.facts.first_deadline).filter(|it| *it != u64::MAX),
+            None if self.is_string() || self.is_cold() => None,
+            None => self.collection()?.first_deadline(),
         }
+    }
+
+    /// Returns the facts of a value that is cold, or could be as a whole.
+    pub(crate) fn value_facts(&self) -> ValueFacts {
+        let narrow = |number| u32::try_from(number).expect("a cold collection is small");
+        let first_deadline = self.first_deadline().unwrap_or(u64::MAX);
+        let collection = match (self.reference::<ColdCollection>(), self.resident_large()) {
+            (Some(cold), _) => Some(cold.facts),
+            (_, Some(large)) => {
+                let [size, heap_bytes] = [large.size(), large.heap_bytes() as u64].map(narrow);
+                Some(CollectionFacts { size, heap_bytes, first_deadline })
+            }
+            _ => self.first_deadline().map(|_| CollectionFacts {
+                size: 0,
+                heap_bytes: 0,
+                first_deadline,
+            }),
+        };
+        ValueFacts { print: self.value_print(), collection }
     }
 
     /// Returns the value of a cold item, or no bytes for a large collection.
     #[inline(never)]
     pub(super) fn cold_value(&self) -> &[u8] {
-        let Some(cold) = self.reference::<Cold>() else { return &[] };
+        let Some(cold) = self.cold().filter(|_| !self.is_large()) else { return &[] };
         let extent = cold.record.extent();
         let at_hand = cold.loaded.get().map(Item::value).or_else(|| extent.map_if_excessive());
-        at_hand.unwrap_or_else(|| extent.read_now(|value| cold.load(value)).value())
+        at_hand.unwrap_or_else(|| extent.read_now(|value| self.install(value)).value())
+    }
+
+    #[inline(never)]
+    pub(super) fn cold_large(&self) -> Option<&Large> {
+        let cold = self.cold().filter(|_| self.is_large())?;
+        let read = || cold.record.extent().read_now(|value| self.install(value));
+        cold.loaded.get().unwrap_or_else(read).resident_large()
     }
 
     /// Loads the value that was fetched from the item's extent.
-    pub(crate) fn install(&self, value: &[u8]) {
-        self.reference::<Cold>().expect("the item is cold").load(value);
+    pub(crate) fn install(&self, value: &[u8]) -> &Item {
+        let cold = self.cold().expect("the item is cold");
+        cold.loaded.get_or_init(|| {
+            let (version, fields) = (LogIndex(0), &Fields::plain(LogIndex(0)));
+            let item = match decode_large(self, value) {
+                Some(large) => {
+                    Item::of_collection(version, fields, &[], CollectionRef::Large(&large))
+                }
+                None => Item::new(version, fields, &[], value),
+            };
+            cold.record.account(0, item.bytes().cast_signed());
+            item
+        })
     }
 
-    /// Makes a string or a packed collection absent.
+    /// Makes the value absent. A large collection must be small, and have no pages.
     pub(crate) fn spill(&mut self, files: &ValueFiles) {
-        if let Some(cold) = self.reference_mut::<Cold>() {
+        if let Some(cold) = self.cold_mut() {
             return cold.unload();
         }
-        assert!(self.large().is_none(), "a large collection stays in memory");
-        let record = files.append(self.value());
-        record.account(self.saved_bytes(), 0);
-        let cold = Cold { record, print: self.value_print(), loaded: OnceCell::new() };
-        *self = Item::of_reference(self.version(), &self.fields(), self.key(), cold);
+        let mut piece = Vec::new();
+        let is_large =
+            self.resident_large().is_some_and(|it| it.pieces().next(usize::MAX, &mut piece));
+        let record = files.append(if is_large { &piece } else { self.value() });
+        let value = (record, self.value_facts());
+        *self = Item::of_record(self.version(), &self.fields(), self.key(), value);
+    }
+
+    /// Makes a resident value cold, and keeps it loaded.
+    pub(crate) fn write_back(&mut self, files: &ValueFiles) {
+        let (version, fields) = (LogIndex(0), &Fields::plain(LogIndex(0)));
+        let loaded = match (self.resident_large(), self.buffer()) {
+            (Some(large), _) => {
+                Item::of_collection(version, fields, &[], CollectionRef::Large(large))
+            }
+            (_, Some(buffer)) => Item::of_buffer(version, fields, &[], buffer.clone()),
+            _ => Item::new(version, fields, &[], self.value()),
+        };
+        self.spill(files);
+        let cold = self.cold_mut().expect("it was spilled");
+        cold.record.account(0, loaded.bytes().cast_signed());
+        cold.loaded = loaded.into();
+    }
+
+    /// Replaces a cold item by one that has its value in memory.
+    #[inline(never)]
+    pub(crate) fn make_resident(&mut self) {
+        *self = self.with_fields(self.version(), &self.fields());
+    }
+
+    /// Moves a cold value into an item with other metadata, unless that cannot be cold.
+    pub(super) fn take_cold(&mut self, version: LogIndex, fields: &Fields) -> Option<Item> {
+        let record = self.cold().filter(|_| fields.lease.is_none())?.record.duplicate();
+        let mut item = Item::of_record(version, fields, self.key(), (record, self.value_facts()));
+        std::mem::swap(&mut item.cold_mut()?.loaded, &mut self.cold_mut()?.loaded);
+        Some(item)
     }
 
     /// Replaces the record of a cold item by a copy.
     pub(crate) fn relocate(&mut self, record: Record) {
-        self.reference_mut::<Cold>().expect("the item is cold").record = record;
+        self.cold_mut().expect("the item is cold").record = record;
     }
 
     #[inline(never)]
     pub(super) fn bytes_if_resident(&self) -> usize {
-        match self.value_len() {
-            len @ ..LONG_VALUE_BYTES => self.bytes_with(Storage::inline(len)),
-            len => self.bytes_with(Storage::of::<Buffer>()) + Buffer::heap_bytes_for(len),
+        match (self.cold_large_facts(), self.value_len()) {
+            (Some(facts), _) => self.bytes_with(Storage::of::<Large>()) + facts.heap_bytes as usize,
+            (_, len @ ..LONG_VALUE_BYTES) => self.bytes_with(Storage::inline(len)),
+            (_, len) => self.bytes_with(Storage::of::<Buffer>()) + Buffer::heap_bytes_for(len),
         }
+    }
+
+    fn bytes_if_absent(&self) -> usize {
+        self.bytes_with(match self.is_large() || self.first_deadline().is_some() {
+            true => Storage::of::<ColdCollection>(),
+            false => Storage::of::<Cold>(),
+        })
     }
 
     #[inline]
@@ -159,27 +322,39 @@ impl Item {
 
     /// Returns the memory that the item saves while it is absent.
     pub(crate) fn saved_bytes(&self) -> isize {
-        self.bytes_if_resident().cast_signed()
-            - self.bytes_with(Storage::of::<Cold>()).cast_signed()
+        let resident =
+            self.resident_large().map_or_else(|| self.bytes_if_resident(), |_| self.bytes());
+        resident.cast_signed() - self.bytes_if_absent().cast_signed()
     }
 
     /// Takes a cold item out of the totals of its files.
     #[inline(never)]
     pub(super) fn end_accounting(&mut self) {
         let saved_bytes = self.saved_bytes();
-        let cold = self.reference_mut::<Cold>().expect("the item is cold");
+        let cold = self.cold_mut().expect("the item is cold");
         cold.unload();
         cold.record.account(-saved_bytes, 0);
     }
 }
 
+/// Decodes the record of a cold item, if that is a large collection.
+fn decode_large(item: &Item, record: &[u8]) -> Option<Large> {
+    let (Form::Large(kind), Some(extent)) = (item.form(), item.extent()) else { return None };
+    Some(Large::of_piece(kind, record).unwrap_or_else(|error| extent.abort(error.to_string())))
+}
+
 impl ColdValue for Item {
     fn describe(&self) -> (Option<Kind>, usize) {
-        (self.form().kind(), self.value_len())
+        (self.form().kind(), usize::try_from(self.size()).unwrap_or(usize::MAX))
     }
 
     #[inline(always)]
     fn load(&self) -> Value<'_> {
         self.collection().map_or_else(|| Value::String(self.value()), Value::Collection)
+    }
+
+    fn copy_if_excessive(&self) -> Option<Large> {
+        let extent = self.absent_extent().filter(|it| self.is_large() && it.is_excessive())?;
+        extent.read_now(|record| decode_large(self, record))
     }
 }

@@ -15,7 +15,7 @@
 //!
 //! A string or a packed collection is stored in the item if it is short. Otherwise the value is an
 //! aligned reference that the item owns: a [`Buffer`], the [`Large`] of a large collection, or a
-//! [`Cold`] value.
+//! [`Cold`] value or [`ColdCollection`].
 //!
 //! A string's attributes are a *trailer* at the end of the allocation, so they affect no offset.
 //! The two high bits of `form` select its size.
@@ -35,7 +35,6 @@ use std::ptr::NonNull;
 use kvorum_collections::{CollectionRef, Large, prefetch};
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
-use kvorum_values::Extent;
 
 use super::attributes::PackedAttributes;
 use super::buffer::Buffer;
@@ -43,7 +42,8 @@ use super::fields::{Fields, Form};
 use super::size_class::size_class;
 use crate::zero_copy::Lent;
 
-use cold::Cold;
+use cold::{Cold, ColdCollection};
+pub(crate) use cold::{CollectionFacts, ValueFacts};
 use shape::{
     DEADLINE, INDIRECT, LEASE, LONG_VALUE_BYTES, LOW_VERSION_BITS, Shape, Storage, TYPED, WIDE,
 };
@@ -73,11 +73,13 @@ trait Reference {}
 impl Reference for Buffer {}
 impl Reference for Large {}
 impl Reference for Cold {}
+impl Reference for ColdCollection {}
 
 const _: () = assert!(size_of::<Buffer>() != size_of::<Large>());
 const _: () =
     assert!(size_of::<Cold>() > size_of::<Buffer>() && size_of::<Cold>() > size_of::<Large>());
-const _: () = assert!(align_of::<Cold>() <= ALIGN && align_of::<u64>() == ALIGN);
+const _: () = assert!(size_of::<ColdCollection>() > size_of::<Cold>());
+const _: () = assert!(align_of::<ColdCollection>() <= ALIGN && align_of::<u64>() == ALIGN);
 const _: () = assert!(align_of::<Buffer>() <= ALIGN && align_of::<Large>() <= ALIGN);
 
 /// An item as it was when it was [shared](Item::share), unaffected by later writes to its key.
@@ -281,15 +283,26 @@ impl Item {
         }
     }
 
-    /// Returns the value if it is a large collection.
+    /// Returns the value if it is a large collection. An [absent](Item::is_absent) one is read from
+    /// the disk first.
     #[inline]
     pub fn large(&self) -> Option<&Large> {
         self.reference()
+            .or_else(|| self.reference::<ColdCollection>().and_then(|_| self.cold_large()))
     }
 
-    /// Like [`large`](Item::large), for changing the collection.
+    /// Returns the value if it is a large collection, and is not cold.
+    #[inline]
+    pub(crate) fn resident_large(&self) -> Option<&Large> {
+        self.reference()
+    }
+
+    /// Like [`large`](Item::large), for changing the collection, which is then no longer cold.
     #[inline]
     pub(super) fn large_mut(&mut self) -> Option<&mut Large> {
+        if self.reference::<ColdCollection>().is_some() {
+            self.make_resident();
+        }
         self.reference_mut()
     }
 
@@ -328,9 +341,10 @@ impl Item {
     #[inline(always)]
     pub fn value_len(&self) -> usize {
         match self.shape().has(INDIRECT) {
-            true => self
-                .extent()
-                .map_or_else(|| self.buffer().map_or(0, |it| it.as_ref().len()), Extent::value_len),
+            true => self.reference::<Buffer>().map_or_else(
+                || self.extent().filter(|_| !self.is_large()).map_or(0, |it| it.value_len()),
+                |it| it.as_ref().len(),
+            ),
             false => self.shape().value_len(),
         }
     }
@@ -364,7 +378,9 @@ impl Item {
     #[inline(always)]
     pub(super) fn set_fields(&mut self, version: LogIndex, fields: &Fields) {
         if !self.rewrite_header(version, fields, self.shape().storage()) {
-            *self = self.with_fields(version, fields);
+            *self = self
+                .take_cold(version, fields)
+                .unwrap_or_else(|| self.with_fields(version, fields));
         }
     }
 
@@ -445,7 +461,7 @@ impl Item {
         if !self.shape().has(INDIRECT) {
             return own;
         }
-        match (self.large(), self.reference::<Buffer>()) {
+        match (self.resident_large(), self.reference::<Buffer>()) {
             (Some(large), _) => own + large.heap_bytes(),
             (_, Some(buffer)) => own + buffer.heap_bytes(),
             _ => self.bytes_if_resident(),
@@ -587,6 +603,9 @@ impl Drop for Item {
             } else if let Some(large) = self.slot::<Large>() {
                 large.drop_in_place();
             } else if let Some(cold) = self.slot::<Cold>() {
+                self.end_accounting();
+                cold.drop_in_place();
+            } else if let Some(cold) = self.slot::<ColdCollection>() {
                 self.end_accounting();
                 cold.drop_in_place();
             }

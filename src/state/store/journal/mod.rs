@@ -49,7 +49,7 @@ pub(crate) struct Journal {
 
 impl Journal {
     /// Calls `each` for the items of the next page, if its round has begun.
-    pub(super) fn next_items<'a>(&self, store: &'a Store, each: &mut dyn FnMut(&'a super::Item)) {
+    pub(super) fn next_items<'a>(&self, store: &'a Store, each: &mut dyn FnMut(super::Wanted<'a>)) {
         if let Some(journal) = &self.active
             && let Some(session) = &*journal.session.borrow()
         {

@@ -9,7 +9,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::Noted;
 use crate::metadata::StateMetadata;
-use crate::store::{Item, Store};
+use crate::store::{Item, Store, Wanted, tier};
 
 /// A page ends with the record that takes it past this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -91,13 +91,15 @@ impl Session {
     }
 
     /// Calls `each` for the items of about one page.
-    pub(super) fn next_items<'a>(&self, store: &'a Store, each: &mut dyn FnMut(&'a Item)) {
+    pub(super) fn next_items<'a>(&self, store: &'a Store, each: &mut dyn FnMut(Wanted<'a>)) {
+        let pages = self.transfer.iter().flat_map(|it| it.changes.next_pages(tier::PAGES_AHEAD));
+        pages.map(Wanted::page).for_each(&mut *each);
         let (mut items, mut bytes) =
             (self.tasks.iter().take(ROUND_KEYS).filter_map(|task| task.item(store)), 0);
         while bytes < PAGE_BYTES
             && let Some(item) = items.next()
         {
-            each(item);
+            each(Wanted::Value(item));
             bytes += item.bytes();
         }
     }

@@ -2,7 +2,7 @@
 //! values, or approach their quota.
 //!
 //! A segment has no keys, so a pass over the table finds the values. That also keeps them in the
-//! order in which snapshots read them.
+//! order in which snapshots read them. The segments know their pages, which follow last.
 
 use kvorum_values::{Extent, Location, Record, Statistics, ValueFiles};
 
@@ -14,7 +14,7 @@ const BATCH_BYTES: usize = 2 << 20;
 
 #[derive(Default)]
 pub(super) struct Compaction {
-    /// The next bucket, during a pass.
+    /// The next bucket, during a pass. It is `BUCKETS` while the pages move.
     bucket: Option<usize>,
     batch: Vec<(u64, Extent)>,
     batch_bytes: usize,
@@ -64,7 +64,13 @@ impl Compaction {
             && self.can_continue(files)
             && let Some(number) = self.bucket
         {
-            let bucket = &table.buckets[number];
+            let Some(bucket) = table.buckets.get(number) else {
+                match self.batch.is_empty() {
+                    true => self.has_job = files.relocate_pages(BATCH_BYTES),
+                    false => self.submit(files),
+                }
+                return self.bucket = self.has_job.then_some(number);
+            };
             visited += bucket.len();
             bucket.iter().for_each(Item::prefetch_key);
             for item in bucket.iter() {
@@ -78,10 +84,7 @@ impl Compaction {
                     return self.submit(files);
                 }
             }
-            self.bucket = Some(number + 1).filter(|next| *next < BUCKETS);
-            if self.bucket.is_none() && !self.batch.is_empty() {
-                self.submit(files);
-            }
+            self.bucket = Some(number + 1);
         }
     }
 

@@ -5,12 +5,14 @@
 
 use std::cell::Ref;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use kvorum_collections::PAGE_BYTES;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_values::{Extent, Location, ValueFiles};
+use kvorum_values::{Extent, Location, PageRecord, ValueFiles};
 
 use super::{STEP_BYTES, Tier};
-use crate::store::{Item, KeyHash, Store};
+use crate::store::{KeyHash, Store, Wanted};
 
 /// A client does not start to fetch while others have pinned this much, unless it needs little.
 const PINNED_BYTES_SOFT: usize = 2 * STEP_BYTES;
@@ -23,6 +25,9 @@ const READS_PER_WAITER: usize = 32;
 /// page.
 const AHEAD_BYTES_MAX: usize = 2 << 20;
 const READ_BYTES_MIN: usize = 4 << 10;
+
+/// The pages that are fetched beyond those that a consumer needs.
+pub const PAGES_AHEAD: usize = 16;
 
 /// A waiter that has not returned within this many turns after its values is gone.
 const UNCLAIMED_TURNS_MAX: u32 = 32;
@@ -38,13 +43,30 @@ pub enum Waiter {
     Move,
 }
 
+/// The owner of a record.
+enum Owner {
+    Item(KeyHash),
+    Page(Arc<PageRecord>),
+}
+
+/// A read in progress.
+#[derive(Default)]
+struct Read {
+    /// Its counted size.
+    bytes: usize,
+    waiters: Vec<Waiter>,
+    /// Copies of a collection that were loaded from a snapshot have several pages for one record.
+    pages: Vec<Arc<PageRecord>>,
+}
+
 /// The values of a waiter.
 #[derive(Default)]
 struct Pins {
     keys: Vec<KeyHash>,
+    pages: Vec<Arc<PageRecord>>,
     bytes: usize,
     /// The absent values whose reads have not started, and the number of reads in progress.
-    unread: Vec<(KeyHash, Extent)>,
+    unread: Vec<(Owner, Extent)>,
     reading: usize,
     unclaimed_turns: u32,
 }
@@ -52,8 +74,7 @@ struct Pins {
 /// The reads in progress, and their waiters.
 #[derive(Default)]
 pub(super) struct Fetches {
-    /// The counted size and the waiters of each read.
-    reads: BTreeMap<Location, (usize, Vec<Waiter>)>,
+    reads: BTreeMap<Location, Read>,
     read_bytes: usize,
     pins: BTreeMap<Waiter, Pins>,
     pub(super) pinned_bytes: usize,
@@ -67,15 +88,19 @@ impl Fetches {
     /// Checks the totals, and that a read in progress will wake each waiter that lacks values.
     pub(super) fn check_invariants(&self) {
         let (reads, pins) = (self.reads.values(), self.pins.values());
-        assert_eq!(self.read_bytes, reads.clone().map(|(bytes, _)| bytes).sum::<usize>());
+        assert_eq!(self.read_bytes, reads.clone().map(|read| read.bytes).sum::<usize>());
         assert_eq!(self.pinned_bytes, pins.clone().map(|pins| pins.bytes).sum::<usize>());
         assert!(pins.clone().all(|pins| pins.reading > 0 || pins.unread.is_empty()));
         let awaited: usize = pins.map(|pins| pins.reading).sum();
-        assert_eq!(awaited, reads.map(|(_, waiters)| waiters.len()).sum::<usize>());
+        assert_eq!(awaited, reads.map(|read| read.waiters.len()).sum::<usize>());
     }
 
     pub(super) fn pinned(&self) -> impl Iterator<Item = KeyHash> {
         self.pins.values().flat_map(|pins| pins.keys.iter().copied())
+    }
+
+    pub(super) fn pinned_pages(&self) -> BTreeSet<*const PageRecord> {
+        self.pins.values().flat_map(|pins| &pins.pages).map(Arc::as_ptr).collect()
     }
 
     /// Releases the pins of the waiters that are done or gone.
@@ -105,13 +130,15 @@ impl Fetches {
         !self.queued.is_empty() && self.reads.is_empty()
     }
 
-    pub(super) fn complete(&mut self, files: &ValueFiles, location: Location) {
-        let (bytes, waiters) = self.reads.remove(&location).unwrap_or_default();
+    pub(super) fn complete(&mut self, files: &ValueFiles, location: Location, value: Vec<u8>) {
+        let Read { bytes, waiters, pages } = self.reads.remove(&location).unwrap_or_default();
+        let values = std::iter::repeat_n(value, pages.len());
+        pages.iter().zip(values).for_each(|(page, value)| page.install(value));
         self.read_bytes -= bytes;
         for waiter in waiters {
             let pins = self.pins.get_mut(&waiter).expect("pins outlast their reads");
-            if let Some((hash, extent)) = pins.unread.pop() {
-                self.read(files, hash, extent).push(waiter);
+            if let Some((owner, extent)) = pins.unread.pop() {
+                self.read(files, owner, extent).push(waiter);
             } else {
                 pins.reading -= 1;
                 self.ready.extend((pins.reading == 0).then_some(waiter));
@@ -120,14 +147,46 @@ impl Fetches {
     }
 
     /// Starts a read unless it is in progress, and returns its waiters.
-    fn read(&mut self, files: &ValueFiles, hash: KeyHash, extent: Extent) -> &mut Vec<Waiter> {
-        let (_, waiters) = self.reads.entry(extent.location()).or_insert_with(|| {
+    fn read(&mut self, files: &ValueFiles, owner: Owner, extent: Extent) -> &mut Vec<Waiter> {
+        let read = self.reads.entry(extent.location()).or_insert_with(|| {
             let bytes = extent.value_len().max(READ_BYTES_MIN);
             self.read_bytes += bytes;
-            files.fetch(hash.0, extent);
-            (bytes, Vec::new())
+            files.fetch(if let Owner::Item(hash) = owner { hash.0 } else { 0 }, extent);
+            Read { bytes, ..Read::default() }
         });
-        waiters
+        if let Owner::Page(page) = owner
+            && !read.pages.iter().any(|other| Arc::ptr_eq(other, &page))
+        {
+            read.pages.push(page);
+        }
+        &mut read.waiters
+    }
+
+    /// Starts to load something that no waiter needs yet. Returns false if too many reads are in
+    /// progress.
+    fn read_ahead(&mut self, store: &Store, files: &ValueFiles, wanted: Wanted<'_>) -> bool {
+        let (owner, extent) = match wanted {
+            Wanted::Value(item) => match item.absent_extent() {
+                Some(extent) => (Owner::Item(store.table.hash_of(item)), extent.clone()),
+                None => return true,
+            },
+            Wanted::Page(page) if page.is_absent() => {
+                (Owner::Page(Arc::clone(&page)), page.extent())
+            }
+            Wanted::Ahead { page, backlog, rank, is_reversed } if page.starts_read_ahead() => {
+                let limit = store.tier.as_ref().map_or(0, |it| it.settings.resident_max);
+                let count = PAGES_AHEAD.min(limit / 16 / PAGE_BYTES);
+                let mut pages = backlog.pages_beyond(rank, count, is_reversed);
+                _ = pages.all(|page| self.read_ahead(store, files, Wanted::page(page)));
+                return true;
+            }
+            Wanted::Page(_) | Wanted::Ahead { .. } => return true,
+        };
+        let has_capacity = self.read_bytes < AHEAD_BYTES_MAX;
+        if has_capacity {
+            self.read(files, owner, extent);
+        }
+        has_capacity
     }
 
     fn pin(
@@ -138,14 +197,23 @@ impl Fetches {
         demand: Demand<'_, '_>,
     ) -> bool {
         let mut pins = Pins::default();
-        demand(&mut |item| {
+        demand(&mut |wanted| match wanted {
             // No reply can hold more. A script reads any further values itself.
-            if pins.bytes <= 2 * REPLY_BYTES_MAX && item.value_len() > 0 {
+            _ if pins.bytes > 2 * REPLY_BYTES_MAX => {}
+            Wanted::Value(item) if item.spillable_len() == item.size() || item.is_cold() => {
                 let hash = store.table.hash_of(item);
                 pins.keys.push(hash);
                 pins.bytes += item.bytes();
-                pins.unread.extend(item.absent_extent().map(|it| (hash, it.clone())));
+                pins.unread.extend(item.absent_extent().map(|it| (Owner::Item(hash), it.clone())));
             }
+            Wanted::Page(page) => {
+                pins.bytes += page.extent().value_len();
+                let absent =
+                    page.is_absent().then(|| (Owner::Page(Arc::clone(&page)), page.extent()));
+                pins.unread.extend(absent);
+                pins.pages.push(page);
+            }
+            Wanted::Value(_) | Wanted::Ahead { .. } => {}
         });
         if pins.unread.is_empty() {
             return true;
@@ -160,8 +228,8 @@ impl Fetches {
             return false;
         }
         pins.reading = pins.unread.len().min(READS_PER_WAITER);
-        for (hash, extent) in pins.unread.drain(..pins.reading) {
-            self.read(files, hash, extent).push(waiter);
+        for (owner, extent) in pins.unread.drain(..pins.reading) {
+            self.read(files, owner, extent).push(waiter);
         }
         self.pinned_bytes += pins.bytes;
         self.pins.insert(waiter, pins);
@@ -169,8 +237,8 @@ impl Fetches {
     }
 }
 
-/// Passes the items whose values are needed to its argument. It may be called twice.
-pub type Demand<'a, 's> = &'a dyn Fn(&mut dyn FnMut(&'s Item));
+/// Passes the values that are needed to its argument. It may be called twice.
+pub type Demand<'a, 's> = &'a dyn Fn(&mut dyn FnMut(Wanted<'s>));
 
 /// Returns whether the values are in memory. If not, fetches them, and then lists the waiter as
 /// [ready](Tier::ready_waiters).
@@ -182,8 +250,13 @@ pub fn fetch(store: &Store, waiter: Waiter, demand: Demand<'_, '_>) -> bool {
     if reading.is_some_and(|count| count > 0) {
         return false;
     }
-    demand(&mut |item| is_present &= !item.is_absent());
-    is_present = is_present || fetches.pin(store, &tier.settings.files, waiter, demand);
+    let (files, mut ahead) = (&*tier.settings.files, Vec::new());
+    demand(&mut |wanted| match wanted {
+        Wanted::Ahead { .. } => ahead.push(wanted),
+        _ => is_present &= wanted.absent_bytes() == 0,
+    });
+    is_present = is_present || fetches.pin(store, files, waiter, demand);
+    ahead.into_iter().for_each(|wanted| _ = fetches.read_ahead(store, files, wanted));
     if is_present
         && reading.is_some()
         && let Some(pins) = fetches.pins.get_mut(&waiter)
@@ -200,31 +273,30 @@ impl<'a> Tier<'a> {
         Ref::map(self.state.fetches.borrow(), |fetches| fetches.ready.as_slice())
     }
 
-    /// Loads values in parallel, and waits for them. For a replay of the log.
+    /// Loads values in parallel, and waits for them.
     pub fn load_now(self, demand: Demand<'_, '_>) {
-        let (mut items, mut bytes) = (Vec::new(), 0);
-        demand(&mut |item| {
-            if item.is_absent() && bytes < 2 * STEP_BYTES {
-                bytes += item.value_len();
-                items.push(item);
+        let (mut absent, mut bytes) = (Vec::new(), 0);
+        demand(&mut |wanted| {
+            // A page serves many commands, so its first one can read it.
+            if let Wanted::Value(item) = wanted
+                && item.is_absent()
+                && bytes < 2 * STEP_BYTES
+            {
+                bytes += wanted.absent_bytes();
+                absent.push(item);
             }
         });
-        let extents = items.iter().filter_map(|item| item.extent().cloned());
-        self.files().read_in_parallel(extents, |position, value| items[position].install(value));
+        let extents = absent.iter().filter_map(|item| item.extent().cloned());
+        self.files().read_in_parallel(extents, |at, value| _ = absent[at].install(value));
     }
 
-    /// Starts to load a value that will be needed soon. Returns false if too many reads are in
+    /// Starts to load something that will be needed soon. Returns false if too many reads are in
     /// progress.
     #[inline]
     #[must_use]
-    pub fn fetch_ahead(self, item: &Item) -> bool {
-        let Some(extent) = item.absent_extent() else { return true };
-        let has_capacity = self.can_fetch_ahead();
-        if has_capacity {
-            let hash = self.store.table.hash_of(item);
-            self.state.fetches.borrow_mut().read(self.files(), hash, extent.clone());
-        }
-        has_capacity
+    pub fn fetch_ahead(self, wanted: Wanted<'_>) -> bool {
+        !wanted.is_cold()
+            || self.state.fetches.borrow_mut().read_ahead(self.store, self.files(), wanted)
     }
 
     /// Whether the reads in progress leave capacity for values that are not needed yet.

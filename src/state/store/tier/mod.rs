@@ -1,9 +1,10 @@
 //! Keeps the store within `--resident-max` by moving values to the [value files](kvorum_values).
 //!
 //! Residency is local to a node, and no command can observe it: [`Item::value`] reads an absent
-//! value itself. All the rest only saves memory or time. `sweep` spills values, `fetches` loads
-//! them before a command needs them, `compaction` empties sparse segments, and `evacuation`
-//! defragments the heap. Other crates use the functions of this module, and the view [`Tier`].
+//! value itself. All the rest only saves memory or time. `sweep` spills values, and `backlogs`
+//! parts of them. `fetches` loads them before a command needs them. `compaction` empties sparse
+//! segments, `scrub` looks for damage, and `evacuation` defragments the heap. Other crates use the
+//! functions of this module, and the view [`Tier`].
 //!
 //! The store tries to stay below its *target*. If writes outrun the disk, the excess grows, and
 //! these measures apply in turn:
@@ -15,23 +16,29 @@
 //! | three times | the node unloads unchanged values, which needs no write |
 //! | four times | an entry that is being applied waits for the disk |
 
+mod backlogs;
 mod compaction;
 mod evacuation;
 mod fetches;
+mod scrub;
 mod sweep;
 mod view;
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use kvorum_commands::keyspace::COLD_VALUE_BYTES_MIN;
+use kvorum_commands::keyspace::{COLD_COLLECTION_BYTES_MAX, COLD_VALUE_BYTES_MIN};
+use kvorum_protocol::LogTimeMs;
 use kvorum_values::{Completed, Location, ValueFiles};
 
-use super::{Item, KeyHash, Store, Table, bucket_of};
+use super::{Item, KeyHash, Store, Table, Wanted, bucket_of};
+use backlogs::Backlogs;
+pub(super) use backlogs::page_out_rest;
 use compaction::Compaction;
 use evacuation::Evacuation;
 use fetches::Fetches;
-pub use fetches::{Demand, Waiter, fetch};
+pub use fetches::{Demand, PAGES_AHEAD, Waiter, fetch};
+pub use scrub::Scrub;
 use sweep::{Heat, Sweep};
 pub use view::{Tier, TierStatus};
 
@@ -45,6 +52,9 @@ const OVERFLOW_BYTES: usize = 12 * STEP_BYTES;
 /// The number of items that a pass over the table visits at a time.
 const SLICE_ITEMS: usize = 4096;
 
+/// The number of hashes with expired fields that are fetched together.
+const EXPIRED_HASHES_AT_ONCE: usize = 128;
+
 /// The settings of tiering, which outlast a store.
 #[derive(Clone)]
 pub struct Tiering {
@@ -57,17 +67,14 @@ pub struct Tiering {
 }
 
 impl Tiering {
-    /// Whether an item can be cold.
+    /// Whether an item can be cold as a whole.
     #[inline]
     pub(super) fn may_spill(&self, item: &Item) -> bool {
-        item.value_len() >= if self.spills_everything { 1 } else { COLD_VALUE_BYTES_MIN }
+        let size = item.size();
+        size >= if self.spills_everything { 1 } else { COLD_VALUE_BYTES_MIN as u64 }
             && item.can_be_cold()
-    }
-
-    /// Returns the memory that an item saves while it is absent, or 0 if it cannot be cold.
-    #[inline]
-    pub(super) fn spillable_bytes(&self, item: &Item) -> isize {
-        if self.may_spill(item) { item.saved_bytes() } else { 0 }
+            && (item.resident_large().is_none()
+                || size <= COLD_COLLECTION_BYTES_MAX && self.backlog_of(item).is_none())
     }
 
     /// Whether a snapshot's loader must spill more of its items, even if the disk is full.
@@ -75,6 +82,38 @@ impl Tiering {
         let resident_bytes = item_bytes.saturating_add_signed(-self.files.accounted().0);
         resident_bytes.saturating_sub(self.resident_max) > OVERFLOW_BYTES
             && resident_bytes > self.files.host().emergency_bytes()
+    }
+}
+
+/// Sums over all items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    /// The memory that they would save if all that can be absent were.
+    spillable_bytes: isize,
+    /// The memory that their pages save. A page counts for each item that shares it, as it does in
+    /// [`Item::bytes`].
+    paged_bytes: isize,
+}
+
+impl Totals {
+    /// Counts an item that enters the store (`sign` 1), or leaves it (-1).
+    #[inline]
+    pub(super) fn count(&mut self, settings: &Tiering, sign: isize, item: &Item) {
+        if let Some(backlog) = settings.backlog_of(item) {
+            self.spillable_bytes += sign * backlog.saved_bytes(backlog.total()).cast_signed();
+            self.paged_bytes += sign * backlog.saved_bytes(backlog.paged()).cast_signed();
+        } else if settings.may_spill(item) {
+            self.spillable_bytes += sign * item.saved_bytes();
+        }
+    }
+
+    pub(super) fn take_in(&mut self, other: Totals) {
+        self.spillable_bytes += other.spillable_bytes;
+        self.paged_bytes += other.paged_bytes;
+    }
+
+    pub(super) fn paged_bytes(&self) -> usize {
+        self.paged_bytes.unsigned_abs()
     }
 }
 
@@ -100,8 +139,8 @@ pub(crate) struct TierState {
     pressure: Option<Pressure>,
     /// The number of times that commands have used a value that can be cold.
     uses: Cell<u64>,
-    /// The sum of `Tiering::spillable_bytes` of all items.
-    pub(super) spillable_bytes: isize,
+    pub(super) totals: Totals,
+    backlogs: Backlogs,
     heat: Heat,
     sweep: Sweep,
     compaction: Compaction,
@@ -121,7 +160,8 @@ impl TierState {
             pressure: None,
             evacuation: Evacuation::default(),
             former_bytes: 0,
-            spillable_bytes: 0,
+            totals: Totals::default(),
+            backlogs: Backlogs::default(),
             uses,
             sweep,
             compaction,
@@ -133,15 +173,18 @@ impl TierState {
         Tier { store, state: self }
     }
 
-    /// Counts an item that enters the store (`sign` 1), or leaves it (-1).
+    /// See [`Totals::count`].
     #[inline(never)]
     pub(super) fn count(&mut self, sign: isize, item: &Item) {
-        self.spillable_bytes += sign * self.settings.spillable_bytes(item);
+        self.totals.count(&self.settings, sign, item);
     }
 
     #[inline(never)]
     pub(crate) fn note_read(&self, hash: KeyHash, item: &Item) {
-        if !item.is_absent() && item.value_len() >= COLD_VALUE_BYTES_MIN {
+        if self.settings.backlog_of(item).is_some() {
+            self.backlogs.note_use(hash);
+        }
+        if !item.is_absent() && item.size() >= COLD_VALUE_BYTES_MIN as u64 {
             self.uses.update(|uses| uses + 1);
             self.heat.raise(hash);
         }
@@ -172,16 +215,18 @@ pub fn set_limits(store: &mut Store, resident_max: usize, floor_max: usize) {
 pub fn maintain(store: &mut Store, in_use: impl FnOnce(&Store) -> Vec<KeyHash>) {
     let Some(mut tier) = store.tier.take() else { return };
     tier.fetches.get_mut().begin_turn();
+    tier.heat.begin_turn();
     for completed in tier.settings.files.begin_turn() {
         match completed {
             Completed::Fetched(hash, location, value) => {
-                find(&mut store.table, hash, location).inspect(|item| item.install(&value));
-                tier.fetches.get_mut().complete(&tier.settings.files, location);
+                find(&mut store.table, hash, location).inspect(|item| _ = item.install(&value));
+                tier.fetches.get_mut().complete(&tier.settings.files, location, value);
             }
             Completed::Moved(records) => tier.compaction.complete(&mut store.table, records),
         }
     }
     tier.fetches.get_mut().check_invariants();
+    tier.maintain_backlogs(store);
     tier.compaction.advance(&store.table, &tier.settings);
     let allocated = tier.view(store).resident_bytes().saturating_sub(tier.former_bytes);
     let target = tier.settings.resident_max.max(tier.former_bytes);
@@ -211,6 +256,9 @@ pub fn catch_up(store: &mut Store) {
         maintain(store, |_| Vec::new());
         let tier = store.tier.as_ref().expect("maintenance keeps it");
         let (files, compaction) = (&tier.settings.files, &tier.compaction);
+        if let Some(damage) = files.damage() {
+            files.host().abort(damage);
+        }
         // A node that has filled its disk must start again, so that keys can be deleted.
         let must_wait = match has_capacity {
             true => compaction.lags(files, 1),
@@ -237,6 +285,7 @@ pub(super) fn prevent_overflow(store: &mut Store) {
         && let Some(mut tier) = store.tier.take()
     {
         store.settle();
+        tier.maintain_backlogs(store);
         while tier.view(store).excess() > 3 * STEP_BYTES && !tier.settings.files.has_failed() {
             match tier.settings.files.has_capacity() {
                 true => tier.spill(store, Vec::new()),
@@ -245,6 +294,26 @@ pub(super) fn prevent_overflow(store: &mut Store) {
         }
         store.tier = Some(tier);
     }
+}
+
+/// Calls `each` for the first hashes that have fields to remove by `time`.
+pub fn expired_hashes<'s>(store: &'s Store, time: LogTimeMs, each: &mut dyn FnMut(Wanted<'s>)) {
+    let due = store.field_expiry.due(time).take(EXPIRED_HASHES_AT_ONCE);
+    due.filter_map(|(database, key)| store.item(database, key)).map(Wanted::Value).for_each(each);
+}
+
+/// Loads the next of those hashes in parallel, if more are due than were fetched for the entry.
+pub(super) fn load_expired_hashes(store: &Store) {
+    let Some(tier) = Tier::of(store) else { return };
+    let next = store.field_expiry.due(store.time()).next();
+    if next.and_then(|(database, key)| store.item(database, key)).is_some_and(Item::is_absent) {
+        tier.load_now(&|each| expired_hashes(store, store.time(), each));
+    }
+}
+
+/// Starts the next step of a scrub. Returns false at its end.
+pub fn scrub(store: &Store, scrub: &mut Scrub) -> bool {
+    Tier::of(store).is_some_and(|tier| scrub.step(&store.table, tier.files()))
 }
 
 /// Returns the item that refers to a location, unless it has changed since a job began.

@@ -2,11 +2,16 @@
 //!
 //! A hand moves through the table, and spills each value that was read less than twice since it
 //! came into memory. The other values are *hot*. They cool down slowly unless they take most of the
-//! memory, so a scan or an import displaces none that is still in use.
+//! memory, so a scan or an import displaces none that is still in use. After the table, the hand
+//! visits the loaded pages.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
-use super::{SLICE_ITEMS, TierState};
+use kvorum_values::LoadedPage;
+
+use super::backlogs::{self, Reach};
+use super::{SLICE_ITEMS, STEP_BYTES, TierState};
 use crate::store::{BUCKETS, Item, KeyHash, Store};
 
 /// The counts of reads from which a value is hot, and at which counting stops.
@@ -26,7 +31,11 @@ const HOT_FACTOR_FORCED: usize = 16;
 const COOLING_INTERVAL: u64 = 8;
 
 /// A slice ends once it has freed this much.
-const SLICE_BYTES: usize = 512 << 10;
+pub(super) const SLICE_BYTES: usize = 512 << 10;
+
+/// A page stays until this much has been loaded after it, because it may be read ahead. The target
+/// always leaves that much above the floor.
+const NEW_PAGE_BYTES: usize = STEP_BYTES / 2;
 
 /// Counts the reads of resident values. Keys share counters, so a value may look hotter than it is.
 pub(super) struct Heat {
@@ -44,6 +53,10 @@ impl Heat {
 
     pub fn bytes(&self) -> usize {
         self.counters.len()
+    }
+
+    pub fn begin_turn(&self) {
+        self.last.set(None);
     }
 
     #[inline]
@@ -66,6 +79,10 @@ pub(super) struct Sweep {
     bucket: usize,
     /// The number of the bucket's items that it has passed.
     passed: usize,
+    /// The next rank, if the next item is a backlog.
+    rank: usize,
+    /// The number of pages to visit, after the table.
+    pages_left: Option<usize>,
     completed_passes: u64,
     is_cooling: bool,
     /// This much is freed regardless of heat.
@@ -74,13 +91,42 @@ pub(super) struct Sweep {
     hot_bytes: usize,
 }
 
+impl Sweep {
+    fn is_forced(&self) -> bool {
+        self.freed_bytes < self.forced_bytes
+    }
+}
+
 impl TierState {
+    /// Moves the hand through the loaded pages, until the pass has freed `freed_end` bytes. Returns
+    /// whether it has visited all.
+    fn unload_pages(&mut self, freed_end: usize) -> bool {
+        let TierState { settings, sweep, fetches, .. } = self;
+        let (mut pages, pinned) = (settings.files.loaded_pages(), fetches.get_mut().pinned_pages());
+        let new_bytes = NEW_PAGE_BYTES.min(settings.resident_max / 8) as u64;
+        for _ in 0..SLICE_ITEMS.min(*sweep.pages_left.get_or_insert(pages.steps())) {
+            if sweep.freed_bytes >= freed_end {
+                break;
+            }
+            sweep.pages_left = sweep.pages_left.map(|left| left - 1);
+            pages.step(|LoadedPage { page, bytes, age_bytes, is_used }| {
+                let is_hot = (*is_used && !sweep.is_forced() || *age_bytes < new_bytes)
+                    && !settings.spills_everything;
+                let is_pinned = pinned.contains(&Arc::as_ptr(page));
+                sweep.hot_bytes += if is_hot { *bytes } else { 0 };
+                sweep.freed_bytes += if is_hot || is_pinned { 0 } else { *bytes };
+                is_hot || is_pinned
+            });
+        }
+        sweep.pages_left == Some(0)
+    }
+
     /// Moves the hand by one slice. It spares the keys `in_use`.
     pub(super) fn spill(&mut self, store: &mut Store, mut in_use: Vec<KeyHash>) {
         if !store.table.is_settled() {
             return;
         }
-        let TierState { settings, heat, sweep, .. } = self;
+        let TierState { settings, heat, sweep, totals, .. } = self;
         let has_capacity = settings.files.has_capacity();
         in_use.sort_unstable();
         let (mut visited, freed_end) = (0, sweep.freed_bytes + SLICE_BYTES);
@@ -93,16 +139,32 @@ impl TierState {
                 if sweep.freed_bytes >= freed_end || visited >= 2 * SLICE_ITEMS {
                     return;
                 }
-                (sweep.passed, visited) = (sweep.passed + 1, visited + 1);
+                if let Some(before) = settings.backlog_of(item).map(backlogs::resident_bytes) {
+                    let count = heat.of(store.table.hasher.hash_of(item));
+                    let reach = match count.get() {
+                        _ if sweep.is_forced() || settings.spills_everything => Reach::All,
+                        HOT.. => Reach::Middle,
+                        _ => Reach::Most,
+                    };
+                    totals.count(settings, -1, item);
+                    item.large_mut().into_iter().for_each(|large| large.release_pages());
+                    let has_ended = settings.page_out_slice(item, &mut sweep.rank, reach);
+                    totals.count(settings, 1, item);
+                    let after = settings.backlog_of(item).map_or(0, backlogs::resident_bytes);
+                    sweep.freed_bytes += before - after;
+                    if !has_ended && has_capacity {
+                        return;
+                    }
+                    count.update(|count| count.saturating_sub(sweep.is_cooling.into()));
+                    sweep.hot_bytes += after;
+                }
+                (sweep.passed, sweep.rank, visited) = (sweep.passed + 1, 0, visited + 1);
                 if item.is_absent() || !settings.may_spill(item) {
                     continue;
                 }
                 let (hash, bytes) = (store.table.hasher.hash_of(item), item.bytes());
                 let count = heat.of(hash);
-                if count.get() >= HOT
-                    && sweep.freed_bytes >= sweep.forced_bytes
-                    && !settings.spills_everything
-                {
+                if count.get() >= HOT && !sweep.is_forced() && !settings.spills_everything {
                     count.update(|count| count - u8::from(sweep.is_cooling));
                     sweep.hot_bytes += bytes;
                 } else if (item.is_cold() || has_capacity) && in_use.binary_search(&hash).is_err() {
@@ -115,7 +177,8 @@ impl TierState {
             }
             (sweep.bucket, sweep.passed) = (sweep.bucket + 1, 0);
         }
-        if sweep.bucket == BUCKETS {
+        if sweep.bucket == BUCKETS && self.unload_pages(freed_end) {
+            let sweep = &mut self.sweep;
             let is_too_hot = sweep.hot_bytes > HOT_FACTOR_FORCED * sweep.freed_bytes;
             *sweep = Sweep {
                 forced_bytes: if is_too_hot { sweep.hot_bytes / (HOT_FACTOR_MAX + 1) } else { 0 },

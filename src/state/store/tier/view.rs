@@ -62,7 +62,7 @@ impl<'a> Tier<'a> {
     /// Returns the figures for a report.
     #[must_use]
     pub fn status(self) -> TierStatus {
-        let ((saved, loaded), files) = (self.files().accounted(), self.files().statistics());
+        let ((saved, loaded), files) = (self.accounted(), self.files().statistics());
         TierStatus {
             resident_max: self.state.settings.resident_max,
             resident_bytes: self.resident_bytes(),
@@ -74,11 +74,18 @@ impl<'a> Tier<'a> {
         }
     }
 
+    /// Returns the memory that records and pages save, and that their loaded copies take.
+    #[inline]
+    fn accounted(self) -> (isize, isize) {
+        let (saved, loaded) = self.files().accounted();
+        (saved + self.state.totals.paged_bytes, loaded)
+    }
+
     /// Returns the memory of the keys, the indexes and the values that are not absent.
     #[inline]
     #[must_use]
     pub fn resident_bytes(self) -> usize {
-        let (saved, loaded) = self.files().accounted();
+        let (saved, loaded) = self.accounted();
         (self.store.bytes() - self.store.stray_bytes()).saturating_add_signed(loaded - saved)
             + self.state.heat.bytes()
     }
@@ -88,8 +95,15 @@ impl<'a> Tier<'a> {
     #[must_use]
     pub fn floor_bytes(self) -> usize {
         (self.store.bytes() - self.store.stray_bytes())
-            .saturating_add_signed(-self.state.spillable_bytes)
+            .saturating_add_signed(-self.state.totals.spillable_bytes)
             + self.state.heat.bytes()
+    }
+
+    /// Whether the data would take more than half of the memory.
+    #[must_use]
+    pub fn is_filling(self) -> bool {
+        let settings = &self.state.settings;
+        self.store.bytes() > settings.resident_max / 2 || settings.spills_everything
     }
 
     /// Returns the limit of the floor.
@@ -162,6 +176,7 @@ impl<'a> Tier<'a> {
         self.can_shrink()
             || self.state.compaction.can_continue(self.files())
             || self.state.fetches.borrow().has_work()
+            || self.state.backlogs.is_trimming() && self.files().has_capacity()
             || self.state.evacuation.is_running()
     }
 

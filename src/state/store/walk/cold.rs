@@ -1,12 +1,15 @@
-//! The absent items of a snapshot, whose values the snapshot thread reads.
+//! The cold items and the pages of a snapshot. The snapshot thread reads or links their values.
 //!
 //! Values are spilled in the order of the table, so those of neighboring buckets are neighbors on
 //! the disk. Items are therefore passed on in that order, even if they change earlier.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use kvorum_values::{Damage, Extent, read_all};
+use kvorum_collections::Page;
+use kvorum_values::{Damage, Extent, LinkError, Linker, PageRecord, ValueFiles, read_all};
 
+use crate::store::linked::{Facts, Link, LinkedItem};
 use crate::store::{EncodedItem, Item};
 
 /// The values of one batch. A larger one needs fewer requests to the disk.
@@ -15,41 +18,116 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Beyond this memory, items no longer wait for the walk to reach their bucket.
 const WAITING_BYTES_MAX: usize = 8 << 20;
 
-struct ColdItem {
-    /// The encoded item without its value.
+pub(super) struct ColdItem {
+    /// The encoded item, without its value if that is in a record.
     start: Vec<u8>,
-    extent: Extent,
+    record: Option<(Extent, Facts)>,
+    is_key: bool,
 }
 
 impl ColdItem {
+    fn new(item: &EncodedItem<'_>, record: Option<(Extent, Facts)>) -> ColdItem {
+        let mut start = Vec::new();
+        item.encode_start(
+            record.as_ref().map_or(item.value.len(), |it| it.0.value_len()),
+            &mut start,
+        );
+        ColdItem { start, record, is_key: item.is_key() }
+    }
+
+    fn extent(&self) -> Option<&Extent> {
+        self.record.as_ref().map(|(extent, _)| extent)
+    }
+
     fn memory_bytes(&self) -> usize {
         2 * size_of::<ColdItem>() + self.start.capacity()
     }
 
     fn encoded_len(&self) -> usize {
-        self.start.len() + self.extent.value_len()
+        self.start.len() + self.extent().map_or(0, Extent::value_len)
     }
 }
 
 /// Items of a snapshot whose values have yet to be read.
-pub struct ColdItems(Vec<ColdItem>);
+pub struct ColdItems {
+    pub(super) items: Vec<ColdItem>,
+    pub(super) files: Arc<ValueFiles>,
+}
 
 impl ColdItems {
-    /// Reads the values, and returns the number of items and their encoding.
+    /// Returns the number of keys.
+    #[must_use]
+    pub fn keys(&self) -> u32 {
+        self.items.iter().map(|item| u32::from(item.is_key)).sum()
+    }
+
+    /// Reads the values, and returns the encoding of the items.
     ///
     /// # Errors
     /// A value is damaged.
-    pub fn encode(&self) -> Result<(u32, Vec<u8>), Damage> {
-        let mut body = Vec::with_capacity(self.0.iter().map(ColdItem::encoded_len).sum());
-        let (mut offsets, mut extents) = (Vec::new(), Vec::new());
-        for ColdItem { start, extent } in &self.0 {
-            body.extend_from_slice(start);
-            offsets.push(body.len());
-            extents.push(extent);
-            body.resize(body.len() + extent.value_len(), 0);
+    pub fn encode(&self) -> Result<Vec<u8>, Damage> {
+        let mut body = Body::default();
+        body.bytes.reserve(self.items.iter().map(ColdItem::encoded_len).sum());
+        for item in &self.items {
+            body.bytes.extend_from_slice(&item.start);
+            body.leave_space(item.extent());
         }
-        read_all(&extents, |at, value| body[offsets[at]..][..value.len()].copy_from_slice(value))?;
-        Ok((self.0.len().try_into().expect("bounded by BATCH_BYTES"), body))
+        body.fill()
+    }
+
+    /// Returns their encoding as [`LinkedItem`]s. It reads only the values that have no link.
+    ///
+    /// # Errors
+    /// The disk is full, or a value is damaged.
+    pub fn encode_linked(mut self, linker: &mut Linker) -> Result<Vec<u8>, LinkError> {
+        // A reader of the values then finds neighbors together. The pieces keep their order.
+        self.items.sort_by_key(|item| match &item.record {
+            Some((extent, Facts::Value(_))) => Some(extent.location()),
+            _ => None,
+        });
+        let newest = self.items.iter().filter_map(ColdItem::extent).max_by_key(|it| it.location());
+        newest.into_iter().for_each(|extent| self.files.write_up_to(extent));
+        let mut body = Body::default();
+        for item in &self.items {
+            let link = match &item.record {
+                Some((extent, facts)) => {
+                    linker.link(extent)?.map(|place| Link { place, facts: *facts })
+                }
+                None => None,
+            };
+            LinkedItem::encode(&item.start, link, &mut body.bytes);
+            body.leave_space(item.extent().filter(|_| link.is_none()));
+        }
+        body.fill().map_err(LinkError::other)
+    }
+}
+
+/// Encoded items, some of whose values have yet to be read.
+#[derive(Default)]
+pub struct Body<'a> {
+    /// The items.
+    pub bytes: Vec<u8>,
+    offsets: Vec<usize>,
+    extents: Vec<&'a Extent>,
+}
+
+impl<'a> Body<'a> {
+    /// Appends space for a value.
+    pub fn leave_space(&mut self, extent: Option<&'a Extent>) {
+        let Some(extent) = extent else { return };
+        self.offsets.push(self.bytes.len());
+        self.extents.push(extent);
+        self.bytes.resize(self.bytes.len() + extent.value_len(), 0);
+    }
+
+    /// Reads the values, and returns the complete items.
+    ///
+    /// # Errors
+    /// A value is damaged.
+    pub fn fill(self) -> Result<Vec<u8>, Damage> {
+        let Body { mut bytes, offsets, extents } = self;
+        read_all(&extents, |at, value| bytes[offsets[at]..][..value.len()].copy_from_slice(value))?;
+        Ok(bytes)
     }
 }
 
@@ -65,22 +143,36 @@ pub(super) struct ColdQueue {
 }
 
 impl ColdQueue {
-    /// Queues an item if it is absent, and returns whether it is.
+    /// Queues a piece of a collection that has pages, after its earlier ones. Returns its length.
+    pub fn push_piece(&mut self, piece: &EncodedItem<'_>, page: Option<Page>) -> usize {
+        let record = page.map(|it| (PageRecord::of(&it).extent(), Facts::Page(it.contents)));
+        let item = ColdItem::new(piece, record);
+        let len = item.start.len();
+        self.ready_bytes += item.encoded_len();
+        self.ready.push(item);
+        len
+    }
+
+    /// Whether a batch can be taken.
+    pub fn has_batch(&self) -> bool {
+        self.ready_bytes >= BATCH_BYTES
+    }
+
+    /// Queues an item if it is cold, and returns whether it is.
     #[inline]
     pub fn takes(&mut self, bucket: usize, item: &Item) -> bool {
-        let Some(extent) = item.absent_extent() else { return false };
-        let (version, fields, mut start) = (item.version(), item.fields(), Vec::new());
-        EncodedItem { version, fields, key: item.key(), value: &[] }
-            .encode_start(extent.value_len(), &mut start);
-        let item = ColdItem { start, extent: extent.clone() };
+        let Some(extent) = item.extent() else { return false };
+        let (version, fields, key) = (item.version(), item.fields(), item.key());
+        let record = (extent.clone(), Facts::Value(item.value_facts()));
+        let item = ColdItem::new(&EncodedItem { version, fields, key, value: &[] }, Some(record));
         self.memory_bytes += item.memory_bytes();
         self.waiting.entry(bucket).or_default().push(item);
         true
     }
 
     /// Takes a full batch from the buckets up to `reached`, or with `is_last` a partial one.
-    pub fn next_batch(&mut self, reached: usize, is_last: bool) -> Option<ColdItems> {
-        while self.ready_bytes < BATCH_BYTES {
+    pub fn next_batch(&mut self, reached: usize, is_last: bool) -> Option<Vec<ColdItem>> {
+        while !self.has_batch() {
             let first = self.waiting.first_key_value().map(|(bucket, _)| *bucket);
             let entry = match first.is_some_and(|first| first <= reached) {
                 true => self.waiting.first_entry(),
@@ -100,7 +192,7 @@ impl ColdQueue {
         }
         (self.ready_bytes >= if is_last { 1 } else { BATCH_BYTES }).then(|| {
             self.ready_bytes = 0;
-            ColdItems(std::mem::take(&mut self.ready))
+            std::mem::take(&mut self.ready)
         })
     }
 }

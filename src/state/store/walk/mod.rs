@@ -15,16 +15,18 @@
 mod cold;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use kvorum_collections::Pieces;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DB_SLOTS;
 
 use crate::store::garbage::Discarded;
+use crate::store::tier::Tier;
 use crate::store::{BUCKETS, Bucket, EncodedItem, Form, Item, KeyHash, Store, Table, bucket_of};
 
-pub use cold::ColdItems;
 use cold::ColdQueue;
+pub use cold::{Body, ColdItems};
 
 /// Number of cells prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
@@ -34,6 +36,9 @@ const STRAY_PIECE_BYTES: usize = 128 << 10;
 
 /// The size of a large collection's pieces, unless an element is larger.
 const PIECE_BYTES: usize = 64 << 10;
+
+/// A shorter value is not written back: it would take more memory, and save little.
+const WRITTEN_BACK_BYTES_MIN: u64 = 512;
 
 /// A large collection as of the cut.
 struct PendingLarge {
@@ -60,6 +65,8 @@ pub(super) struct Walk {
     /// The large collections that are still to be written.
     large: VecDeque<PendingLarge>,
     cold: ColdQueue,
+    /// See [`ColdItems::write_back`].
+    writes_back: bool,
 }
 
 /// The result of one slice of a walk.
@@ -90,6 +97,7 @@ impl Store {
             stray_bytes: 0,
             large,
             cold: ColdQueue::default(),
+            writes_back: false,
         });
     }
 
@@ -100,19 +108,35 @@ impl Store {
     /// When no walk is in progress.
     pub fn walk(&mut self, cells_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
         let walk = self.walk.as_mut().expect("a walk is in progress");
+        let tiering = self.tier.as_ref().map(|tier| &tier.settings);
+        let tiering = tiering.filter(|it| walk.writes_back && !it.files.has_failed());
         let (mut items, mut left) = (0, cells_max);
-        let out_end = out.len().saturating_add(bytes_max);
-        while !walk.is_complete() && left > 0 && out.len() < out_end {
+        let mut out_end = out.len().saturating_add(bytes_max);
+        while !walk.is_complete() && left > 0 && out.len() < out_end && !walk.cold.has_batch() {
             if !walk.large.is_empty() {
-                items += walk.write_piece(bytes_max.min(PIECE_BYTES), &mut self.discarded, out);
-                left -= 1;
+                let (keys, queued_bytes) =
+                    walk.write_piece(bytes_max.min(PIECE_BYTES), &mut self.discarded, out);
+                (items, left, out_end) =
+                    (items + keys, left - 1, out_end.saturating_sub(queued_bytes));
                 continue;
             }
-            let bucket = &self.table.buckets[walk.bucket];
+            let bucket = &mut self.table.buckets[walk.bucket];
             let start = walk.cell;
             let end = bucket.cells().min(start.saturating_add(left.min(LOOKAHEAD)));
             (start..end).filter_map(|cell| bucket.at(cell)).for_each(Item::prefetch);
             while walk.cell < end && out.len() < out_end {
+                if let Some(tier) = tiering
+                    && let Some(item) = bucket.at_mut(walk.cell)
+                    && (item.size() >= WRITTEN_BACK_BYTES_MIN || tier.spills_everything)
+                    && !item.is_cold()
+                    && tier.may_spill(item)
+                    && walk.wants(item)
+                {
+                    self.item_bytes -= item.bytes();
+                    item.write_back(&tier.files);
+                    self.item_bytes += item.bytes();
+                    out_end = out_end.saturating_sub(item.bytes());
+                }
                 items += walk.pass(bucket, out);
             }
             // An empty bucket costs time too.
@@ -155,17 +179,25 @@ impl Store {
 }
 
 impl ColdItems {
-    /// Returns the part of [`Store::stray_bytes`] that absent items take.
+    /// Lets the store's walk make the resident values cold, if the memory is filling up. They stay
+    /// in memory, but neither later incremental snapshots nor a start copy them.
+    pub fn write_back(store: &mut Store) {
+        let is_filling = Tier::of(store).is_some_and(Tier::is_filling);
+        store.walk.iter_mut().for_each(|walk| walk.writes_back = is_filling);
+    }
+
+    /// Returns the part of [`Store::stray_bytes`] that cold items take.
     #[must_use]
     pub fn memory_bytes(store: &Store) -> usize {
         store.walk.as_ref().map_or(0, |walk| walk.cold.memory_bytes)
     }
 
-    /// Takes a batch of the absent items that the store's walk has skipped. Call it after each
+    /// Takes a batch of the cold items that the store's walk has skipped. Call it after each
     /// slice until it returns `None`.
     pub fn take(store: &mut Store) -> Option<ColdItems> {
         let walk = store.walk.as_mut()?;
-        walk.cold.next_batch(walk.bucket, walk.is_complete())
+        let items = walk.cold.next_batch(walk.bucket, walk.is_complete())?;
+        Some(ColdItems { items, files: Arc::clone(&store.tier.as_ref()?.settings.files) })
     }
 }
 
@@ -174,30 +206,38 @@ impl Walk {
         self.bucket == BUCKETS && self.large.is_empty()
     }
 
-    /// Appends the next piece of the first large collection, and returns the number of keys that
-    /// this adds.
-    fn write_piece(&mut self, bytes: usize, discarded: &mut Discarded, out: &mut Vec<u8>) -> u32 {
+    /// Appends the next piece of the first large collection, or queues it if that has pages.
+    /// Returns the number of keys that it has appended, and the bytes that it has queued.
+    fn write_piece(
+        &mut self,
+        bytes: usize,
+        discarded: &mut Discarded,
+        out: &mut Vec<u8>,
+    ) -> (u32, usize) {
         let pending = self.large.front_mut().expect("a large collection is pending");
-        let mut value = Vec::new();
-        if !pending.pieces.next(bytes, &mut value) {
+        let (mut value, page) = (Vec::new(), pending.pieces.take_page());
+        if page.is_none() && !pending.pieces.next(bytes, &mut value) {
             // The walk may hold the last reference.
             discarded.add(pending.item.large());
             self.large.pop_front();
-            return 0;
+            return (0, 0);
         }
         let mut piece = EncodedItem { value: &value, ..pending.item.encoded() };
         if let (true, Form::Large(kind)) = (pending.is_started, piece.fields.form) {
             piece.fields.form = Form::Continuation(kind);
         }
         pending.is_started = true;
+        if pending.item.has_pages() {
+            return (0, self.cold.push_piece(&piece, page));
+        }
         piece.encode(out);
-        u32::from(piece.is_key())
+        (u32::from(piece.is_key()), 0)
     }
 
-    /// Queues an item of a bucket if it is absent or a large collection, and returns whether it is.
+    /// Queues an item of a bucket if it is cold or a large collection, and returns whether it is.
     #[inline]
     fn defers(&mut self, bucket: usize, item: &Item) -> bool {
-        let Some(large) = item.large() else { return self.cold.takes(bucket, item) };
+        let Some(large) = item.resident_large() else { return self.cold.takes(bucket, item) };
         let item = item.with_fields(item.version(), &item.fields());
         self.large.push_back(PendingLarge { item, pieces: large.pieces(), is_started: false });
         true

@@ -1,12 +1,16 @@
 //! Segments, and the references to their records.
 
+mod page;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Instant;
+
+pub use page::{LoadedPage, LoadedPages, PageRecord};
 
 use crate::queue::{Queue, lock};
 use crate::volume::{ALIGNMENT, Damage, Host, SegmentFile};
@@ -28,7 +32,17 @@ pub struct Shared {
     pub damage: OnceLock<Damage>,
     /// The long values that this turn has mapped and checked. A script may access one many times.
     pub verified: Mutex<BTreeSet<Location>>,
+    pub loaded_pages: Mutex<LoadedPages>,
     pub counters: Counters,
+    pub files: OnceLock<Weak<dyn Append>>,
+    /// Whether a segment has become unlinkable since the last compaction began.
+    pub has_unlinkable: AtomicBool,
+}
+
+/// The files, as a running command uses them.
+pub trait Append: Send + Sync {
+    /// Adds a record, and waits for the disk if that lags.
+    fn append_blocking(&self, value: &[u8]) -> Record;
 }
 
 /// The sources of the [`Statistics`](crate::Statistics).
@@ -38,6 +52,8 @@ pub struct Counters {
     pub file_bytes: AtomicUsize,
     pub unwritten_bytes: AtomicUsize,
     pub written_bytes: AtomicU64,
+    pub retired_bytes: AtomicU64,
+    pub lost_links: AtomicU64,
     pub reads: AtomicU64,
     pub blocking_reads: AtomicU64,
     /// The bytes that blocking reads have returned in this turn.
@@ -49,6 +65,26 @@ pub struct Counters {
 }
 
 impl Shared {
+    pub fn new(host: Arc<dyn Host>) -> Arc<Shared> {
+        let (damage, verified, loaded_pages, counters, files, has_unlinkable) = Default::default();
+        Arc::new(Shared {
+            host,
+            jobs: Queue::new(),
+            damage,
+            verified,
+            loaded_pages,
+            counters,
+            files,
+            has_unlinkable,
+        })
+    }
+
+    /// Reports damage to the reactor.
+    pub fn report(&self, damage: &Damage) {
+        self.damage.get_or_init(|| damage.clone());
+        self.host.wake();
+    }
+
     /// Counts a value that was read for a command.
     pub fn count_read(&self, since: Instant) {
         self.counters.reads.fetch_add(1, Relaxed);
@@ -68,8 +104,8 @@ impl Shared {
 type Block = (usize, Arc<Vec<u8>>);
 
 pub struct Segment {
-    shared: Arc<Shared>,
-    number: u64,
+    pub shared: Arc<Shared>,
+    pub number: u32,
     /// `None` only while the segment is dropped.
     file: Option<Box<dyn SegmentFile>>,
     /// The blocks from offset `written` on. Only the last one can grow.
@@ -79,12 +115,53 @@ pub struct Segment {
     pub len: AtomicUsize,
     pub live_bytes: AtomicUsize,
     pub is_sparse: AtomicBool,
+    /// Whether a snapshot has referred to it, and whether none may.
+    pub is_linked: AtomicBool,
+    pub is_unlinkable: AtomicBool,
+    /// The pages that have their records here, or had them.
+    pub pages: Mutex<Vec<Weak<PageRecord>>>,
 }
 
 impl Segment {
-    pub fn new(shared: Arc<Shared>, number: u64, file: Box<dyn SegmentFile>) -> Segment {
-        let (unwritten, written, len, live_bytes, is_sparse) = Default::default();
-        Segment { shared, number, file: Some(file), unwritten, written, len, live_bytes, is_sparse }
+    pub fn new(shared: Arc<Shared>, number: u32, file: Box<dyn SegmentFile>) -> Segment {
+        let (unwritten, written, len, live_bytes, pages) = Default::default();
+        let (file, (is_sparse, is_linked, is_unlinkable)) = (Some(file), Default::default());
+        Segment {
+            shared,
+            number,
+            file,
+            unwritten,
+            written,
+            len,
+            live_bytes,
+            is_sparse,
+            is_linked,
+            is_unlinkable,
+            pages,
+        }
+    }
+
+    /// Returns the segment of a snapshot's link, which has `len` bytes.
+    pub fn adopted(
+        shared: &Arc<Shared>,
+        number: u32,
+        file: Box<dyn SegmentFile>,
+        len: usize,
+    ) -> Arc<Segment> {
+        let mut segment = Segment::new(Arc::clone(shared), number, file);
+        (segment.written, segment.len, segment.is_linked) = (len.into(), len.into(), true.into());
+        shared.counters.file_bytes.fetch_add(len, Relaxed);
+        Arc::new(segment)
+    }
+
+    /// Keeps later snapshots from referring to it, and lets a compaction move its values.
+    pub fn set_unlinkable(&self) {
+        self.is_unlinkable.store(true, Relaxed);
+        self.shared.has_unlinkable.store(true, Relaxed);
+    }
+
+    pub fn add_page(&self, page: Weak<PageRecord>) {
+        lock(&self.pages).push(page);
     }
 
     pub fn file(&self) -> &dyn SegmentFile {
@@ -108,10 +185,8 @@ impl Segment {
 
         let (counters, end) = (&self.shared.counters, extent.end());
         counters.file_bytes.fetch_add(end - self.len.swap(end, Relaxed), Relaxed);
-        for counter in [&self.live_bytes, &counters.live_bytes, &counters.unwritten_bytes] {
-            counter.fetch_add(extent.record_len(), Relaxed);
-        }
-        Record(extent)
+        counters.unwritten_bytes.fetch_add(extent.record_len(), Relaxed);
+        Record::new(extent)
     }
 
     /// Writes the first unwritten block.
@@ -139,7 +214,11 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        self.shared.counters.file_bytes.fetch_sub(*self.len.get_mut(), Relaxed);
+        let (counters, len) = (&self.shared.counters, *self.len.get_mut());
+        counters.file_bytes.fetch_sub(len, Relaxed);
+        counters
+            .retired_bytes
+            .fetch_add(if *self.is_linked.get_mut() { len as u64 } else { 0 }, Relaxed);
         let file = self.file.take();
         self.shared.jobs.push(Box::new(move || drop(file)));
     }
@@ -149,15 +228,43 @@ impl Drop for Segment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location(u64);
 
+/// The place of a record, as a snapshot stores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// The number of its segment.
+    pub segment: u32,
+    /// Its offset.
+    pub offset: u32,
+    /// The length of its value.
+    pub len: u32,
+}
+
 /// A reference to a record, which keeps its segment readable.
 #[derive(Clone)]
 pub struct Extent {
-    segment: Arc<Segment>,
-    offset: u32,
-    len: u32,
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) offset: u32,
+    pub(crate) len: u32,
+}
+
+/// An [`Extent`] that does not keep its segment from being deleted.
+pub struct WeakExtent(Weak<Segment>, Place);
+
+impl WeakExtent {
+    /// Returns the extent, if its segment still exists.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Extent> {
+        Some(Extent { segment: self.0.upgrade()?, offset: self.1.offset, len: self.1.len })
+    }
 }
 
 impl Extent {
+    /// Returns a weak reference to the same record.
+    #[must_use]
+    pub fn downgrade(&self) -> WeakExtent {
+        WeakExtent(Arc::downgrade(&self.segment), self.place())
+    }
+
     /// Returns the length of the value.
     #[inline]
     #[must_use]
@@ -169,7 +276,11 @@ impl Extent {
     #[inline]
     #[must_use]
     pub fn location(&self) -> Location {
-        Location(self.segment.number << u32::BITS | u64::from(self.offset))
+        Location(u64::from(self.segment.number) << u32::BITS | u64::from(self.offset))
+    }
+
+    pub(crate) fn place(&self) -> Place {
+        Place { segment: self.segment.number, offset: self.offset, len: self.len }
     }
 
     /// Whether the value should move, so that its segment can be deleted.
@@ -188,15 +299,33 @@ impl Extent {
             .unwrap_or_else(|damage| shared.host.abort(&damage))
     }
 
-    /// Maps the value if this turn has copied too many. The store cannot free a value while a
-    /// command runs, and a script can read more values than the memory holds.
+    /// Counts a blocking read, and returns whether this turn has copied too many values. The store
+    /// cannot free a value while a command runs, and a script can read more than the memory holds.
+    #[must_use]
+    pub fn is_excessive(&self) -> bool {
+        let counters = &self.segment.shared.counters;
+        counters.turn_bytes.fetch_add(self.value_len(), Relaxed) >= COPIED_BYTES_MAX
+    }
+
+    /// Maps the value if a copy would be [excessive](Self::is_excessive).
     #[must_use]
     pub fn map_if_excessive(&self) -> Option<&[u8]> {
+        (self.is_excessive() && self.is_written()).then(|| self.map())?
+    }
+
+    /// Maps a value that has been mapped before, possibly in an earlier turn.
+    pub(crate) fn map_again(&self) -> &[u8] {
+        self.segment.shared.counters.turn_bytes.fetch_max(COPIED_BYTES_MAX, Relaxed);
+        self.map().unwrap_or_else(|| self.abort("it is no longer readable".into()))
+    }
+
+    /// [Ends the process](Host::abort), because a running command cannot use the value.
+    pub fn abort(&self, cause: String) -> ! {
+        self.segment.shared.host.abort(&self.damage(cause))
+    }
+
+    fn map(&self) -> Option<&[u8]> {
         let Segment { shared, .. } = &*self.segment;
-        let copied = shared.counters.turn_bytes.fetch_add(self.value_len(), Relaxed);
-        if copied < COPIED_BYTES_MAX || !self.is_written() {
-            return None;
-        }
         let is_verified = lock(&shared.verified).contains(&self.location());
         shared.blocking(|| {
             let record = self.segment.file().map(self.start(), self.record_len(), !is_verified)?;
@@ -230,7 +359,7 @@ impl Extent {
         self.start() + self.record_len()
     }
 
-    fn is_written(&self) -> bool {
+    pub(crate) fn is_written(&self) -> bool {
         self.end() <= self.segment.written.load(Acquire)
     }
 
@@ -251,8 +380,7 @@ impl Extent {
     /// Reports damage to the reactor.
     fn damage(&self, cause: String) -> Damage {
         let damage = Damage { path: self.segment.file().path(), offset: self.start(), cause };
-        self.segment.shared.damage.get_or_init(|| damage.clone());
-        self.segment.shared.host.wake();
+        self.segment.shared.report(&damage);
         damage
     }
 }
@@ -291,6 +419,20 @@ pub fn read_all(extents: &[&Extent], mut each: impl FnMut(usize, &[u8])) -> Resu
 pub struct Record(Extent);
 
 impl Record {
+    pub(crate) fn new(extent: Extent) -> Record {
+        let Segment { live_bytes, shared, .. } = &*extent.segment;
+        for counter in [live_bytes, &shared.counters.live_bytes] {
+            counter.fetch_add(extent.record_len(), Relaxed);
+        }
+        Record(extent)
+    }
+
+    /// Returns a second reference to the same bytes, for an item that replaces this one's.
+    #[must_use]
+    pub fn duplicate(&self) -> Record {
+        Record::new(self.0.clone())
+    }
+
     /// Returns a reference for reading.
     #[inline]
     #[must_use]

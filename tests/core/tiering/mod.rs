@@ -1,5 +1,7 @@
 //! The policies and the bounds of a store with `--resident-max`.
 
+mod collections;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -26,15 +28,22 @@ struct Node {
     replica: Replica,
     volume: MemoryVolume,
     files: Arc<ValueFiles>,
+    /// The number of entries that have waited for a value.
+    waits: usize,
 }
 
 impl Node {
-    fn loaded() -> Node {
+    fn empty() -> Node {
         let (mut replica, volume) =
             (Replica::at_version(cluster_version::NEWEST), MemoryVolume::default());
         let tiering = volume.tiering(RESIDENT_MAX, SIZES);
         tier::enable(&mut replica.state.store, Some(tiering.clone()));
-        let mut node = Node { replica, volume, files: tiering.files };
+        replica.state.history.reduce();
+        Node { replica, volume, files: tiering.files, waits: 0 }
+    }
+
+    fn loaded() -> Node {
+        let mut node = Node::empty();
         node.set(0..KEYS);
         node
     }

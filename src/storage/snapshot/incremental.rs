@@ -1,0 +1,249 @@
+//! The files of an incremental snapshot: its *key file*, and the links of the value files that it
+//! refers to. See `FORMAT.md`.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use kvorum_core::SnapshotHead;
+use kvorum_core::snapshot::u64_at;
+use kvorum_core::state::store::{Body, LinkedItem};
+use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
+use kvorum_values::{Damage, LinkedSegments, SegmentFile, ValueFiles, link_name, linked_segment};
+
+use super::error::SnapshotError;
+use super::layout::{
+    BODY_BYTES_SOFT, CHUNK_HEADER_BYTES, ChunkHeader, END_BYTES, Fault, Kind, keys_index,
+    snapshot_index,
+};
+use super::reader::{read_chunk, read_head};
+use super::sequence::{ChunkLocation, Sequence};
+use super::{DAMAGED_SUFFIX, io_error, read_unaligned};
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, ReadFile};
+
+/// The contents of the LINKS chunk.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Links {
+    /// The length of the equivalent full snapshot.
+    pub full_bytes: u64,
+    /// The numbers of the linked segments.
+    pub segments: Vec<u32>,
+}
+
+impl Links {
+    pub fn encode(&self) -> Vec<u8> {
+        let numbers = self.segments.iter().flat_map(|number| number.to_le_bytes());
+        self.full_bytes.to_le_bytes().into_iter().chain(numbers).collect()
+    }
+
+    fn decode(body: &[u8]) -> Option<Links> {
+        let (full_bytes, numbers) = body.split_first_chunk()?;
+        let (numbers, []) = numbers.as_chunks() else { return None };
+        let segments = numbers.iter().copied().map(u32::from_le_bytes).collect();
+        Some(Links { full_bytes: u64::from_le_bytes(*full_bytes), segments })
+    }
+
+    /// Reads the links of a key file, to which its last block leads.
+    pub fn read(disk: &dyn Disk, name: &str, file: &dyn ReadFile) -> Result<Links, SnapshotError> {
+        let failed = |source| io_error(disk, "read", name, source);
+        let file_bytes = file.bytes().map_err(failed)?;
+        let corrupt = |offset, fault| SnapshotError::Corrupt {
+            path: disk.path(name),
+            chunk: 0,
+            offset,
+            fault,
+        };
+        let read = |offset: u64, len: usize| match offset.checked_add(len as u64) {
+            Some(end) if end <= file_bytes => read_unaligned(file, offset, len).map_err(failed),
+            _ => Err(corrupt(offset, Fault::Cut)),
+        };
+        let body_at = |offset, kind| {
+            let header = read(offset, CHUNK_HEADER_BYTES)?.try_into().expect("it is complete");
+            let (header, _) = ChunkHeader::decode(&header).map_err(|it| corrupt(offset, it))?;
+            let location = ChunkLocation { chunk: 0, offset, header };
+            let bytes = read(offset, location.bytes())?;
+            let body = location.body(&bytes).map_err(|fault| corrupt(offset, fault))?;
+            (header.kind == kind)
+                .then(|| body.to_vec())
+                .ok_or_else(|| corrupt(offset, Fault::Order))
+        };
+        let end_at = file_bytes.saturating_sub(BLOCK_BYTES as u64);
+        let invalid = || corrupt(end_at, Fault::Body(DecodeError::Invalid("list of links")));
+        let end = Some(body_at(end_at, Kind::End)?).filter(|it| it.len() == END_BYTES + 8);
+        let links_at = u64_at(&end.ok_or_else(invalid)?, END_BYTES);
+        Links::decode(&body_at(links_at, Kind::Links)?).ok_or_else(invalid)
+    }
+
+    /// Like `read`, given only the name.
+    pub fn of(disk: &dyn Disk, name: &str) -> Result<Links, SnapshotError> {
+        let file = disk.open_to_read(name).map_err(|it| io_error(disk, "read", name, it))?;
+        Links::read(disk, name, &*file)
+    }
+
+    /// Opens all links for reading. They then stay readable if the snapshot is removed.
+    pub fn open(&self, disk: &dyn Disk, name: &str) -> Result<LinkedSegments, SnapshotError> {
+        let mut files = Vec::new();
+        self.for_each(disk, name, |number| {
+            let (path, file) =
+                (disk.path(&link_name(number)), disk.open_to_read(&link_name(number))?);
+            let len = usize::try_from(file.bytes()?).unwrap_or(usize::MAX);
+            files.push((number, Box::new(LinkFile { path, file: file.into() }) as _, len));
+            Ok(())
+        })?;
+        Ok(LinkedSegments::detached(files))
+    }
+
+    /// Makes the links segments of a store.
+    pub fn adopt(
+        &self,
+        disk: &dyn Disk,
+        name: &str,
+        files: &ValueFiles,
+    ) -> Result<LinkedSegments, SnapshotError> {
+        let mut segments = LinkedSegments::default();
+        self.for_each(disk, name, |number| files.adopt(number, &mut segments))?;
+        Ok(segments)
+    }
+
+    /// Calls `open` for each segment. A missing link is damage, unless the snapshot is gone too.
+    fn for_each(
+        &self,
+        disk: &dyn Disk,
+        name: &str,
+        mut open: impl FnMut(u32) -> io::Result<()>,
+    ) -> Result<(), SnapshotError> {
+        for &number in &self.segments {
+            let (Err(error), link) = (open(number), link_name(number)) else { continue };
+            if error.kind() == io::ErrorKind::NotFound && Links::of(disk, name)? == *self {
+                let cause = "the file is missing".to_owned();
+                let damage = Damage { path: disk.path(&link), offset: 0, cause };
+                return Err(SnapshotError::Values { path: disk.path(name), damage });
+            }
+            return Err(io_error(disk, "read", &link, error));
+        }
+        Ok(())
+    }
+}
+
+struct LinkFile {
+    path: PathBuf,
+    file: Mutex<Box<dyn ReadFile>>,
+}
+
+impl SegmentFile for LinkFile {
+    fn path(&self) -> PathBuf {
+        self.path.clone()
+    }
+
+    fn write(&self, _: usize, _: &[u8]) -> io::Result<()> {
+        unreachable!("nothing is appended to a link")
+    }
+
+    fn read(&self, offset: usize, len: usize, take: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        read_unaligned(&**file, offset as u64, len).map(|bytes| take(&bytes))
+    }
+}
+
+/// The items of a LINKED chunk that make one chunk of the full snapshot.
+pub(super) struct Portion<'a>(Vec<LinkedItem<'a>>);
+
+impl<'a> Portion<'a> {
+    /// Takes the first portion from the body of a chunk.
+    pub fn take(body: &mut &'a [u8]) -> Result<Portion<'a>, Fault> {
+        let (mut items, mut len) = (Vec::new(), 0);
+        while !body.is_empty() && len < BODY_BYTES_SOFT {
+            let item;
+            (item, *body) = LinkedItem::decode(body).map_err(Fault::Body)?;
+            len += item.full_len();
+            items.push(item);
+        }
+        Ok(Portion(items))
+    }
+
+    pub fn full_len(&self) -> usize {
+        self.0.iter().map(LinkedItem::full_len).sum()
+    }
+
+    pub fn keys(&self) -> u32 {
+        self.0.iter().map(|linked| u32::from(linked.item.is_key())).sum()
+    }
+
+    /// Reads the values, and returns the body of the full chunk. `path` is that of the key file.
+    pub fn expand(&self, segments: &LinkedSegments, path: &Path) -> Result<Vec<u8>, SnapshotError> {
+        let damaged = |damage| SnapshotError::Values { path: path.to_owned(), damage };
+        let extents =
+            self.0.iter().map(|it| it.link.map(|it| segments.extent(it.place)).transpose());
+        let extents: Vec<_> = extents.collect::<Result<_, _>>().map_err(damaged)?;
+        let mut body = Body::default();
+        body.bytes.reserve(self.full_len());
+        for (item, extent) in self.0.iter().zip(&extents) {
+            body.bytes.extend_from_slice(item.bytes);
+            body.leave_space(extent.as_ref());
+        }
+        body.fill().map_err(damaged)
+    }
+}
+
+fn damaged_index(name: &str) -> Option<LogIndex> {
+    keys_index(name.strip_suffix(DAMAGED_SUFFIX)?)
+}
+
+/// Returns the head of the newest key file that has an intact one, even if the file is set aside or
+/// its values are damaged.
+#[must_use]
+pub fn key_file_head(disk: &dyn Disk, cluster: ClusterId) -> Option<SnapshotHead> {
+    let mut names = disk.list().ok()?;
+    names.retain(|name| keys_index(name).or(damaged_index(name)).is_some());
+    names.sort_unstable();
+    names.iter().rev().find_map(|name| {
+        let (file, mut buffer) = (disk.open_to_read(name).ok()?, AlignedBuffer::new());
+        let mut sequence = Sequence::of_key_file(file.bytes().ok()?);
+        let location = read_chunk(&disk.path(name), &*file, &mut sequence, &mut buffer).ok()?;
+        Some(read_head(disk, name, &location, buffer.as_slice(), Some(cluster)).ok()?.1)
+    })
+}
+
+/// Removes the links that are neither `in_use` nor listed by a key file. Those of a damaged key
+/// file stay until a snapshot replaces it, because the other members may be damaged too.
+///
+/// # Errors
+/// An I/O operation failed, or a key file is unreadable. All links then stay.
+pub fn remove_unused_links(
+    disk: &dyn Disk,
+    in_use: impl IntoIterator<Item = u32>,
+) -> Result<(), SnapshotError> {
+    let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
+    let mut unused: BTreeSet<u32> = names.iter().filter_map(|it| linked_segment(it)).collect();
+    in_use.into_iter().for_each(|number| _ = unused.remove(&number));
+    let newest = names.iter().filter_map(|it| snapshot_index(it).or(keys_index(it))).max();
+    let has_links = |name: &&String| keys_index(name).is_some() || damaged_index(name) > newest;
+    let damaged = names.iter().filter(|name| damaged_index(name).is_some());
+    if !damaged.clone().any(|name| has_links(&name)) {
+        for name in damaged {
+            let removed = disk.discard_preserved().and_then(|()| disk.remove(name));
+            removed.map_err(|source| io_error(disk, "remove", name, source))?;
+        }
+    }
+    for name in names.iter().filter(has_links) {
+        Links::of(disk, name)?.segments.iter().for_each(|number| _ = unused.remove(number));
+    }
+    if !unused.is_empty() {
+        // A power failure must not bring back a key file without its links.
+        disk.sync_dir().map_err(|source| io_error(disk, "sync the directory of", "", source))?;
+    }
+    unused.into_iter().map(link_name).try_for_each(|name| {
+        disk.remove(&name).map_err(|source| io_error(disk, "remove", &name, source))
+    })
+}
+
+/// Lets new segments have other numbers than the links.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn skip_linked_numbers(disk: &dyn Disk, files: &ValueFiles) -> Result<(), SnapshotError> {
+    let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
+    names.iter().filter_map(|it| linked_segment(it)).for_each(|it| files.skip_number(it));
+    Ok(())
+}

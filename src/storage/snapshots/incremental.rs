@@ -1,0 +1,142 @@
+//! Decides whether snapshots are incremental, and what that needs besides.
+//!
+//! An incremental snapshot has the only copy of a cold value on its node, so by default a node
+//! needs peers that can repair it. The snapshot also keeps the segments that the store has dropped
+//! since, which are *retired*. Only another snapshot frees them, even if the state is the same.
+
+use std::time::Duration;
+
+use kvorum_core::state::store::tier::{self, Scrub, Tier};
+use kvorum_core::{Instant, Node};
+use kvorum_values::Statistics;
+
+use crate::snapshot::SnapshotInfo;
+
+/// By default, a group starts with incremental snapshots at this many voters.
+const VOTERS_MIN: usize = 3;
+
+/// A snapshot is due once the retired segments reach this fraction of the live values.
+const RETIRED_PART: u64 = 8;
+
+/// The time before the first scrub, between its steps, and between two of them.
+const SCRUB_DELAY: Duration = Duration::from_secs(10 * 60);
+const SCRUB_STEP: Duration = Duration::from_millis(900);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// The time between two checks that the links exist.
+const LINKS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The settings of incremental snapshots.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IncrementalConfig {
+    /// `--incremental-snapshots`, unless the number of voters decides.
+    pub is_enabled: Option<bool>,
+    /// Replaces [`Trigger::log_bytes_min`](super::Trigger::log_bytes_min).
+    pub log_bytes_min: u64,
+}
+
+/// The state of the policy.
+#[derive(Default)]
+pub(super) struct Incremental {
+    pub config: IncrementalConfig,
+    /// Whether the disk lacks the space for full snapshots.
+    pub is_disk_small: bool,
+    /// The state at the start of the last own snapshot that has succeeded, and of the current one.
+    last: Start,
+    current: Start,
+    /// The newest snapshot has come from the leader.
+    is_replaced: bool,
+    scrub: Scrub,
+    scrub_at: Option<Instant>,
+    links_checked_at: Instant,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Start {
+    is_incremental: bool,
+    files: Statistics,
+}
+
+fn statistics(node: &Node) -> Statistics {
+    Tier::of(node.store()).map(|tier| tier.files().statistics()).unwrap_or_default()
+}
+
+impl Incremental {
+    pub fn new(config: IncrementalConfig, newest: Option<&SnapshotInfo>) -> Incremental {
+        let is_incremental = newest.is_some_and(SnapshotInfo::is_incremental);
+        let last = Start { is_incremental, files: Statistics::default() };
+        Incremental { config, last, ..Incremental::default() }
+    }
+
+    /// Returns the tier, if the next snapshot is incremental.
+    #[inline]
+    pub fn tier<'a>(&self, node: &'a Node) -> Option<Tier<'a>> {
+        let tier = Tier::of(node.store())?;
+        // The loss of a member must not lower the limit of the data, or evict keys.
+        let is_enabled =
+            self.config.is_enabled.unwrap_or_else(|| match node.raft().voters().len() {
+                VOTERS_MIN.. => true,
+                2 => self.last.is_incremental,
+                _ => self.last.is_incremental && self.is_disk_small,
+            });
+        let is_possible = node.state().metadata.rules().has_incremental_snapshots;
+        (is_enabled && is_possible && tier.files().can_link()).then_some(tier)
+    }
+
+    /// Returns the size of the segments that only the newest snapshot keeps.
+    pub fn retired_bytes(&self, node: &Node) -> u64 {
+        match self.last.is_incremental && !self.is_replaced {
+            true => statistics(node).retired_bytes - self.last.files.retired_bytes,
+            false => 0,
+        }
+    }
+
+    /// Whether the newest snapshot is not of the kind that the next one would be, or lacks a link.
+    #[inline]
+    pub fn has_changed(&self, node: &Node) -> bool {
+        self.tier(node).is_some() != (self.last.is_incremental && !self.is_replaced)
+            || self.last.is_incremental && statistics(node).lost_links > self.last.files.lost_links
+    }
+
+    /// Whether the retired segments are worth a snapshot.
+    #[inline]
+    pub fn has_much_retired(&self, node: &Node, is_log_full: bool) -> bool {
+        self.tier(node).is_some_and(|tier| {
+            let (files, retired) = (tier.files(), self.retired_bytes(node));
+            let (live, quota) = (files.statistics().live_bytes as u64, files.quota() as u64);
+            let ample = (live / RETIRED_PART).max(tier.resident_bytes() as u64);
+            retired > if is_log_full || files.has_failed() { 0 } else { ample.min(quota / 16) }
+        })
+    }
+
+    /// Returns whether the snapshot that begins is incremental.
+    pub fn on_begin(&mut self, node: &Node) -> bool {
+        self.current = Start { is_incremental: self.tier(node).is_some(), files: statistics(node) };
+        self.current.is_incremental
+    }
+
+    pub fn on_success(&mut self) {
+        (self.last, self.is_replaced) = (self.current, false);
+    }
+
+    pub fn on_arrival(&mut self) {
+        self.is_replaced = true;
+    }
+
+    /// Takes a step of the scrub, if one is due.
+    pub fn scrub(&mut self, now: Instant, node: &Node) {
+        let Some(tier) = self.tier(node) else { return };
+        let pause = |pause| if tier.settings().spills_everything { SCRUB_STEP } else { pause };
+        if now.since(self.links_checked_at) >= pause(LINKS_INTERVAL) {
+            self.links_checked_at = now;
+            tier.files().restore_links();
+        }
+        if now >= *self.scrub_at.get_or_insert_with(|| now.after(pause(SCRUB_DELAY))) {
+            self.scrub_at = Some(now.after(SCRUB_STEP));
+            if !tier::scrub(node.store(), &mut self.scrub) {
+                (self.scrub, self.scrub_at) =
+                    (Scrub::default(), Some(now.after(pause(SCRUB_INTERVAL))));
+            }
+        }
+    }
+}
