@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 14] = [
+const PURE: [&str; 15] = [
+    "src/json/",
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",

@@ -146,6 +146,30 @@ pub const COMBINED_ELEMENTS_MAX: usize = 1 << 24;
 /// The most bytes that the payload of RESTORE may decompress to: four times the longest payload.
 pub const RESTORED_BYTES_MAX: usize = 256 << 20;
 
+/// The levels of arrays and objects in a JSON document, as in Redis.
+pub const JSON_DEPTH_MAX: usize = 127;
+
+/// The length of a JSON path.
+pub const JSON_PATH_BYTES_MAX: usize = 64 << 10;
+
+/// The consecutive steps of a JSON path.
+pub const JSON_PATH_STEPS_MAX: usize = 256;
+
+/// The nested filters and parentheses of a JSON path.
+pub const JSON_FILTER_DEPTH_MAX: usize = 8;
+
+/// The values that a JSON path selects.
+pub const JSON_MATCHES_MAX: usize = 1 << 21;
+
+/// The bytes that a JSON command may scan however small its documents are.
+pub const JSON_WORK_MIN: usize = 64 << 20;
+
+/// The layers of a Bloom filter.
+pub const BLOOM_LAYERS_MAX: u32 = 1024;
+
+/// The hash functions of one layer. The lowest error rate that a float can hold needs fewer.
+pub const BLOOM_HASHES_MAX: u32 = 1100;
+
 /// The most libraries in the payload of FUNCTION RESTORE. Storing one takes time for each that
 /// exists.
 pub const RESTORED_LIBRARIES_MAX: usize = 1024;

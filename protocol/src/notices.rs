@@ -32,6 +32,7 @@ pub enum Class {
 const LETTERS: &[u8; 15] = b"g$lshzxetdnKEma";
 
 const ALL: u16 = (1 << 10) - 1;
+const MODULES: u16 = 1 << 9;
 const BY_KEY: u16 = 1 << 11;
 const BY_EVENT: u16 = 1 << 12;
 const ARRAYS: u16 = 1 << 14;
@@ -64,6 +65,12 @@ impl Notices {
     #[must_use]
     pub fn have_arrays(self) -> bool {
         (self.0 & ARRAYS != 0 || self.0 & ALL == ALL) && self.0 & (BY_KEY | BY_EVENT) != 0
+    }
+
+    /// Returns whether the events of JSON documents are published. They have no [`Class`].
+    #[must_use]
+    pub fn have_modules(self) -> bool {
+        self.0 & MODULES != 0 && self.0 & (BY_KEY | BY_EVENT) != 0
     }
 
     /// Whether `__keyspace@0__:key` gets the name of the event.

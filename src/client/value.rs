@@ -61,6 +61,9 @@ impl Value {
 
 fn take(tokens: &mut Tokenizer<'_>, depth: usize) -> Option<Value> {
     let depth = depth.checked_sub(1)?;
+    if let Some(chosen) = tokens.alternative(true) {
+        return take(&mut Tokenizer::new(chosen), depth);
+    }
     let utf8 = |text| str::from_utf8(text).ok();
     let token = tokens.token()?;
     // Collecting into an `Option` reserves no memory for the announced length.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::stream::Stream;
-use crate::tree::{Iter, clamp};
+use crate::tree::{Iter, Records, clamp};
 use crate::{Element, Kind, Large, Located, packed};
 
 /// An owned collection. Equality includes the representation.
@@ -133,6 +133,7 @@ impl<'a> CollectionRef<'a> {
     /// Returns the number of elements, or of a stream's entries. The cursor of an array counts.
     pub fn len(self) -> usize {
         match self {
+            Self::Packed(kind, bytes) if kind.is_opaque() => bytes.len().min(1),
             Self::Packed(_, bytes) => packed::len(bytes),
             Self::Large(large) => large.len(),
         }
@@ -157,6 +158,7 @@ impl<'a> CollectionRef<'a> {
             Self::Packed(Kind::Hash, bytes) if packed::flag(bytes) => "listpackex",
             Self::Packed(Kind::Set, bytes) if packed::flag(bytes) => "intset",
             Self::Packed(Kind::Array, _) => "sliced-array",
+            Self::Packed(kind, _) if kind.is_opaque() => "raw",
             Self::Packed(..) => "listpack",
             Self::Large(large) => match large.kind() {
                 Kind::Hash | Kind::Set => "hashtable",
@@ -164,6 +166,7 @@ impl<'a> CollectionRef<'a> {
                 Kind::List => "quicklist",
                 Kind::Stream => "stream",
                 Kind::Array => "sliced-array",
+                Kind::Json | Kind::Bloom => "raw",
             },
         }
     }
@@ -209,6 +212,7 @@ impl<'a> CollectionRef<'a> {
         ranks: Range<usize>,
     ) -> impl DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator + Clone {
         let records = match self {
+            Self::Packed(kind, bytes) if kind.is_opaque() => Iter::from(Records::one(bytes)),
             Self::Packed(_, bytes) => {
                 Iter::from(packed::records(bytes).slice(clamp(ranks, self.len())))
             }
@@ -247,7 +251,7 @@ impl<'a> CollectionRef<'a> {
                 };
             }
             match (self, self.kind()) {
-                (_, Kind::Stream) => break,
+                (_, Kind::Stream | Kind::Json | Kind::Bloom) => break,
                 (_, Kind::List) => visit_all!(Element::decode, Kind::List),
                 (Self::Packed(..), Kind::Hash) => visit_all!(Element::decode, Kind::Hash),
                 (Self::Packed(..), kind) => visit_all!(Element::decode, kind),

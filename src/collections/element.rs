@@ -117,7 +117,7 @@ impl<'a> Element<'a> {
                 let (member, score) = decode_scored(record);
                 Self::Scored(member, score)
             }
-            Kind::List | Kind::Stream => Self::Item(record),
+            Kind::List | Kind::Stream | Kind::Json | Kind::Bloom => Self::Item(record),
             Kind::Array => decode_indexed(record),
         }
     }

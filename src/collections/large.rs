@@ -98,7 +98,7 @@ impl Large {
             Kind::Hash => (payload + 6 * len + 25 * self.0.index.len() as u64, 18),
             Kind::Set => (payload + 5 * len, 18),
             Kind::SortedSet => (2 * payload + 6 * len, 18),
-            Kind::List => (payload + len, 6),
+            Kind::List | Kind::Json | Kind::Bloom => (payload + len, 6),
             Kind::Array => (payload + len, 18),
             Kind::Stream => (self.stream().map_or(0, Stream::heap_bytes), 0),
         };
@@ -183,7 +183,7 @@ impl Large {
             Kind::Set => Diff::sorted(old, new, |record| main_key(Kind::Set, record)),
             Kind::SortedSet => Diff::sorted(old, new, |record| main_key(Kind::SortedSet, record)),
             Kind::Array => Diff::sorted(old, new, |record| (&record[..size_of::<u64>()], &[])),
-            Kind::List | Kind::Stream => Diff::unsorted(old, new),
+            Kind::List | Kind::Stream | Kind::Json | Kind::Bloom => Diff::unsorted(old, new),
         }
     }
 

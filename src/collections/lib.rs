@@ -11,6 +11,8 @@
 //! which would double the memory of a 16-byte element. Most of a long list or stream can leave the
 //! memory; see [`Backlog`].
 //!
+//! JSON documents and Bloom filters are [opaque](Kind::is_opaque) kinds.
+//!
 //! # Determinism
 //!
 //! Every result depends only on the history of operations, never on the shape of a tree. A
@@ -75,6 +77,7 @@
 
 mod array;
 mod backlog;
+pub mod bloom;
 mod builder;
 mod changes;
 mod collection;
@@ -134,9 +137,41 @@ pub enum Kind {
     Stream,
     /// Values at 64-bit indexes, and an insert cursor.
     Array,
+    /// A JSON document, as its canonical text.
+    Json,
+    /// A [Bloom filter](bloom).
+    Bloom,
 }
 
 impl Kind {
+    /// All kinds.
+    pub const ALL: [Self; 8] = [
+        Self::Hash,
+        Self::Set,
+        Self::SortedSet,
+        Self::List,
+        Self::Stream,
+        Self::Array,
+        Self::Json,
+        Self::Bloom,
+    ];
+
+    /// Whether it is always packed, in a format of its own. Code that stores, moves or copies keys
+    /// sees such a value as one element, so a further opaque kind needs no change there.
+    #[inline]
+    pub fn is_opaque(self) -> bool {
+        matches!(self, Self::Json | Self::Bloom)
+    }
+
+    /// Returns its name in JSON exports and in `CONVERT`.
+    pub fn short_name(self) -> &'static str {
+        match self {
+            Self::Json => "json",
+            Self::Bloom => "bloom",
+            _ => self.name(),
+        }
+    }
+
     /// Returns the name that `TYPE` reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -146,14 +181,14 @@ impl Kind {
             Self::List => "list",
             Self::Stream => "stream",
             Self::Array => "array",
+            Self::Json => "ReJSON-RL",
+            Self::Bloom => "MBbloom--",
         }
     }
 
     /// Returns the kind whose discriminant is `code`.
     pub fn from_code(code: u8) -> Option<Self> {
-        [Self::Hash, Self::Set, Self::SortedSet, Self::List, Self::Stream, Self::Array]
-            .into_iter()
-            .find(|&kind| kind as u8 == code)
+        Self::ALL.into_iter().find(|&kind| kind as u8 == code)
     }
 }
 

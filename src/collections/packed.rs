@@ -3,6 +3,9 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use kvorum_json::Json;
+
+use crate::bloom::Bloom;
 use crate::element::{decode_scored, is_same, name_in};
 use crate::keys::order;
 use crate::tree::{Found, Position, Records, clamp, concat_into, resize_at, total_len};
@@ -229,6 +232,11 @@ pub(crate) fn deadlines(bytes: &[u8]) -> impl Iterator<Item = u64> {
 ///
 /// Fails if the collection is empty or violates any rule of the format.
 pub fn check_packed(kind: Kind, bytes: &[u8]) -> Result<(), Invalid> {
+    match kind {
+        Kind::Json => return Json::is_bounded(bytes).then_some(()).ok_or(Invalid::RECORD),
+        Kind::Bloom => return Bloom(bytes).check(),
+        _ => {}
+    }
     let (len, flag) = header(bytes);
     if len == 0 {
         return Err(Invalid::EMPTY);

@@ -33,7 +33,7 @@ mod writer;
 pub use aof::{AofReader, Command};
 pub use error::{Bytes, FileError, Name, Problem};
 pub use input::Input;
-pub use rdb::{Key, RdbReader, Record, is_rdb_start};
+pub use rdb::{Key, RdbReader, Record, SEARCH_INDEXES, is_rdb_start};
 pub use replay::{Replay, Write};
 pub use source::{Files, ImportError, Opened, START_BYTES, shown};
 pub use tail::{Cut, Seen, Watched};

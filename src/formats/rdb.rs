@@ -4,7 +4,7 @@
 //! name and its value. Some opcodes, such as that of an expiry time, apply to the next key.
 
 use kvorum_collections::stream::Stream;
-use kvorum_commands::rdb::{self, Budget, CollectionType, Reader, Version};
+use kvorum_commands::rdb::{self, Budget, CollectionType, ModuleData, Reader, Version};
 use kvorum_protocol::Limits;
 use kvorum_protocol::limits::{COMBINED_ELEMENTS_MAX, DATABASES};
 
@@ -28,7 +28,8 @@ pub mod opcode {
     pub const END: u8 = 255;
 }
 
-const MODULE_TYPE: u8 = 7;
+/// The name of an auxiliary field that has the number of search indexes, which are not read.
+pub const SEARCH_INDEXES: &[u8] = b"search-indexes";
 
 /// The first version with a checksum.
 const CHECKSUMS: Version = Version(5);
@@ -201,9 +202,19 @@ impl<'i, 'a> RdbReader<'i, 'a> {
             opcode::AUX => return self.decode(|it| Ok(Step::Aux(string(it)?, string(it)?))),
             opcode::FUNCTION => return self.decode(string).map(Step::Function),
             opcode::MODULE_AUX => {
-                let name = self.decode(skip_module_value)?;
-                let what = format!("kvorum does not support the data of module type {name}");
-                return Err(Problem::Unsupported(what));
+                let read = |it: ModuleData<'_>| (it.name(), it.integer(1));
+                match self.decode(|it| ModuleData::read(it).map(read))? {
+                    // The search module writes both even without an index or a dictionary.
+                    (name, Some(count @ 1..)) if name == "ft_index0" => {
+                        return Ok(Step::Aux(SEARCH_INDEXES.into(), count.to_string().into()));
+                    }
+                    (name, _) if name == "ft_index0" || name == "scdtype00" => {}
+                    (name, _) => {
+                        let what =
+                            format!("kvorum does not support the data of module type {name}");
+                        return Err(Problem::Unsupported(what));
+                    }
+                }
             }
             opcode::KEY_METADATA_OR_SLOT_IMPORT if self.version >= Version::VALKEY_9 => {
                 let what = "the file was saved during a slot migration, so some of its slots are \
@@ -264,14 +275,14 @@ impl<'i, 'a> RdbReader<'i, 'a> {
                 Some((len, size)) => Found::Small(len, size),
                 None => Found::Large(collection),
             }),
-            None => self.other_value(type_byte).map(Found::String),
+            None => self.whole_value(type_byte).map(Found::Whole),
         };
         let checked = found.map(|found| (found, self.check_place(&name)));
         let (found, database) = match checked {
             Ok((found, Ok(database))) => (found, database),
             Ok((found, Err(problem))) => {
                 match found {
-                    Found::String(_) => {}
+                    Found::Whole(_) => {}
                     Found::Small(len, _) => _ = self.input.take_buffered(len),
                     Found::Large(collection) => self.unread = Some((collection, name.clone())),
                 }
@@ -281,7 +292,7 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         };
         let offset = self.offset;
         let value = match found {
-            Found::String(string) => Value::String(string),
+            Found::Whole(value) => value,
             Found::Small(len, size) => {
                 let encoded = self.input.take_buffered(len);
                 Value::Small(Small { size, type_byte, version, encoded })
@@ -302,14 +313,21 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         check_database(self.database)
     }
 
-    /// Reads a string, or skips a value of a type that kvorum lacks.
-    fn other_value(&mut self, type_byte: u8) -> Result<Vec<u8>, Problem> {
-        let what = match type_byte {
-            rdb::STRING => return self.decode(string),
-            MODULE_TYPE => format!("the module type {}", self.decode(skip_module_value)?),
+    /// Reads a value that is held in memory as a whole, or skips one that kvorum cannot store.
+    fn whole_value<'r>(&mut self, type_byte: u8) -> Result<Value<'r>, Problem> {
+        let (name, value) = match type_byte {
+            rdb::STRING => return self.decode(string).map(Value::String),
+            rdb::MODULE => {
+                self.decode(|it| ModuleData::read(it).map(|it| (it.name(), it.value())))?
+            }
             unknown => return Err(self.unknown("value type", unknown)),
         };
-        Err(Problem::Unsupported(format!("kvorum does not support {what}")))
+        match value {
+            Some(value) => value.map(Value::Opaque).map_err(Problem::deferred),
+            None => {
+                Err(Problem::Unsupported(format!("kvorum does not support the module type {name}")))
+            }
+        }
     }
 
     /// Looks ahead, and returns the length and the totals of a collection that is small and valid.
@@ -395,8 +413,8 @@ enum Step {
     Key(u8, Vec<u8>),
 }
 
-enum Found {
-    String(Vec<u8>),
+enum Found<'r> {
+    Whole(Value<'r>),
     /// The next bytes of the buffer.
     Small(usize, Size),
     Large(CollectionType),
@@ -413,37 +431,10 @@ pub(super) fn check_database(database: u64) -> Result<u8, Problem> {
     database.ok_or_else(|| Problem::Unsupported(missing()))
 }
 
-/// The characters of a module type's name, which has nine, in the upper 54 bits of its id.
-const MODULE_ALPHABET: &[u8; 64] =
-    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-
-/// Skips a module's value or auxiliary data. Returns the name of its type.
-///
-/// A module writes numbers and strings, each after a tag, so that they can be skipped without it.
-fn skip_module_value(reader: &mut Reader<'_>) -> rdb::Result<String> {
-    let id = reader.length()?;
-    skip_tagged(reader)?;
-    let character = |at: u32| MODULE_ALPHABET[(id >> (58 - 6 * at) & 63) as usize];
-    Ok((0..9).map(character).map(char::from).collect())
-}
-
 /// Skips what modules have attached to the next key.
 fn skip_key_metadata(reader: &mut Reader<'_>) -> rdb::Result {
     (0..reader.length()?).try_for_each(|_| {
         let _class: [u8; 4] = reader.array()?;
-        skip_tagged(reader)
+        ModuleData::read_fields(reader).map(drop)
     })
-}
-
-fn skip_tagged(reader: &mut Reader<'_>) -> rdb::Result {
-    loop {
-        match reader.length()? {
-            0 => return Ok(()),
-            1 | 2 => _ = reader.length()?,
-            3 => _ = reader.array::<4>()?,
-            4 => _ = reader.array::<8>()?,
-            5 => _ = reader.string()?,
-            _ => return Err(rdb::Error::Malformed),
-        }
-    }
 }

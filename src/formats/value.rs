@@ -10,6 +10,8 @@ use super::FileError;
 pub enum Value<'r> {
     /// A string.
     String(Vec<u8>),
+    /// A JSON document or a Bloom filter.
+    Opaque(kvorum_collections::Collection),
     /// A collection that fits in a request.
     Small(Small<'r>),
     /// Any other collection.

@@ -321,6 +321,12 @@ impl<'o> Reply<'o> {
         self.out.insert(start + 1, b'0');
     }
 
+    /// The head of two replies, of which RESP3 sends the first and RESP2 the second. Only for the
+    /// start of a command's neutral reply.
+    pub fn alternatives(&mut self) {
+        self.out.extend_from_slice(super::tokenizer::ALTERNATIVES);
+    }
+
     /// The header of a push message with `count` elements; an array in RESP2.
     pub fn push(&mut self, count: usize) {
         match self.version {

@@ -1,23 +1,25 @@
 //! Converts a neutral reply to the connection's RESP version.
 //!
-//! A neutral reply is RESP3 with three additions, for replies whose RESP2 form cannot be derived
+//! A neutral reply is RESP3 with four additions, for replies whose RESP2 form cannot be derived
 //! from their RESP3 form:
 //!
 //! - `*-1` is a null that RESP2 sends as a null array.
 //! - An array whose length has a leading zero, such as `*03`, holds pairs of simple values. RESP2
 //!   sends it as one flat array. A lenient RESP3 parser reads it as an ordinary array.
 //! - A map whose length has a leading zero, such as `%02`, is an array of pairs in RESP2.
+//! - The set `~02` holds two unrelated replies: one for RESP3, and one for RESP2. They
+//!   contain none of these additions.
 
 use super::decimal::encode_number;
 use super::encode::{Version, encode_bulk};
-use super::tokenizer::{Token, Tokenizer};
+use super::tokenizer::{ALTERNATIVES, Token, Tokenizer};
 
 /// Appends a neutral reply (see `run`) in the given RESP version.
 #[inline]
 pub(super) fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
     match version {
         _ if is_same_in_both(reply) => out.extend_from_slice(reply),
-        Version::Resp2 => print_resp2(out, reply),
+        Version::Resp2 => print_resp2(out, reply, false),
         Version::Resp3 => print_resp3(out, reply),
     }
 }
@@ -47,11 +49,16 @@ pub fn elements(reply: &[u8]) -> Option<impl ExactSizeIterator<Item = &[u8]>> {
 
 /// Rewrites the additions, and copies the bytes between them.
 fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
-    // The additions begin with `*` or `%`, so most replies need only their first line parsed.
-    let tail = reply.len() - memchr::memrchr2(b'*', b'%', reply).unwrap_or(0);
+    // The additions begin with `*`, `%` or `~`, so most replies need only their first line parsed.
+    let tail = reply.len() - memchr::memrchr3(b'*', b'%', b'~', reply).unwrap_or(0);
     let (mut tokens, mut pending) = (Tokenizer::new(reply), reply);
     while tokens.rest().len() >= tail {
         let line = tokens.rest();
+        if let Some(chosen) = tokens.alternative(true) {
+            copy_until(out, pending, line).extend_from_slice(chosen);
+            pending = tokens.rest();
+            continue;
+        }
         let (replaced, kind) = match tokens.token() {
             Some(Token::NullArray) => (3, b'_'),
             Some(Token::Pairs(_)) => (2, b'*'),
@@ -71,7 +78,7 @@ fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
 
 /// Converts each RESP3-only type to the RESP2 type that Redis sends instead, and copies the bytes
 /// between them.
-fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
+fn print_resp2(out: &mut Vec<u8>, reply: &[u8], is_alternative: bool) {
     let (mut tokens, mut pending, mut pairs_left) = (Tokenizer::new(reply), reply, 0);
     while let (line, Some(token)) = (tokens.rest(), tokens.token()) {
         let copied = |out| copy_until(out, pending, line);
@@ -88,6 +95,10 @@ fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
             Token::Null => copied(out).extend_from_slice(b"$-1\r\n"),
             Token::Double(text) | Token::BigNumber(text) => encode_bulk(copied(out), text),
             Token::Boolean(is_true) => encode_number(copied(out), b':', u8::from(is_true)),
+            Token::Set(2) if !is_alternative && line.starts_with(ALTERNATIVES) => {
+                tokens.values(1);
+                print_resp2(copied(out), tokens.values(1), true);
+            }
             Token::Set(length) => encode_number(copied(out), b'*', length),
             Token::Map(keys) => encode_number(copied(out), b'*', keys.saturating_mul(2)),
             Token::PairedMap(keys) => tokens = print_as_pairs(copied(out), tokens, keys),

@@ -5,6 +5,9 @@
 
 use super::decimal::parse_integer;
 
+/// See [`Reply::alternatives`](super::Reply::alternatives). As a token, it is a set of two.
+pub(super) const ALTERNATIVES: &[u8] = b"~02\r\n";
+
 /// One line of a reply. The bytes of a string and the elements of an aggregate follow their token.
 /// Numbers stay text, because most readers only copy them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +141,15 @@ impl<'a> Tokenizer<'a> {
         let end = window.windows(2).position(|bytes| bytes == b"\r\n")?;
         self.rest = &self.rest[end + 2..];
         Some(Token::parse(&window[..end]))
+    }
+
+    /// Consumes the next value if it has [alternatives](super::Reply::alternatives), and returns
+    /// the neutral reply for RESP3 or for RESP2.
+    #[inline]
+    pub fn alternative(&mut self, is_resp3: bool) -> Option<&'a [u8]> {
+        self.rest = self.rest.strip_prefix(ALTERNATIVES)?;
+        let (resp3, resp2) = (self.values(1), self.values(1));
+        Some(if is_resp3 { resp3 } else { resp2 })
     }
 
     /// Skips a run of short bulk strings, which make up most long replies.

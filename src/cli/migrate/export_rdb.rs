@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb::{Dialect, Loss};
 use kvorum_formats::{Name, RdbWriter};
 
@@ -20,7 +21,7 @@ pub(crate) enum RedisVersion {
     #[default]
     #[value(name = "7.0")]
     Redis7_0,
-    /// Keeps the TTLs of hash fields
+    /// Keeps the TTLs of hash fields, and JSON and Bloom filters, which need their modules
     #[value(name = "7.4")]
     Redis7_4,
     /// Also keeps arrays, and encodes streams as this release does
@@ -39,18 +40,29 @@ impl From<RedisVersion> for Dialect {
 }
 
 pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
-    let mut writer = RdbWriter::new(flags.redis_version.unwrap_or_default().into());
+    let dialect = flags.redis_version.unwrap_or_default().into();
+    let mut writer = RdbWriter::new(dialect);
     // For each kind of loss, the number of keys and the name of the first.
     let (mut losses, mut keys) = (BTreeMap::new(), 0);
     each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => writer.function(code),
             Exported::Key { database, name, expires_at, value, .. } => {
-                let loss = writer.key(database, name, expires_at, value);
-                if loss == Some(Loss::Arrays) && !flags.skip_unsupported {
+                // A Redis without the module would refuse the whole file.
+                let is_opaque = matches!(value, Value::Collection(it) if it.kind().is_opaque());
+                let loss = match is_opaque && dialect == Dialect::Redis7_0 {
+                    true => Some(Loss::Modules),
+                    false => writer.key(database, name, expires_at, value),
+                };
+                let is_omitted = matches!(loss, Some(Loss::Arrays | Loss::Modules));
+                if is_omitted && !flags.skip_unsupported {
+                    let (cause, version) = match is_opaque {
+                        true => ("has a module type, which needs Redis Stack or Redis 8", "7.4"),
+                        false => ("is an array, which needs Redis 8.8", "8.8"),
+                    };
                     let what = format!(
-                        "key {} of database {database} is an array, which needs Redis 8.8; use \
-                         --redis-version 8.8, or --skip-unsupported to export the rest",
+                        "key {} of database {database} {cause}; use --redis-version {version}, or \
+                         --skip-unsupported to export the rest",
                         Name(name)
                     );
                     return Err(Error::Command(what.into()));
@@ -58,7 +70,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
                 if let Some(loss) = loss {
                     losses.entry(loss).or_insert_with(|| (0, name.to_vec())).0 += 1;
                 }
-                keys += u64::from(loss != Some(Loss::Arrays));
+                keys += u64::from(!is_omitted);
             }
         }
         if writer.buffered() >= WRITE_BYTES {
@@ -68,7 +80,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
     })?;
     for (loss, (count, name)) in losses {
         let keys = counted(count, "key", "keys");
-        let version = if loss == Loss::FieldTtls { "7.4" } else { "8.8" };
+        let version = if matches!(loss, Loss::FieldTtls | Loss::Modules) { "7.4" } else { "8.8" };
         let name = Name(&name);
         warn(format_args!("{keys}, such as {name}: {loss}; see --redis-version {version}"));
     }

@@ -48,7 +48,7 @@ fn the_formats_are_stable() {
         assert_eq!(Piece::check(kind, piece).unwrap().summary(), Summary { len, bytes, digest });
     }
     assert_eq!(
-        [0, 5, 6, 7].map(Kind::from_code),
+        [0, 5, 6, 9].map(Kind::from_code),
         [None, Some(Kind::Stream), Some(Kind::Array), None]
     );
 }

@@ -70,7 +70,7 @@ impl<'a> Records<'a> {
     }
 
     /// Returns a single record of any length. Its length byte is that of a spilled one.
-    pub(super) fn one(record: &'a [u8]) -> Self {
+    pub(crate) fn one(record: &'a [u8]) -> Self {
         Self::new(&[SPILLED], record)
     }
 

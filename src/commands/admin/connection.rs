@@ -243,7 +243,7 @@ fn print_hello(facts: &Facts<'_>, reply: &mut Reply<'_>) {
         reply.bulk(if facts.is_master { b"master" } else { b"replica" });
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    crate::stats::modules::put_modules(reply);
 }
 
 /// Checks the name that a connection is given.

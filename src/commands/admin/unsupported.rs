@@ -128,7 +128,7 @@ const NO_MODULES: Handler = refusal!(
 
 const MODULE_SUBCOMMANDS: &[CommandSpec] = &[
     row("module|list", 2, Handler::Barrier(list_modules), ADMIN)
-        .summary("Returns an empty list of modules.")
+        .summary("Lists the modules of Redis whose commands are built in.")
         .flags(&[Admin, NoScript])
         .since("4.0.0"),
     unsupported("module|load", -3, NO_MODULES, About { since: "4.0.0", ..ADMIN }),
@@ -197,7 +197,7 @@ fn replica_of(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked 
 }
 
 fn list_modules(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    context.reply.array(0);
+    crate::stats::modules::put_modules(&mut context.reply);
     Ok(())
 }
 

@@ -168,7 +168,7 @@ impl<'a> Change<'a> {
             1 => Content::Absent,
             2 => Content::String,
             3 => Content::Packed(CollectionKind::from_code(kind)?),
-            4 => Content::Begin(CollectionKind::from_code(kind)?),
+            4 => Content::Begin(CollectionKind::from_code(kind).filter(|it| !it.is_opaque())?),
             5 => Content::Chunk,
             6 => Content::End,
             7 => Content::Forget,

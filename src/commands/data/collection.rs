@@ -55,14 +55,15 @@ pub(crate) fn array<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Array<'k>
     view(keys, key, |found| found.array())
 }
 
-fn notify(keys: &mut dyn KeyspaceMut, kind: Kind, event: &'static str, key: &[u8]) {
+/// Emits a keyspace event in the class of a kind.
+pub(super) fn notify(keys: &mut dyn KeyspaceMut, kind: Kind, event: &'static str, key: &[u8]) {
     let class = match kind {
         Kind::Hash => Class::Hash,
         Kind::Set => Class::Set,
         Kind::SortedSet => Class::SortedSet,
         Kind::List => Class::List,
         Kind::Stream => Class::Stream,
-        Kind::Array => return keys.notify_array(event, key),
+        Kind::Array | Kind::Json | Kind::Bloom => return keys.notify_of(kind, event, key),
     };
     keys.notify(class, event, key);
 }

@@ -1,7 +1,9 @@
 //! `DUMP` and `RESTORE`, which move a value between servers in Redis's format.
 
+use kvorum_collections::{self as collections, Collection, check_packed};
+use kvorum_json::Document;
 use kvorum_protocol::Class;
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_4, STREAMS};
 use kvorum_protocol::limits::{COMBINED_ELEMENTS_MAX, RESTORED_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogTimeMs;
@@ -48,6 +50,16 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             optional(word("absttl", "ABSTTL")),
             optional(token("IDLETIME", "seconds", Kind::Integer)),
             optional(token("FREQ", "frequency", Kind::Integer)),
+        ]),
+    row("convert", 3, Handler::Write(convert), DUMP)
+        .summary("Turns a string into a JSON document or a Bloom filter.")
+        .flags(&[Flag::Write, Flag::DenyOom])
+        .categories(&["@keyspace", "@write", "@slow"])
+        .key_specs(&[KeySpec::one(1, KeyUse::Update)])
+        .cluster_version(RELEASE_0_1_4)
+        .arguments(&[
+            KEY,
+            argument("type", Kind::OneOf(&[word("json", "JSON"), word("bloom", "BLOOM")])),
         ]),
 ];
 
@@ -151,6 +163,23 @@ fn restore(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
         }
         _ => _ = delete_one(keys, key),
     }
+    reply.simple("OK");
+    Ok(())
+}
+
+/// An import builds a value that exceeds one request with `APPEND`, and then calls this.
+fn convert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
+    let mut kinds = collections::Kind::ALL.into_iter().filter(|kind| kind.is_opaque());
+    let kind = kinds.find(|kind| is(args.get(2), kind.short_name())).ok_or(CommandError::Syntax)?;
+    let found = keys.find(args.get(1)).ok_or(CommandError::Words("ERR no such key"))?;
+    let (string, deadline) = (found.string()?, found.deadline);
+    charge(reply, 0, string.len() * 2 * BYTE_WORK)?;
+    let bytes = match kind {
+        collections::Kind::Json => Document::parse(string).map_err(rdb::Error::from)?.text,
+        _ => check_packed(kind, string).map(|()| string.to_vec()).map_err(rdb::Error::from)?,
+    };
+    keys.put(args.get(1), Collection::Packed(kind, bytes), deadline);
+    keys.notify(Class::Generic, "restore", args.get(1));
     reply.simple("OK");
     Ok(())
 }

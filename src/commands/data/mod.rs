@@ -2,6 +2,7 @@
 //! `requests` builds the dedicated requests of their fast paths.
 
 pub(crate) mod array;
+pub(crate) mod bloom;
 mod budget;
 pub mod changes;
 pub(crate) mod collection;
@@ -15,6 +16,7 @@ pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod import;
+pub(crate) mod json;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod list;
@@ -23,6 +25,7 @@ pub mod memcached;
 pub(crate) mod object;
 pub(crate) mod pop;
 pub(crate) mod range;
+mod regex;
 pub(crate) mod requests;
 pub(crate) mod sample;
 pub(crate) mod scripts;

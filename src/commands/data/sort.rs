@@ -195,7 +195,7 @@ impl<'k> Sorter<'k> {
     ) -> Checked<Vec<&'k [u8]>> {
         let Options { from, offset, count, is_sorted, .. } = *options;
         let ranks = from.window(0..source.len(), offset, count);
-        if source.hash().is_some() || source.stream().is_some() || source.array().is_some() {
+        if source.list().is_none() && source.set().is_none() && source.sorted_set().is_none() {
             return Err(CommandError::WrongType);
         }
         if !is_sorted && source.set().is_none() {

@@ -294,14 +294,16 @@ pub trait KeyspaceMut: Keyspace {
     /// Stores a collection, which must not be empty, in place of any value.
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>);
 
-    /// Overwrites a string from offset `at`, padding it with zeros as needed. A missing key counts
-    /// as an empty value. Keeps the expiry time, and clears the attributes.
+    /// Overwrites a string or a Bloom filter from offset `at`, padding it with zeros as needed. A
+    /// missing key counts as an empty value. Keeps the expiry time, and clears the attributes.
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]);
 
     /// Applies several [patches](Self::patch) and sets the expiry time, as one change.
     fn patch_all(&mut self, key: &[u8], patches: &[(usize, &[u8])], deadline: Option<LogTimeMs>) {
         patches.iter().for_each(|(at, bytes)| self.patch(key, *at, bytes));
-        self.set_deadline(key, deadline);
+        if self.find(key).is_some_and(|found| found.deadline != deadline) {
+            self.set_deadline(key, deadline);
+        }
     }
 
     /// Truncates a long string or extends it with zeros to `len`, and returns its bytes for a
@@ -346,10 +348,9 @@ pub trait KeyspaceMut: Keyspace {
         let _ = (class, name, key);
     }
 
-    /// Like [`notify`](KeyspaceMut::notify), for an array. The released [`Class`] has no variant
-    /// for them.
-    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
-        let _ = (name, key);
+    /// Like [`notify`](KeyspaceMut::notify), for a kind that the released [`Class`] lacks.
+    fn notify_of(&mut self, kind: Kind, name: &'static str, key: &[u8]) {
+        let _ = (kind, name, key);
     }
 
     /// Publishes a message to a channel's subscribers on all nodes. Does not change the state.

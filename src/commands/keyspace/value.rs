@@ -15,7 +15,7 @@ use crate::command_error::CommandError;
 pub enum Value<'a> {
     /// A string.
     String(&'a [u8]),
-    /// A hash, set, sorted set, list, array or stream. Only a stream can have no elements.
+    /// Any other type. Only a stream can have no elements.
     Collection(CollectionRef<'a>),
 }
 
@@ -27,6 +27,16 @@ impl<'a> Value<'a> {
         match self {
             Value::String(bytes) => Some(bytes),
             Value::Collection(_) => None,
+        }
+    }
+
+    /// Returns the bytes of a string or a packed value. A large collection has none.
+    #[inline]
+    #[must_use]
+    pub fn bytes(self) -> &'a [u8] {
+        match self {
+            Value::String(bytes) | Value::Collection(CollectionRef::Packed(_, bytes)) => bytes,
+            Value::Collection(CollectionRef::Large(_)) => &[],
         }
     }
 
@@ -145,8 +155,10 @@ impl<'a> LazyValue<'a> {
         }
     }
 
+    /// Returns the type, unless it is a string.
     #[inline]
-    fn kind(self) -> Option<Kind> {
+    #[must_use]
+    pub fn kind(self) -> Option<Kind> {
         match self {
             LazyValue::Resident(Value::String(_)) => None,
             LazyValue::Resident(Value::Collection(collection)) => Some(collection.kind()),
@@ -177,7 +189,7 @@ pub enum OwnedValue {
     String(Vec<u8>),
     /// A long string that was not copied.
     Shared(SharedString),
-    /// A hash, set, sorted set, list, array or stream.
+    /// Any other type.
     Collection(Collection),
 }
 

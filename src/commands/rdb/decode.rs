@@ -7,23 +7,26 @@ use kvorum_collections::{Builder, Element, Kind};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
+use super::module::{ModuleData, OTHER_TYPE};
 use super::reader::{Budget, Reader};
-use super::types::Type;
+use super::types::{MODULE, Type};
 use super::{Error, Result, check_limit, elements, ensure, payload, stream};
 use crate::keyspace::OwnedValue;
 
 const NO_ARRAYS: &str = "ERR the payload holds an array, which kvorum does not support";
 
 /// Returns the value in a payload. A hash still has the fields that have expired.
-pub(crate) fn decode(
-    payload: &[u8],
-    budget: &mut Budget,
-    cluster_version: u16,
-) -> Result<OwnedValue> {
+pub fn decode(payload: &[u8], budget: &mut Budget, cluster_version: u16) -> Result<OwnedValue> {
     let (content, version) = payload::open(payload)?;
     let mut reader = Reader::new(content, budget);
     reader.cluster_version = cluster_version;
-    let value = match Type::of(reader.byte()?, version)? {
+    let type_byte = reader.byte()?;
+    if type_byte == MODULE && Rules::of(cluster_version).has_modules {
+        let value =
+            ModuleData::read(&mut reader)?.value().ok_or(Error::Unsupported(OTHER_TYPE))??;
+        return reader.finish().map(|()| OwnedValue::Collection(value));
+    }
+    let value = match Type::of(type_byte, version)? {
         Type::String => {
             let string = reader.string()?;
             check_limit("value", string.len(), VALUE_BYTES_MAX)?;

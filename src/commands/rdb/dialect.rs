@@ -38,6 +38,8 @@ pub enum Loss {
     Arrays,
     /// A string is written without its Memcached or Consul flags.
     Flags,
+    /// A JSON document or a Bloom filter is left out.
+    Modules,
 }
 
 impl fmt::Display for Loss {
@@ -45,6 +47,9 @@ impl fmt::Display for Loss {
         f.write_str(match self {
             Loss::FieldTtls => "hash fields lose their TTLs, which need Redis 7.4",
             Loss::Arrays => "arrays are left out, because they need Redis 8.8",
+            Loss::Modules => {
+                "JSON documents and Bloom filters are left out, because they need modules"
+            }
             Loss::Flags => {
                 "Memcached items and Consul keys lose their flags, which Redis cannot store"
             }

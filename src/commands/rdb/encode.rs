@@ -8,7 +8,7 @@ use kvorum_collections::{CollectionRef, Element, Kind};
 use super::dialect::{Dialect, Loss};
 use super::payload::Version;
 use super::writer::Writer;
-use super::{Result, array, stream, types};
+use super::{Result, array, module, stream, types};
 use crate::keyspace::Value;
 
 /// Returns the payload of a value. Fails early if it would be much longer than `bytes_max`.
@@ -48,6 +48,9 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
         Kind::Set => types::SET,
         Kind::SortedSet => types::SORTED_SET,
         Kind::List => types::LIST,
+        kind @ (Kind::Json | Kind::Bloom) => {
+            return module::write(writer, kind, Value::Collection(collection).bytes());
+        }
         Kind::Array => return array::write(writer, collection.array().unwrap_or_default()),
         Kind::Stream => return collection.stream().map_or(Ok(()), |it| stream::write(writer, it)),
     };

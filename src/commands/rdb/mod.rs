@@ -12,6 +12,7 @@
 //! | `elements` | the elements of a collection, one at a time, whatever its encoding |
 //! | `array` | the values and the cursor of an array |
 //! | `stream` | streams and their consumer groups |
+//! | `module`, `cbor` | JSON documents and Bloom filters |
 //! | `decode`, `encode` | whole values |
 //! | `walk` | collections that need not fit in memory |
 //! | `dialect` | the releases of Redis for which `encode` can write |
@@ -25,6 +26,7 @@
 //! because scripts and transactions run `DUMP` too.
 
 mod array;
+mod cbor;
 mod containers;
 mod cursor;
 mod decode;
@@ -33,6 +35,7 @@ mod elements;
 mod encode;
 pub(crate) mod libraries;
 mod lzf;
+mod module;
 mod payload;
 mod reader;
 mod stream;
@@ -42,16 +45,18 @@ mod writer;
 
 use kvorum_collections::Invalid;
 use kvorum_protocol::DecodeError;
+use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
-pub(crate) use decode::decode;
+pub use decode::decode;
 pub use dialect::{Dialect, Loss};
 pub use encode::dump;
 pub(crate) use encode::encode;
 pub use libraries::is_library_key;
+pub use module::ModuleData;
 pub use payload::{Checksum, Version, seal, unseal};
 pub use reader::{Budget, Reader, Source};
 pub use stream::Fields;
-pub use types::STRING;
+pub use types::{MODULE, STRING};
 pub use walk::{CollectionType, Item};
 pub use writer::put_length;
 
@@ -86,6 +91,20 @@ fn ensure(condition: bool) -> Result {
 /// Fails if `size` exceeds `limit`.
 fn check_limit(what: &'static str, size: usize, limit: usize) -> Result {
     if size <= limit { Ok(()) } else { Err(Error::TooLarge { what, limit }) }
+}
+
+impl From<kvorum_json::Error> for Error {
+    fn from(error: kvorum_json::Error) -> Self {
+        match error {
+            kvorum_json::Error::TooDeep => {
+                Error::Unsupported("ERR the payload is over the limit of 127 levels")
+            }
+            kvorum_json::Error::TooLarge => {
+                Error::TooLarge { what: "document", limit: VALUE_BYTES_MAX }
+            }
+            _ => Error::Malformed,
+        }
+    }
 }
 
 impl From<Invalid> for Error {

@@ -12,12 +12,15 @@ pub(super) const LIST: u8 = 1;
 pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
+/// The type byte of a module's value.
+pub const MODULE: u8 = 7;
 pub(super) const STREAM: u8 = 19;
 pub(super) const STREAM_WITH_RELEASED: u8 = 27;
 pub(super) const HASH_WITH_TTLS: u8 = 24;
 pub(super) const ARRAY: u8 = 28;
 
-const MODULE: &str = "ERR the payload holds a module type, such as a vector set or a JSON \
+/// The error under the cluster versions that have no such type.
+const NO_MODULES: &str = "ERR the payload holds a module type, such as a vector set or a JSON \
     document, which kvorum does not support";
 const KEY_METADATA: &str =
     "ERR the payload holds key metadata of a module, which kvorum does not support";
@@ -67,7 +70,7 @@ impl Type {
             3 => (Kind::SortedSet, Encoding::TextScores),
             HASH => (Kind::Hash, Encoding::Plain),
             SORTED_SET => (Kind::SortedSet, Encoding::Plain),
-            6 | 7 => return Err(Error::Unsupported(MODULE)),
+            6 | MODULE => return Err(Error::Unsupported(NO_MODULES)),
             9 => (Kind::Hash, Encoding::Zipmap),
             10 => (Kind::List, Encoding::Ziplist),
             11 => (Kind::Set, Encoding::Intset),

@@ -24,7 +24,7 @@ const SECTIONS: [(&str, Print); 15] = [
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
-    ("Modules", |_, _| Ok(())),
+    ("Modules", modules),
     ("Commandstats", command_stats),
     ("Errorstats", error_stats),
     ("Latencystats", latency_stats),
@@ -235,6 +235,12 @@ fn cpu(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let (user, system) = (facts.stats.cpu_user_us, facts.stats.cpu_system_us);
     write!(text, "used_cpu_sys:{}.{:06}\r\n", system / 1_000_000, system % 1_000_000)?;
     write!(text, "used_cpu_user:{}.{:06}\r\n", user / 1_000_000, user % 1_000_000)
+}
+
+fn modules(text: &mut String, _: &Facts<'_>) -> fmt::Result {
+    const REST: &str = "api=1,filters=0,usedby=[],using=[],options=[]";
+    let mut all = super::modules::MODULES.into_iter();
+    all.try_for_each(|(name, version)| write!(text, "module:name={name},ver={version},{REST}\r\n"))
 }
 
 fn cluster(text: &mut String, facts: &Facts<'_>) -> fmt::Result {

@@ -6,5 +6,6 @@ pub(crate) mod facts;
 pub(crate) mod hot_keys;
 pub(crate) mod info;
 pub(crate) mod latency;
+pub(crate) mod modules;
 pub(crate) mod slow_log;
 pub(crate) mod topology;

@@ -77,6 +77,8 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::changes::ROWS,
     data::shards::ROWS,
     data::array::ROWS,
+    data::json::ROWS,
+    data::bloom::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.

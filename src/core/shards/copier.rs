@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use kvorum_collections::{Changes, Large, Pieces};
+use kvorum_collections::{Changes, Kind, Large, Pieces};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
@@ -90,7 +90,9 @@ fn put_whole(
     if item.lease().is_some_and(|id| slot_of_lease(id).is_none()) {
         return Err(Pinned(hash_slot(item.key())));
     }
-    let is_long = item.is_string() && item.database() < DATABASES && item.value_len() > piece_bytes;
+    let is_long = item.form().kind().is_none_or(Kind::is_opaque)
+        && item.database() < DATABASES
+        && item.value_len() > piece_bytes;
     if is_long || item.is_absent() || item.is_large() {
         return Ok(false);
     }
@@ -263,11 +265,14 @@ impl Copier {
                 }
                 has_more
             }
-            (Rest::String(at), _) => {
+            (Rest::String(at), kind) => {
                 let total = whole.value.len();
                 let part = &whole.value[*at..total.min(*at + bytes_max)];
                 MovedItem::Part { total, at: *at, item: with(Form::String, part) }.encode(out);
                 *at += part.len();
+                if let Some(kind) = kind.filter(|_| *at == total) {
+                    MovedItem::Changes(kind, with(Form::String, &[])).encode(out);
+                }
                 *at < total
             }
             (_, None) => unreachable!("a large collection has a type"),

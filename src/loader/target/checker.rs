@@ -1,8 +1,8 @@
 //! Checks keys, libraries and commands before they are written.
 
-use kvorum_collections::Kind;
+use kvorum_collections::{Collection, Kind};
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3, Rules};
+use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3, RELEASE_0_1_4, Rules};
 
 use super::rehearsal::Rehearsal;
 use super::{Error, Probe, Target, TargetError, commands_of};
@@ -100,6 +100,14 @@ impl Checker {
                 );
                 return Err(failed(Problem::Unsupported(what)).into());
             }
+            Value::Opaque(_) if !Rules::of(version).has_modules => {
+                let what = format!(
+                    "a JSON document or a Bloom filter needs cluster version {RELEASE_0_1_4}, and \
+                     the target has {version}"
+                );
+                return Err(failed(Problem::Unsupported(what)).into());
+            }
+            Value::Opaque(value) if rehearsal.is_complete => Value::Opaque(value.clone()),
             Value::String(string) if rehearsal.is_complete => Value::String(string.clone()),
             Value::Small(small) => Value::Small(*small),
             _ => return Ok(()),
@@ -137,7 +145,8 @@ impl Checker {
             permitted.map_err(Error::from)
         };
         let (bytes, is_large) = match value {
-            Value::String(ref string) => {
+            Value::Opaque(Collection::Large(_)) => unreachable!("an opaque value is packed"),
+            Value::String(ref string) | Value::Opaque(Collection::Packed(_, ref string)) => {
                 let len = string.len();
                 check(value)?;
                 (len as u64, len > self.limits.value_bytes_max)
@@ -192,6 +201,7 @@ fn collection_memory(size: Size) -> u64 {
     let is_packed = items <= packed_max && longest <= 64;
     let tree = |records: u64| 256 + records + records * 18 / 100;
     match kind {
+        Kind::Json | Kind::Bloom => bytes,
         Kind::Stream => 800 + (bytes + 4 * items + 80 * indexed) * 9 / 8,
         Kind::Hash if is_packed => 6 + bytes + 2 * items + 8 * indexed,
         Kind::SortedSet if is_packed => 6 + bytes + 6 * items,

@@ -1,5 +1,7 @@
 //! The commands that store a key.
 
+use kvorum_collections::Collection;
+use kvorum_commands::{keyspace, rdb};
 use kvorum_protocol::Limits;
 
 use super::{Add, Error, Part, Parts, REQUEST_OVERHEAD_BYTES, TargetError};
@@ -7,17 +9,22 @@ use kvorum_formats::{Key, Value};
 
 /// Returns the size of the command that stores a key, and that of its content, if one suffices.
 pub(super) fn single_size(key: &Key<'_>, limits: Limits) -> Option<(usize, usize)> {
-    match &key.value {
-        Value::String(string) => {
-            let bytes = key.name.len() + string.len();
-            let fits = string.len() <= limits.value_bytes_max
-                && bytes + REQUEST_OVERHEAD_BYTES <= limits.request_bytes_max();
-            fits.then_some((bytes, bytes))
-        }
+    let len = match &key.value {
+        Value::String(string) => string.len(),
+        Value::Opaque(value) => payload(value).len(),
         // It has at most a quarter of the smallest request, and so has a batch that is not full.
-        Value::Small(small) => Some((0, usize::try_from(small.size.bytes).ok()?)),
-        Value::Large(_) => None,
-    }
+        Value::Small(small) => return Some((0, usize::try_from(small.size.bytes).ok()?)),
+        Value::Large(_) => return None,
+    };
+    let bytes = key.name.len() + len;
+    let fits = len <= limits.value_bytes_max
+        && bytes + REQUEST_OVERHEAD_BYTES <= limits.request_bytes_max();
+    fits.then_some((bytes, bytes))
+}
+
+fn payload(value: &Collection) -> Vec<u8> {
+    let value = keyspace::Value::Collection(value.as_ref());
+    rdb::dump(value, rdb::Dialect::Redis8_8, usize::MAX).expect("it has no limit").0
 }
 
 /// Adds the command that stores a string or a small collection, and that `keeps` an existing key.
@@ -37,6 +44,11 @@ pub(super) fn single_command(key: &Key<'_>, keeps: bool, add: Add<'_>) {
             let at = at.unwrap_or(b"0");
             add(&[b"RESTORE", &key.name, at, &small.payload(), b"REPLACE", b"ABSTTL"]);
         }
+        (Value::Opaque(value), at) => {
+            let words: [&[u8]; 6] =
+                [b"RESTORE", &key.name, at.unwrap_or(b"0"), &payload(value), b"ABSTTL", b"REPLACE"];
+            add(&words[..words.len() - usize::from(keeps)]);
+        }
         _ => add(&[b"DEL", &key.name]),
     }
 }
@@ -50,7 +62,10 @@ pub(super) fn split(
 ) -> Result<usize, Error> {
     let parts = Parts::new(name, limits, take);
     match value {
-        Value::String(string) => Ok(parts.string(&string).map(|()| 0)?),
+        Value::String(string) => Ok(parts.string(&string, None).map(|()| 0)?),
+        Value::Opaque(value) => {
+            Ok(parts.value(keyspace::Value::Collection(value.as_ref()), true).map(|()| 0)?)
+        }
         Value::Large(collection) => parts.collection(collection),
         Value::Small(_) => unreachable!("a small collection needs one command"),
     }

@@ -129,17 +129,22 @@ impl<'t, E> Parts<'t, E> {
         Parts { part, command_bytes, argument_bytes_max: PART_BYTES, dialect, take }
     }
 
-    pub(super) fn string(mut self, string: &[u8]) -> Result<(), E> {
+    /// Splits a string, or the bytes of an `opaque` kind, which only kvorum can convert.
+    pub(super) fn string(mut self, string: &[u8], opaque: Option<Kind>) -> Result<(), E> {
         for chunk in string.chunks(self.argument_bytes_max) {
             self.command("APPEND", vec![chunk.to_vec()])?;
         }
+        opaque.map_or(Ok(()), |kind| self.command("CONVERT", vec![text(kind.short_name())]))?;
         self.flush()
     }
 
     /// Splits a value in memory. Hash fields lose their TTLs unless the server `has_field_ttls`.
     pub fn value(mut self, value: Value<'_>, has_field_ttls: bool) -> Result<(), E> {
         let collection = match value {
-            Value::String(string) => return self.string(string),
+            Value::String(string) => return self.string(string, None),
+            Value::Collection(it) if it.kind().is_opaque() => {
+                return self.string(value.bytes(), Some(it.kind()));
+            }
             Value::Collection(collection) => collection,
         };
         match collection.stream() {

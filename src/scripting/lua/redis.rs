@@ -105,6 +105,10 @@ fn call_command(mut lua: Lua) {
         let keys = run.keys.as_mut().expect("a script that runs has keys");
         let (args, work_max) = (run.args.of(&[]), (steps + 1) * BYTES_PER_STEP);
         let work = run_for_script(run.script.user, keys, args, work_max, &mut run.reply);
+        if let Some(chosen) = Tokenizer::new(&run.reply).alternative(run.is_resp3).map(Vec::from) {
+            run.reply.clear();
+            run.reply.extend(chosen);
+        }
         run.trace.note_call(keys.database(), args, &run.reply);
         (work.saturating_add(run.reply.len() + run.effort.get()), run.is_resp3)
     });

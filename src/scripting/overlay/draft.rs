@@ -1,4 +1,4 @@
-//! Uncommitted changes to a large string.
+//! Uncommitted changes to a large string or Bloom filter.
 //!
 //! Commands read a string as one slice, and a copy would cost far more than a `SETBIT`. So the
 //! script changes the state's bytes in place, without the state's bookkeeping, and keeps the bytes

@@ -37,8 +37,9 @@ enum Notification {
         name: &'static str,
         key: Box<[u8]>,
     },
-    /// A keyspace event of an array.
-    Array {
+    /// A keyspace event of a kind without a class.
+    OfKind {
+        kind: Kind,
         name: &'static str,
         key: Box<[u8]>,
     },
@@ -196,7 +197,7 @@ impl<'a> WriteOverlay<'a> {
             state.select(*database);
             match notification {
                 Notification::Named { class, name, key } => state.notify(*class, name, key),
-                Notification::Array { name, key } => state.notify_array(name, key),
+                Notification::OfKind { kind, name, key } => state.notify_of(*kind, name, key),
                 Notification::Published { channel, message, is_sharded } => {
                     state.publish(channel, message, *is_sharded);
                 }
@@ -264,7 +265,10 @@ impl<'a> WriteOverlay<'a> {
             self.state.find_with_attributes(key)?;
         let value = value.get();
         let content = match value {
-            keyspace::Value::String(bytes) if bytes.len() >= DRAFT_BYTES_MIN => {
+            keyspace::Value::String(bytes)
+            | keyspace::Value::Collection(CollectionRef::Packed(Kind::Bloom, bytes))
+                if bytes.len() >= DRAFT_BYTES_MIN =>
+            {
                 Content::Draft(Draft::new(bytes.len()))
             }
             keyspace::Value::String(bytes) => {
@@ -526,9 +530,10 @@ impl KeyspaceMut for WriteOverlay<'_> {
         }
     }
 
-    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
+    fn notify_of(&mut self, kind: Kind, name: &'static str, key: &[u8]) {
         self.hold(CHANGE_BYTES + 3 * key.len(), 0);
-        self.notifications.push((self.database, Notification::Array { name, key: key.into() }));
+        self.notifications
+            .push((self.database, Notification::OfKind { kind, name, key: key.into() }));
     }
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {

@@ -36,7 +36,7 @@ pub(super) struct Value {
 
 pub(super) enum Content {
     Owned(OwnedValue),
-    /// The string that the state has under the same key.
+    /// The string or the Bloom filter that the state has under the same key.
     Draft(Box<Draft>),
 }
 
@@ -50,7 +50,7 @@ impl Content {
         }
     }
 
-    /// Overwrites a string from offset `at`, padding it with zeros as needed.
+    /// Overwrites the bytes from offset `at`, padding it with zeros as needed.
     pub(super) fn patch(
         &mut self,
         state: &mut dyn KeyspaceMut,
@@ -58,22 +58,25 @@ impl Content {
         at: usize,
         bytes: &[u8],
     ) {
-        let mut string = match self {
-            Content::Owned(OwnedValue::String(string)) => std::mem::take(string),
-            Content::Owned(value) => value.as_ref().as_string().unwrap_or_default().to_vec(),
+        let copy = match self {
+            Content::Owned(
+                OwnedValue::String(own) | OwnedValue::Collection(Collection::Packed(_, own)),
+            ) => {
+                own.resize(own.len().max(at + bytes.len()), 0);
+                return own[at..][..bytes.len()].copy_from_slice(bytes);
+            }
+            Content::Owned(value) => OwnedValue::String(value.as_ref().bytes().to_vec()),
             Content::Draft(draft) => {
                 if draft.patch(state, key, at, bytes) {
                     return;
                 }
-                let current = state.find(key).and_then(|found| found.value.as_string());
-                let copy = current.expect("a draft is a string of the state").to_vec();
+                let copy = state.find(key).expect("a draft is in the state").value.get().to_owned();
                 draft.revert(state, key);
                 copy
             }
         };
-        string.resize(string.len().max(at + bytes.len()), 0);
-        string[at..][..bytes.len()].copy_from_slice(bytes);
-        *self = Content::Owned(OwnedValue::String(string));
+        *self = Content::Owned(copy);
+        self.patch(state, key, at, bytes);
     }
 }
 

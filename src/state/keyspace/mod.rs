@@ -572,8 +572,11 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         }
     }
 
-    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
-        if self.history.notices().have_arrays() {
+    fn notify_of(&mut self, kind: Kind, name: &'static str, key: &[u8]) {
+        let notices = self.history.notices();
+        if kind == Kind::Array && notices.have_arrays()
+            || kind.is_opaque() && notices.have_modules()
+        {
             self.note_name(name, key);
         }
     }

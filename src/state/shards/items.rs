@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Numbers are little-endian. An *item* is an [`EncodedItem`] with the source's version, in which
-//! databases have the numbers that clients use. The item of a part or a chunk is a string.
+//! databases have the numbers that clients use. The item of a part or a chunk is a string. A long
+//! opaque value arrives as the parts of a string, which an empty chunk then gives its type.
 
 use kvorum_collections::Kind;
 use kvorum_commands::load_command;

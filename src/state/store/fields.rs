@@ -31,6 +31,12 @@ impl Form {
     const CONTINUATION: u8 = 0x30;
     const REPRESENTATION: u8 = 0xf0;
 
+    /// Whether commands overwrite ranges of its bytes.
+    #[inline]
+    pub(super) fn is_patchable(self) -> bool {
+        matches!(self, Form::String | Form::Packed(Kind::Bloom))
+    }
+
     /// Returns the byte that stores the form: 0 for a string, and otherwise the representation in
     /// the upper half and the type in the lower half.
     #[inline]
@@ -51,6 +57,7 @@ impl Form {
         let kind = Kind::from_code(code & !Form::REPRESENTATION)?;
         match code & Form::REPRESENTATION {
             Form::PACKED => Some(Form::Packed(kind)),
+            _ if kind.is_opaque() => None,
             Form::LARGE => Some(Form::Large(kind)),
             Form::CONTINUATION => Some(Form::Continuation(kind)),
             _ => None,

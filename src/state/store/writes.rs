@@ -8,6 +8,9 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use super::census::Count;
 use super::hasher::KeyHash;
 use super::{Buffer, Fields, Item, PackedAttributes, Store};
+
+/// The buffer of a longer document is not kept for the next write.
+const SCRATCH_BYTES_MAX: usize = 256 << 10;
 use crate::digest;
 
 /// Reusable memory for changing collections.
@@ -32,7 +35,9 @@ impl Scratch {
         let mut collection = Collection::Packed(kind, std::mem::take(&mut self.packed));
         change(&mut collection);
         let stored = Some(collection.as_ref()).filter(|it| !it.is_empty()).map(store);
-        if let Collection::Packed(_, mut bytes) = collection {
+        if let Collection::Packed(_, mut bytes) = collection
+            && bytes.capacity() <= SCRATCH_BYTES_MAX
+        {
             bytes.clear();
             self.packed = bytes;
         }
@@ -288,7 +293,7 @@ impl Store {
         self.note_use(hash, database);
         let apply = |item: &mut Item| patches.iter().for_each(|(at, bytes)| item.patch(*at, bytes));
         let has_grown = self.modify(hash, version, (database, key), |item, fields, _| {
-            assert!(item.is_string(), "the caller checks the type of the key");
+            assert!(item.form().is_patchable(), "the caller checks the type of the key");
             let len = item.value().len();
             fields.deadline = retime(fields.deadline);
             if !patches.is_empty() {
@@ -314,7 +319,7 @@ impl Store {
         (database, key): (u8, &[u8]),
         len: usize,
     ) -> Option<&mut [u8]> {
-        self.item_hashed(hash, database, key).filter(|item| item.is_string())?;
+        self.item_hashed(hash, database, key).filter(|item| item.form().is_patchable())?;
         if let Some((before, item)) = self.table.remove_from_former(database, key) {
             self.move_item(before, item);
         }

@@ -96,7 +96,7 @@ impl Line<'_> {
                 write!(out, ",\"total\":{total}")?;
             }
         }
-        write!(out, ",\"{}\":", kind.name())?;
+        write!(out, ",\"{}\":", kind.short_name())?;
         write_elements(out)?;
         self.write_end(out)
     }

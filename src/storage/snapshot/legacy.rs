@@ -126,6 +126,7 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
         Some(kvorum_collections::Kind::Stream) if has_released() => rules.has_xnack,
         Some(kvorum_collections::Kind::Stream) => rules.has_streams,
         Some(kvorum_collections::Kind::Array) => rules.has_arrays,
+        Some(kind) if kind.is_opaque() => rules.has_modules,
         Some(_) => rules.has_collections,
         None if item.fields.attributes.is_some() || item.scheduled_flush().is_some() => {
             rules.has_attributes

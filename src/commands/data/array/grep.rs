@@ -2,9 +2,6 @@
 
 use kvorum_protocol::resp::{Arguments, Reply};
 use regex_automata::meta::Regex;
-use regex_automata::nfa::thompson::WhichCaptures;
-use regex_syntax::ParserBuilder;
-use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::read::{limit, put_pair};
 use super::{between, index, put_index};
@@ -12,39 +9,12 @@ use crate::command_error::Checked;
 use crate::command_error::CommandError::{ReplyTooLarge, Syntax, Words};
 use crate::data::budget::Budget;
 use crate::data::collection::{array, charge};
+use crate::data::regex::{CACHE_BYTES, Compiler};
 use crate::glob;
 use crate::keyspace::Keyspace;
 
-/// The limits of Redis.
+/// The limit of Redis.
 const PREDICATES_MAX: usize = 250;
-const REGEX_BYTES_MAX: usize = 2048;
-
-/// The highest [`weight`] of all regular expressions in a command. The library's own limits count
-/// bytes of memory, which could differ between the nodes that run a script.
-const REGEX_WEIGHT_MAX: usize = 1 << 14;
-
-/// The weight of a range of characters beyond ASCII, which becomes many sequences of bytes.
-const UNICODE_RANGE_WEIGHT: usize = 64;
-
-/// The memory in which the regular expressions of a command cache their states.
-const CACHE_BYTES: usize = 8 << 20;
-
-/// The work of compiling one unit of weight, in bytes that could be copied in the same time.
-const COMPILE_WORK: usize = 4 << 10;
-
-/// Returns the number of parts in an expression whose repetitions are written out.
-fn weight(expression: &Hir) -> usize {
-    let parts = expression.kind().subs().iter().map(weight).fold(1, usize::saturating_add);
-    match expression.kind() {
-        HirKind::Literal(literal) => literal.0.len(),
-        HirKind::Class(Class::Bytes(class)) => class.ranges().len().max(1),
-        HirKind::Class(Class::Unicode(class)) => {
-            class.ranges().len().max(1) * if class.is_ascii() { 1 } else { UNICODE_RANGE_WEIGHT }
-        }
-        HirKind::Repetition(it) => parts.saturating_mul(it.max.unwrap_or(it.min).max(1) as usize),
-        _ => parts,
-    }
-}
 
 enum Test<'a> {
     Exact(&'a [u8]),
@@ -59,8 +29,6 @@ struct Search<'a> {
     tests: Vec<Test<'a>>,
     /// The work that the tests can take for each byte of a value.
     work: usize,
-    /// The weight of the regular expressions so far.
-    weight: usize,
     needs_all: bool,
     ignores_case: bool,
     has_values: bool,
@@ -88,55 +56,24 @@ impl<'a> Search<'a> {
             1..=PREDICATES_MAX => {}
             _ => return Err(Words("ERR too many predicates, maximum is 250")),
         }
-        let cache_bytes = CACHE_BYTES / predicates.len();
+        let (cache_bytes, ignores_case) = (CACHE_BYTES / predicates.len(), search.ignores_case);
+        let mut compiler = Compiler { ignores_case, weight: 0 };
         for (name, text) in predicates {
             let (test, work) = match &*name {
                 b"EXACT" => (Test::Exact(text), 1),
                 b"MATCH" if search.ignores_case => (Test::Contains(text.to_ascii_lowercase()), 1),
                 b"MATCH" => (Test::Contains(text.to_vec()), 1),
                 b"GLOB" => (Test::Glob(text), text.len().max(1)),
-                _ => search.compile(text, cache_bytes, reply)?,
+                _ => {
+                    let compiled =
+                        compiler.compile(text, cache_bytes, &mut |work| charge(reply, 0, work));
+                    compiled.map(|(regex, weight)| (Test::Regex(regex), weight))?
+                }
             };
             search.tests.push(test);
             search.work += work;
         }
         Ok(search)
-    }
-
-    fn compile(
-        &mut self,
-        pattern: &[u8],
-        cache_bytes: usize,
-        reply: &mut Reply<'_>,
-    ) -> Checked<(Test<'a>, usize)> {
-        const INVALID: &str = "ERR invalid regular expression";
-        match pattern.len() {
-            0 => return Err(Words("ERR regular expression is empty")),
-            1..=REGEX_BYTES_MAX => charge(reply, 0, pattern.len() * COMPILE_WORK)?,
-            _ => return Err(Words("ERR regular expression is too long, maximum is 2048 bytes")),
-        }
-        let escape = |byte: &u8| match byte.is_ascii() {
-            true => char::from(*byte).to_string(),
-            false => byte.escape_ascii().to_string(),
-        };
-        let mut parser = ParserBuilder::new();
-        parser.unicode(false).utf8(false).dot_matches_new_line(true).nest_limit(64);
-        let mut parser = parser.case_insensitive(self.ignores_case).build();
-        let pattern: String = pattern.iter().map(escape).collect();
-        let expression = parser.parse(&pattern).map_err(|_| Words(INVALID))?;
-        let weight = weight(&expression);
-        self.weight = self.weight.saturating_add(weight);
-        if self.weight > REGEX_WEIGHT_MAX {
-            return Err(Words(
-                "ERR regular expression is too complex; use fewer repetitions or RE predicates",
-            ));
-        }
-        charge(reply, 0, weight * COMPILE_WORK)?;
-        // Each state of a search would have a position for every group.
-        let config = Regex::config().which_captures(WhichCaptures::Implicit).utf8_empty(false);
-        let config = config.nfa_size_limit(None).hybrid_cache_capacity(cache_bytes);
-        let regex = Regex::builder().configure(config).build_from_hir(&expression);
-        Ok((Test::Regex(regex.map_err(|_| Words(INVALID))?), weight))
     }
 
     fn accepts(&self, value: &[u8]) -> bool {

@@ -9,6 +9,7 @@ mod sparse;
 use kvorum_protocol::Class;
 use kvorum_protocol::cluster_version::STREAMS;
 use kvorum_protocol::resp::{Arguments, Reply};
+pub(super) use registers::murmur_hash_64a;
 
 use super::budget::Budget;
 use super::collection::charge;

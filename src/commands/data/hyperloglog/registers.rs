@@ -20,7 +20,7 @@ pub(super) fn locate(element: &[u8]) -> (usize, u8) {
 }
 
 /// Austin Appleby's MurmurHash64A, on little-endian words.
-fn murmur_hash_64a(bytes: &[u8], seed: u64) -> u64 {
+pub(crate) fn murmur_hash_64a(bytes: &[u8], seed: u64) -> u64 {
     let multiply = |bits: u64| bits.wrapping_mul(0xC6A4_A793_5BD1_E995);
     let fold = |bits: u64| bits ^ bits >> 47;
     let (words, tail) = bytes.as_chunks();

@@ -64,8 +64,9 @@ pub(crate) const CATEGORIES: [&str; 21] = [
 
 /// Returns the categories that `ACL CAT` knows under a cluster version.
 fn categories_in(cluster_version: u16) -> Vec<&'static str> {
-    let has_arrays = Rules::of(cluster_version).has_arrays;
-    CATEGORIES.into_iter().chain(has_arrays.then_some("array")).collect()
+    let Rules { has_arrays, has_modules, .. } = Rules::of(cluster_version);
+    let modules = ["json", "bloom"].into_iter().filter(|_| has_modules);
+    CATEGORIES.into_iter().chain(has_arrays.then_some("array")).chain(modules).collect()
 }
 
 /// Authorizes a RESP command, and returns the refusal, if any. `user` is `None` if the connection

@@ -288,7 +288,11 @@ impl KeyspaceMut for Model {
         }
         self.change(key, |item| {
             let end = at + bytes.len();
-            let OwnedValue::String(value) = &mut item.value else { panic!("not a string") };
+            let (OwnedValue::String(value)
+            | OwnedValue::Collection(Collection::Packed(Kind::Bloom, value))) = &mut item.value
+            else {
+                panic!("not a string")
+            };
             value.resize(value.len().max(end), 0);
             value[at..end].copy_from_slice(bytes);
             item.attributes = Attributes::default();
@@ -309,7 +313,7 @@ impl KeyspaceMut for Model {
         self.events.push(format!("{name}:{}", key.escape_ascii()));
     }
 
-    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
+    fn notify_of(&mut self, _: Kind, name: &'static str, key: &[u8]) {
         self.notify(Class::Generic, name, key);
     }
 

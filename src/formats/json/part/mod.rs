@@ -47,13 +47,15 @@ enum Element {
     /// The cursor of an array.
     Cursor(u64),
     Stream(StreamElement),
+    /// The next bytes of an opaque value, and its end.
+    Chunk(Vec<u8>),
+    End,
 }
 
 impl Part {
     /// Returns the type whose elements a JSON field of this name holds.
     pub fn kind_named(name: &str) -> Option<Kind> {
-        let kinds = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Array];
-        kinds.into_iter().find(|kind| kind.name() == name)
+        Kind::ALL.into_iter().find(|kind| kind.short_name() == name)
     }
 
     /// Converts a JSON array of elements. Returns an error message on failure.
@@ -64,12 +66,33 @@ impl Part {
             Kind::Set | Kind::List => r#"a string or {"base64":"..."}"#,
             Kind::Stream => stream::EXPECTED,
             Kind::Array => r#"[index,"value"] or {"cursor":index}"#,
+            Kind::Json | Kind::Bloom => return Part::opaque(kind, elements),
         };
         let elements = elements.iter().zip(1..).map(|(element, number): (_, u64)| {
             Element::parse(kind, element)
                 .ok_or_else(|| format!("element {number} of {} must be {expected}", kind.name()))
         });
         Ok(Part { kind, offset: None, total: None, elements: elements.collect::<Result<_, _>>()? })
+    }
+
+    /// Checks the only element of an opaque kind, and divides it into chunks.
+    fn opaque(kind: Kind, elements: &[Value]) -> Result<Part, String> {
+        let (name, whole) = (kind.short_name(), elements.first().filter(|_| elements.len() == 1));
+        let whole = whole.and_then(bytes).ok_or_else(|| format!("{name} must have one string"))?;
+        match kind {
+            Kind::Json => {
+                _ = kvorum_json::Document::parse(&whole)
+                    .map_err(|it| format!("invalid document: {it}"))?
+            }
+            _ => kvorum_collections::check_packed(kind, &whole).map_err(|it| it.to_string())?,
+        }
+        let chunks = whole.chunks(PART_BYTES).map(|chunk| Element::Chunk(chunk.to_vec()));
+        Ok(Part {
+            kind,
+            offset: None,
+            total: None,
+            elements: chunks.chain([Element::End]).collect(),
+        })
     }
 
     /// Returns the type of the collection.
@@ -136,6 +159,8 @@ impl Part {
                 Element::Scored { member, score } => words.extend([score.as_bytes(), member]),
                 Element::Indexed { index, value } => words.extend([index.as_bytes(), value]),
                 Element::Cursor(_) => {}
+                Element::Chunk(bytes) => take(&[b"APPEND", key, bytes]),
+                Element::End => take(&[b"CONVERT", key, self.kind.short_name().as_bytes()]),
                 Element::Plain(bytes) => words.push(bytes),
                 Element::Stream(element) => metadata.store(element, key, take),
             }
@@ -147,7 +172,7 @@ impl Part {
             Kind::List => b"RPUSH",
             Kind::Array => b"ARMSET",
             // Each element had its own command.
-            Kind::Stream => return,
+            Kind::Stream | Kind::Json | Kind::Bloom => return,
         };
         if words.len() > 2 {
             take(&words);
@@ -198,7 +223,8 @@ impl Element {
             Element::Scored { member: bytes, .. }
             | Element::Indexed { value: bytes, .. }
             | Element::Plain(bytes) => bytes.len(),
-            Element::Cursor(_) => key.len(),
+            Element::Chunk(bytes) => key.len() + bytes.len(),
+            Element::Cursor(_) | Element::End => key.len(),
             Element::Stream(element) => element.bytes() + key.len(),
         };
         content + ELEMENT_OVERHEAD_BYTES

@@ -30,13 +30,17 @@ impl From<Error> for Failure {
 }
 
 impl Destination {
-    /// Stores a value in parts, or with one `RESTORE` if the user lacks the permissions for that.
+    /// Stores a value in parts, or with one `RESTORE` if the user lacks the permissions for that,
+    /// or the type has no parts.
     pub(super) fn large(&mut self, key: Key<'_>, value: Value<'_>) -> Result<(), Error> {
         self.flush()?;
         let (database, name, _) = key;
         // A suffix keeps the key within the prefixes that the user may write.
         let suffix = format!(":kvorum-export-{:016x}", rand::random::<u64>());
-        if let Some(temporary) = in_slot([name, suffix.as_bytes()].concat(), hash_slot(name)) {
+        let has_parts = !matches!(value, Value::Collection(it) if it.kind().is_opaque());
+        if has_parts
+            && let Some(temporary) = in_slot([name, suffix.as_bytes()].concat(), hash_slot(name))
+        {
             let Err(failure) = self.upload(key, &temporary, value) else { return Ok(()) };
             // If this fails too, the TTL removes the parts.
             let _ = self.discard(database, &temporary);

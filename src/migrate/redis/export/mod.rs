@@ -7,7 +7,8 @@ mod large;
 use std::collections::BTreeMap;
 
 use kvorum_client::Value as Reply;
-use kvorum_commands::keyspace::Value;
+use kvorum_collections::Kind;
+use kvorum_commands::keyspace::{LazyValue, Value};
 use kvorum_commands::rdb::{self, Dialect, Loss};
 
 use super::connection::{Connection, is_transient};
@@ -42,6 +43,8 @@ pub struct Destination {
     queued: BTreeMap<u8, Vec<Words>>,
     queued_bytes: usize,
     /// For each kind of loss, the number of keys and the name of the first.
+    /// The types that some shard lacks.
+    missing_kinds: Vec<Kind>,
     losses: BTreeMap<Loss, (u64, String)>,
 }
 
@@ -61,6 +64,7 @@ impl Destination {
         let mut nodes = Nodes::connect(endpoint)?;
         let evictions = check::destination(&mut nodes, source, usage, ignores_memory_max)?;
         let (mut has_field_ttls, mut dialect) = (true, Dialect::Redis8_8);
+        let mut missing_kinds = Vec::new();
         for connection in &mut nodes.connections {
             let address = connection.address.clone();
             if !connection.has_command("PEXPIRETIME")? {
@@ -76,6 +80,11 @@ impl Destination {
             // This command is new in Redis 8.8. Valkey reads only the format of Redis 7.0 to 7.2.
             if !connection.has_command("XNACK")? {
                 dialect = Dialect::Redis7_0;
+                missing_kinds.push(Kind::Array);
+            }
+            // Valkey's filters have another format, and no such command.
+            for (kind, command) in [(Kind::Json, "JSON.GET"), (Kind::Bloom, "BF.SCANDUMP")] {
+                missing_kinds.extend((!connection.has_command(command)?).then_some(kind));
             }
         }
         replicas::unfence(endpoint, &mut nodes)?;
@@ -89,6 +98,7 @@ impl Destination {
             skips_unsupported: false,
             queued: BTreeMap::new(),
             queued_bytes: 0,
+            missing_kinds,
             losses: BTreeMap::new(),
         })
     }
@@ -126,13 +136,21 @@ impl Destination {
         expires_at: Option<u64>,
         value: Value<'_>,
     ) -> Result<(), Error> {
+        let kind = LazyValue::Resident(value).kind();
         if self.omits(value) {
+            let (loss, cause) = match kind {
+                Some(Kind::Json) => {
+                    (Loss::Modules, "a JSON document, which needs the module ReJSON")
+                }
+                Some(Kind::Bloom) => (Loss::Modules, "a Bloom filter, which needs the module bf"),
+                _ => (Loss::Arrays, "an array, which needs Redis 8.8"),
+            };
             if !self.skips_unsupported {
-                let cause = "it is an array, which needs Redis 8.8; upgrade the destination, or \
-                             use --skip-unsupported to export the rest";
-                return Err(not_stored(database, name, cause));
+                let remedy =
+                    "upgrade the destination, or use --skip-unsupported to export the rest";
+                return Err(not_stored(database, name, &format!("it is {cause}; {remedy}")));
             }
-            self.count_loss(Loss::Arrays, name);
+            self.count_loss(loss, name);
             return Ok(());
         }
         match rdb::dump(value, self.dialect, BULK_BYTES_SAFE) {
@@ -145,8 +163,7 @@ impl Destination {
 
     /// Returns whether the destination lacks the type of a value.
     fn omits(&self, value: Value<'_>) -> bool {
-        self.dialect != Dialect::Redis8_8
-            && matches!(value, Value::Collection(collection) if collection.array().is_some())
+        matches!(value, Value::Collection(it) if self.missing_kinds.contains(&it.kind()))
     }
 
     fn restore(
@@ -178,7 +195,7 @@ impl Destination {
     /// Returns the number of keys that were left out.
     #[must_use]
     pub fn omitted(&self) -> u64 {
-        self.losses.get(&Loss::Arrays).map_or(0, |(keys, _)| *keys)
+        [Loss::Arrays, Loss::Modules].iter().filter_map(|it| Some(self.losses.get(it)?.0)).sum()
     }
 
     /// Waits until all keys are stored. Returns a line for each kind of data that was lost.

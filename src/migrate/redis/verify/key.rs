@@ -7,6 +7,7 @@ use kvorum_client::Value;
 use kvorum_collections::ARRAY_INDEX_MAX;
 use kvorum_commands::hyperloglog_registers;
 
+use super::opaque;
 use crate::redis::connection::{elements, field, page};
 use crate::redis::{Words, quoted, words};
 
@@ -50,6 +51,8 @@ enum Kind {
     Hash,
     Stream,
     Array,
+    /// A JSON document or a Bloom filter, which is read as a whole in place of its length.
+    Opaque,
 }
 
 enum Step {
@@ -156,6 +159,7 @@ impl Comparison {
             (Step::Length, Kind::Hash) => self.command("HLEN", &[]),
             (Step::Length, Kind::Stream) => self.command("XLEN", &[]),
             (Step::Length, Kind::Array) => self.command("ARCOUNT", &[]),
+            (Step::Length, Kind::Opaque) => self.command("DUMP", &[]),
             (Step::Values(first), _) => {
                 let [first, last] = [*first, ARRAY_INDEX_MAX].map(|index| index.to_string());
                 let arguments = [first.as_bytes(), last.as_bytes(), b"LIMIT", count];
@@ -236,6 +240,7 @@ impl Comparison {
                     Kind::Set | Kind::Hash => Step::Scan("0".into()),
                     Kind::Stream => Step::Entries("-".into()),
                     Kind::Array => Step::Values(0),
+                    Kind::Opaque => return opaque::compare(source, target).map(|()| None),
                 }))
             }
             Step::Sketch(text) => are_same_sketch(theirs, ours).then_some(None).ok_or(text),
@@ -290,6 +295,7 @@ impl Comparison {
             ("hash", "hash") => Kind::Hash,
             ("stream", "stream") => Kind::Stream,
             ("array", "array") => Kind::Array,
+            ("ReJSON-RL", "ReJSON-RL") | ("MBbloom--", "MBbloom--") => Kind::Opaque,
             (theirs, ours) => {
                 return Err(format!("the type is {theirs} in Redis and {ours} in kvorum"));
             }

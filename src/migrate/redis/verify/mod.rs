@@ -6,6 +6,7 @@
 //! attempt, but in another way, and is counted separately.
 
 mod key;
+mod opaque;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};

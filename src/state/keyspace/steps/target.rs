@@ -192,6 +192,11 @@ impl Steps<'_, '_> {
         if !is_new || fields.lease.is_some_and(|id| slot_of_lease(id) != Some(slot)) {
             return None;
         }
+        let kind =
+            if let MovedItem::Changes(kind, _) = moved { Some(*kind) } else { fields.form.kind() };
+        if kind.is_some_and(|it| it.is_opaque()) && !self.keys.metadata.rules().has_modules {
+            return None;
+        }
         let (mut receiver, name) = (Receiver { store: self.keys.store, version }, (&fields, key));
         match (moved, fields.form) {
             (MovedItem::Whole(item), _) if database == LEASES => self.receive_lease(slot, item),
@@ -209,6 +214,14 @@ impl Steps<'_, '_> {
                     receiver.put(&fields, key, &vec![0; total]);
                 }
                 receiver.put_part((database, key), at, item.value).then_some(())
+            }
+            (&MovedItem::Changes(kind, _), Form::String) if kind.is_opaque() => {
+                let bytes = receiver.store.stored_items().get(database, key)?.value().to_vec();
+                kvorum_collections::check_packed(kind, &bytes)
+                    .ok()
+                    .filter(|()| !fields.attributes.is_some())?;
+                receiver.put(&Fields { form: Form::Packed(kind), ..fields }, key, &bytes);
+                Some(())
             }
             (&MovedItem::Changes(kind, _), Form::String) => {
                 let base = (kind, true);

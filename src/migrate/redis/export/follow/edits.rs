@@ -41,6 +41,7 @@ pub(super) fn commands(
         Kind::Array => commands.array(old, new),
         Kind::List => commands.list(old, new),
         Kind::Stream => commands.stream(old, new),
+        Kind::Json | Kind::Bloom => return None,
     }
     if let Some(at) = expires_at {
         commands.add("PEXPIREAT", &[&text(at)]);

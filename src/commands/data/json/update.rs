@@ -1,0 +1,250 @@
+//! The commands that change booleans, numbers, strings and arrays.
+
+use std::collections::BTreeMap;
+
+use kvorum_json::{Document, Edits, Json, Match, Number, Type};
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::read::{len_of, put_number};
+use super::{Call, Failure, NO_KEY, Outcome, Query, clamp, integer, missing, store, wrong_type};
+use crate::data::collection::put_element;
+use crate::keyspace::KeyspaceMut;
+
+const NO_ARRAY: &str = " or not an array";
+
+/// The result for one match.
+#[derive(Clone, Copy)]
+enum Changed<'d> {
+    /// The match has another type.
+    Skipped,
+    Length(usize),
+    Boolean(bool),
+    Number(Number),
+    Popped(Option<Json<'d>>),
+}
+
+/// A command that changes the matches of one type.
+struct Update<'a> {
+    event: &'static str,
+    kind: Type,
+    query: &'a Query<'a>,
+    /// Returns the error for a legacy path without such a match.
+    error: fn(&Query<'_>) -> Failure,
+}
+
+type Change<'c> = &'c dyn for<'d> Fn(&mut Edits<'d>, Match<'d>) -> Outcome<Changed<'d>>;
+
+impl<'a> Update<'a> {
+    fn of_arrays(event: &'static str, query: &'a Query<'a>) -> Update<'a> {
+        Update { event, kind: Type::Array, query, error: |query| query.missing(NO_ARRAY) }
+    }
+
+    fn run(
+        self,
+        call: &mut Call<'_, '_>,
+        (keys, key): (&mut dyn KeyspaceMut, &[u8]),
+        change: Change<'_>,
+    ) -> Outcome {
+        let document = call.find(keys, key)?.ok_or(NO_KEY)?;
+        let (matches, mut edits) = (call.select(&self.query.path, document)?, Edits::new(document));
+        // A value that is matched several times changes once.
+        let (mut results, mut firsts) = (Vec::with_capacity(matches.len()), BTreeMap::new());
+        for (number, found) in matches.iter().enumerate() {
+            let start = edits.range_of(found.value.text()).start;
+            let first = if matches.len() > 1 { *firsts.entry(start).or_insert(number) } else { 0 };
+            results.push(match results.get(first) {
+                Some(earlier) => *earlier,
+                None if found.value.kind() == self.kind => change(&mut edits, *found)?,
+                None => Changed::Skipped,
+            });
+        }
+        self.put_results(call.reply, &results)?;
+        call.check_reply()?;
+        let (text, _) = call.finish(edits)?;
+        store(keys, key, text, self.event);
+        Ok(())
+    }
+
+    fn put_results(&self, reply: &mut Reply<'_>, results: &[Changed<'_>]) -> Outcome {
+        let (is_legacy, has_numbers) = (self.query.path.is_legacy(), self.kind == Type::Number);
+        // RESP3 has an array of the numbers for any path, and RESP2 their JSON text.
+        has_numbers.then(|| reply.alternatives());
+        if has_numbers || !is_legacy {
+            reply.array(results.len());
+            results.iter().try_for_each(|result| result.put(reply))?;
+        }
+        match results.iter().rfind(|result| !matches!(result, Changed::Skipped)) {
+            _ if !is_legacy && has_numbers => {
+                let texts = Vec::from_iter(results.iter().map(Changed::text));
+                reply.bulk(&[b"[", &*texts.join(&b','), b"]"].concat());
+            }
+            _ if !is_legacy => {}
+            Some(last @ (Changed::Number(_) | Changed::Boolean(_))) => reply.bulk(&last.text()),
+            Some(last) => last.put(reply)?,
+            None => match (self.error)(self.query) {
+                Failure::Text(text) if has_numbers => reply.error(text.as_bytes()),
+                error => return Err(error),
+            },
+        }
+        Ok(())
+    }
+}
+
+impl Changed<'_> {
+    fn put(&self, reply: &mut Reply<'_>) -> Outcome {
+        match *self {
+            Changed::Skipped | Changed::Popped(None) => reply.null(),
+            Changed::Length(len) => reply.unsigned(len as u64),
+            Changed::Boolean(is_true) => reply.unsigned(is_true.into()),
+            Changed::Number(number) => put_number(reply, number),
+            Changed::Popped(Some(value)) => put_element(reply, value.text())?,
+        }
+        Ok(())
+    }
+
+    /// Returns the JSON text of a number or a boolean, or else `null`.
+    fn text(&self) -> Vec<u8> {
+        let mut text = Vec::new();
+        match self {
+            Changed::Number(number) => number.put(&mut text),
+            Changed::Boolean(is_true) => text.extend(is_true.to_string().bytes()),
+            _ => text.extend(Json::NULL.text()),
+        }
+        text
+    }
+}
+
+pub(super) fn toggle(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+) -> Outcome {
+    let (query, error) = (&Query::at(args, 2)?, |it: &Query<'_>| it.missing(" or not a bool"));
+    let update = Update { event: "json.toggle", kind: Type::Boolean, query, error };
+    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }| {
+        let new = Changed::Boolean(value.text() != b"true");
+        Ok(edits.replace(value.text(), &[&new.text()]).map(|()| new)?)
+    })
+}
+
+/// `JSON.NUMINCRBY` and `JSON.NUMMULTBY`.
+pub(super) fn calculate<const ADDS: bool>(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+) -> Outcome {
+    let (query, operand) = (&Query::at(args, 2)?, call.parse(args.get(3))?.json().number());
+    let error = |it: &Query<'_>| it.missing(" or does not contains a number");
+    let event = if ADDS { "json.numincrby" } else { "json.nummultby" };
+    let update = Update { event, kind: Type::Number, query, error };
+    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }| {
+        let new = Changed::Number(match value.number().zip(operand).ok_or("bad input number")? {
+            (Number::Integer(old), Number::Integer(by)) => {
+                let exact = if ADDS { old.checked_add(by) } else { old.checked_mul(by) };
+                exact.and_then(Number::integer).ok_or("ERR numeric overflow")?
+            }
+            (old, by) => {
+                let (old, by) = (old.to_f64(), by.to_f64());
+                Number::float(if ADDS { old + by } else { old * by })
+                    .ok_or("ERR result is not a number")?
+            }
+        });
+        Ok(edits.replace(value.text(), &[&new.text()]).map(|()| new)?)
+    })
+}
+
+pub(super) fn strappend(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+) -> Outcome {
+    let (path, suffix) =
+        if args.len() > 3 { (args.get(2), args.get(3)) } else { (&b"."[..], args.get(2)) };
+    let (query, suffix) = (&Query::parse(path)?, call.parse(suffix)?);
+    let added = suffix.json().string().map(|string| string.len());
+    let error = |it: &Query<'_>| it.missing(" or not a string");
+    let update = Update { event: "json.strappend", kind: Type::String, query, error };
+    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }| {
+        let added = added.ok_or_else(|| wrong_type("string", suffix.json()))?;
+        edits.append(value, suffix.json().inner())?;
+        Ok(Changed::Length(len_of(value) + added))
+    })
+}
+
+/// Parses the arguments from `first` on, and joins them with commas.
+fn elements(call: &mut Call<'_, '_>, args: Arguments<'_>, first: usize) -> Outcome<Document> {
+    let mut all = call.parse(args.get(first))?;
+    for word in args.from(first + 1) {
+        let Document { text, depth } = call.parse(word)?;
+        all.text.push(b',');
+        all.text.extend(text);
+        all.depth = all.depth.max(depth);
+    }
+    Ok(all)
+}
+
+pub(super) fn arrappend(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+) -> Outcome {
+    let (query, new) = (&Query::at(args, 2)?, elements(call, args, 3)?);
+    let error = |query: &Query<'_>| missing(query.text, NO_ARRAY);
+    let update = Update { error, ..Update::of_arrays("json.arrappend", query) };
+    update.run(call, (keys, args.get(1)), &|edits, array| {
+        array.admit(&new, 1)?;
+        edits.append(array.value, &new.text)?;
+        Ok(Changed::Length(len_of(array.value) + args.len() - 3))
+    })
+}
+
+pub(super) fn arrinsert(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+) -> Outcome {
+    let (query, index, new) =
+        (&Query::at(args, 2)?, integer(args.get(3))?, elements(call, args, 4)?);
+    Update::of_arrays("json.arrinsert", query).run(call, (keys, args.get(1)), &|edits, array| {
+        let len = array.admit(&new, 1).map(|()| len_of(array.value))?;
+        match array.value.children().nth(clamp(index, len, len)) {
+            _ if index.unsigned_abs() > len as u64 => return Err("ERR index out of bounds".into()),
+            Some(next) => edits.replace(&next.text()[..0], &[&new.text, b","])?,
+            None => edits.append(array.value, &new.text)?,
+        }
+        Ok(Changed::Length(len + args.len() - 4))
+    })
+}
+
+pub(super) fn arrpop(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+) -> Outcome {
+    let (query, index) = (&Query::at(args, 2)?, args.from(2).nth(1).map_or(Ok(-1), integer)?);
+    Update::of_arrays("json.arrpop", query).run(call, (keys, args.get(1)), &|edits, array| {
+        let len = len_of(array.value);
+        let element = array.value.children().nth(clamp(index, len, len.saturating_sub(1)));
+        Ok(Changed::Popped(element.inspect(|it| edits.remove(*it, *it))))
+    })
+}
+
+pub(super) fn arrtrim(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+) -> Outcome {
+    let (query, start, stop) = (&Query::at(args, 2)?, integer(args.get(3))?, integer(args.get(4))?);
+    Update::of_arrays("json.arrtrim", query).run(call, (keys, args.get(1)), &|edits, array| {
+        let (len, elements) = (len_of(array.value), array.value.children());
+        let start = clamp(start, len, len);
+        let end = (clamp(stop, len, len) + 1).clamp(start, len);
+        for removed in [0..start, end..len] {
+            let mut run = elements.clone().take(removed.end).skip(removed.start);
+            if let Some(first) = run.next() {
+                edits.remove(first, run.last().unwrap_or(first));
+            }
+        }
+        Ok(Changed::Length(end - start))
+    })
+}

@@ -1,0 +1,51 @@
+//! Compares JSON documents and Bloom filters.
+
+use kvorum_client::Value;
+use kvorum_collections::{Collection, Kind};
+use kvorum_commands::keyspace::OwnedValue;
+use kvorum_commands::rdb::{self, Budget};
+use kvorum_json::{Json, Number};
+use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::limits::RESTORED_BYTES_MAX;
+
+/// The relative error of Redis's parser, which misrounds some floats, and of sums of those.
+const FLOAT_TOLERANCE: f64 = 1e-12;
+
+/// Compares the replies to `DUMP`.
+pub(super) fn compare(source: &[Value], target: &[Value]) -> Result<(), String> {
+    let decode = |side: &[Value]| {
+        let budget = &mut Budget::new(0, RESTORED_BYTES_MAX);
+        match rdb::decode(side.first()?.as_bytes()?, budget, NEWEST).ok()? {
+            OwnedValue::Collection(Collection::Packed(kind, bytes)) => Some((kind, bytes)),
+            _ => None,
+        }
+    };
+    match decode(source).zip(decode(target)).ok_or("the value cannot be read")? {
+        (theirs, ours) if theirs == ours => Ok(()),
+        ((Kind::Json, theirs), (Kind::Json, ours)) => {
+            let path = difference(Json::new(&theirs), Json::new(&ours));
+            path.map_or(Ok(()), |path| Err(format!("the document differs at ${path:.200}")))
+        }
+        _ => Err("the filter differs".into()),
+    }
+}
+
+/// Returns the path of the first difference. Redis reorders the members when it deletes one.
+fn difference(theirs: Json<'_>, ours: Json<'_>) -> Option<String> {
+    if let (Some(Number::Float(one)), Some(Number::Float(other))) = (theirs.number(), ours.number())
+    {
+        return ((one - other).abs() > one.abs() * FLOAT_TOLERANCE).then(String::new);
+    }
+    let [mut left, mut right] = [theirs, ours].map(|it| Vec::from_iter(it.members()));
+    if left.is_empty() || left.len() != right.len() {
+        return (theirs != ours).then(String::new);
+    }
+    [&mut left, &mut right].into_iter().for_each(|it| it.sort_by_key(|member| member.0));
+    left.iter().zip(right).enumerate().find_map(|(index, (one, other))| {
+        let rest = if one.0 == other.0 { difference(one.1, other.1)? } else { String::new() };
+        Some(match one.0.text() {
+            [] => format!("[{index}]{rest}"),
+            name => format!("[{}]{rest}", String::from_utf8_lossy(name)),
+        })
+    })
+}
