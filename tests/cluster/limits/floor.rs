@@ -29,6 +29,7 @@ fn set_short(key: usize) -> String {
 fn short_writes_do_not_bring_all_cold_hashes_back() {
     let server = Server::start(&[TIERED]);
     let mut client = Resp::connect(server.address());
+    let lease = ask(&mut client, "LEASE GRANT 9999000").replace(':', "");
     let hashes = (0..1000).map(|key| format!("HSET {key} first {}", "x".repeat(65_480)));
     assert_eq!(run_until_refused(&mut client, 20, hashes), None);
     let ttls = (0..1000).map(|key| format!("HEXPIRE {key} 9999 FIELDS 1 first"));
@@ -36,6 +37,10 @@ fn short_writes_do_not_bring_all_cold_hashes_back() {
     // With this field, a hash is too large to be cold.
     let fields = (0..1000).map(|key| format!("HSET {key} second {:060}", 1));
     let (_, error) = run_until_refused(&mut client, 1000, fields).unwrap();
+    assert!(error.starts_with("-OOM") && error.contains("--resident-max"), "{error}");
+    // A leased hash cannot be cold either, and this command may use up the reserve.
+    let attach = (0..998).map(|key| format!("LEASE ATTACH {lease} {key}"));
+    let (_, error) = run_until_refused(&mut client, 1000, attach).unwrap();
     assert!(error.starts_with("-OOM") && error.contains("--resident-max"), "{error}");
     assert!(floor_mib(&mut client) < 32);
     assert!(ask(&mut client, "ACL SETUSER new").starts_with("-OOM"));
