@@ -48,7 +48,7 @@ pub const NEEDS_ALL_KEYS: &str = "SHARDED this request needs all keys, which are
 pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
 
 /// A part of the message of each failure. The first match counts.
-const TEXTS: [(&str, Option<Detail>); 16] = [
+const TEXTS: [(&str, Option<Detail>); 17] = [
     // A member that has reported an older release stays that way.
     ("runs an older release", None),
     ("needs a newer release", Some(Detail::UnreportedRelease)),
@@ -60,6 +60,7 @@ const TEXTS: [(&str, Option<Detail>); 16] = [
     ("requires the key", Some(Detail::MissingData)),
     ("could not decode requested", Some(Detail::MissingData)),
     ("WRONGTYPE", Some(Detail::MissingData)),
+    ("wrong Redis type", Some(Detail::MissingData)),
     ("no permissions", Some(Detail::NoPermission)),
     ("--memory-max", Some(Detail::MemoryMax)),
     ("--resident-max", Some(Detail::OtherMemoryLimit)),

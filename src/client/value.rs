@@ -1,9 +1,11 @@
 //! Decoded command replies.
 
+use kvorum_protocol::limits::JSON_DEPTH_MAX;
 use kvorum_protocol::resp::{Token, Tokenizer};
 
-/// The maximum nesting depth. Only a runaway script or a faulty server exceeds it.
-const DEPTH_MAX: usize = 128;
+/// The maximum nesting depth. It leaves space for `JSON.RESP` in a transaction, so only a runaway
+/// script or a faulty server exceeds it.
+const DEPTH_MAX: usize = JSON_DEPTH_MAX + 3;
 
 /// A command's reply, in RESP3 types. Each command replies as documented by Redis.
 #[derive(Clone, Debug, PartialEq)]

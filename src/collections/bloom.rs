@@ -2,12 +2,7 @@
 //!
 //! A filter is a header and its *layers*, each of which is a header and a bit array. Items go into
 //! the last layer. When that is full, a larger one with half its error rate follows. The headers
-//! are those of `BF.SCANDUMP`, and all numbers are little-endian:
-//!
-//! | header | fields |
-//! |---|---|
-//! | filter | items (`u64`); layers, options and expansion (`u32` each) |
-//! | layer | bytes, bits and items (`u64` each); error rate and bits per item (`f64` each); hashes (`u32`); capacity (`u64`); an exponent (`u8`) |
+//! are those of `BF.SCANDUMP`: the fields of [`Header`] and [`Layer`] in order, little-endian.
 
 use std::f64::consts::LN_2;
 
@@ -193,12 +188,14 @@ impl<'a> Bloom<'a> {
             .any(|(layer, bits)| layer.places(hashes).all(|(at, mask)| bits[at] & mask != 0))
     }
 
-    /// Returns the layer that follows the `last` one, or `None` if the filter would exceed a limit.
-    pub fn next_layer(self, last: Layer) -> Option<Layer> {
-        let Header { expansion, layers, .. } = self.header();
-        let next = Layer::new(last.capacity.checked_mul(expansion.into())?, last.error / 2.0)?;
-        let len = self.0.len() + Layer::BYTES + next.array_bytes();
-        (layers < BLOOM_LAYERS_MAX && len <= VALUE_BYTES_MAX).then_some(next)
+    /// Returns the layers that can follow the `last` one, until the filter would exceed a limit.
+    pub fn next_layers(self, mut last: Layer) -> impl Iterator<Item = Layer> + use<> {
+        let (Header { expansion, layers, .. }, mut len) = (self.header(), self.0.len());
+        (layers..BLOOM_LAYERS_MAX).map_while(move |_| {
+            last = Layer::new(last.capacity.checked_mul(expansion.into())?, last.error / 2.0)?;
+            len += Layer::BYTES + last.array_bytes();
+            (len <= VALUE_BYTES_MAX).then_some(last)
+        })
     }
 }
 

@@ -1,5 +1,7 @@
 //! The Bloom filter commands of RedisBloom. A write patches only the bytes that change.
 
+use std::cmp::Reverse;
+
 use kvorum_collections::bloom::{Bloom, Header, Layer};
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_protocol::cluster_version::RELEASE_0_1_4;
@@ -101,6 +103,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Returns the capacity and the size of a Bloom filter.")
         .complexity("O(1)")
         .arguments(&[KEY, optional(argument("attribute", spec::Kind::String))]),
+    row("bf.debug", 2, Handler::Read(debug), READ)
+        .summary("Describes the layers of a Bloom filter.")
+        .complexity("O(N) where N is the number of layers")
+        .arguments(&[KEY]),
     row("bf.scandump", 3, Handler::Read(scandump), READ)
         .summary("Returns the next chunk of a Bloom filter.")
         .complexity("O(N) where N is the size of the chunk")
@@ -118,17 +124,24 @@ fn find<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Option<Bloom<'k>>> {
     }
 }
 
-/// Returns the hashes of an item, and charges for testing all its bits.
-fn hash(
-    item: &[u8],
-    filter: Bloom<'_>,
-    budget: &mut Budget,
-    reply: &mut Reply<'_>,
-) -> Checked<[u64; 2]> {
-    let probes: usize = filter.layers().map(|(layer, _)| layer.hashes as usize).sum();
-    budget.spend(reply, 0, probes * PROBE_WORK)?;
+fn hash(item: &[u8]) -> [u64; 2] {
     let first = murmur_hash_64a(item, SEED);
-    Ok([first, murmur_hash_64a(item, first)])
+    [first, murmur_hash_64a(item, first)]
+}
+
+/// Charges for testing all bits of `count` items, and checks that `new` ones fit within the limits.
+/// A limit that is reached midway would be an error within the reply, which clients and imports
+/// overlook.
+fn admit(filter: Bloom<'_>, count: usize, new: usize, reply: &mut Reply<'_>) -> Checked {
+    let (mut probes, mut last) = (0, Layer::default());
+    filter.layers().for_each(|(layer, _)| (probes, last) = (probes + layer.hashes as usize, layer));
+    let mut left = (new as u64).saturating_sub(last.capacity.saturating_sub(last.items));
+    let mut next = filter.next_layers(last);
+    while left > 0 && filter.header().scales() {
+        let layer = next.next().ok_or(TOO_LARGE)?;
+        (probes, left) = (probes + layer.hashes as usize, left.saturating_sub(layer.capacity));
+    }
+    Budget::default().spend(reply, 0, count.saturating_mul(probes * PROBE_WORK))
 }
 
 fn put_boolean(reply: &mut Reply<'_>, is_true: bool) {
@@ -159,35 +172,47 @@ impl Options {
         }
     }
 
-    /// Creates the filter unless it exists, and returns whether it has.
+    /// Prepares a filter for `count` items. Creates it unless it exists, and returns whether it
+    /// has.
     fn create(
         &self,
         keys: &mut dyn KeyspaceMut,
         key: &[u8],
+        count: usize,
         reply: &mut Reply<'_>,
     ) -> Checked<bool> {
         let (capacity, expansion) = self.check()?;
-        if find(keys, key)?.is_some() {
-            return Ok(false);
+        if let Some(filter) = find(keys, key)? {
+            return admit(filter, count, count, reply).map(|()| false);
         }
         // As in Redis 8, an expansion of 0 means NONSCALING.
         let scales = self.scales && expansion > 0;
         let layer = Layer::new(capacity, if scales { self.error / 2.0 } else { self.error });
         let bytes = layer.and_then(|it| Bloom::empty(Header::new(expansion, scales), &[it]).ok());
-        store(keys, key, bytes.ok_or(TOO_LARGE)?, reply).map(|()| true)
+        store(keys, key, bytes.ok_or(TOO_LARGE)?, count, reply).map(|()| true)
     }
 }
 
-fn store(keys: &mut dyn KeyspaceMut, key: &[u8], bytes: Vec<u8>, reply: &mut Reply<'_>) -> Checked {
+/// Stores a new filter if it can take `count` items.
+fn store(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    bytes: Vec<u8>,
+    count: usize,
+    reply: &mut Reply<'_>,
+) -> Checked {
     charge(reply, 0, bytes.len())?;
+    admit(Bloom(&bytes), count, count, reply)?;
     keys.put(key, Collection::Packed(Kind::Bloom, bytes), None);
     Ok(())
 }
 
 fn reserve(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let error = score::parse(args.get(2)).ok_or(Words("ERR bad error rate"))?;
+    Options { error, ..Options::DEFAULT }.check()?;
     let capacity = parse_integer(args.get(3)).ok_or(Words("ERR bad capacity"))?;
     let (mut options, mut words) = (Options { error, capacity, ..Options::DEFAULT }, args.from(4));
+    options.check()?;
     // Redis ignores other words.
     while let Some(word) = words.next() {
         options.scales &= !is(word, "NONSCALING");
@@ -200,21 +225,16 @@ fn reserve(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
         return Err(Words("Nonscaling filters cannot expand"));
     }
     options
-        .create(keys, args.get(1), reply)?
+        .create(keys, args.get(1), 0, reply)?
         .then(|| reply.simple("OK"))
         .ok_or(Words("ERR item exists"))
 }
 
 /// Adds an item to a filter that exists, and replies whether it is new.
-fn add_one(
-    (keys, key): (&mut dyn KeyspaceMut, &[u8]),
-    item: &[u8],
-    budget: &mut Budget,
-    reply: &mut Reply<'_>,
-) -> Checked {
+fn add_one(keys: &mut dyn KeyspaceMut, key: &[u8], item: &[u8], reply: &mut Reply<'_>) -> Checked {
     let found = keys.find(key).ok_or(NOT_FOUND)?;
     let (filter, deadline) = (Bloom(found.value.get().bytes()), found.deadline);
-    let hashes = hash(item, filter, budget, reply)?;
+    let hashes = hash(item);
     if filter.contains(hashes) {
         put_boolean(reply, false);
         return Ok(());
@@ -224,17 +244,15 @@ fn add_one(
     let (mut start, mut bytes) = (filter.0.len() - bits.len(), Vec::with_capacity(16));
     if layer.items >= layer.capacity {
         header.scales().then_some(()).ok_or(Words("ERR non scaling filter is full"))?;
-        (layer, bits) = (filter.next_layer(layer).ok_or(TOO_LARGE)?, &[]);
+        (layer, bits) = (filter.next_layers(layer).next().ok_or(TOO_LARGE)?, &[]);
         (header.layers, start) = (header.layers + 1, filter.0.len() + Layer::BYTES);
         // This extends the value.
         bytes.push((layer.array_bytes() - 1, [0]));
     }
-    for (at, mask) in layer.places(hashes) {
-        match bytes.iter_mut().find(|(other, _)| *other == at) {
-            Some((_, [byte])) => *byte |= mask,
-            None => bytes.push((at, [bits.get(at).unwrap_or(&0) | mask])),
-        }
-    }
+    bytes.extend(layer.places(hashes).map(|(at, mask)| (at, [bits.get(at).unwrap_or(&0) | mask])));
+    // The highest offset comes first, so that the value grows only once.
+    bytes.sort_unstable_by_key(|(at, _)| Reverse(*at));
+    bytes.dedup_by(|(at, [byte]), (other, [kept])| (at == other).then(|| *kept |= *byte).is_some());
     (header.items, layer.items) = (header.items.saturating_add(1), layer.items + 1);
     let (header, layer) = (header.encode(), layer.encode());
     let patches = bytes.iter().map(|(at, byte)| (start + at, &byte[..]));
@@ -244,34 +262,33 @@ fn add_one(
     Ok(())
 }
 
-/// Adds the arguments from `first` on. As in Redis, an error ends the reply, and the earlier items
-/// stay.
+/// Adds the arguments from `first` on. As in Redis, a non-scaling filter that becomes full ends the
+/// reply with an error, and keeps the earlier items.
 fn add_all(
-    args: Arguments<'_>,
-    first: usize,
+    options: &Options,
+    (args, first): (Arguments<'_>, usize),
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Checked {
-    let (start, mut budget, mut count) = (reply.out.len(), Budget::default(), 0);
+    options.create(keys, args.get(1), args.len() - first, reply)?;
+    let (start, mut count) = (reply.out.len(), 0);
     let mut items = args.from(first).inspect(|_| count += 1);
-    match items.try_for_each(|item| add_one((keys, args.get(1)), item, &mut budget, reply)) {
-        Err(error @ CommandError::OutOfSteps) => return Err(error),
-        Err(error) => error.write(reply),
-        Ok(()) => {}
+    if let Err(error) = items.try_for_each(|item| add_one(keys, args.get(1), item, reply)) {
+        error.write(reply);
     }
     let elements = reply.out.split_off(start);
-    reply.printed_array(count, &[&elements]);
+    reply.array(count);
+    reply.out.extend(elements);
     Ok(())
 }
 
 fn add(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
-    Options::DEFAULT.create(keys, args.get(1), reply)?;
-    add_one((keys, args.get(1)), args.get(2), &mut Budget::default(), reply)
+    Options::DEFAULT.create(keys, args.get(1), 1, reply)?;
+    add_one(keys, args.get(1), args.get(2), reply)
 }
 
 fn madd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
-    Options::DEFAULT.create(keys, args.get(1), reply)?;
-    add_all(args, 2, keys, reply)
+    add_all(&Options::DEFAULT, (args, 2), keys, reply)
 }
 
 fn insert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
@@ -299,17 +316,15 @@ fn insert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
     if !creates && find(keys, args.get(1))?.is_none() {
         return Err(NOT_FOUND);
     }
-    options.create(keys, args.get(1), reply)?;
-    add_all(args, args.len() - 1 - words.count(), keys, reply)
+    add_all(&options, (args, args.len() - 1 - words.count()), keys, reply)
 }
 
 fn exists(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     // As in Redis, a key of another type has no items.
-    let (filter, mut budget) =
-        (find(keys, args.get(1)).ok().flatten().unwrap_or(Bloom(&[])), Budget::default());
-    args.from(2).try_for_each(|item| {
-        hash(item, filter, &mut budget, reply).map(|it| put_boolean(reply, filter.contains(it)))
-    })
+    let filter = find(keys, args.get(1)).ok().flatten().unwrap_or(Bloom(&[]));
+    admit(filter, args.len() - 2, 0, reply)?;
+    args.from(2).for_each(|item| put_boolean(reply, filter.contains(hash(item))));
+    Ok(())
 }
 
 fn mexists(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
@@ -357,6 +372,21 @@ fn info(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Chec
     Ok(())
 }
 
+fn debug(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    let filter = find(keys, args.get(1))?.ok_or(NOT_FOUND)?;
+    reply.array(1 + filter.layers().count());
+    put_element(reply, format!("size:{}", filter.header().items).as_bytes())?;
+    filter.layers().try_for_each(
+        |(Layer { bytes, bits, hashes, capacity, items, error, .. }, _)| {
+            let line = format!(
+                "bytes:{bytes} bits:{bits} hashes:{hashes} hashwidth:64 capacity:{capacity} \
+             size:{items} ratio:{error:?}"
+            );
+            put_element(reply, line.as_bytes())
+        },
+    )
+}
+
 /// Finds an offset in the concatenated bit arrays. Returns its offset in the filter, and the rest
 /// of its array.
 fn locate(filter: Bloom<'_>, offset: usize) -> Option<(usize, &[u8])> {
@@ -369,13 +399,13 @@ fn locate(filter: Bloom<'_>, offset: usize) -> Option<(usize, &[u8])> {
 }
 
 /// An iterator is one more than the offset after its chunk, and 1 for the headers.
-fn iterator(word: &[u8]) -> Checked<usize> {
-    let number = parse_integer(word).and_then(|number| number.try_into().ok());
-    number.ok_or(Words("ERR Second argument must be numeric"))
+fn iterator(word: &[u8]) -> Option<usize> {
+    parse_integer(word)?.try_into().ok()
 }
 
 fn scandump(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    let (filter, iterator) = (find(keys, args.get(1))?.ok_or(NOT_FOUND)?, iterator(args.get(2))?);
+    let filter = find(keys, args.get(1))?.ok_or(NOT_FOUND)?;
+    let iterator = iterator(args.get(2)).ok_or(Words("Second argument must be numeric"))?;
     reply.array(2);
     let Some(offset) = iterator.checked_sub(1) else {
         let layers = filter.layers().flat_map(|(layer, _)| layer.encode());
@@ -391,7 +421,8 @@ fn scandump(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
 }
 
 fn loadchunk(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
-    let (key, iterator, mut data) = (args.get(1), iterator(args.get(2))?, args.get(3));
+    let iterator = iterator(args.get(2)).ok_or(Words("ERR Second argument must be numeric"))?;
+    let (key, mut data) = (args.get(1), args.get(3));
     if let Some(filter) = find(keys, key)? {
         let place = locate(filter, iterator.checked_sub(1 + data.len()).ok_or(BAD_DATA)?);
         let (at, rest) = place.ok_or(Words("ERR invalid offset - no link found"))?;
@@ -404,7 +435,7 @@ fn loadchunk(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<
         let bytes = data.is_empty().then(|| Bloom::empty(header, &layers).ok()).flatten();
         let is_large =
             layers.iter().map(Layer::array_bytes).fold(0, usize::saturating_add) > VALUE_BYTES_MAX;
-        store(keys, key, bytes.ok_or(if is_large { TOO_LARGE } else { BAD_DATA })?, reply)?;
+        store(keys, key, bytes.ok_or(if is_large { TOO_LARGE } else { BAD_DATA })?, 0, reply)?;
     }
     reply.simple("OK");
     Ok(())

@@ -5,7 +5,10 @@
 //! |---|---|---|
 //! | `ReJSON-RL` | 2, 3 | JSON text |
 //! | `ReJSON-RL` | 4 | CBOR |
-//! | `MBbloom--` | 4 | items, layers, options and expansion; for each layer its capacity, error rate, hashes, bits per item, bits, exponent, bit array and items |
+//! | `MBbloom--` | 4 | items, layers, options and expansion; then each layer |
+//!
+//! A layer has its capacity, error rate, hashes, bits per item, bits, exponent, bit array and
+//! items.
 
 use std::borrow::Cow;
 

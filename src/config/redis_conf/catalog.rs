@@ -182,7 +182,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("the log can contain the names of keys", "hide-user-data-from-log=no"),
     ("the socket has the group of the server's process", "unixsocketgroup="),
     ("all nodes must sort alike, so kvorum compares bytes", "locale-collate="),
-    ("kvorum has no modules", "loadmodule vset-force-single-threaded-execution=no"),
+    ("kvorum loads no modules", "loadmodule vset-force-single-threaded-execution=no"),
     (
         "kvorum does not have this feature",
         "availability-zone= bind-source-addr= gopher-enabled=no lua-enable-deprecated-api=no \
@@ -217,6 +217,9 @@ pub(super) fn explain(directives: Directives, conversion: &mut Conversion) {
     for directive in rest.iter().rev() {
         let value = directive.arguments.join(&b'/');
         match verdict(&directive.name) {
+            _ if loads_built_in_module(directive) => {
+                conversion.omits(directive, "JSON and Bloom filters are built in");
+            }
             Some(Verdict::Unneeded(reason)) => conversion.omits(directive, reason),
             Some(Verdict::Unsupported { default: Some(default), .. })
                 if value.eq_ignore_ascii_case(default.as_bytes()) =>
@@ -230,6 +233,12 @@ pub(super) fn explain(directives: Directives, conversion: &mut Conversion) {
             ),
         }
     }
+}
+
+fn loads_built_in_module(directive: &Directive) -> bool {
+    let is_built_in =
+        |path: &Vec<u8>| ["json.so", "bloom.so"].iter().any(|it| path.ends_with(it.as_bytes()));
+    directive.name == "loadmodule" && directive.arguments.first().is_some_and(is_built_in)
 }
 
 fn verdict(name: &str) -> Option<Verdict> {

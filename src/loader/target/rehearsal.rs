@@ -83,8 +83,11 @@ impl Rehearsal {
             _ if self.is_complete => self.apply(database, &[words]),
             "eval" => self.apply(0, &[&[b"SCRIPT", b"LOAD", words[1]]]),
             "evalsha" | "fcall" => None,
-            // A key of another type keeps these from allocating a long string each time.
-            "setbit" | "setrange" | "bitfield" => {
+            // A key of another type keeps these from allocating a long value each time. It also
+            // gives the commands of modules, whose names have a dot, one error for a missing key.
+            name if matches!(name, "setbit" | "setrange" | "bitfield")
+                || name.contains('.') && !keys.is_empty() =>
+            {
                 self.apply(database, &[&[b"SADD", words[1], b""]]);
                 self.apply(database, &[words, &delete])
             }

@@ -18,11 +18,13 @@ const IGNORED: [&str; 5] = ["PING", "REPLCONF", "PFDEBUG", "XCFGSET", "XIDMPRECO
 
 /// Commands that end in a list of independent elements: the name, the number of words before the
 /// list, and the number of words in an element.
-const VARIADIC: [(&str, usize, usize); 18] = [
+const VARIADIC: [(&str, usize, usize); 20] = [
+    ("BF.MADD", 2, 1),
     ("DEL", 1, 1),
     ("HDEL", 2, 1),
     ("HMSET", 2, 2),
     ("HSET", 2, 2),
+    ("JSON.MSET", 1, 3),
     ("LPUSH", 2, 1),
     ("LPUSHX", 2, 1),
     ("MSET", 1, 2),
@@ -65,6 +67,8 @@ pub fn translate(
         [name, ref rest @ ..] if is(name, "RESTORE-ASKING") => {
             split(&[&[&b"RESTORE"[..]], rest].concat(), bytes_max, emit)
         }
+        // Redis propagates it even if the filter is full, which is no failure of `BF.MADD`.
+        [name, key, item] if is(name, "BF.ADD") => split(&[b"BF.MADD", key, item], bytes_max, emit),
         [name, ..] if is(name, "XADD") || is(name, "XTRIM") => {
             plain_stream_write(words).map_or(Ok(()), |words| split(&words, bytes_max, emit))
         }

@@ -111,8 +111,8 @@ impl<'a> MovedItem<'a> {
 }
 
 /// Passes `each` the encodings of an item of a group's snapshot, if it is in one of the slots or is
-/// a script or a function library. A string is divided into parts of `part_bytes`.
-/// `number_of` maps the store index of a database to the number that clients use.
+/// a script or a function library. A string or an opaque value is divided into parts of
+/// `part_bytes`. `number_of` maps the store index of a database to the number that clients use.
 pub fn encode_backup_item(
     item: EncodedItem<'_>,
     (slots, part_bytes): (&SlotSet, usize),
@@ -133,14 +133,18 @@ pub fn encode_backup_item(
     });
     let fields = Fields { database: number_of(database), ..item.fields };
     let item = EncodedItem { fields, value: terms.as_deref().unwrap_or(item.value), ..item };
-    let total = item.value.len();
-    if database >= DATABASES || fields.form != Form::String || total <= part_bytes {
+    let (total, kind) = (item.value.len(), fields.form.kind());
+    if database >= DATABASES || !kind.is_none_or(Kind::is_opaque) || total <= part_bytes {
         MovedItem::Whole(item).encode(&mut out);
         return each(&out);
     }
+    let item = EncodedItem { fields: Fields { form: Form::String, ..fields }, ..item };
     for (at, value) in (0..).step_by(part_bytes).zip(item.value.chunks(part_bytes)) {
         out.clear();
         MovedItem::Part { total, at, item: EncodedItem { value, ..item } }.encode(&mut out);
+        if let Some(kind) = kind.filter(|_| at + value.len() == total) {
+            MovedItem::Changes(kind, EncodedItem { value: &[], ..item }).encode(&mut out);
+        }
         each(&out);
     }
 }

@@ -8,10 +8,10 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use super::census::Count;
 use super::hasher::KeyHash;
 use super::{Buffer, Fields, Item, PackedAttributes, Store};
+use crate::digest;
 
 /// The buffer of a longer document is not kept for the next write.
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
-use crate::digest;
 
 /// Reusable memory for changing collections.
 #[derive(Default)]

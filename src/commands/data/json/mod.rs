@@ -11,6 +11,7 @@ mod write;
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_json::{Document, Edits, Error, Json, Match, Path, Work};
+use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 pub(crate) use rows::ROWS;
 
@@ -31,6 +32,7 @@ const NO_KEY: &str = "ERR could not perform this operation on a key that doesn't
 enum Failure {
     Command(CommandError<'static>),
     Text(String),
+    Json(Error),
 }
 
 type Outcome<T = ()> = Result<T, Failure>;
@@ -51,7 +53,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
             Error::Pattern(text) => text.into(),
-            error => Failure::Text(format!("ERR {error}")),
+            error => Failure::Json(error),
         }
     }
 }
@@ -123,14 +125,20 @@ impl Call<'_, '_> {
             Call { reply, work: Work::default(), charged: 0, patterns: Cache::default() };
         let outcome = command(&mut call);
         call.charge()?;
-        match outcome {
-            Err(Failure::Command(error)) => return Err(error),
-            Err(Failure::Text(text)) => {
-                reply.out.truncate(start);
-                reply.error(text.as_bytes());
-            }
-            Ok(()) => {}
+        // The command has copied this much before it has reached either limit.
+        if let Err(Failure::Json(Error::TooLarge) | Failure::Command(CommandError::ReplyTooLarge)) =
+            outcome
+        {
+            charge(reply, 0, VALUE_BYTES_MAX)?;
         }
+        let text = match outcome {
+            Ok(()) => return Ok(()),
+            Err(Failure::Command(error)) => return Err(error),
+            Err(Failure::Json(error)) => format!("ERR {error}"),
+            Err(Failure::Text(text)) => text,
+        };
+        reply.out.truncate(start);
+        reply.error(text.as_bytes());
         Ok(())
     }
 

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use kvorum_json::{Json, Layout, Number, Type, put_string};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{Call, Failure, NO_KEY, Outcome, Query, clamp, integer, missing, wrong_type};
+use super::{
+    Call, Failure, NO_KEY, Outcome, Query, SCAN_WORK, clamp, integer, missing, wrong_type,
+};
 use crate::command_error::CommandError::{ReplyTooLarge, WrongArity};
 use crate::data::collection::put_element;
 use crate::keyspace::Keyspace;
@@ -28,6 +30,7 @@ impl Call<'_, '_> {
     ) -> Outcome<Option<Cow<'d, [u8]>>> {
         if query.path.is_root() {
             let text = document.text();
+            self.work.spend(text.len() / SCAN_WORK)?;
             return Ok(Some(if lists { [b"[", text, b"]"].concat().into() } else { text.into() }));
         }
         let matches = self.select(&query.path, document)?;
@@ -163,11 +166,7 @@ pub(super) fn get(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keysp
     if layout != Layout::default() {
         let capacity = call.reply.capacity_left();
         let formatted = layout.format(Json::new(&text), capacity);
-        super::charge(
-            call.reply,
-            0,
-            formatted.as_ref().map_or(capacity, Vec::len) * super::SCAN_WORK,
-        )?;
+        super::charge(call.reply, 0, formatted.as_ref().map_or(capacity, Vec::len) * SCAN_WORK)?;
         text = formatted.ok_or(ReplyTooLarge)?.into();
     }
     Ok(put_element(call.reply, &text)?)

@@ -76,10 +76,12 @@ impl<'a> Update<'a> {
         match results.iter().rfind(|result| !matches!(result, Changed::Skipped)) {
             _ if !is_legacy && has_numbers => {
                 let texts = Vec::from_iter(results.iter().map(Changed::text));
-                reply.bulk(&[b"[", &*texts.join(&b','), b"]"].concat());
+                put_element(reply, &[b"[", &*texts.join(&b','), b"]"].concat())?;
             }
             _ if !is_legacy => {}
-            Some(last @ (Changed::Number(_) | Changed::Boolean(_))) => reply.bulk(&last.text()),
+            Some(last @ (Changed::Number(_) | Changed::Boolean(_))) => {
+                put_element(reply, &last.text())?
+            }
             Some(last) => last.put(reply)?,
             None => match (self.error)(self.query) {
                 Failure::Text(text) if has_numbers => reply.error(text.as_bytes()),

@@ -163,8 +163,10 @@ pub(super) fn del(
         notify(keys, Kind::Json, "json.del", key);
     } else if let Some(document) = call.find(keys, key)? {
         let mut edits = Edits::new(document);
+        // A filter can match a scalar at the root, which Redis keeps.
         call.select(&path, document)?
             .iter()
+            .filter(|found| found.depth > 0)
             .for_each(|found| edits.remove(found.name, found.value));
         (text, count) = call.finish(edits)?;
     }

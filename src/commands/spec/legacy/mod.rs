@@ -30,6 +30,9 @@ impl CommandSpec {
     /// Returns the summary that `COMMAND DOCS` and `HELP` report under a cluster version.
     pub(crate) fn reported_summary(&self, cluster_version: u16) -> &'static str {
         match self.name {
+            "module|list" if !Rules::of(cluster_version).has_modules => {
+                "Returns an empty list of modules."
+            }
             _ if Rules::of(cluster_version).includes(RELEASE_0_1_3) => self.summary,
             _ if Rules::of(cluster_version).includes(STREAMS) => self.summary_in_version_8(),
             _ if Rules::of(cluster_version).includes(COLLECTIONS) => self.summary_in_version_5(),

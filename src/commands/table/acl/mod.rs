@@ -38,7 +38,7 @@ use crate::table::{named, resolve};
 use crate::words::is;
 
 /// The categories of Redis 7.0, in its order.
-pub(crate) const CATEGORIES: [&str; 21] = [
+const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
     "write",

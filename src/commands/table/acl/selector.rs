@@ -3,7 +3,7 @@
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Arguments;
 
-use super::CATEGORIES;
+use super::categories_in;
 use super::databases::{Databases, changes_shared_code};
 use super::user::ModifierError;
 use crate::consul::Verb;
@@ -357,7 +357,8 @@ fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), Modi
         find(name.as_bytes(), cluster_version).is_some() || absent().any(|row| row.name == name)
     };
     if let Some(category) = name.strip_prefix('@') {
-        let is_known = CATEGORIES.contains(&category) || absent().any(|row| row.is_in(name));
+        let is_known = categories_in(cluster_version).contains(&category)
+            || absent().any(|row| row.is_in(name));
         return if is_known { Ok(()) } else { Err(ModifierError::Unknown) };
     }
     if exists(name) {

@@ -42,9 +42,9 @@ pub struct Destination {
     /// The commands for each database. The second word of each is its key.
     queued: BTreeMap<u8, Vec<Words>>,
     queued_bytes: usize,
-    /// For each kind of loss, the number of keys and the name of the first.
     /// The types that some shard lacks.
     missing_kinds: Vec<Kind>,
+    /// For each kind of loss, the number of keys and the name of the first.
     losses: BTreeMap<Loss, (u64, String)>,
 }
 

@@ -106,7 +106,8 @@ impl Comparison {
     /// Returns the expected size of the next step's requests and replies.
     pub(super) fn step_bytes(&self) -> u64 {
         let piece = (self.size / self.length.max(1)).saturating_mul(self.piece()).min(self.size);
-        3 * self.key.len() as u64 + if self.length == 0 { 0 } else { piece }
+        3 * self.key.len() as u64
+            + if self.length == 0 && self.kind != Kind::Opaque { 0 } else { piece }
     }
 
     fn command(&self, name: &str, arguments: &[&[u8]]) -> Words {

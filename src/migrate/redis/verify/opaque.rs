@@ -1,6 +1,7 @@
 //! Compares JSON documents and Bloom filters.
 
 use kvorum_client::Value;
+use kvorum_collections::bloom::{Bloom, Layer};
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::keyspace::OwnedValue;
 use kvorum_commands::rdb::{self, Budget};
@@ -26,8 +27,17 @@ pub(super) fn compare(source: &[Value], target: &[Value]) -> Result<(), String> 
             let path = difference(Json::new(&theirs), Json::new(&ours));
             path.map_or(Ok(()), |path| Err(format!("the document differs at ${path:.200}")))
         }
+        ((Kind::Bloom, theirs), (Kind::Bloom, ours)) if is_same(Bloom(&theirs), Bloom(&ours)) => {
+            Ok(())
+        }
         _ => Err("the filter differs".into()),
     }
+}
+
+/// Ignores the bits per item, whose last digit depends on the C library of Redis.
+fn is_same<'a>(theirs: Bloom<'a>, ours: Bloom<'a>) -> bool {
+    let exact = |(layer, bits)| (Layer { bits_per_item: 0.0, ..layer }, bits);
+    theirs.header() == ours.header() && theirs.layers().map(exact).eq(ours.layers().map(exact))
 }
 
 /// Returns the path of the first difference. Redis reorders the members when it deletes one.
