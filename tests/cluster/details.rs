@@ -42,6 +42,7 @@ fn refused_commands_have_their_details() {
         (&["XGROUP", "CREATE", "absent", "group", "0"], Some(Detail::MissingData)),
         (&["XPENDING", "absent", "group"], Some(Detail::MissingData)),
         (&["GEORADIUSBYMEMBER", "places", "absent", "1", "m"], Some(Detail::MissingData)),
+        (&["JSON.GET", "places"], Some(Detail::MissingData)),
         (&["INCR", "places"], Some(Detail::MissingData)),
         (&["INCRBY", "key", "word"], None),
     ] {

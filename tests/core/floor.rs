@@ -13,13 +13,14 @@ use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
 
 /// The arguments after a command's name. `K` stands for a key of each type.
-const FORMS: [&str; 19] = [
+const FORMS: [&str; 20] = [
     "K",
     "K 1",
     "K 1 1",
     "K 0 1",
     "K 1 -1",
     "K [1 [1",
+    "K $ 0 0",
     "K FIELDS 1 1",
     "K 9999 FIELDS 1 1",
     "1 K LEFT",
@@ -36,7 +37,7 @@ const FORMS: [&str; 19] = [
 ];
 
 /// Each key, and the commands that create it. `?` makes a collection large enough to be cold.
-const KEYS: [(&str, &str); 8] = [
+const KEYS: [(&str, &str); 10] = [
     ("string", "SET string 1 EX 9999"),
     ("hash", "HSET hash 1 1 ?"),
     ("timed", "HSET timed 1 1 ?;HEXPIRE timed 9999 FIELDS 1 1"),
@@ -44,6 +45,8 @@ const KEYS: [(&str, &str); 8] = [
     ("list", "RPUSH list 1 ?"),
     ("zset", "ZADD zset 1 1 ?"),
     ("array", "ARSET array 0 ?"),
+    ("json", "JSON.SET json $ [];JSON.ARRAPPEND json $ ? ? ?"),
+    ("bloom", "BF.ADD bloom 1"),
     (
         "stream",
         "XADD stream 1 ?;XADD stream 2 ?;XGROUP CREATE stream group 0;\

@@ -103,6 +103,8 @@ fn ask(client: &mut Resp, command: &str) -> String {
 
 #[test]
 fn settings_get_their_equivalents() {
+    check("loadmodule /lib/rejson.so", "", "are built in");
+    check("loadmodule /lib/redistimeseries.so", "", "loads no modules");
     check("appendonly no", "", "kvorum syncs every write");
     check("appendonly yes", "fsync = '1000'", "a power cut can lose");
     check("appendonly yes; appendfsync no", "fsync = 'never'", "a power cut can lose");
@@ -291,11 +293,11 @@ fn a_user_whose_rules_cannot_be_enforced_is_disabled() {
     let files = Files::new("aclfile users.acl\nrequirepass hunter2");
     files.write(
         "users.acl",
-        "user default off\r\nuser admin on >a ~* +@all +json.get\nuser tenant on >t db=16 ~* +@all",
+        "user default off\r\nuser admin on >a ~* +@all +ts.get\nuser tenant on >t db=16 ~* +@all",
     );
     let Converted { toml, report } = files.convert();
     assert!(toml.contains("password_file"), "{toml}");
-    assert!(report.contains("+json.get of admin is omitted"), "{report}");
+    assert!(report.contains("+ts.get of admin is omitted"), "{report}");
     assert!(
         report.contains("users.acl:3: user: tenant is disabled because of its rule 3"),
         "{report}"

@@ -6,6 +6,7 @@ mod console;
 mod contract_text;
 mod crowds;
 mod databases;
+mod documents;
 mod faults;
 mod field;
 mod hostile;

@@ -9,7 +9,7 @@ fn insert(collection: &mut Collection, id: u32, rng: &mut SmallRng) {
         Kind::Set => _ = collection.set_mut().insert(&name),
         Kind::SortedSet => _ = collection.sorted_set_mut().insert(&name, rng.random()),
         Kind::List => collection.list_mut().insert(pick(rng, &[0, usize::MAX]), &name),
-        Kind::Stream | Kind::Array => unreachable!("they have their own tests"),
+        _ => unreachable!("the other kinds have their own tests"),
     }
 }
 

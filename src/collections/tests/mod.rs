@@ -38,7 +38,7 @@ fn add(collection: &mut Collection, name: &[u8], number: u32) {
             collection.array_mut().set(index, &name.repeat(number as usize % 2));
             collection.array_mut().seek(u64::from(number % 3));
         }
-        Kind::Stream => unreachable!("streams have their own tests"),
+        _ => unreachable!("the other kinds have their own tests"),
     }
 }
 

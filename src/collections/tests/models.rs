@@ -171,7 +171,7 @@ impl Model {
                 members.map(bits).eq(entries.map(Entry::scored))
             }
             Kind::List => view.list().unwrap().range(0..view.len()).eq(names),
-            Kind::Stream | Kind::Array => unreachable!("they have their own tests"),
+            _ => unreachable!("the other kinds have their own tests"),
         });
     }
 }

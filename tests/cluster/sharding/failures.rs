@@ -118,6 +118,7 @@ fn a_lost_group_is_refilled_from_a_backup_and_stays_out() {
         &mut second,
         &[(&format!("SET {{foo}}long {long}"), "+OK"), ("LOCK {foo}lock 600000 me", "*")],
     );
+    expect(&mut second, &[("BF.INSERT {foo}filter CAPACITY 15000000 ITEMS a", "*1 :1")]);
     expect(&mut second, &[(&format!("SADD {{foo}}set{members}"), ":3000"), ("SELECT 3", "+OK")]);
     expect(&mut second, &[("SET foo third EX 9999", "+OK")]);
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
@@ -145,11 +146,12 @@ fn a_lost_group_is_refilled_from_a_backup_and_stays_out() {
     output_of(Store::start(&[1]).command(&["backup"]).arg(&other));
     let wrong = store.try_shard(&["abandon", "2", "--yes", "--refill", other.to_str().unwrap()]);
     assert_fails(wrong, 2, "the backup of another store");
-    assert!(store.shard(&abandon).contains("from the backup (keys: 5)"));
+    assert!(store.shard(&abandon).contains("from the backup (keys: 6)"));
     assert_fails(store.try_shard(&abandon), 2, "already left the store");
     let mut third = store.group(3).cluster_client();
     expect(&mut third, &[("GET foo", "$4 kept"), ("STRLEN {foo}long", ":600000")]);
     expect(&mut third, &[("SCARD {foo}set", ":3000"), ("GET {foo}lock", "$2 me")]);
+    expect(&mut third, &[("BF.MEXISTS {foo}filter a b", "*2 :1 :0")]);
     expect(&mut third, &[("FCALL one 1 foo", ":1"), ("SELECT 3", "+OK"), ("TTL foo", ":9")]);
     expect(&mut third, &[("EXISTS {foo}later", ":0")]);
     assert!(version(&mut third, "foo").unwrap() > latest);

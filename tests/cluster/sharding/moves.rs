@@ -65,6 +65,8 @@ fn read(client: &mut Resp, key: &str) -> [String; 3] {
         "+zset" => &["ZRANGE", key, "0", "-1", "WITHSCORES"],
         "+list" => &["LLEN", key],
         "+array" => &["ARNEXT", key],
+        "+ReJSON-RL" => &["JSON.GET", key],
+        "+MBbloom--" => &["BF.MEXISTS", key, "a", "b", "c"],
         _ => &["XINFO", "STREAM", key, "FULL"],
     };
     [command, &["DUMP", key], &["PEXPIRETIME", key]].map(|words| call(client, words))
@@ -97,6 +99,12 @@ fn every_type_moves_out_and_back() {
         call(&mut root, &line.split(' ').collect::<Vec<_>>());
     }
     create_large_collections(&mut root);
+    for (key, size) in [("short", 9), ("long", 2_000_000)] {
+        let (filter, capacity) = (format!("{key}-filter"), size.to_string());
+        call(&mut root, &["JSON.SET", key, "$", &format!("[{:?}]", numbered('j', size))]);
+        call(&mut root, &["EXPIRE", key, "9999"]);
+        call(&mut root, &["BF.INSERT", &filter, "CAPACITY", &capacity, "ITEMS", "a", "b"]);
+    }
     call(&mut root, &["SET", "huge", &numbered('h', 8 << 20)]);
     let script = call(&mut root, &["SCRIPT", "LOAD", "return redis.call('GET', KEYS[1])"]);
     let digest = script.split(' ').nth(1).unwrap();
@@ -104,7 +112,7 @@ fn every_type_moves_out_and_back() {
         "#!lua name=library\nredis.register_function('first', function(k) return k[1] end)";
     call(&mut root, &["FUNCTION", "LOAD", library]);
     let before = contents(&store);
-    assert_eq!(before.len(), EVERY_TYPE_KEYS + 7);
+    assert_eq!(before.len(), EVERY_TYPE_KEYS + 11);
 
     let version = |client: &mut Resp| call(client, &["VERSION", "string"])[1..].trim().parse();
     let mut last: u64 = version(&mut root).unwrap();

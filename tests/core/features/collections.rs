@@ -115,6 +115,39 @@ pub const ARRAYS: &[Row] = &[
     }),
 ];
 
+/// Writes a key as `SET KEEPTTL` does.
+fn overwrite(model: &mut Model, key: &str, value: Value) -> Reply {
+    model.put(model.name(key), value, model.get(key).and_then(|key| key.expires_at));
+    Ok("+OK".into())
+}
+
+pub const MODULES: &[Row] = &[
+    ("JSON.SET K $ [1]", |model, words| {
+        get!(model, words[1], Json);
+        overwrite(model, words[1], Value::Json(vec![1]))
+    }),
+    ("JSON.ARRAPPEND K . T", |model, words| {
+        model.get(words[1]).ok_or(())?;
+        let numbers = [get!(model, words[1], Json), vec![number(words[3])]].concat();
+        update(model, words[1], Value::Json(numbers.clone()), true);
+        integer(numbers.len())
+    }),
+    ("JSON.DEL K $[*]", |model, words| {
+        let len = get!(model, words[1], Json).len();
+        update(model, words[1], Value::Json(Vec::new()), len > 0);
+        integer(len)
+    }),
+    // A script changes a filter of this size in place.
+    ("BF.RESERVE K 0.01 5000", |model, words| match model.get(words[1]) {
+        Some(_) => Err(()),
+        None => overwrite(model, words[1], Value::Bloom(0)),
+    }),
+    ("BF.ADD K item", |model, words| match get!(model, words[1], Bloom) {
+        0 => overwrite(model, words[1], Value::Bloom(1)).and(Ok("#t".into())),
+        _ => Ok("#f".into()),
+    }),
+];
+
 pub const STREAMS: &[Row] = &[
     ("XADD K MAXLEN 3 0-* E V", |model, words| {
         let mut stream = get!(model, words[1], Stream);

@@ -4,17 +4,18 @@
 //! milliseconds, `D` for a database and `L` for a lease. A new data type adds its rows to
 //! [`FAMILIES`]; the test then runs them alone, in transactions and in scripts, as every user.
 
-use super::collections::{ARRAYS, COLLECTIONS, STREAMS};
+use super::collections::{ARRAYS, COLLECTIONS, MODULES, STREAMS};
 use super::model::{Key, Lease, Model, Name, Reply, Value};
 
 /// A template, and a function that gets the words of the command.
 pub type Row = (&'static str, fn(&mut Model, &[&str]) -> Reply);
 
 /// Each family with its share of the draws.
-pub const FAMILIES: [(u32, &[Row]); 8] = [
+pub const FAMILIES: [(u32, &[Row]); 9] = [
     (9, COLLECTIONS),
     (6, STREAMS),
     (3, ARRAYS),
+    (4, MODULES),
     (5, STRINGS),
     (6, KEYS),
     (1, DATABASES),

@@ -9,8 +9,9 @@ use kvorum::core::state::store::leases::id_of;
 use kvorum::core::state::store::tier::Tier;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, Export, LoadOptions};
-use kvorum_collections::CollectionRef;
+use kvorum_collections::bloom::Bloom;
 use kvorum_collections::stream::{self, StreamId};
+use kvorum_collections::{CollectionRef, Kind};
 use kvorum_commands::ExportOptions;
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Term};
@@ -38,8 +39,12 @@ fn value_of(collection: CollectionRef<'_>) -> Value {
     } else if let Some(array) = collection.array() {
         let values = array.range(0..=u64::MAX).map(|(index, value)| (index, text(value)));
         Value::Array((values.collect(), array.cursor()))
+    } else if let CollectionRef::Packed(Kind::Json, text) = collection {
+        Value::Json(serde_json::from_slice(text).unwrap())
+    } else if let CollectionRef::Packed(Kind::Bloom, bytes) = collection {
+        Value::Bloom(Bloom(bytes).header().items)
     } else {
-        let list = collection.list().expect("there are six types");
+        let list = collection.list().expect("no other type is left");
         Value::List(list.range(0..list.len()).map(text).collect())
     }
 }

@@ -19,6 +19,10 @@ pub enum Value {
     Stream(Stream),
     /// The values by their indexes, and the cursor.
     Array((BTreeMap<u64, String>, u64)),
+    /// A document that is an array of numbers.
+    Json(Vec<u64>),
+    /// The number of items in a filter, which only ever gets the same one.
+    Bloom(u64),
 }
 
 /// A stream whose ids are `0-1`, `0-2` and so on, and whose entries have one field.
@@ -41,7 +45,7 @@ pub struct Group {
 impl Value {
     pub fn is_empty_collection(&self) -> bool {
         match self {
-            Value::String(_) | Value::Stream(_) => false,
+            Value::String(_) | Value::Stream(_) | Value::Json(_) | Value::Bloom(_) => false,
             Value::Hash(fields) => fields.is_empty(),
             Value::Set(members) => members.is_empty(),
             Value::SortedSet(members) => members.is_empty(),

@@ -122,6 +122,15 @@ const COMMANDS: &[&str] = &[
     "ARSEEK array N",
     "ARDEL array N",
     "ARDELRANGE array N N",
+    r#"JSON.SET json $ {"list":[1,2.5],"map":{"n":1e-7}} NX"#,
+    r#"JSON.MERGE json $ {"list":[0.1],"map":{"n":null,"m":3}}"#,
+    "JSON.MSET K $ [1,[2]] json $.map.n N",
+    "JSON.ARRAPPEND json $..* N N",
+    "JSON.NUMMULTBY json $..* 1.1",
+    "JSON.DEL json $..[?(@>300)]",
+    "CONVERT K JSON",
+    "BF.INSERT bloom CAPACITY 3 ITEMS M",
+    "BF.ADD K V",
     "XAUTOCLAIM stream g V N - COUNT 3",
     "XGROUP DELCONSUMER stream g same",
     "XTRIM stream MINID ~ N DELREF",
@@ -178,6 +187,9 @@ const SCRIPTS: &[&str] = &[
      redis.pcall('XNACK', 'stream', 'g', 'SILENT', 'IDS', 1, read[1][2][2][1])
      return redis.call('XACKDEL', 'stream', 'g', 'IDS', 1, read[1][2][5][1])",
     "return redis.call('RESTORE', KEYS[2], 500, redis.call('DUMP', KEYS[1]) or '', 'REPLACE')",
+    "redis.call('BF.INSERT', 'bloom', 'CAPACITY', 5000, 'ITEMS', ARGV[1])
+     redis.call('JSON.SET', 'json', '$', '[0.3,[]]', 'NX')
+     return redis.call('JSON.NUMINCRBY', 'json', '$..*', math.random())",
     "this is no Lua",
 ];
 

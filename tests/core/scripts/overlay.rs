@@ -48,6 +48,24 @@ fn large_strings_change_as_with_single_commands_or_not_at_all() {
         "DIGEST K",
         "PEXPIRETIME K",
     ];
+    change_as_with_single_commands_or_not_at_all(&edits);
+}
+
+#[test]
+fn filters_and_documents_change_as_with_single_commands_or_not_at_all() {
+    // The first layer is long enough for a draft, and full after a few commands.
+    change_as_with_single_commands_or_not_at_all(&[
+        "BF.INSERT K CAPACITY 24 ERROR 1e-300 EXPANSION 1 ITEMS N N N N N N N N N",
+        "BF.INSERT K CAPACITY 20000 ITEMS N",
+        "BF.LOADCHUNK K N N",
+        "BF.MEXISTS K N N",
+        "PEXPIREAT K 1800000000000",
+        "JSON.SET K $ []",
+        "JSON.ARRAPPEND K . N",
+    ]);
+}
+
+fn change_as_with_single_commands_or_not_at_all(edits: &[&str]) {
     let others =
         ["RENAME K K", "COPY K K REPLACE", "MOVE K 1", "SWAPDB 0 1", "DEL K", "FLUSHDB", "SET K N"];
     let patterns = [&edits.repeat(4)[..], &others].concat();
@@ -62,9 +80,11 @@ fn large_strings_change_as_with_single_commands_or_not_at_all() {
 
         let replies = commands.iter().map(|it| plain.call(&it.split(' ').collect::<Vec<_>>()));
         let expected = format!(r"*{}\r\n{}", commands.len(), replies.collect::<String>());
+        // A script gets the replies of RESP2, which has no booleans.
+        let expected = expected.replace("#t", ":1").replace("#f", ":0");
         assert_eq!(run(&mut scripted, &commands), expected, "{commands:?}");
         for key in ["k0", "k1"] {
-            assert_eq!(scripted.call(&["DIGEST", key]), plain.call(&["DIGEST", key]));
+            assert_eq!(scripted.call(&["DUMP", key]), plain.call(&["DUMP", key]));
         }
     }
     assert_eq!(scripted.state.hash(), scripted.state.hash_from_scratch());
@@ -82,6 +102,28 @@ fn a_script_does_not_copy_a_large_string() {
     assert_eq!(address(&node, b"k"), before);
     run(&mut node, &["RENAME k a", "PERSIST a", "STRLEN a"].map(String::from));
     assert_eq!(address(&node, b"a"), before);
+}
+
+#[test]
+fn a_script_does_not_copy_a_large_filter() {
+    let mut node = Node::new(1);
+    node.call(&["BF.RESERVE", "k", "0.01", "1000000"]);
+    let address = |node: &Node| node.state.store.item(0, b"k").unwrap().value().as_ptr();
+    let before = address(&node);
+    assert_eq!(run(&mut node, &["BF.ADD k a"; 2].map(String::from)), r"*2\r\n:1\r\n:0\r\n");
+    assert_eq!(address(&node), before);
+}
+
+#[test]
+fn a_script_pays_for_the_copies_of_a_json_command_that_fails() {
+    let (mut node, long) = (Node::new(1), format!("{:?}", "x".repeat(4 << 20)));
+    node.call(&["JSON.MSET", "long", "$", &long, "wide", "$", &format!("{:?}", [0; 3000])]);
+    node.set_steps_max(200_000);
+    let multiplying = format!("JSON.SET wide $[*] {:?}", "x".repeat(23_000));
+    for command in ["JSON.GET long . .absent".to_owned(), multiplying] {
+        let reply = run(&mut node, &[command]);
+        assert!(reply.starts_with('-'), "{reply}");
+    }
 }
 
 /// Before cluster version 9, each script sorts all keys itself.

@@ -42,6 +42,7 @@ fn read(input: &mut Input<'_>, lines: &mut Vec<String>) -> Result<(), FileError>
             lines.push(match record {
                 Record::Key(key) => match key.value {
                     Value::String(string) => format!("{:?} {}", key.name, string.len()),
+                    Value::Opaque(value) => format!("{:?} {value:?}", key.name),
                     Value::Small(small) => format!("{:?} {:?}", small.size, small.payload()),
                     Value::Large(large) => match large.reader.read(&mut |_| true) {
                         Err(error) if error.is_unsupported() => error.to_string(),

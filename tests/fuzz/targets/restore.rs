@@ -15,6 +15,9 @@ fuzz_target!(|input: &[u8]| bounded(MEMORY_BYTES_MAX, || {
     let mut cluster = Cluster::new(NEWEST);
     if let Some(payload) = restore_and_dump(&mut cluster, "first", with_crc64(input)) {
         assert_eq!(restore_and_dump(&mut cluster, "second", payload.clone()), Some(payload));
+        // The headers of a filter come from the payload, and decide which bytes a command reads.
+        cluster.call(0, &words(&["BF.MEXISTS", "first", "a", "b"]));
+        cluster.call(0, &words(&["JSON.DEL", "first", "$..[0]"]));
         cluster.compare_contents();
     }
 }));

@@ -158,13 +158,8 @@ fn a_truncated_tail_is_dropped_only_on_request() {
 fn a_command_that_fails_or_is_unknown_stops_the_import_at_its_offset() {
     let server = Server::start(&[]);
     let offset = format!("offset {}", aof("SET k text").len());
-    let unknown = aof("SET k text; JSON.SET j $ 1; SELECT 16; SET far 1");
-    import_file(&server, &[], &unknown).fails(&[
-        &offset,
-        "no command JSON.SET",
-        "1 more",
-        "nothing",
-    ]);
+    let unknown = aof("SET k text; TS.ADD j 1 1; SELECT 16; SET far 1");
+    import_file(&server, &[], &unknown).fails(&[&offset, "no command TS.ADD", "1 more", "nothing"]);
     let skipped = import_file(&server, &["--skip-unsupported"], &unknown);
     assert_eq!(skipped.line(), "imported 0 keys, 1 command; skipped 2 unsupported records");
 

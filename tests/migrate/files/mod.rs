@@ -9,6 +9,7 @@ mod dry_run;
 mod export;
 mod json;
 mod large;
+mod modules;
 mod rdb;
 mod scan;
 

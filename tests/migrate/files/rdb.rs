@@ -209,9 +209,9 @@ fn types_that_kvorum_lacks_are_refused_or_listed() {
 #[test]
 fn module_records_and_keys_over_the_limits_are_skipped_only_on_request() {
     let server = Server::start(&["--key-bytes-max", "100", "--value-bytes-max", "1000"]);
-    // The id of `ReJSON-RL`, and one value of each tag.
+    // The id of the unknown type `ReJSON-RM`, and one value of each tag.
     let module =
-        b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x01\x01\x01\x03abcd\x04abcdefgh\x05\x01x\0";
+        b"\x81\x45\xe2\x52\x38\xdf\x91\x30\x03\x02\x01\x01\x01\x03abcd\x04abcdefgh\x05\x01x\0";
     let records = [
         [&[247][..], module].concat(),
         [&[7][..], &string("document"), module].concat(),
@@ -222,13 +222,13 @@ fn module_records_and_keys_over_the_limits_are_skipped_only_on_request() {
         list_key("kept", &vec![noise(1, 600); 2]),
     ];
     let file = rdb(14, &[&records.concat()]);
-    import_file(&server, &[], &file).fails(&["offset 9: ", "module type ReJSON-RL", "5 more"]);
+    import_file(&server, &[], &file).fails(&["offset 9: ", "module type ReJSON-RM", "5 more"]);
     let listed = import_file(&server, &["--dry-run"], &file);
     listed.fails(&["--skip-unsupported"]);
     let skipped = import_file(&server, &["--skip-unsupported"], &file);
     assert_eq!(skipped.line(), "imported 1 key; skipped 6 unsupported records");
     for ran in [listed, skipped] {
-        ran.warns(r#"key "document": kvorum does not support the module type ReJSON-RL"#);
+        ran.warns(r#"key "document": kvorum does not support the module type ReJSON-RM"#);
         ran.warns(r#"key "tagged": kvorum does not support the metadata"#);
         ran.warns("the name is over the limit of 100 bytes");
         ran.warns(r#"key "wide": an element of 1001 bytes is over the server's --value-bytes-max"#);

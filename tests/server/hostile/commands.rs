@@ -3,7 +3,7 @@
 use redis::Value;
 
 use super::assert_serves;
-use crate::support::resp::encode_text;
+use crate::support::resp::{Resp, ask, encode_text};
 use crate::support::server::Server;
 
 /// The commands that produce each connection state.
@@ -67,5 +67,33 @@ fn no_command_crashes_the_server_in_any_connection_state() {
             }
         }
     }
+    assert_serves(&server);
+}
+
+#[test]
+fn no_command_crashes_the_server_on_a_document_or_a_filter() {
+    let server = Server::start(&["--fsync=never"]);
+    let (mut client, names) = (Resp::connect(server.address()), names(&server));
+    let numbers = ["", " 0", " -9223372036854775808", " 9223372036854775807"];
+    let creators = [r#"JSON.SET k $ [[],[[1]],{"a":""},true]"#, "JSON.SET k $ 1", "BF.ADD k 0"];
+    for name in names.iter().filter(|name| name.contains('.')) {
+        for first in numbers.into_iter().chain([" .", " $..*", " $[?(@)]", " $..[0,0,-1]"]) {
+            for (rest, creator) in numbers.iter().flat_map(|it| creators.map(|other| (it, other))) {
+                let call = format!("{name} k{first}{rest}");
+                let lines = ["DEL k", creator, &call, &format!("{call}{rest}"), "JSON.GET k"];
+                lines.iter().for_each(|line| client.send(&Vec::from_iter(line.split(' '))));
+                let [.., document] = lines.map(|_| client.next());
+                if let Some(text) =
+                    document.strip_prefix('$').and_then(|it| it.split_whitespace().nth(1))
+                {
+                    serde_json::from_str::<serde_json::Value>(text).expect(&call);
+                }
+            }
+        }
+    }
+    // This path recurses through all levels within each of its filters.
+    ask(&mut client, &format!("JSON.SET deep $ {}1{}", "[".repeat(127), "]".repeat(127)));
+    let path = format!("${}{}", "..[?@==1&&$".repeat(8), "]".repeat(8));
+    assert!(ask(&mut client, &format!("JSON.DEL deep {path}")).starts_with(':'));
     assert_serves(&server);
 }

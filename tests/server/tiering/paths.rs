@@ -83,6 +83,7 @@ fn forms(docs: &Value) -> Vec<String> {
             all
         }
         (_, "script") => vec!["return(redis.call('get',KEYS[1]))".into()],
+        (_, "path") => vec!["$".into(), "$.a".into()],
         _ => vec!["1".into()],
     };
     let omitted = list(docs, "flags").iter().any(|it| text(it) == "optional").then(String::new);
@@ -97,6 +98,8 @@ fn creators(group: &str) -> [String; 3] {
         "set" => "SADD # 1 2",
         "sorted-set" | "geo" => "ZADD # 1 1 2 2",
         "array" => "ARSET # 1 1",
+        "json" => "JSON.SET # $ 1",
+        "bf" => "BF.ADD # 1",
         "hyperloglog" => "PFADD # 1",
         "stream" => "XADD # 1 1 1",
         _ => "RPUSH # 1 2",
@@ -139,9 +142,11 @@ fn commands_on_keys_alone_read_no_value() {
     let (_server, mut client) = start(&[]);
     fill(&mut client);
     ask(&mut client, "HSET hash field value");
+    ask(&mut client, "JSON.SET json $ 1");
     let lines = "EXISTS k1 hash,TTL k1,TYPE hash,STRLEN k1,SCAN 0 COUNT 99 TYPE hash,LIST k,\
                  LIST h WITHVALUES WITHTYPES,DEL k1,SET k2 new,SET k3 new EX 99,\
-                 EXPIRE k4 99,PERSIST k4,EXPIRE hash 99,SET hash new";
+                 EXPIRE k4 99,PERSIST k4,EXPIRE hash 99,SET hash new,\
+                 JSON.SET json $ 2,JSON.DEL json";
     for line in lines.split(',') {
         assert!(!ask(&mut client, line).starts_with('-'), "{line}");
         assert_eq!(info(&mut client, "cold_reads"), 0, "{line}");

@@ -300,9 +300,9 @@ fn categories_have_the_commands_that_they_have_in_redis() {
         names.collect::<Vec<_>>()
     };
     let categories = names(redis.ask(&words("ACL CAT")));
-    // Redis 7.0 has no arrays.
-    let with_arrays = [&categories[..], &["array".to_owned()]].concat();
-    assert_eq!(names(node.ask(0, &words("ACL CAT"))), with_arrays);
+    // Redis 7.0 has no arrays and no modules.
+    let extended = [&categories[..], &["array", "json", "bloom"].map(String::from)].concat();
+    assert_eq!(names(node.ask(0, &words("ACL CAT"))), extended);
     let all = |names: Vec<String>| names.into_iter().collect::<std::collections::BTreeSet<_>>();
     let theirs = all(names(redis.ask(&words("COMMAND LIST"))));
     let ours = all(names(node.ask(0, &words("COMMAND LIST"))));

@@ -14,6 +14,7 @@ mod geo;
 mod hashes;
 mod lists;
 mod model;
+mod modules;
 mod newest;
 mod node;
 mod redis;

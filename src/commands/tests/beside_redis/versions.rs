@@ -62,9 +62,9 @@ fn listed(cluster_version: u16) -> Vec<String> {
     names(alone(cluster_version, "COMMAND LIST").as_bytes())
 }
 
-/// The beginnings of kvorum's own commands that are newer than cluster version 5.
-const OWN: [&str; 9] =
-    ["catalog", "changes", "config|record", "consul", "import", "lease|", "locks", "mc", "shard"];
+/// The beginnings of the commands after cluster version 5 that a Redis without modules lacks.
+const OWN: &str =
+    "bf. catalog changes config|record consul convert import json. lease| locks mc shard";
 
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
@@ -82,7 +82,7 @@ fn a_newer_command_is_unknown_wherever_it_is_applied() {
             assert!(in_script(version, None, &call).starts_with("-ERR Unknown "), "{name}");
             // From version 4 on, rules may name all commands of Redis.
             let is_of_redis =
-                !name.ends_with("nosuch") && !OWN.iter().any(|it| name.starts_with(it));
+                !name.ends_with("nosuch") && !OWN.split(' ').any(|it| name.starts_with(it));
             let is_nameable = version >= HARDENED && is_of_redis;
             assert_eq!(check("+@all", &call, version), is_nameable.then_some(true), "{name}");
             let rule = alone(version, &format!("ACL SETUSER ada -{name}"));
@@ -215,4 +215,13 @@ fn the_options_of_version_9_are_not_described_before() {
     for word in ["ANDOR", "polygon", "key-condition", "bit by bit"] {
         assert!(!docs(SHARDS).contains(word) && docs(NEWEST).contains(word), "{word}");
     }
+}
+
+#[test]
+fn version_9_reports_no_modules() {
+    for call in ["COMMAND DOCS", "COMMAND", "ACL CAT", "MODULE HELP"] {
+        let reply = alone(RELEASE_0_1_3, call);
+        assert!(!["json", "bloom", "built in"].iter().any(|it| reply.contains(it)), "{call}");
+    }
+    assert!(alone(RELEASE_0_1_3, "ACL SETUSER ada +@json").contains("Unknown command or category"));
 }

@@ -189,6 +189,7 @@ pub fn read_reply(bytes: &[u8]) -> Option<(Value, &[u8])> {
         b'-' => Value::Error(text),
         b':' => Value::Integer(text.parse().ok()?),
         b',' => Value::Double(text.parse().ok()?),
+        b'#' if text == "t" || text == "f" => Value::Integer((text == "t").into()),
         b'(' => Value::Bulk(text.into()),
         b'_' if text.is_empty() => Value::Null,
         b'$' | b'*' if text == "-1" => Value::Null,

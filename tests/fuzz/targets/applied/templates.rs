@@ -56,6 +56,17 @@ const COMMANDS: &str = "XADD <s> [NOMKSTREAM] *|*|5-* <string> <string> [f,v]
     PFCOUNT <h> [<h>]
     PFMERGE <h> <h> [<h>]
     SETRANGE h 4|8|15|16|17|20 <string>
+    JSON.SET <j> $ <json>
+    JSON.SET|JSON.MERGE|JSON.ARRAPPEND|JSON.STRAPPEND|JSON.ARRINDEX <j> <path> <json>
+    JSON.MSET <j> $ <json> <j> <path> <json>
+    JSON.DEL|JSON.CLEAR|JSON.TOGGLE|JSON.TYPE|JSON.RESP|JSON.OBJKEYS|JSON.STRLEN <j> <path>
+    JSON.NUMINCRBY|JSON.NUMMULTBY|JSON.ARRPOP <j> <path> <number>
+    JSON.ARRINSERT|JSON.ARRTRIM <j> <path> <number> <number>
+    JSON.GET <j> [INDENT,<string>] <path> [<path>]
+    BF.INSERT <b> CAPACITY 1|2|5000 [ERROR,0.9|1e-300] [EXPANSION,0|1|9] ITEMS <string> <string>
+    BF.MADD|BF.MEXISTS <b> <string> <string>
+    BF.LOADCHUNK <b> <number> <string>
+    BF.SCANDUMP <b> <number>
     COPY|RENAME <key> <key>
     DUMP <key>";
 
@@ -79,9 +90,17 @@ pub fn fill(template: &'static str, choices: &mut Choices<'_>) -> Words {
 
 fn argument(word: &'static str, choices: &mut Choices<'_>) -> Vec<u8> {
     let among = match word {
-        "<s>" | "<g>" | "<h>" if choices.one_in(8) => return key(choices),
-        "<s>" | "<g>" | "<h>" => &word[1..2],
-        "<key>" => "s s g h k0 k1 k2",
+        "<s>" | "<g>" | "<h>" | "<j>" | "<b>" if choices.one_in(8) => return key(choices),
+        "<s>" | "<g>" | "<h>" | "<j>" | "<b>" => &word[1..2],
+        "<key>" => "s s g h j b k0 k1 k2",
+        "<json>" => {
+            r#"{"a":[1,[2.5,"x"],{"a":true}],"b":{"a":null}} [[],[[0]],{}] {"a":null} {} [] "a\n"
+            1e308 -0 18446744073709551615 false"#
+        }
+        "<path>" => {
+            "$ . a .b.a $.a $.c $.* $..* $..a $..*..* $..[0,0,-1] $.a[1:] $[?(@)] $..[?(@>1||@.a)]
+            $..[?(@=~'x|^a')] $..[?(@==$.b)]"
+        }
         "<string>" => return string(choices),
         "<number>" => return integer(choices),
         "<ms>" => "0 0 1 1000 1700000000500 9223372036854775807",

@@ -70,7 +70,7 @@ fn malformed_payloads_change_nothing() {
 #[test]
 fn unsupported_types_are_named() {
     for (byte, name) in [(7, "a module type"), (243, "key metadata")] {
-        assert!(rejection(&[byte, 0], 14).contains(name), "{name}");
+        assert!(rejection(&[byte, 0, 0], 14).contains(name), "{name}");
     }
 }
 

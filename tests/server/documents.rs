@@ -1,0 +1,135 @@
+//! JSON documents and Bloom filters, with the features of a connection and of a node.
+
+use kvorum::client::{Client, Options, Value};
+
+use crate::support::resp::{Resp, ask};
+use crate::support::server::Server;
+use crate::support::until;
+
+/// Sends each line, which has a command, an arrow, and the beginning of the reply.
+#[track_caller]
+fn expect(server: &Server, lines: &str) -> Resp {
+    let mut client = Resp::connect(server.address());
+    for (command, start) in lines.lines().map(|line| line.trim().split_once(" -> ").unwrap()) {
+        let reply = ask(&mut client, command);
+        assert!(reply.starts_with(start), "{command}: {reply}");
+    }
+    client
+}
+
+#[test]
+fn transactions_and_scripts_get_the_reply_of_their_resp_version() {
+    let server = Server::start(&[]);
+    let transaction = "MULTI -> +OK
+        JSON.NUMINCRBY k $[0] 1 -> +QUEUED
+        JSON.NUMINCRBY k .x 1 -> +QUEUED
+        JSON.TYPE k -> +QUEUED
+        BF.ADD f a -> +QUEUED
+        BF.INFO f ITEMS -> +QUEUED";
+    let missing = "-ERR Path '$.x' does not exist or does not contains a number";
+    let lines = format!(
+        "JSON.SET k $ [1] -> +OK
+        {transaction}
+        EXEC -> *5 $3 [2] {missing} $5 array :1 *1 :1
+        HELLO 3 -> %7
+        {transaction}
+        CLIENT GETNAME -> +QUEUED
+        EXEC -> *6 *1 :3 *0 *1 $5 array #f %1 +Number of items inserted :1 _
+        EVAL return(redis.call('JSON.NUMINCRBY','k','$[0]',1)) 0 -> $3 [4]
+        EVAL redis.setresp(3)return(redis.call('JSON.NUMINCRBY','k','$[0]',1)) 0 -> *1 :5
+        EVAL redis.call('JSON.NUMINCRBY','k','.x',1) 0 -> {missing}"
+    );
+    expect(&server, &lines);
+    let client = Client::connect([server.address()], Options::default()).unwrap();
+    let sum = client.command(&["JSON.NUMINCRBY", "k", "$[0]", "1"]).unwrap();
+    assert_eq!(sum, Value::Array(vec![Value::Integer(6)]));
+    client.command(&["JSON.SET", "k", "$", &("[".repeat(127) + "1" + &"]".repeat(127))]).unwrap();
+    client.command(&["JSON.RESP", "k", "$"]).unwrap();
+}
+
+#[test]
+fn writes_publish_events_and_invalidate_caches_but_wake_no_pop() {
+    let server = Server::start(&[]);
+    let mut subscriber =
+        expect(&server, "CONFIG SET notify-keyspace-events Kd -> +OK\nPSUBSCRIBE *:k -> *3");
+    let mut cache = expect(
+        &server,
+        "BF.ADD f a -> :1
+        HELLO 3 -> %
+        CLIENT TRACKING ON -> +OK
+        JSON.GET k -> _
+        BF.CARD f -> :1",
+    );
+    let mut waiter = Resp::connect(server.address());
+    waiter.send(&["BLPOP", "queue", "0"]);
+    let mut client = Resp::connect(server.address());
+    until("the pop blocks", || {
+        ask(&mut client, "INFO clients").contains("blocked_clients:1").then_some(())
+    });
+    expect(
+        &server,
+        "JSON.SET k $ [] -> +OK
+        JSON.DEL k $.absent -> :0
+        EVAL return(redis.call('JSON.ARRAPPEND','k','.',1)) 0 -> :1
+        JSON.DEL k -> :1
+        BF.ADD f b -> :1
+        JSON.SET queue $ [1] -> +OK
+        DEL queue -> :1
+        RPUSH queue a -> :1",
+    );
+    for event in ["json.set ", "json.arrappend ", "json.del "] {
+        assert!(subscriber.next().ends_with(event), "{event}");
+    }
+    for key in ["k", "f"] {
+        assert_eq!(cache.next(), format!(">2 $10 invalidate *1 $1 {key} "));
+    }
+    assert_eq!(waiter.next(), "*2 $5 queue $1 a ");
+}
+
+#[test]
+fn permissions_cover_their_categories_and_all_their_keys() {
+    expect(
+        &Server::start(&[]),
+        "ACL SETUSER ada on nopass ~a* %W~w +@json +@bloom -bf.reserve -> +OK
+        AUTH ada any -> +OK
+        JSON.MSET a1 $ 1 a2 $ 2 -> +OK
+        JSON.MGET a1 a2 . -> *2 $1 1 $1 2
+        BF.ADD a3 x -> :1
+        JSON.MSET a1 $ 1 b $ 2 -> -NOPERM
+        JSON.MGET a1 b $ -> -NOPERM
+        JSON.DEBUG MEMORY b -> -NOPERM
+        JSON.DEL w $[?(@>1)] -> -NOPERM
+        BF.RESERVE a4 0.1 9 -> -NOPERM
+        GET a1 -> -NOPERM",
+    );
+}
+
+#[test]
+fn a_held_cluster_version_stores_neither_type() {
+    let (newest, held) = (Server::start(&[]), Server::start(&["--hold-cluster-version", "9"]));
+    let mut client = expect(&held, "EVAL redis.call('JSON.GET','k') 0 -> -ERR Unknown");
+    for line in ["JSON.SET k $ 1", "BF.ADD k a", "CONVERT k JSON", "ACL SETUSER ada +@json"] {
+        let reply = ask(&mut client, line);
+        assert!(reply.contains("cluster version 10"), "{line}: {reply}");
+    }
+    expect(&newest, "JSON.SET k $ 1 -> +OK");
+    let [newest, held] =
+        [&newest, &held].map(|it| Client::connect([it.address()], Options::default()).unwrap());
+    let payload = newest.command(&["DUMP", "k"]).unwrap();
+    held.command(&[b"RESTORE", &b"k"[..], b"0", payload.as_bytes().unwrap()]).unwrap_err();
+    assert_eq!(ask(&mut client, "DBSIZE"), ":0");
+}
+
+#[test]
+fn a_full_store_accepts_only_removals() {
+    expect(
+        &Server::start(&["--memory-max", "4mb"]),
+        "JSON.SET k $ [1,2,3] -> +OK
+        BF.RESERVE f 0.01 5000000 -> +OK
+        JSON.ARRAPPEND k . 4 -> -OOM
+        BF.ADD f a -> -OOM
+        JSON.ARRPOP k -> $1 3
+        JSON.DEL k $[0] -> :1
+        JSON.CLEAR k -> :1",
+    );
+}
