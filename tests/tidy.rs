@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 15] = [
+const PURE: [&str; 16] = [
+    "src/search/",
     "src/json/",
     "src/collections/",
     "protocol/src/",
@@ -92,10 +93,9 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 20] = [
+const UNSAFE: [&str; 19] = [
     "src/values/directory.rs",
     "src/values/ring.rs",
-    "src/commands/data/simd.rs",
     "src/server/allocator.rs",
     "src/state/store/item/mod.rs",
     "src/state/store/buffer.rs",

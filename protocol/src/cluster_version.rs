@@ -276,7 +276,7 @@ pub fn features_above(held: u16) -> String {
              shard rebuild, machine add --learner, --database-limits, users limited to databases \
              or services, flush_all with key patterns, etcdctl auth enable and disable, the \
              protection of sessions and service instances, host names, gRPC checks, \
-             --read-lease-ms, incremental snapshots, JSON, Bloom filters",
+             --read-lease-ms, incremental snapshots, JSON, Bloom filters, search",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

@@ -164,6 +164,48 @@ pub const JSON_MATCHES_MAX: usize = 1 << 21;
 /// The bytes that a JSON command may scan however small its documents are.
 pub const JSON_WORK_MIN: usize = 64 << 20;
 
+/// The search indexes of a cluster. Each write compares its key with the prefixes of all.
+pub const SEARCH_INDEXES_MAX: usize = 1024;
+
+/// The size of all their definitions.
+pub const SEARCH_CATALOG_BYTES_MAX: usize = 2 << 20;
+
+/// The fields or the prefixes of an index, and the columns of a result.
+pub const SEARCH_FIELDS_MAX: usize = 1024;
+
+/// The elements of a vector.
+pub const VECTOR_DIMENSIONS_MAX: usize = 32_768;
+
+/// The size of the fields that an index reads from one document, which is indexed in one step.
+pub const INDEXED_BYTES_MAX: usize = 4 << 20;
+
+/// The words, stems, tags, numbers and vectors in those fields.
+pub const INDEXED_VALUES_MAX: usize = 1 << 18;
+
+/// The size of a search command, and of its query with each use of a parameter.
+pub const QUERY_BYTES_MAX: usize = 1 << 20;
+
+/// The terms of a query, and the arguments of its command.
+pub const QUERY_TERMS_MAX: usize = 16_384;
+
+/// The nested operators of a query or an expression.
+pub const QUERY_DEPTH_MAX: usize = 128;
+
+/// The length of a prefix, a wildcard or a fuzzy term.
+pub const QUERY_PATTERN_BYTES_MAX: usize = 1024;
+
+/// The comparisons with which a query tests one document, which happens in one step.
+pub const DOCUMENT_TESTS_MAX: usize = 1 << 22;
+
+/// The size of all values that the expressions of an aggregation compute for one row.
+pub const EXPRESSION_BYTES_MAX: usize = 16 << 20;
+
+/// The offset and the count of `LIMIT` in `FT.SEARCH`, as in Redis.
+pub const SEARCH_RESULTS_MAX: usize = 1_000_000;
+
+/// The memory of the results of a search, and of those of all running searches.
+pub const SEARCH_BYTES_MAX: usize = 512 << 20;
+
 /// The layers of a Bloom filter.
 pub const BLOOM_LAYERS_MAX: u32 = 1024;
 

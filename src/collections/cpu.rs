@@ -1,5 +1,5 @@
-//! Avoids two kinds of CPU stalls: locked instructions and cache misses. This is the only unsafe
-//! code in the crate.
+//! Uses the CPU well: avoids locked instructions and cache misses, and enables vector instructions.
+//! This is the only unsafe code in the crate.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -68,6 +68,22 @@ pub fn prefetch(at: *const u8) {
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = at;
+}
+
+/// Runs `work`, compiled for AVX2 and POPCNT if the CPU has them. Only inlined code is compiled
+/// that way, so mark the closure `#[inline(always)]`. Its result is the same on every CPU.
+#[inline(always)]
+pub fn vectorized<R>(work: impl FnOnce() -> R) -> R {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("popcnt") {
+        #[target_feature(enable = "avx2,popcnt")]
+        fn with_avx2<R>(work: impl FnOnce() -> R) -> R {
+            work()
+        }
+        // SAFETY: the CPU has both features.
+        return unsafe { with_avx2(work) };
+    }
+    work()
 }
 
 #[cfg(test)]

@@ -305,6 +305,11 @@ fn unknown_command(args: Arguments<'_>) -> Vec<u8> {
 
 pub(crate) const OOM: CommandError<'static> = CommandError::Words(OUT_OF_MEMORY);
 
+pub(crate) const SEARCH_IN_WRITE: CommandError<'static> = CommandError::Words(
+    "ERR a transaction that writes cannot read a search index; send the search after EXEC, or use \
+     a pipeline without MULTI",
+);
+
 /// The result of a step that can fail for a reason other than an argument's text.
 pub(crate) type Checked<T = ()> = Result<T, CommandError<'static>>;
 

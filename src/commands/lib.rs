@@ -86,6 +86,7 @@ pub use data::keys::delete_one;
 pub use data::memcached;
 pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
+pub use data::search::reads_index;
 pub use data::shards::{PLACEMENT_RECORD, load_command};
 pub use database_limits::{DatabaseLimit, DatabaseLimits, DatabaseUse, EvictionPolicy};
 pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
@@ -95,8 +96,8 @@ pub use effects::{
 };
 pub use glob::matches;
 pub use run::{
-    is_forwardable, is_message, run, run_long_read, run_read, run_read_transaction, run_slice,
-    run_transaction,
+    is_forwardable, is_message, run, run_around_searches, run_long_read, run_read,
+    run_read_transaction, run_slice, run_transaction,
 };
 pub use script::trace::{ScriptCalls, ScriptTrace};
 pub use script::{ScriptKeys, Writes, run_for_script, table_work};

@@ -275,10 +275,35 @@ pub fn run_read_transaction(
     args: &mut Args,
     out: &mut Vec<u8>,
 ) {
+    read_transaction_except(keys, transaction, args, out, |_, _| false);
+}
+
+/// Like [`run_read_transaction`], but passes each command that reads an index to `skipped`, with
+/// the offset at which its reply belongs.
+pub fn run_around_searches(
+    keys: &dyn Keyspace,
+    transaction: Transaction<'_>,
+    out: &mut Vec<u8>,
+    skipped: &mut dyn FnMut(Call<'_>, usize),
+) {
+    read_transaction_except(keys, transaction, &mut Args::new(), out, |call, place| {
+        crate::data::search::reads_index(call).then(|| skipped(call, place)).is_some()
+    });
+}
+
+fn read_transaction_except(
+    keys: &dyn Keyspace,
+    transaction: Transaction<'_>,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+    mut skips: impl FnMut(Call<'_>, usize) -> bool,
+) {
     let holds = transaction.checks().all(|check| holds(keys, &check));
     let Some((calls, end)) = begin(transaction, holds, out) else { return };
     for call in calls {
-        read_up_to(end, &Transient::new(&*keys.of(call.database())), call, args, out);
+        if !skips(call, out.len()) {
+            read_up_to(end, &Transient::new(&*keys.of(call.database())), call, args, out);
+        }
     }
 }
 

@@ -153,8 +153,8 @@ pub fn frees(op: &Op<'_>, keys: &dyn Keyspace) -> Frees {
             Growth::Flush if has_keys(call.database()) => Frees::Database,
             Growth::FlushAll if (0..DATABASES).any(has_keys) => Frees::Database,
             _ if MemoryNeed::of_row(row) > MemoryNeed::None || row.reads() => Frees::Nothing,
-            // Its key may be a prefix.
-            _ if row.about.role == Role::UsesKeysByVerb => Frees::Keys,
+            // These may delete by prefix.
+            _ if matches!(row.about.role, Role::UsesKeysByVerb | Role::DefinesIndex) => Frees::Keys,
             _ => if_any(row.keys(args).any(|(at, _)| own.find(args.get(at)).is_some())),
         }
     };

@@ -13,7 +13,7 @@ use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::response::Response;
 use kvorum_protocol::types::LogIndex;
 
-use crate::command_error::CommandError;
+use crate::command_error::{CommandError, SEARCH_IN_WRITE};
 
 /// The most node-local commands in one transaction. Each can take as long as `CLIENT LIST`.
 const LOCAL_COMMANDS_MAX: usize = 256;
@@ -91,6 +91,8 @@ impl LocalCommand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Queued {
     Read,
+    /// As a read that no log entry may contain.
+    Search,
     Write,
     /// As a [`LocalCommand`].
     Local,
@@ -132,6 +134,7 @@ struct Commands {
     is_broken: bool,
     /// One of them may change the state.
     writes: bool,
+    searches: bool,
 }
 
 /// The request that `EXEC` produces.
@@ -233,6 +236,10 @@ impl Queue {
         commands.database = selected.unwrap_or(commands.database);
         if kind != Queued::Local {
             commands.writes |= kind == Queued::Write;
+            commands.searches |= kind == Queued::Search;
+            if commands.writes && commands.searches {
+                return Err(SEARCH_IN_WRITE);
+            }
             transaction.call(commands.database, args.from(0));
         } else {
             let mut call = Vec::new();

@@ -155,6 +155,7 @@ fn queue<'a>(
 ) -> Result<Action<'a>, CommandError<'a>> {
     let kind = match row.run.state().filter(|_| row.run.barrier().is_none()) {
         Some(StateHandler::Write(_)) => Queued::Write,
+        Some(_) if row.about.role == Role::ReadsIndex => Queued::Search,
         Some(_) => Queued::Read,
         None if may_run_locally(row, args) => Queued::Local,
         None => return Err(CommandError::NotInTransaction),

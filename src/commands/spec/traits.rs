@@ -63,6 +63,10 @@ pub enum Role {
     UsesConsulSession,
     /// Changes Consul's catalog. `-@write` denies it, although `+@write` does not grant it.
     WritesCatalog,
+    /// Reads a search index, which no log entry may do.
+    ReadsIndex,
+    /// Changes the definition of a search index, whose keys the user must be allowed to read.
+    DefinesIndex,
 }
 
 /// The parts of a sharded store that a command touches.

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::resp::Reply;
 
-pub(super) const MODULES: [(&str, u64); 2] = [("ReJSON", 20803), ("bf", 20802)];
+pub(super) const MODULES: [(&str, u64); 3] = [("ReJSON", 20803), ("bf", 20802), ("search", 21005)];
 
 /// Appends the list of `HELLO` and `MODULE LIST`.
 pub(crate) fn put_modules(reply: &mut Reply<'_>) {

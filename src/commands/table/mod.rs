@@ -79,6 +79,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::array::ROWS,
     data::json::ROWS,
     data::bloom::ROWS,
+    data::search::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.

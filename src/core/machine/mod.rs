@@ -19,6 +19,7 @@ use kvorum_state::State;
 use kvorum_state::outcome::{Applied, Outcome};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
+use kvorum_state::store::search::{Caller, Progress, Search};
 use kvorum_state::store::tier::{self, Pressure, Tier};
 
 use crate::config::{MemoryPool, NodeConfig};
@@ -279,6 +280,23 @@ impl Machine {
         // The client may watch from the version of its listing.
         history.expect_watches();
         store.order(metadata.db_index(database))
+    }
+
+    /// Takes a step of a search whose read barrier has passed.
+    pub fn search(&mut self, search: &mut Search, caller: Caller<'_>) -> Progress {
+        if self.is_readable() { search.step(&mut self.state, caller) } else { Progress::Waiting }
+    }
+
+    /// Does a turn's work on the search indexes. One `FT.CREATE` can need any amount of memory on
+    /// every node and after each restart, so a build pauses at a quarter above a limit. The margin
+    /// lets an index that has fit before be rebuilt.
+    #[inline(never)]
+    pub(crate) fn maintain_indexes(&mut self) {
+        let is_full = self.gauges().own().any(|it| {
+            it.resource != limits::Resource::Disk
+                && it.used > it.max.saturating_add((it.max / 4).max(2 * it.margin()))
+        });
+        self.state.store.maintain_indexes(self.state.metadata.db_index(0), is_full);
     }
 
     /// Records whether this node has its own password for `default`.

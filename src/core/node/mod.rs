@@ -148,6 +148,9 @@ impl Node {
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
         self.machine.state.store.do_maintenance();
+        if self.store().maintains_indexes() {
+            self.machine.maintain_indexes();
+        }
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.machine.applying.resume();
         if self.requests.waits.deadline() <= self.machine.raft.now() {
@@ -226,6 +229,7 @@ impl Node {
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if self.machine.state.store.needs_maintenance()
+            || self.store().has_index_work()
             || self.machine.applying.is_due()
             || Tier::of(self.store()).is_some_and(Tier::has_work)
             || self.evictor.is_due(&self.machine)

@@ -14,6 +14,7 @@ use kvorum_storage::wal::Identity;
 
 use super::control::Control;
 use super::lookahead::Lookahead;
+use super::search::Searches;
 use super::unaware::ClosedClients;
 use super::watched_writes::WatchedWrites;
 use crate::admission::{Admission, BufferTotals, ClientTls};
@@ -79,6 +80,8 @@ pub struct ServerContext {
     pub has_python_workers: bool,
     /// The keys of the unapplied transactions.
     pub watched_writes: WatchedWrites,
+    /// The pending searches.
+    pub searches: Searches,
     /// Counts of connections, requests and bytes.
     pub counters: Counters,
     /// Request and turn latencies.
@@ -121,6 +124,7 @@ impl ServerContext {
             control: Control::default(),
             has_python_workers: false,
             watched_writes: WatchedWrites::default(),
+            searches: Searches::default(),
             counters: Counters::default(),
             latencies: Latencies::default(),
             observers: Observers::new(audit),

@@ -10,6 +10,7 @@ use kvorum_core::{Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, Wri
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
+use kvorum_state::store::search::Search;
 use kvorum_state::store::{Item, KeyHash};
 
 use super::backups::{SnapshotForm, version_of_old_client};
@@ -113,6 +114,9 @@ impl ClientState {
                     Ok(outcome) => return outcome,
                     Err(response) => response,
                 }
+            }
+            Request::Read(read) if Search::is_needed_for(read) => {
+                return self.search(turn, tag, read, options, Box::new(|it| emit(it, None)));
             }
             Request::Read(read) => match self.read(turn, tag, read, options) {
                 Ok(ReadOutcome::Ready(response, item)) => {
@@ -383,7 +387,7 @@ impl ClientState {
     /// # Errors
     /// A refusal.
     #[inline(always)]
-    fn read<'t>(
+    pub(super) fn read<'t>(
         &mut self,
         turn: &'t mut Turn<'_>,
         tag: u32,

@@ -530,6 +530,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         }
         let db_index = self.metadata.db_index(database);
         self.store.flush(self.version, db_index, self.has_written);
+        (database == 0).then(|| self.store.drop_indexes());
         self.note(database, What::Replaced);
     }
 
@@ -615,6 +616,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn reload_settings(&mut self) {
         self.store.limits = settings::database_limits(self.store);
+        self.store.reload_indexes();
         if let Some(notices) = settings::keyspace_events(self.store) {
             self.history.set_notices(notices);
         }

@@ -113,6 +113,7 @@ impl ShardGroup for Store {
 /// Whether a cluster has data, and therefore cannot join a store.
 pub fn holds_data(store: &Store) -> bool {
     store.keys() > 0
+        || store.has_indexes()
         || store.leases.has_any()
         || store.etcd.is_used()
         || store.database(CONSUL).count().0 > 0

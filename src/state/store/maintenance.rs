@@ -164,6 +164,7 @@ impl Store {
             return;
         }
         self.orders.begin_again();
+        self.search.iter_mut().for_each(|indexes| indexes.rebuild());
         // Flushed items may move to buckets that the sweep has passed.
         self.maintenance.sweeping = self.maintenance.sweeping.map(|_| 0);
         let buckets = std::mem::replace(&mut self.table.buckets, empty_buckets());

@@ -77,6 +77,7 @@ pub mod published;
 pub(crate) mod registry;
 mod scan;
 mod scheduled_flush;
+pub mod search;
 mod size_class;
 mod slots;
 mod table;
@@ -106,6 +107,7 @@ pub struct Store {
     scratch: Scratch,
     /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
+    search: Option<Box<search::Indexes>>,
     /// The indexes of leases and locks.
     pub leases: Leases,
     /// The indexes of the etcd keyspace.
@@ -155,6 +157,7 @@ impl Store {
             removed_kind: None,
             scratch: Scratch::default(),
             orders: Orders::default(),
+            search: None,
             leases: Leases::default(),
             etcd: kvorum_etcd::Keyspace::default(),
             registry: registry::Registry::default(),
@@ -235,6 +238,7 @@ impl Store {
     pub fn bytes(&self) -> usize {
         let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();
         let indexes = indexes + self.field_expiry.bytes() + self.etcd.index_bytes();
+        let indexes = indexes + self.search.as_ref().map_or(0, |it| it.bytes);
         self.item_bytes + self.table.bytes + indexes + self.registry.bytes + self.stray_bytes()
     }
 
@@ -264,6 +268,7 @@ impl Store {
             assert_eq!(totals, tier.totals);
         }
         bytes += self.field_expiry.bytes() + self.registry.bytes;
+        bytes += self.search.as_ref().map_or(0, |it| it.bytes_from_scratch());
         bytes + deadlines.bytes() + leases.bytes() + self.orders.bytes() + self.stray_bytes()
     }
 
@@ -481,7 +486,7 @@ impl Store {
         }
     }
 
-    /// Whether a rehash, a snapshot walk, a move, an export or tiering needs
+    /// Whether a rehash, a snapshot walk, a move, an export, tiering or a search index needs
     /// [`before_change`](Store::before_change).
     #[inline]
     fn watches_changes(&self) -> bool {
@@ -490,6 +495,7 @@ impl Store {
             || self.tracking.tracker.is_some()
             || self.journal.active.is_some()
             || self.tier.is_some()
+            || self.search.is_some()
     }
 
     /// Prepares for creating, changing or removing a key.
@@ -502,6 +508,7 @@ impl Store {
         if let Some(walk) = &mut self.walk {
             walk.before_change(&self.table, hash, database, key);
         }
+        self.search.iter_mut().for_each(|indexes| indexes.mark(hash, database, key));
         self.tracking.track(&self.leases, hash, database, key);
         let version = || self.table.find(hash, database, key).map(Item::version);
         self.journal.note_change(&self.clock, (database, key), version, &mut self.discarded);

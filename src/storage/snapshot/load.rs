@@ -107,6 +107,7 @@ pub fn load_with(
         corrupt(disk, &name, &last, fault)
     })?;
     state.store.limits = database_limits(&state.store);
+    state.store.reload_indexes();
     if !state.store.load_record() {
         let fault = Fault::Body(DecodeError::Invalid("record of the shards"));
         return Err(corrupt(disk, &name, &last, fault));

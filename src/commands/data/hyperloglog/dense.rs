@@ -3,7 +3,7 @@
 //! The loops name each byte, because the compiler vectorizes that better than copies of arrays.
 
 use super::registers::Registers;
-use crate::data::simd::vectorized;
+use kvorum_collections::vectorized;
 
 /// Returns the four registers in three bytes.
 #[inline(always)]

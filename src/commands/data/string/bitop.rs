@@ -1,7 +1,7 @@
 //! The operations of `BITOP`.
 
-use crate::data::simd::vectorized;
 use crate::words::is;
+use kvorum_collections::vectorized;
 
 /// The sources are combined in blocks of this size, which stay in the CPU's first cache.
 const BLOCK_BYTES: usize = 4096;

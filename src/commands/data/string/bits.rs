@@ -9,7 +9,6 @@ use super::bitop::Operation;
 use super::{READ, WRITE, store, value};
 use crate::command_error::{Checked, CommandError};
 use crate::data::keys::delete_one;
-use crate::data::simd::vectorized;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -18,6 +17,7 @@ use crate::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, word,
 };
 use crate::words::{integer, is};
+use kvorum_collections::vectorized;
 
 const READ_BITS: About = About {
     flags: &[Flag::ReadOnly, Flag::Fast],

@@ -13,6 +13,7 @@ use super::{ROLE_PREFIX, User, categories_in, modifier_version};
 use crate::command_error::{Checked, CommandError};
 use crate::data::functions::{fcall_as, fcall_ro_as};
 use crate::data::scripts::{eval_as, eval_ro_as, evalsha_as, evalsha_ro_as};
+use crate::data::search::define;
 use crate::denials::DEFAULT;
 use crate::effects::{After, ServerEffect};
 use crate::keyspace::{Keyspace, KeyspaceMut, Target, within};
@@ -352,7 +353,18 @@ fn run_script<'a>(
     let user = acting(args, keys)?;
     match Owned::of(args, reply.cluster_version) {
         Some(command) => command.change(&user, keys, reply),
-        None => run_as(&user, args.rest(3), keys, reply),
+        None => match resolve_in(args.rest(3), reply.cluster_version) {
+            Ok(row) if row.about.role == Role::DefinesIndex => {
+                let args = args.rest(3);
+                define(
+                    &|schema, writes| user.permits_index(args, schema, writes),
+                    args,
+                    keys,
+                    reply,
+                )
+            }
+            _ => run_as(&user, args.rest(3), keys, reply),
+        },
     }
 }
 

@@ -14,6 +14,7 @@ mod etcd;
 mod internal;
 pub(crate) mod leases;
 mod requests;
+mod search;
 mod selector;
 mod sentinel;
 mod usage;
@@ -65,7 +66,7 @@ const CATEGORIES: [&str; 21] = [
 /// Returns the categories that `ACL CAT` knows under a cluster version.
 fn categories_in(cluster_version: u16) -> Vec<&'static str> {
     let Rules { has_arrays, has_modules, .. } = Rules::of(cluster_version);
-    let modules = ["json", "bloom"].into_iter().filter(|_| has_modules);
+    let modules = ["json", "bloom", "search"].into_iter().filter(|_| has_modules);
     CATEGORIES.into_iter().chain(has_arrays.then_some("array")).chain(modules).collect()
 }
 

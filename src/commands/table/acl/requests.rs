@@ -8,9 +8,9 @@ use kvorum_protocol::resp::{Args, Arguments};
 use super::User;
 use super::leases::needs_owner;
 use crate::denials::{Denial, Reason};
-use crate::spec::Handler;
 use crate::spec::flag::Flag;
 use crate::spec::traits::Role;
+use crate::spec::{CommandSpec, Handler};
 use crate::table::resolve;
 use crate::table::spelled::Spelled;
 
@@ -76,9 +76,7 @@ impl User {
                 self.permits(args.rest(3), database)
             }
             // Without a user's name, these run with all permissions.
-            Ok(row)
-                if (row.has(Flag::RunsScript) || needs_owner(row)) && !self.is_unrestricted() =>
-            {
+            Ok(row) if needs_user(row, true) && !self.is_unrestricted() => {
                 Err(Denial { reason: Reason::Command, object: row.name.as_bytes().into() })
             }
             _ => self.permits(args, database),
@@ -106,8 +104,9 @@ impl User {
     }
 }
 
-/// Returns the request with its user named in each script, and `with_leases` in each lease command,
-/// so that every node applies the same permissions. `None` when the request has no such command.
+/// Returns the request with its user named in each script and each change of an index, and
+/// `with_leases` in each lease command, so that every node applies the same permissions.
+/// `None` when the request has no such command.
 pub fn in_name_of<'s>(
     user: &str,
     request: &Request<'_>,
@@ -137,8 +136,13 @@ pub fn in_name_of<'s>(
 }
 
 fn needs_name(call: Call<'_>, with_leases: bool) -> bool {
-    resolve(Args::new().load(call))
-        .is_ok_and(|row| row.has(Flag::RunsScript) || with_leases && needs_owner(row))
+    resolve(Args::new().load(call)).is_ok_and(|row| needs_user(row, with_leases))
+}
+
+fn needs_user(row: &CommandSpec, with_leases: bool) -> bool {
+    row.has(Flag::RunsScript)
+        || row.about.role == Role::DefinesIndex
+        || with_leases && needs_owner(row)
 }
 
 /// Returns the arguments of a call, wrapped to run as `user`.

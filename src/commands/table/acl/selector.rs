@@ -276,15 +276,12 @@ impl Selector {
 
     /// Returns whether all keys with this prefix are readable, or else writable. Only a literal
     /// pattern with a trailing `*` can grant that.
-    fn permits_prefix(&self, prefix: &[u8], writes: bool) -> bool {
-        self.keys.iter().filter(|known| if writes { known.writes } else { known.reads }).any(
-            |known| {
-                let start = known.pattern.strip_suffix(b"*");
-                start.is_some_and(|start| {
-                    !start.iter().any(|byte| b"*?[\\".contains(byte)) && prefix.starts_with(start)
-                })
-            },
-        )
+    pub(super) fn permits_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        self.patterns(if writes { |it| it.writes } else { |it| it.reads }).any(|pattern| {
+            pattern.strip_suffix(b"*").is_some_and(|start| {
+                !start.iter().any(|byte| b"*?[\\".contains(byte)) && prefix.starts_with(start)
+            })
+        })
     }
 
     /// A pattern must equal one of the user's patterns, because what else it matches is unknown.

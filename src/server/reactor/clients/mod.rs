@@ -8,6 +8,7 @@ mod presence;
 mod read_ahead;
 mod replies;
 mod retry_queue;
+mod searches;
 mod sentinel;
 mod services;
 mod shards;
@@ -170,6 +171,7 @@ impl Clients {
             .min(self.server.users.logins.deadline())
             .min(self.services().map(|service| service.deadline()).min().unwrap_or(Instant::NEVER))
             .min(self.server.output_memory.deadline())
+            .min(self.server.searches.deadline())
             .min(self.store_deadline())
             .min(self.backlog.deadline())
             .min(self.rate_limited.deadline())
@@ -314,6 +316,9 @@ impl Clients {
                 break;
             }
         }
+        if self.server.searches.started() > 0 {
+            self.run_searches(&mut group.replica);
+        }
         self.flush(&mut group.replica);
         self.evict_stalled(now.monotonic, &mut group.replica);
     }
@@ -408,6 +413,7 @@ impl Clients {
         self.close_in_services(id);
         self.server.observers.remove_monitor(id);
         self.server.control.remove(id);
+        self.server.searches.forget(id);
         self.unblock_if_closing(id, replica);
     }
 

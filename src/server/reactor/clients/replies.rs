@@ -40,6 +40,9 @@ impl Clients {
     #[inline]
     fn on_client_reply(&mut self, reply: &Reply, out: &Output, node: &Node, text: &mut Vec<u8>) {
         let Some(connection) = self.connections.mark_dirty(reply.to.connection) else { return };
+        if self.server.searches.take_reply(reply, connection.client_mut()) {
+            return;
+        }
         self.server.latencies.complete(reply.to.stamp);
         if let Answer::LongReply { version, number } = reply.answer {
             let long = out.values.long_reply(number);

@@ -33,6 +33,12 @@ pub(super) fn fail(order: &mut Move, cause: &str) {
 
 impl Steps<'_, '_> {
     pub(super) fn reserve(&mut self, proposal: Invitation) -> Stepped {
+        if self.keys.store.has_indexes() {
+            return refused(
+                "a cluster with search indexes cannot be sharded; see FT._LIST, and drop \
+                them with FT.DROPINDEX",
+            );
+        }
         let mut record = match (self.keys.store.slots.record(), &proposal.map.groups[..]) {
             (Some(record), _) => record.clone(),
             (None, [root]) if proposal.secret.len() >= SECRET_BYTES_MIN => Record {

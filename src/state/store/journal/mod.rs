@@ -158,5 +158,6 @@ impl Store {
     /// Notes that any item of a database may have changed.
     pub(crate) fn note_replaced(&mut self, database: u8) {
         self.journal.note_replaced(&self.clock, database, &mut self.discarded);
+        self.search.iter_mut().for_each(|indexes| indexes.note_replaced(database));
     }
 }

@@ -41,6 +41,8 @@ pub enum Waiter {
     Connection(u64),
     /// The next piece of a slot move.
     Move,
+    /// The search index at this position.
+    Index(usize),
 }
 
 /// The owner of a record.

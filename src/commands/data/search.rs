@@ -1,0 +1,305 @@
+//! The commands of RediSearch. Log entries change only the [`Catalog`] of definitions. A command
+//! that [reads an index](Role::ReadsIndex) runs in steps outside the table, on its node's index.
+
+use kvorum_protocol::cluster_version::RELEASE_0_1_4;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::SETTINGS;
+use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_search::{Catalog, Definition, Error, Result, Schema, shown};
+
+use super::keys::delete_one;
+use crate::command_error::{Checked, CommandError, SEARCH_IN_WRITE};
+use crate::keyspace::{Keyspace, KeyspaceMut, within};
+use crate::spec::flag::Flag::{DenyOom, NoScript, ReadOnly, Write};
+use crate::spec::traits::{Growth, Role};
+use crate::spec::{
+    ABOUT, About, Argument, CommandSpec, Handler, Kind, argument, many, optional, row, token, word,
+};
+use crate::words::is;
+
+const INDEX: Argument = argument("index", Kind::String);
+const ALIAS: Argument = argument("alias", Kind::String);
+const OPTIONS: Argument = optional(many(argument("option", Kind::String)));
+
+const READ: About = About {
+    flags: &[ReadOnly, NoScript],
+    categories: &["@read", "@search", "@slow"],
+    since: "8.0.0",
+    group: "search",
+    complexity: "O(N) where N is the size of all definitions",
+    cluster_version: RELEASE_0_1_4,
+    ..ABOUT
+};
+
+const QUERY: About = About {
+    role: Role::ReadsIndex,
+    complexity: "O(N) where N is the number of candidate documents",
+    arguments: &[INDEX, argument("query", Kind::String), OPTIONS],
+    ..READ
+};
+
+const ADD: About = About {
+    flags: &[Write, DenyOom, NoScript],
+    categories: &["@write", "@search", "@slow"],
+    role: Role::DefinesIndex,
+    arguments: &[ALIAS, INDEX],
+    ..READ
+};
+
+const CREATE: About =
+    About { arguments: &[INDEX, OPTIONS, many(token("SCHEMA", "field", Kind::String))], ..ADD };
+
+const ALTER: About = About {
+    arguments: &[INDEX, word("schema", "SCHEMA"), many(token("ADD", "field", Kind::String))],
+    ..ADD
+};
+
+const REMOVE: About =
+    About { flags: &[Write, NoScript], growth: Growth::Never, arguments: &[ALIAS], ..ADD };
+
+const DROP_INDEX: About = About {
+    categories: &["@write", "@search", "@slow", "@dangerous"],
+    complexity: "O(N) where N is the number of keys, if it deletes the documents",
+    arguments: &[INDEX, optional(word("dd", "DD"))],
+    ..REMOVE
+};
+
+const DROP: About =
+    About { arguments: &[INDEX, optional(word("keepdocs", "KEEPDOCS"))], ..DROP_INDEX };
+
+const DEFINE: Handler = Handler::Write(|args, keys, reply| define(&|_, _| true, args, keys, reply));
+const IN_ENTRY: Handler = Handler::Read(|_, _, _| Err(SEARCH_IN_WRITE));
+
+const fn unsupported(name: &'static str) -> CommandSpec {
+    row(name, -1, Handler::Answer(refuse), READ).summary("Not supported.").complexity("O(1)")
+}
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    row("ft.search", -3, IN_ENTRY, QUERY).summary("Returns the documents that match a query."),
+    row("ft.aggregate", -3, IN_ENTRY, QUERY)
+        .summary("Groups, transforms and sorts the documents that match a query."),
+    row("ft.info", 2, IN_ENTRY, QUERY)
+        .summary("Returns the definition, the size and the progress of an index.")
+        .complexity("O(N) where N is the number of fields")
+        .arguments(&[INDEX]),
+    row("ft._list", 1, Handler::Read(list), READ).summary("Lists the indexes."),
+    row("ft._definitions", 1, Handler::Read(definitions), READ)
+        .summary("Returns the commands that recreate all indexes and aliases.")
+        .categories(&["@read", "@search", "@slow", "@dangerous"]),
+    row("ft.create", -5, DEFINE, CREATE).summary("Creates an index of hashes or JSON documents."),
+    row("ft.alter", -6, DEFINE, ALTER).summary("Adds fields to an index, and rebuilds it."),
+    row("ft.dropindex", -2, DEFINE, DROP_INDEX).summary("Deletes an index."),
+    row("ft.drop", -2, DEFINE, DROP).summary("Deletes an index and its documents."),
+    row("ft.aliasadd", 3, DEFINE, ADD).summary("Adds an alias to an index."),
+    row("ft.aliasupdate", 3, DEFINE, ADD).summary("Adds an alias, or moves it to another index."),
+    row("ft.aliasdel", 2, DEFINE, REMOVE).summary("Deletes an alias."),
+    // Redis's replication stream has these forms.
+    row("ft._createifnx", -5, DEFINE, CREATE).summary("Creates an index unless it exists."),
+    row("ft._alterifnx", -6, DEFINE, ALTER).summary("Adds fields to an index unless it has them."),
+    row("ft._dropindexifx", -2, DEFINE, DROP_INDEX).summary("Deletes an index if it exists."),
+    row("ft._dropifx", -2, DEFINE, DROP)
+        .summary("Deletes an index and its documents if it exists."),
+    row("ft._aliasaddifnx", 3, DEFINE, ADD).summary("Adds an alias unless the index has it."),
+    row("ft._aliasdelifx", 2, DEFINE, REMOVE).summary("Deletes an alias if it exists."),
+    unsupported("ft.config"),
+    unsupported("ft.cursor"),
+    unsupported("ft.dictadd"),
+    unsupported("ft.dictdel"),
+    unsupported("ft.dictdump"),
+    unsupported("ft.explain"),
+    unsupported("ft.explaincli"),
+    unsupported("ft.hybrid"),
+    unsupported("ft.profile"),
+    unsupported("ft.spellcheck"),
+    unsupported("ft.sugadd"),
+    unsupported("ft.sugdel"),
+    unsupported("ft.sugget"),
+    unsupported("ft.suglen"),
+    unsupported("ft.syndump"),
+    unsupported("ft.synupdate"),
+    unsupported("ft.tagvals"),
+];
+
+/// Returns whether the user may read all keys of an index, and with `true` also write them.
+pub(crate) type Permits<'a> = &'a dyn Fn(&Schema, bool) -> bool;
+
+/// Whether a call is a command with [`Role::ReadsIndex`] and a valid number of arguments.
+#[inline]
+#[must_use]
+pub fn reads_index(call: Call<'_>) -> bool {
+    let Some(name @ [_, _, b'.', ..]) = call.iter().next() else { return false };
+    let mut rows = ROWS.iter().filter(|row| row.about.role == Role::ReadsIndex);
+    rows.any(|row| row.name.as_bytes().eq_ignore_ascii_case(name) && row.takes(call.len()))
+}
+
+fn refuse(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
+    reply.error(Error::unsupported(&shown(args.get(0)).to_ascii_uppercase()).0.as_bytes());
+    Ok(())
+}
+
+fn record(keys: &dyn Keyspace) -> Vec<u8> {
+    keys.of(SETTINGS).find(Catalog::KEY).and_then(|it| it.value.as_string()).unwrap_or(b"").into()
+}
+
+fn list(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    let record = record(keys);
+    let Catalog(all) = Catalog::decode(&record);
+    reply.set(all.len());
+    all.iter().for_each(|it| kvorum_search::put_word(reply, it.name));
+    Ok(())
+}
+
+fn definitions(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    let record = record(keys);
+    let commands = Catalog::decode(&record).commands();
+    reply.array(commands.len());
+    for words in commands {
+        reply.array(words.len());
+        words.iter().for_each(|word| reply.bulk(word));
+    }
+    Ok(())
+}
+
+/// Executes a command with [`Role::DefinesIndex`].
+pub(crate) fn define(
+    permits: Permits<'_>,
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Checked {
+    let (record, words) = (record(keys), Vec::from_iter(args.from(1)));
+    let command = args.get(0).to_ascii_lowercase();
+    let is_repeatable = command.starts_with(b"ft._");
+    let mut change =
+        Change { catalog: Catalog::decode(&record), permits, is_repeatable, deleted: None };
+    let (name, rest) = (words[0], &words[1..]);
+    let result = match (&command[3..], rest) {
+        (b"create" | b"_createifnx", _) => change.create(name, rest, keys),
+        (b"alter" | b"_alterifnx", _) => change.alter(name, rest),
+        (b"aliasadd" | b"_aliasaddifnx", [index]) => change.add_alias(name, index),
+        (b"aliasupdate", [index]) => {
+            change.is_repeatable = true;
+            change.remove_alias(name).and_then(|()| change.add_alias(name, index))
+        }
+        (b"aliasdel" | b"_aliasdelifx", []) => change.remove_alias(name),
+        // redis-py passes an empty argument for the default.
+        (b"drop" | b"_dropifx", [] | [b""]) => change.remove(name, true),
+        (_, [] | [b""]) => change.remove(name, false),
+        (_, [it]) if is(it, "DD") => change.remove(name, true),
+        (_, [it]) if is(it, "KEEPDOCS") || *it == b"_FORCEKEEPDOCS" => change.remove(name, false),
+        _ => return Err(CommandError::Syntax),
+    };
+    match result.and_then(|()| change.apply(keys)) {
+        Ok(()) => reply.simple("OK"),
+        Err(Error(text)) => reply.error(text.as_bytes()),
+    }
+    Ok(())
+}
+
+/// A change of the catalog, which has no effect until it is applied.
+struct Change<'a> {
+    catalog: Catalog<'a>,
+    permits: Permits<'a>,
+    /// Whether a change that was made before succeeds.
+    is_repeatable: bool,
+    /// The documents to delete.
+    deleted: Option<Schema>,
+}
+
+impl<'a> Change<'a> {
+    fn repeated(&self, error: &str) -> Result {
+        if self.is_repeatable { Ok(()) } else { Err(error.into()) }
+    }
+
+    fn permitted(&self, words: &[&[u8]], writes: bool) -> Result<Schema> {
+        Some(Schema::parse(words)?)
+            .filter(|it| (self.permits)(it, writes))
+            .ok_or_else(Error::denied)
+    }
+
+    fn definition(&mut self, at: usize) -> Result<&mut Definition<'a>> {
+        self.permitted(&self.catalog.0[at].words, false).map(|_| &mut self.catalog.0[at])
+    }
+
+    fn create(&mut self, name: &'a [u8], words: &[&'a [u8]], keys: &dyn Keyspace) -> Result {
+        if keys.database() != 0 {
+            return Err("Cannot create index on db != 0".into());
+        }
+        if keys.group().is_some() {
+            return Err("ERR search is not supported in a sharded store; use a separate cluster \
+                        for the indexed keys"
+                .into());
+        }
+        match self.catalog.position(name).map(|at| self.catalog.0[at].name == name) {
+            Some(true) => return self.repeated("Index already exists"),
+            // The new index would take the searches of the alias's users.
+            Some(false) => return Err("Index already exists under this alias".into()),
+            None => {}
+        }
+        self.permitted(words, false)?;
+        self.catalog.0.push(Definition { name, aliases: Vec::new(), words: words.into() });
+        Ok(())
+    }
+
+    fn alter(&mut self, name: &[u8], words: &[&'a [u8]]) -> Result {
+        let at = self.catalog.position(name).ok_or("Unknown index name")?;
+        match &words[usize::from(is(words[0], "SKIPINITIALSCAN"))..] {
+            [schema, ..] if !is(schema, "SCHEMA") => Err("ALTER must be followed by SCHEMA".into()),
+            [_, action, fields @ ..] if is(action, "ADD") => {
+                if self.is_repeatable && self.definition(at)?.has_fields(fields) {
+                    return Ok(());
+                }
+                self.definition(at)?.add_fields(fields)
+            }
+            _ => Err("Unknown action passed to ALTER SCHEMA".into()),
+        }
+    }
+
+    fn remove(&mut self, name: &[u8], deletes_documents: bool) -> Result {
+        let Some(at) = self.catalog.position(name) else {
+            return self.repeated("Unknown Index name");
+        };
+        let words = self.catalog.0.remove(at).words;
+        self.deleted = deletes_documents.then_some(self.permitted(&words, deletes_documents)?);
+        Ok(())
+    }
+
+    fn add_alias(&mut self, alias: &'a [u8], index: &[u8]) -> Result {
+        const EXISTS: &str = "Alias already exists";
+        let at = self.catalog.0.iter().position(|it| it.name == index);
+        let at = at.ok_or("Unknown index name (or name is an alias itself)")?;
+        match self.catalog.0.iter().position(|it| it.aliases.contains(&alias)) {
+            None => self.definition(at).map(|it| it.aliases.push(alias)),
+            Some(owner) if owner == at => self.repeated(EXISTS),
+            Some(_) => Err(EXISTS.into()),
+        }
+    }
+
+    fn remove_alias(&mut self, alias: &[u8]) -> Result {
+        match self.catalog.0.iter().position(|it| it.aliases.contains(&alias)) {
+            Some(at) => self.definition(at).map(|it| it.aliases.retain(|other| *other != alias)),
+            None => self.repeated("Alias does not exist"),
+        }
+    }
+
+    fn apply(self, keys: &mut dyn KeyspaceMut) -> Result {
+        let record = self.catalog.encode()?;
+        within(keys, SETTINGS, |settings| match record.is_empty() {
+            true => _ = settings.remove(Catalog::KEY),
+            false => settings.set(Catalog::KEY, &record, None),
+        });
+        keys.reload_settings();
+        let Some(schema) = self.deleted else { return Ok(()) };
+        let mut names = Vec::new();
+        keys.of(0).each(&mut |key| names.extend(schema.covers(key).then(|| key.to_vec())));
+        names.sort_unstable();
+        within(keys, 0, |keys| {
+            for key in names {
+                if keys.find(&key).is_some_and(|it| it.value.kind() == Some(schema.kind)) {
+                    delete_one(keys, &key);
+                }
+            }
+        });
+        Ok(())
+    }
+}

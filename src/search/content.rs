@@ -1,0 +1,101 @@
+//! Reads the fields of a hash or a JSON document.
+
+use std::borrow::Cow;
+
+use kvorum_collections::{CollectionRef, Kind};
+use kvorum_json::{Json, Type, Work};
+
+use crate::schema::Place;
+use crate::value::Value;
+use crate::{Result, shown};
+
+/// A document, and the work of its paths so far.
+pub struct Content<'a> {
+    pub value: CollectionRef<'a>,
+    pub work: Work,
+}
+
+/// One value of a field.
+#[derive(Clone, Copy)]
+pub enum Datum<'a> {
+    Bytes(&'a [u8]),
+    Json(Json<'a>),
+}
+
+impl<'a> Content<'a> {
+    pub fn new(value: CollectionRef<'a>) -> Content<'a> {
+        let mut content = Content { value, work: Work::default() };
+        content.json().inspect(|json| content.work.allow(*json));
+        content
+    }
+
+    pub fn json(&self) -> Option<Json<'a>> {
+        if let CollectionRef::Packed(Kind::Json, text) = self.value {
+            Some(Json::new(text))
+        } else {
+            None
+        }
+    }
+
+    /// Returns the field of a hash, or the matches of a path.
+    pub fn find(&mut self, place: &Place) -> Result<Vec<Datum<'a>>> {
+        let Some((json, path)) = self.json().zip(place.path.as_ref()) else {
+            let field = self.value.hash().and_then(|hash| hash.get(&place.text));
+            return Ok(Vec::from_iter(field.map(|field| Datum::Bytes(field.value))));
+        };
+        let refusal =
+            kvorum_json::Error::Pattern("=~ in a path is not supported by kvorum's search");
+        let matches = path.select(json, &mut self.work, &mut |_, _, _| Err(refusal))?;
+        Ok(matches.iter().map(|found| Datum::Json(found.value)).collect())
+    }
+
+    /// Returns the first value at a place, as a reply has it.
+    pub fn load(&mut self, place: &Place) -> Result<Value<'a>> {
+        Ok(self.find(place)?.first().map_or(Value::Missing, |first| first.value()))
+    }
+}
+
+/// Returns the values that are not null. A single array stands for its elements.
+pub fn scalars<'a>(found: &[Datum<'a>]) -> impl Iterator<Item = Datum<'a>> {
+    let (array, others) = match found {
+        [Datum::Json(array)] if array.kind() == Type::Array => (*array, &[][..]),
+        _ => (Json::NULL, found),
+    };
+    let all = array.children().map(Datum::Json).chain(others.iter().copied());
+    all.filter(|datum| !matches!(datum, Datum::Json(Json::NULL)))
+}
+
+impl<'a> Datum<'a> {
+    pub fn text(self) -> &'a [u8] {
+        match self {
+            Datum::Bytes(bytes) => bytes,
+            Datum::Json(json) => json.text(),
+        }
+    }
+
+    pub fn string(self) -> Result<Cow<'a, [u8]>> {
+        let Datum::Json(json) = self else { return Ok(self.text().into()) };
+        match json.string() {
+            Some(string) => Ok(string),
+            None => fail!("Invalid JSON type: expected a string, but found {}", json.type_name()),
+        }
+    }
+
+    /// The text of a JSON string has quotes, so it is no number.
+    pub fn number(self) -> Result<f64> {
+        match crate::words::number(self.text()) {
+            Some(number) => Ok(number),
+            None => fail!("Invalid numeric value: '{}'", shown(self.text())),
+        }
+    }
+
+    fn value(self) -> Value<'a> {
+        let Datum::Json(json) = self else { return Value::String(self.text().into()) };
+        match json.kind() {
+            Type::Null => Value::Null,
+            Type::Boolean => (json.text() == b"true").into(),
+            Type::Number => self.number().map_or(Value::Null, Value::from),
+            _ => Value::String(json.string().unwrap_or(json.text().into())),
+        }
+    }
+}

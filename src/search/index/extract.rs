@@ -1,0 +1,137 @@
+//! Converts the fields of a document to terms, numbers and vectors, before the index changes.
+
+use kvorum_json::Type;
+use kvorum_protocol::limits::{INDEXED_BYTES_MAX, INDEXED_VALUES_MAX};
+
+use super::{Cell, Slot};
+use crate::content::{Content, Datum, scalars};
+use crate::geo::Point;
+use crate::schema::{Field, FieldKind, Flag, Schema};
+use crate::text::{self, STEMMED_BYTES_MIN};
+use crate::value::Float;
+use crate::vector::{Space, Vector};
+use crate::{Result, shown};
+
+/// As in Redis, a stem counts with this part of its field's weight.
+const STEM_WEIGHT: f64 = 0.2;
+
+#[derive(Default)]
+pub(super) struct Extract {
+    /// The key of each occurrence of a term, and its cell without the term's id.
+    pub terms: Vec<(Vec<u8>, Cell)>,
+    pub numbers: Vec<Cell>,
+    pub vectors: Vec<(Slot, Vector)>,
+    /// The size of the fields so far.
+    pub bytes: usize,
+}
+
+impl Extract {
+    pub fn add(&mut self, schema: &Schema, field: &Field, content: &mut Content<'_>) -> Result {
+        let found = content.find(&field.place)?;
+        if found.is_empty() && field.has(Flag::IndexMissing) {
+            self.term(Slot::MISSING.of(field), b"", 0, 1.0)?;
+        }
+        if field.has(Flag::NoIndex) && !field.has(Flag::Sortable) {
+            return Ok(());
+        }
+        self.bytes += found.iter().map(|datum| datum.text().len()).sum::<usize>();
+        if self.bytes > INDEXED_BYTES_MAX {
+            fail!("the indexed fields are over the limit of {INDEXED_BYTES_MAX} bytes");
+        }
+        if let FieldKind::Vector { space, .. } = field.kind {
+            return found.iter().try_for_each(|datum| self.vector(field, space, *datum));
+        }
+        for (position, datum) in scalars(&found).enumerate() {
+            let string = match (field.kind, datum) {
+                (FieldKind::Numeric, _) => {
+                    self.number(field, Float::new(datum.number()?).0)?;
+                    continue;
+                }
+                (FieldKind::Tag { .. }, Datum::Json(it)) if it.kind() == Type::Boolean => {
+                    it.text().into()
+                }
+                _ => datum.string()?,
+            };
+            if position == 0 && field.has(Flag::Sortable) {
+                let key = if field.has(Flag::Unnormalized) {
+                    string.clone()
+                } else {
+                    text::fold(&string)
+                };
+                self.term(Slot::SORT_KEY.of(field), &key, 0, 1.0)?;
+            }
+            self.string(schema, field, &string)?;
+        }
+        Ok(())
+    }
+
+    fn string(&mut self, schema: &Schema, field: &Field, string: &[u8]) -> Result {
+        let keeps_empty = field.has(Flag::IndexEmpty);
+        match field.kind {
+            _ if field.has(Flag::NoIndex) => {}
+            FieldKind::Text { weight, ordinal } => {
+                let words = text::words(string).filter(|it| !schema.stopwords.contains(&**it));
+                for word in words.chain((keeps_empty && string.is_empty()).then(|| string.into())) {
+                    self.term(Slot::WORD, &word, ordinal, weight)?;
+                    if !field.has(Flag::NoStem)
+                        && word.len() >= STEMMED_BYTES_MIN
+                        && let Some(stem) = text::stem(&word)
+                    {
+                        self.term(Slot::STEM, &stem, ordinal, weight * STEM_WEIGHT)?;
+                    }
+                }
+            }
+            FieldKind::Tag { separator } => {
+                let tags = string.split(|byte| Some(*byte) == separator);
+                let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
+                for tag in tags.filter(|tag| keeps_empty || !tag.is_empty()) {
+                    let tag =
+                        if field.has(Flag::CaseSensitive) { tag.into() } else { text::fold(tag) };
+                    self.term(Slot::TAG.of(field), &tag, 0, 1.0)?;
+                }
+            }
+            _ => match Point::parse(string) {
+                Some(point) => self.number(field, point.code())?,
+                None => fail!("Invalid geo string: '{}'", shown(string)),
+            },
+        }
+        Ok(())
+    }
+
+    fn vector(&mut self, field: &Field, space: Space, datum: Datum<'_>) -> Result {
+        let vector = match datum {
+            Datum::Bytes(blob) => space.decode(blob)?,
+            Datum::Json(json) if json.kind() == Type::Null => return Ok(()),
+            Datum::Json(json) if json.kind() != Type::Array => fail!("a vector must be an array"),
+            Datum::Json(json) => space.vector(
+                json.children().map(|it| Datum::Json(it).number()).collect::<Result<_>>()?,
+            )?,
+        };
+        self.vectors.push((Slot::VECTOR.of(field), vector));
+        self.check_count()
+    }
+
+    /// As in Redis, the frequency of an occurrence is the whole part of its weight, but at least 1.
+    #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
+    fn term(&mut self, slot: Slot, text: &[u8], ordinal: u16, weight: f64) -> Result {
+        let value = (weight as u16).max(1).into();
+        self.terms.push((slot.key(text), Cell { slot, ordinal, value }));
+        self.check_count()
+    }
+
+    fn number(&mut self, field: &Field, value: u64) -> Result {
+        self.numbers.push(Cell { slot: Slot::NUMBER.of(field), ordinal: 0, value });
+        self.check_count()
+    }
+
+    pub fn count(&self) -> usize {
+        self.terms.len() + self.numbers.len() + self.vectors.len()
+    }
+
+    fn check_count(&self) -> Result {
+        if self.count() > INDEXED_VALUES_MAX {
+            fail!("the document is over the limit of {INDEXED_VALUES_MAX} words, stems and values");
+        }
+        Ok(())
+    }
+}

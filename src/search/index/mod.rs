@@ -1,0 +1,363 @@
+//! One index. Each document keeps its terms, numbers and vectors as *cells*. They suffice to test
+//! and to remove it, so the posting lists and the ordered numbers only have to find candidates.
+
+mod extract;
+mod slots;
+mod terms;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use extract::Extract;
+use hashbrown::HashTable;
+use kvorum_collections::CollectionRef;
+use roaring::RoaringBitmap;
+use slots::Slots;
+use terms::Terms;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::content::Content;
+use crate::schema::{Field, Schema};
+use crate::vector::Vector;
+
+/// The table of keys grows in this many parts, which keeps each pause short.
+const KEY_TABLES: usize = 32;
+
+/// A job that has missed more changes than this starts again.
+const CHANGES_MAX: usize = 1 << 16;
+
+/// The memory of a document's entries in the tables, of a posting, and of an ordered number.
+const ENTRY_BYTES: usize = 28;
+const POSTING_BYTES: usize = 3;
+const NUMBER_BYTES: usize = 30;
+
+/// The meaning of a cell, plus the number of its field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Slot(u16);
+
+impl Slot {
+    /// A [`Float`](crate::value::Float), or the code of a point.
+    pub const NUMBER: Slot = Slot(0);
+    /// The expiry time of the key.
+    const DEADLINE: Slot = Slot(0x1000);
+    pub const VECTOR: Slot = Slot(0x2000);
+    /// This slot and the later ones have terms.
+    pub const TAG: Slot = Slot(0x3000);
+    pub const SORT_KEY: Slot = Slot(0x4000);
+    pub const MISSING: Slot = Slot(0x5000);
+    /// All text fields share these two.
+    pub const WORD: Slot = Slot(0x6000);
+    pub const STEM: Slot = Slot(0x7000);
+
+    #[inline]
+    pub fn of(self, field: &Field) -> Slot {
+        Slot(self.0 + field.number)
+    }
+
+    /// Returns the key of a term in the dictionary.
+    pub fn key(self, text: &[u8]) -> Vec<u8> {
+        [&self.0.to_be_bytes(), text].concat()
+    }
+}
+
+#[derive(Clone, Copy)]
+#[repr(C, packed(4))]
+pub struct Cell {
+    slot: Slot,
+    /// That of a text field, or else 0.
+    pub ordinal: u16,
+    /// A number, or the id of a vector or a term above the term's frequency.
+    pub value: u64,
+}
+
+impl Cell {
+    #[inline]
+    pub fn id(&self) -> u32 {
+        (self.value >> 32) as u32
+    }
+
+    #[inline]
+    pub fn frequency(&self) -> u32 {
+        (self.value & 0xffff_ffff) as u32
+    }
+}
+
+pub struct Document {
+    pub key: Box<[u8]>,
+    pub version: u64,
+    /// Sorted by slot, and terms then by id. Numbers keep the order of the document.
+    cells: Box<[Cell]>,
+    /// The sum of the frequencies of its words, and the highest one of a word or a stem.
+    pub length: u32,
+    pub frequency_max: u32,
+}
+
+impl Document {
+    #[inline]
+    pub fn cells(&self, slot: Slot) -> &[Cell] {
+        let later = &self.cells[self.cells.partition_point(|cell| cell.slot < slot)..];
+        &later[..later.partition_point(|cell| cell.slot == slot)]
+    }
+
+    /// Returns the cells of a term, one for each text field that has it.
+    #[inline]
+    pub fn occurrences(&self, slot: Slot, term: u32) -> &[Cell] {
+        let place = |cell: &Cell| (cell.slot, cell.id());
+        let later = &self.cells[self.cells.partition_point(|it| place(it) < (slot, term))..];
+        &later[..later.iter().take_while(|it| place(it) == (slot, term)).count()]
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + ENTRY_BYTES
+            + self.key.len()
+            + self.cells.len() * (size_of::<Cell>() + POSTING_BYTES)
+    }
+}
+
+/// Groups the cells of each term.
+pub fn by_term(cells: &[Cell]) -> impl Iterator<Item = &[Cell]> {
+    cells.chunk_by(|one, other| one.id() == other.id())
+}
+
+/// The documents that a field has excluded from the index since it was built.
+#[derive(Clone, Default)]
+pub struct Failures {
+    pub count: u64,
+    /// The last cause, and its key.
+    pub last: Option<(String, Box<[u8]>)>,
+}
+
+/// The searchable form of the documents that a [`Schema`] covers.
+pub struct Index {
+    schema: Arc<Schema>,
+    seed: u64,
+    /// A part of each key's hash, and its document.
+    keys: [HashTable<(u32, u32)>; KEY_TABLES],
+    pub(crate) documents: Slots<Document>,
+    pub(crate) all: RoaringBitmap,
+    pub(crate) terms: Terms,
+    numbers: BTreeSet<(Slot, u64, u32)>,
+    pub(crate) vectors: Slots<Vector>,
+    /// The sums over all documents.
+    pub(crate) length: u64,
+    pub(crate) cells: usize,
+    pub(crate) document_bytes: usize,
+    pub(crate) vector_bytes: usize,
+    /// Those of each field, and then those of all.
+    pub(crate) failures: Vec<Failures>,
+    /// The latest documents that were added or removed, and the number of all so far.
+    changes: VecDeque<u32>,
+    pub(crate) change_count: usize,
+}
+
+/// Spreads the stored part of a hash over all bits.
+fn spread(&(hash, _): &(u32, u32)) -> u64 {
+    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+impl Index {
+    /// Returns an empty index. Clients must not know the `seed` of its hash function.
+    pub fn new(schema: Schema, seed: u64) -> Index {
+        Index {
+            failures: vec![Failures::default(); schema.fields.len() + 1],
+            schema: Arc::new(schema),
+            seed,
+            keys: Default::default(),
+            documents: Slots::default(),
+            all: RoaringBitmap::new(),
+            terms: Terms::default(),
+            numbers: BTreeSet::new(),
+            vectors: Slots::default(),
+            length: 0,
+            cells: 0,
+            document_bytes: 0,
+            vector_bytes: 0,
+            changes: VecDeque::new(),
+            change_count: 0,
+        }
+    }
+
+    /// Returns its definition, whose address identifies this index.
+    #[inline]
+    pub fn schema(&self) -> &Arc<Schema> {
+        &self.schema
+    }
+
+    /// Returns the number of documents.
+    pub fn count(&self) -> u64 {
+        self.all.len()
+    }
+
+    /// Returns how often a document could not be indexed.
+    pub fn failure_count(&self) -> u64 {
+        self.failures.last().map_or(0, |all| all.count)
+    }
+
+    /// Estimates the memory. It leaves out free slots, so that deleting keys always lowers it.
+    pub fn bytes(&self) -> usize {
+        self.document_bytes
+            + self.vector_bytes
+            + self.terms.bytes
+            + self.numbers.len() * NUMBER_BYTES
+    }
+
+    /// Returns the table of a key, and the stored part of its hash.
+    fn hash(&self, key: &[u8]) -> (usize, u32) {
+        let hash = xxh3_64_with_seed(key, self.seed);
+        (usize::from(hash.to_le_bytes()[0]) % KEY_TABLES, (hash >> 32) as u32)
+    }
+
+    pub(crate) fn id(&self, key: &[u8]) -> Option<u32> {
+        let (table, hash) = self.hash(key);
+        let is_it = |it: &(u32, u32)| it.0 == hash && *self.documents[it.1].key == *key;
+        self.keys[table].find(spread(&(hash, 0)), is_it).map(|it| it.1)
+    }
+
+    /// Whether it has a key.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.id(key).is_some()
+    }
+
+    /// Returns the documents with a number in a range, possibly several times.
+    pub(crate) fn within(
+        &self,
+        slot: Slot,
+        range: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = u32> {
+        let later = self.numbers.range((slot, *range.start(), 0)..);
+        later.take_while(move |it| it.0 == slot && it.1 <= *range.end()).map(|it| it.2)
+    }
+
+    /// Returns the documents that have changed after `count` changes, unless they are too many.
+    pub(crate) fn changed_since(&self, count: usize) -> Option<RoaringBitmap> {
+        let first = self.changes.len().checked_sub(self.change_count - count)?;
+        Some(self.changes.range(first..).collect())
+    }
+
+    fn note_change(&mut self, id: u32) {
+        (self.changes.len() == CHANGES_MAX).then(|| self.changes.pop_front());
+        self.changes.push_back(id);
+        self.change_count += 1;
+    }
+
+    /// Adds or replaces a document. One with an invalid field is only counted. Like all changes, it
+    /// returns the work, in units of about half a microsecond.
+    pub fn put(
+        &mut self,
+        key: &[u8],
+        version: u64,
+        deadline: Option<u64>,
+        value: CollectionRef<'_>,
+    ) -> usize {
+        let (mut extract, mut content, work) =
+            (Extract::default(), Content::new(value), self.remove(key));
+        let mut fields = self.schema.fields.iter();
+        let failure = fields
+            .find_map(|it| Some((it.number, extract.add(&self.schema, it, &mut content).err()?)));
+        let work = work + 2 + extract.count() + (4 * extract.bytes + content.work.done()) / 512;
+        if let Some((field, error)) = failure {
+            for at in [field.into(), self.schema.fields.len()] {
+                self.failures[at].count += 1;
+                self.failures[at].last = Some((error.0.clone(), key.into()));
+            }
+            return work;
+        }
+        extract.numbers.extend(deadline.map(|value| Cell {
+            slot: Slot::DEADLINE,
+            ordinal: 0,
+            value,
+        }));
+        let id = self.documents.next_id();
+        let cells = self.store(extract, id);
+        let mut document =
+            Document { key: key.into(), version, cells, length: 0, frequency_max: 0 };
+        let sum = |cells: &[Cell]| cells.iter().map(Cell::frequency).fold(0, u32::saturating_add);
+        let [words, stems] = [Slot::WORD, Slot::STEM].map(|slot| document.cells(slot));
+        (document.length, document.frequency_max) =
+            (sum(words), by_term(words).chain(by_term(stems)).map(sum).max().unwrap_or(0));
+
+        self.length += u64::from(document.length);
+        self.cells += document.cells.len();
+        self.document_bytes += document.bytes();
+        self.all.insert(self.documents.insert(document));
+        let (table, hash) = self.hash(key);
+        self.keys[table].insert_unique(spread(&(hash, id)), (hash, id), spread);
+        self.note_change(id);
+        work
+    }
+
+    /// Adds the values of a document to the shared structures, and returns its cells.
+    fn store(
+        &mut self,
+        Extract { mut terms, numbers: mut cells, vectors, .. }: Extract,
+        id: u32,
+    ) -> Box<[Cell]> {
+        self.numbers.extend(cells.iter().map(|cell| (cell.slot, cell.value, id)));
+        for (slot, vector) in vectors {
+            self.vector_bytes += size_of::<Vector>() + vector.bytes();
+            cells.push(Cell {
+                slot,
+                ordinal: 0,
+                value: u64::from(self.vectors.insert(vector)) << 32,
+            });
+        }
+        let first_term = cells.len();
+        terms.sort_unstable_by(|one, other| {
+            (&one.0, one.1.ordinal).cmp(&(&other.0, other.1.ordinal))
+        });
+        for same in
+            terms.chunk_by(|one, other| (&one.0, one.1.ordinal) == (&other.0, other.1.ordinal))
+        {
+            let ((key, cell), sum) = (&same[0], same.iter().map(|it| it.1.value).sum::<u64>());
+            let frequency = sum.min(if cell.slot < Slot::WORD { 1 } else { u32::MAX.into() });
+            cells.push(Cell {
+                value: u64::from(self.terms.add(key, id)) << 32 | frequency,
+                ..*cell
+            });
+        }
+        cells[first_term..].sort_unstable_by_key(|cell| (cell.slot, cell.id()));
+        // A shrunk vector could keep its larger allocation.
+        cells[..].into()
+    }
+
+    /// Removes a document if it has it.
+    pub fn remove(&mut self, key: &[u8]) -> usize {
+        self.id(key).map_or(1, |id| self.remove_id(id))
+    }
+
+    fn remove_id(&mut self, id: u32) -> usize {
+        let document = self.documents.remove(id);
+        let (table, hash) = self.hash(&document.key);
+        let entry = self.keys[table].find_entry(spread(&(hash, id)), |it| it.1 == id);
+        entry.expect("each document has an entry").remove();
+        let (others, terms) =
+            document.cells.split_at(document.cells.partition_point(|it| it.slot < Slot::TAG));
+        by_term(terms).for_each(|cells| self.terms.remove(cells[0].id(), id));
+        for cell in others {
+            if cell.slot < Slot::VECTOR {
+                self.numbers.remove(&(cell.slot, cell.value, id));
+            } else {
+                self.vector_bytes -= size_of::<Vector>() + self.vectors.remove(cell.id()).bytes();
+            }
+        }
+        self.length -= u64::from(document.length);
+        self.cells -= document.cells.len();
+        self.document_bytes -= document.bytes();
+        self.all.remove(id);
+        self.note_change(id);
+        1 + document.cells.len()
+    }
+
+    /// Removes a document that has expired by a time, if there is one.
+    pub fn remove_expired(&mut self, time: u64) -> Option<usize> {
+        let id = self.within(Slot::DEADLINE, 0..=time).next()?;
+        Some(self.remove_id(id))
+    }
+
+    /// Removes any document. That frees a large index in steps.
+    pub fn remove_any(&mut self) -> Option<usize> {
+        self.all.max().map(|id| self.remove_id(id))
+    }
+}

@@ -1,0 +1,146 @@
+//! Passes the rows of a job through its pipeline, and encodes the reply.
+
+use std::ops::Range;
+
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::resp::{Reply, Version};
+
+use super::ranking::Ranking;
+use crate::pipeline::{Pipeline, Row};
+use crate::request::{Layout, Request};
+use crate::value::{Value, put_double};
+use crate::{Result, check_limit};
+
+/// The bytes that a step processes, and the count for taking a hit.
+const STEP_BYTES: usize = 64 << 10;
+const HIT_BYTES: usize = 256;
+
+/// The results of a job that has ended.
+pub struct Output {
+    ranking: Ranking,
+    /// The next rank, and those that have rows.
+    rank: usize,
+    page: Range<usize>,
+    matches: usize,
+    pipeline: Pipeline,
+    layout: Layout,
+    rows: usize,
+    /// The rows so far. The two versions of RESP have different structures.
+    resp3: Vec<u8>,
+    resp2: Vec<u8>,
+}
+
+impl Output {
+    pub(super) fn new(
+        Request { page, pipeline, layout, .. }: Request,
+        ranking: Ranking,
+        matches: usize,
+    ) -> Output {
+        let (resp3, resp2) = Default::default();
+        Output { ranking, rank: 0, page, matches, pipeline, layout, rows: 0, resp3, resp2 }
+    }
+
+    /// Estimates the memory.
+    pub fn bytes(&self) -> usize {
+        self.ranking.bytes + self.resp3.len() + self.resp2.len()
+    }
+
+    /// Takes a step. After the last one, returns the neutral reply.
+    ///
+    /// # Errors
+    /// An expression has failed, or a limit is exceeded.
+    pub fn step(&mut self) -> Result<Option<Vec<u8>>> {
+        self.pipeline.work = 0;
+        while self.pipeline.work < STEP_BYTES {
+            let (row, step) = if let Some((_, id)) = self.ranking.order.pop_first() {
+                let row = self.ranking.hits.remove(&id).and_then(|hit| hit.row);
+                (self.rank, self.pipeline.work) = (self.rank + 1, self.pipeline.work + HIT_BYTES);
+                if !self.page.contains(&(self.rank - 1)) {
+                    continue;
+                }
+                (row.expect("the page was loaded"), 0)
+            } else if let Some(held) = self.pipeline.take() {
+                held
+            } else {
+                return Ok(Some(self.reply()));
+            };
+            if let Some(row) = self.pipeline.push(row, step)? {
+                self.put(&row);
+                check_limit("bytes of a reply; use LIMIT", self.resp3.len(), REPLY_BYTES_MAX / 4)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the number of parts that a row has.
+    fn parts(&self) -> usize {
+        let Layout { key, score, sort_key, fields } = &self.layout;
+        [key, score, sort_key].into_iter().flatten().count() + usize::from(fields.is_some())
+    }
+
+    fn put(&mut self, row: &Row) {
+        let (parts, Layout { key, score, sort_key, fields }) = (self.parts(), &self.layout);
+        let reply = &mut Reply::new(&mut self.resp3, Version::Resp3);
+        reply.map(parts + 1);
+        let mut part = |name, put: &dyn Fn(&mut Reply<'_>)| {
+            reply.simple(name);
+            let start = reply.out.len();
+            put(reply);
+            self.resp2.extend_from_slice(&reply.out[start..]);
+        };
+        if let Some(key) = key {
+            part("id", &|reply| row.values[*key].put(reply));
+        }
+        if let Some(score) = score {
+            part("score", &|reply| put_double(reply, row.values[*score].number().unwrap_or(0.0)));
+        }
+        if let Some(sort_key) = sort_key {
+            part("sortkey", &|reply| match &row.values[*sort_key] {
+                Value::Number(number) => reply.bulk(format!("#{}", number.get()).as_bytes()),
+                Value::String(text) => reply.bulk(&[b"$", &**text].concat()),
+                _ => reply.null(),
+            });
+        }
+        if let Some(columns) = fields {
+            let named = columns
+                .0
+                .iter()
+                .zip(&row.values)
+                .filter_map(|(it, value)| Some((it.name.as_ref()?, value)));
+            let present = named.filter(|(_, value)| !matches!(value, Value::Missing));
+            part("extra_attributes", &|reply| {
+                reply.map(present.clone().count() + row.rest.0);
+                for (name, value) in present.clone() {
+                    reply.bulk(name);
+                    value.put(reply);
+                }
+                reply.out.extend_from_slice(&row.rest.1);
+            });
+        }
+        reply.simple("values");
+        reply.array(0);
+        self.rows += 1;
+    }
+
+    fn reply(&self) -> Vec<u8> {
+        let total =
+            self.layout.key.map_or(self.rows + self.pipeline.dropped, |_| self.matches) as u64;
+        let mut out = Vec::with_capacity(self.resp3.len() + self.resp2.len() + 256);
+        let mut reply = Reply::new(&mut out, Version::Resp3);
+        reply.alternatives();
+        reply.map(5);
+        reply.simple("attributes");
+        reply.array(0);
+        reply.simple("total_results");
+        reply.unsigned(total);
+        ["format", "STRING", "results"].into_iter().for_each(|word| reply.simple(word));
+        reply.printed_array(self.rows, &[&self.resp3]);
+        reply.simple("warning");
+        reply.array(0);
+
+        reply.array(1 + self.rows * self.parts());
+        reply.unsigned(total);
+        out.extend_from_slice(&self.resp2);
+        out
+    }
+}

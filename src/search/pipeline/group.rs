@@ -1,0 +1,126 @@
+//! `GROUPBY` and its reducers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_protocol::limits::{EXPRESSION_BYTES_MAX, QUERY_TERMS_MAX};
+
+use crate::value::{SortKey, Value};
+use crate::{Result, check_limit};
+
+/// The memory of a group or a distinct value, beyond its values.
+const ENTRY_BYTES: usize = 96;
+
+/// A reducer with its result so far.
+#[derive(Clone)]
+pub enum Reducer {
+    Count(f64),
+    Sum(f64),
+    /// The sum and the count.
+    Average(f64, f64),
+    Min(Option<f64>),
+    Max(Option<f64>),
+    DistinctCount(BTreeSet<Value<'static>>),
+    List(BTreeSet<Value<'static>>),
+    /// The column and the direction of `BY`, and the best value.
+    First(Option<(usize, bool)>, Option<(SortKey<'static>, Value<'static>)>),
+}
+
+impl Reducer {
+    /// Returns the memory that it has gained.
+    fn add(&mut self, row: &[Value<'static>], column: usize) -> usize {
+        let value = row.get(column).unwrap_or(&Value::Missing);
+        match (self, value.number()) {
+            (Reducer::Count(count), _) => *count += 1.0,
+            (Reducer::Sum(sum), Some(number)) => *sum += number,
+            (Reducer::Average(sum, count), Some(number)) => {
+                (*sum, *count) = (*sum + number, *count + 1.0)
+            }
+            (Reducer::Min(least), Some(number)) => {
+                *least = Some(number.min(least.unwrap_or(number)))
+            }
+            (Reducer::Max(most), Some(number)) => *most = Some(number.max(most.unwrap_or(number))),
+            (Reducer::DistinctCount(seen) | Reducer::List(seen), _) => {
+                let new =
+                    value.elements().iter().filter(|it| it.exists() && seen.insert((*it).clone()));
+                return new.map(|value| ENTRY_BYTES + value.bytes()).sum();
+            }
+            (Reducer::First(by, best), _) => {
+                let (by, is_descending) =
+                    by.map_or((Value::Null, false), |it| (row[it.0].clone(), it.1));
+                let key = SortKey { value: by, is_descending };
+                if best.as_ref().is_none_or(|best| key < best.0) {
+                    let bytes = |it: &(SortKey<'_>, Value<'_>)| it.0.value.bytes() + it.1.bytes();
+                    let before = best.as_ref().map_or(0, bytes);
+                    return bytes(best.insert((key, present(value)))).saturating_sub(before);
+                }
+            }
+            (_, None) => {}
+        }
+        0
+    }
+
+    fn finish(self) -> Value<'static> {
+        match self {
+            Reducer::Count(sum) | Reducer::Sum(sum) => sum.into(),
+            Reducer::Average(sum, count) => (sum / count.max(1.0)).into(),
+            Reducer::Min(number) | Reducer::Max(number) => number.unwrap_or(0.0).into(),
+            Reducer::DistinctCount(seen) => (seen.len() as f64).into(),
+            Reducer::List(seen) => Value::List(seen.into_iter().collect()),
+            Reducer::First(_, best) => best.map_or(Value::Null, |best| best.1),
+        }
+    }
+}
+
+fn present(value: &Value<'static>) -> Value<'static> {
+    if value.exists() { value.clone() } else { Value::Null }
+}
+
+#[derive(Default)]
+pub struct Grouping {
+    pub keys: Vec<usize>,
+    /// The initial state of each reducer, and its column.
+    pub reducers: Vec<(Reducer, usize)>,
+    groups: BTreeMap<Vec<Value<'static>>, Vec<Reducer>>,
+}
+
+impl Grouping {
+    /// Adds a row to its group, or to one for each element of a list. Returns the bytes that it has
+    /// read, and the memory that it has gained.
+    pub(super) fn add(&mut self, row: &[Value<'static>]) -> Result<(usize, usize)> {
+        let lists = || self.keys.iter().map(|column| row[*column].elements());
+        let count = lists().fold(1, |count, list| list.len().max(1).saturating_mul(count));
+        check_limit("groups for one row", count, QUERY_TERMS_MAX)?;
+        let longest =
+            |values: &[Value<'_>]| ENTRY_BYTES + values.iter().map(Value::bytes).max().unwrap_or(0);
+        let size = |column: usize| row.get(column).map_or(0, Value::bytes);
+        let inputs = self.reducers.iter().map(|(reducer, column)| match reducer {
+            Reducer::Count(_) => ENTRY_BYTES,
+            Reducer::First(Some((by, _)), _) => size(*column) + size(*by),
+            _ => size(*column),
+        });
+        let (read, mut gained) = (count * lists().map(longest).chain(inputs).sum::<usize>(), 0);
+        check_limit("bytes to group for one row", read, EXPRESSION_BYTES_MAX)?;
+        for mut number in 0..count {
+            let key = Vec::from_iter(lists().map(|list| {
+                let element = list.get(number % list.len().max(1));
+                number /= list.len().max(1);
+                element.map_or(Value::Null, present)
+            }));
+            let group = self.groups.entry(key).or_insert_with_key(|key| {
+                gained += ENTRY_BYTES * (1 + self.reducers.len())
+                    + key.iter().map(Value::bytes).sum::<usize>();
+                self.reducers.iter().map(|(initial, _)| initial.clone()).collect()
+            });
+            for (reducer, (_, column)) in group.iter_mut().zip(&self.reducers) {
+                gained += reducer.add(row, *column);
+            }
+        }
+        Ok((read, gained))
+    }
+
+    /// Removes the next group, and returns its keys and its results.
+    pub(super) fn take(&mut self) -> Option<Vec<Value<'static>>> {
+        let (keys, reducers) = self.groups.pop_first()?;
+        Some(keys.into_iter().chain(reducers.into_iter().map(Reducer::finish)).collect())
+    }
+}

@@ -1,0 +1,132 @@
+//! The steps through which the rows of a result pass, one row at a time.
+
+mod expression;
+mod functions;
+mod group;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+pub use expression::Expression;
+pub use group::{Grouping, Reducer};
+use kvorum_protocol::limits::SEARCH_BYTES_MAX;
+
+use crate::value::{SortKey, Value};
+use crate::{Result, check_limit};
+
+/// The values of a document or a group.
+#[derive(Default)]
+pub struct Row {
+    pub values: Vec<Value<'static>>,
+    /// The number of the document's other fields, and their encoded names and values.
+    pub rest: (usize, Vec<u8>),
+}
+
+impl Row {
+    /// Estimates the memory, with that of its entry in a map.
+    pub fn bytes(&self) -> usize {
+        2 * size_of::<Row>()
+            + self.rest.1.len()
+            + self.values.iter().map(Value::bytes).sum::<usize>()
+    }
+}
+
+pub fn check_memory(bytes: usize) -> Result {
+    check_limit("bytes of results; load fewer fields or documents", bytes, SEARCH_BYTES_MAX)
+}
+
+pub enum Step {
+    Apply(Expression, usize),
+    Filter(Expression),
+    /// Also has the number of columns after it.
+    Group(Grouping, usize),
+    Sort(Sorting),
+    /// Also has the number of rows that have reached it.
+    Limit(Range<usize>, usize),
+}
+
+#[derive(Default)]
+pub struct Sorting {
+    /// Each column, and whether it is descending.
+    pub keys: Vec<(usize, bool)>,
+    pub rows_max: usize,
+    /// Equal rows keep their order.
+    rows: BTreeMap<(Vec<SortKey<'static>>, usize), Row>,
+    count: usize,
+}
+
+#[derive(Default)]
+pub struct Pipeline {
+    pub steps: Vec<Step>,
+    /// The memory of the rows and groups that the steps hold.
+    bytes: usize,
+    /// The bytes that have been processed.
+    pub work: usize,
+    /// The rows that a limit has dropped since the last grouping, which count as results.
+    pub dropped: usize,
+}
+
+impl Pipeline {
+    /// Passes a row through the steps from `first` on. Returns it unless one of them keeps it.
+    pub fn push(&mut self, mut row: Row, first: usize) -> Result<Option<Row>> {
+        let (last_group, mut bytes) =
+            (self.steps.iter().rposition(|it| matches!(it, Step::Group(..))), 0);
+        self.work += row.bytes();
+        for (at, step) in self.steps.iter_mut().enumerate().skip(first) {
+            let (before, counts) = (bytes, usize::from(Some(at) > last_group));
+            let passes = match step {
+                Step::Apply(expression, column) => {
+                    row.values[*column] = expression.evaluate(&row.values, &mut bytes)?;
+                    true
+                }
+                Step::Filter(test) => expression::is_true(&test.evaluate(&row.values, &mut bytes)?),
+                Step::Limit(range, count) => {
+                    let passes = range.contains(&std::mem::replace(count, *count + 1));
+                    self.dropped += if passes { 0 } else { counts };
+                    passes
+                }
+                Step::Group(grouping, _) => {
+                    let (read, gained) = grouping.add(&row.values)?;
+                    (self.work, self.bytes) = (self.work + read, self.bytes + gained);
+                    return check_memory(self.bytes).map(|()| None);
+                }
+                Step::Sort(Sorting { keys, rows_max, rows, count }) => {
+                    let key = |&(at, is_descending): &(usize, bool)| SortKey {
+                        value: row.values[at].clone(),
+                        is_descending,
+                    };
+                    (self.bytes, *count) = (self.bytes + row.bytes(), *count + 1);
+                    rows.insert((keys.iter().map(key).collect(), *count), row);
+                    if let Some((_, last)) =
+                        (rows.len() > *rows_max).then(|| rows.pop_last()).flatten()
+                    {
+                        (self.bytes, self.dropped) =
+                            (self.bytes - last.bytes(), self.dropped + counts);
+                    }
+                    return check_memory(self.bytes).map(|()| None);
+                }
+            };
+            self.work += size_of::<Step>() + bytes - before;
+            if !passes {
+                return Ok(None);
+            }
+        }
+        Ok(Some(row))
+    }
+
+    /// After the last input, takes a row from the first step that has any. Also returns the step
+    /// at which the row continues.
+    pub fn take(&mut self) -> Option<(Row, usize)> {
+        self.steps.iter_mut().zip(1..).find_map(|(step, next)| match step {
+            Step::Sort(sorting) => sorting.rows.pop_first().map(|(_, row)| {
+                self.bytes -= row.bytes();
+                (row, next)
+            }),
+            Step::Group(grouping, columns) => grouping.take().map(|mut values| {
+                values.resize(*columns, Value::Missing);
+                (Row { values, ..Row::default() }, next)
+            }),
+            _ => None,
+        })
+    }
+}

@@ -1,0 +1,199 @@
+//! The steps of `FT.AGGREGATE`.
+
+use std::collections::BTreeSet;
+
+use super::{Columns, Common, LIMIT_DEFAULT, Origin, Request, is_descending, limit};
+use crate::pipeline::{Expression, Grouping, Reducer, Sorting, Step};
+use crate::schema::Schema;
+use crate::words::{Words, property};
+use crate::{Result, check_limit, shown, unsupported};
+
+/// The limit of Redis.
+const SORT_KEYS_MAX: usize = 8;
+
+struct Builder<'a> {
+    schema: &'a Schema,
+    /// The columns of the documents, and those after each grouping.
+    stages: Vec<Columns>,
+    loads_all: bool,
+    steps: Vec<Step>,
+    /// The names that must be distances, which are known once the query is parsed.
+    unknown: Vec<Vec<u8>>,
+}
+
+pub(super) fn parse<'a>(
+    mut common: Common<'a>,
+    mut words: Words<'a>,
+    schema: &Schema,
+) -> Result<Request> {
+    // The query needs options that may follow the steps, and the steps need the query's distances.
+    let builder = |first| Builder {
+        schema,
+        stages: vec![first],
+        loads_all: false,
+        steps: Vec::new(),
+        unknown: Vec::new(),
+    };
+    let (mut trial, mut steps) = (builder(Columns::default()), Vec::new());
+    while let Some(option) = words.keyword() {
+        let arguments = words;
+        match trial.step(&option, &mut words)? {
+            true => steps.push((option, arguments)),
+            false => common.option(&option, &mut words)?,
+        }
+    }
+    let mut request = common.request(schema)?;
+    let mut builder = builder(request.columns);
+    for (option, mut words) in steps {
+        builder.step(&option, &mut words)?;
+    }
+    if let Some(name) = builder.unknown.first() {
+        fail!("Property `{}` not loaded nor in schema", shown(name));
+    }
+    let mut widths = builder.stages.iter().skip(1).map(|stage| stage.0.len());
+    for step in &mut builder.steps {
+        if let Step::Group(_, width) = step {
+            *width = widths.next().expect("each grouping begins a stage");
+        }
+    }
+    if let Some(Step::Limit(range, _)) =
+        builder.steps.iter().find(|it| !matches!(it, Step::Apply(..)))
+    {
+        request.page.end = request.page.end.min(range.end);
+    }
+    (request.layout.fields, request.pipeline.steps) =
+        (builder.stages.last().cloned(), builder.steps);
+    Ok(Request { columns: builder.stages.swap_remove(0), loads_all: builder.loads_all, ..request })
+}
+
+impl Builder<'_> {
+    fn columns(&mut self) -> &mut Columns {
+        self.stages.last_mut().expect("there is a first stage")
+    }
+
+    /// Returns the column of a property, and loads a field of the schema if necessary.
+    fn column(&mut self, word: &[u8]) -> Result<usize> {
+        let (name, is_first) = (property(word), self.stages.len() == 1);
+        let origin = match (self.columns().position(name), self.schema.field(name)) {
+            (Some(column), _) => return Ok(column),
+            _ if is_first && self.loads_all => Origin::loaded(self.schema, name),
+            (_, Some(field)) if is_first => Origin::of(field),
+            _ => {
+                self.unknown.push(name.into());
+                Origin::Step
+            }
+        };
+        self.columns().add(name, origin)
+    }
+
+    /// Returns false if the option is no step.
+    fn step(&mut self, option: &str, words: &mut Words<'_>) -> Result<bool> {
+        match option {
+            "ADDSCORES" => _ = self.stages[0].add(b"__score", Origin::Score)?,
+            "LOAD" if self.stages.len() > 1 => {
+                fail!("LOAD cannot be applied after projectors or reducers")
+            }
+            "LOAD" if words.takes("*") => self.loads_all = true,
+            "LOAD" => {
+                let mut names = words.list(option)?;
+                while let Some(name) = names.0.split_off_first().map(|word| property(word)) {
+                    self.stages[0]
+                        .add(names.alias()?.unwrap_or(name), Origin::loaded(self.schema, name))?;
+                }
+            }
+            "APPLY" | "FILTER" => {
+                let text = words.value(option)?;
+                let expression = Expression::parse(text, &mut |name| self.column(name))?;
+                let step = match option {
+                    "FILTER" => Step::Filter(expression),
+                    _ => Step::Apply(
+                        expression,
+                        self.columns().add(words.alias()?.unwrap_or(text), Origin::Step)?,
+                    ),
+                };
+                self.steps.push(step);
+            }
+            "GROUPBY" => self.group(words)?,
+            "SORTBY" => self.sort(words)?,
+            "LIMIT" => {
+                let range = limit(words)?;
+                // It replaces the default limit of the latest sorting.
+                let latest = self
+                    .steps
+                    .iter_mut()
+                    .rfind(|it| !matches!(it, Step::Apply(..) | Step::Filter(_)));
+                if let Some(Step::Sort(sorting)) = latest {
+                    sorting.rows_max = range.end;
+                }
+                self.steps.push(Step::Limit(range, 0));
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn sort(&mut self, words: &mut Words<'_>) -> Result {
+        let (mut names, mut sorting) = (words.list("SORTBY")?, Sorting::default());
+        while let Some(name) = names.0.split_off_first() {
+            sorting.keys.push((self.column(name)?, is_descending(&mut names)));
+        }
+        check_limit("sort keys", sorting.keys.len(), SORT_KEYS_MAX)?;
+        // As in Redis, a limit directly before it applies to the sorted rows.
+        let earlier = self.steps.pop_if(|step| matches!(step, Step::Limit(..)));
+        sorting.rows_max =
+            match (words.takes("MAX").then(|| words.count("MAX")).transpose()?, &earlier) {
+                (Some(count @ 1..), _) => count,
+                (_, Some(Step::Limit(range, _))) => range.end,
+                _ => LIMIT_DEFAULT,
+            };
+        self.steps.extend([Step::Sort(sorting)].into_iter().chain(earlier));
+        Ok(())
+    }
+
+    fn group(&mut self, words: &mut Words<'_>) -> Result {
+        let (mut grouping, mut next) = (Grouping::default(), Columns::default());
+        let mut add = |name: &[u8]| match next.position(name) {
+            Some(_) => fail!("Property `{}` specified more than once", shown(name)),
+            None => next.add(name, Origin::Step),
+        };
+        for name in words.list("GROUPBY")?.0 {
+            grouping.keys.push(self.column(name)?);
+            add(property(name))?;
+        }
+        while words.takes("REDUCE") {
+            let function = words.choice("REDUCE")?;
+            let arguments = words.list(&function)?;
+            grouping.reducers.push(self.reducer(&function, arguments)?);
+            let names = Vec::from_iter(arguments.0.iter().map(|word| property(word))).join(&b',');
+            let generated = [b"__generated_alias", function.as_bytes(), &names].concat();
+            add(words.alias()?.unwrap_or(&generated.to_ascii_lowercase()))?;
+        }
+        self.steps.push(Step::Group(grouping, 0));
+        self.stages.push(next);
+        Ok(())
+    }
+
+    fn reducer(&mut self, function: &str, mut words: Words<'_>) -> Result<(Reducer, usize)> {
+        let column =
+            if function == "COUNT" { usize::MAX } else { self.column(words.value(function)?)? };
+        let reducer = match function {
+            "COUNT" => Reducer::Count(0.0),
+            "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Reducer::DistinctCount(BTreeSet::new()),
+            "SUM" => Reducer::Sum(0.0),
+            "AVG" => Reducer::Average(0.0, 0.0),
+            "MIN" => Reducer::Min(None),
+            "MAX" => Reducer::Max(None),
+            "TOLIST" => Reducer::List(BTreeSet::new()),
+            "FIRST_VALUE" if words.takes("BY") => Reducer::First(
+                Some((self.column(words.value("BY")?)?, is_descending(&mut words))),
+                None,
+            ),
+            "FIRST_VALUE" => Reducer::First(None, None),
+            _ => return unsupported(&format!("the reducer {function}")),
+        };
+        match words.keyword() {
+            Some(extra) => fail!("Unknown argument `{extra}` for {function}"),
+            None => Ok((reducer, column)),
+        }
+    }
+}

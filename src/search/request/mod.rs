@@ -1,0 +1,167 @@
+//! Turns `FT.SEARCH` and `FT.AGGREGATE` into one form: rank the matches, load a row for each one of
+//! a page, and pass these rows through a pipeline.
+
+mod aggregate;
+mod columns;
+mod search;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+pub use columns::{Columns, Origin};
+use kvorum_protocol::limits::{QUERY_BYTES_MAX, QUERY_TERMS_MAX};
+
+use crate::pipeline::Pipeline;
+use crate::query::{Mask, Options, Proximity, Query, Scorer};
+use crate::schema::Schema;
+use crate::words::{Words, converted, parse};
+use crate::{Result, check_limit, shown, unsupported};
+
+/// The number of results without `LIMIT`, and of sorted rows without `MAX`.
+const LIMIT_DEFAULT: usize = 10;
+
+pub struct Request {
+    pub query: Query,
+    pub scorer: Scorer,
+    pub timeout_ms: Option<u64>,
+    pub order: Order,
+    /// The ranks of the matches that become rows.
+    pub page: Range<usize>,
+    pub columns: Columns,
+    /// Whether a row also has all fields of its document.
+    pub loads_all: bool,
+    pub pipeline: Pipeline,
+    pub layout: Layout,
+}
+
+/// Equal matches are ordered by their versions, and then by their keys.
+#[derive(Clone)]
+pub struct Order {
+    pub origin: Origin,
+    pub is_descending: bool,
+    pub is_newest_first: bool,
+}
+
+/// The form of the reply. The numbers are those of columns.
+#[derive(Default)]
+pub struct Layout {
+    pub key: Option<usize>,
+    pub score: Option<usize>,
+    pub sort_key: Option<usize>,
+    /// `None` for `NOCONTENT`.
+    pub fields: Option<Columns>,
+}
+
+/// The options that both commands have.
+struct Common<'a> {
+    text: &'a [u8],
+    options: Options<'a>,
+    scorer: Scorer,
+    timeout_ms: Option<u64>,
+}
+
+impl Request {
+    /// Parses a whole command.
+    pub fn parse(words: &[&[u8]], schema: &Schema) -> Result<Request> {
+        let [command, _, text, rest @ ..] = words else { fail!("ERR wrong number of arguments") };
+        check_limit("arguments", words.len(), QUERY_TERMS_MAX)?;
+        check_limit("bytes", words.iter().map(|word| word.len()).sum(), QUERY_BYTES_MAX)?;
+        let options = Options {
+            is_dialect_1: true,
+            stems: true,
+            has_stopwords: true,
+            fields: Mask::MAX,
+            parameters: BTreeMap::new(),
+            proximity: Proximity::default(),
+            filters: Vec::new(),
+        };
+        let common = Common { text, options, scorer: Scorer::TfIdf, timeout_ms: None };
+        match command.eq_ignore_ascii_case(b"FT.SEARCH") {
+            true => search::parse(common, Words(rest), schema),
+            false => aggregate::parse(common, Words(rest), schema),
+        }
+    }
+}
+
+impl<'a> Common<'a> {
+    fn option(&mut self, option: &str, words: &mut Words<'a>) -> Result {
+        match option {
+            "VERBATIM" => self.options.stems = false,
+            "NOSTOPWORDS" => self.options.has_stopwords = false,
+            "INORDER" => self.options.proximity.is_ordered = true,
+            "SLOP" => {
+                self.options.proximity.slop =
+                    converted(option, parse::<isize>(words.value(option)?))?.try_into().ok()
+            }
+            "TIMEOUT" => self.timeout_ms = Some(words.count(option)? as u64).filter(|ms| *ms > 0),
+            "DIALECT" => match words.count(option)? {
+                dialect @ (1 | 2) => self.options.is_dialect_1 = dialect == 1,
+                dialect => return unsupported(&format!("DIALECT {dialect}")),
+            },
+            "PARAMS" => {
+                let (pairs, []) = words.list(option)?.0.as_chunks() else {
+                    fail!("Parameters must be specified in PARAM VALUE pairs");
+                };
+                for [name, value] in pairs {
+                    if self.options.parameters.insert(name, value).is_some() {
+                        fail!("Duplicate parameter `{}`", shown(name));
+                    }
+                }
+            }
+            "SCORER" => {
+                self.scorer = match &*words.choice(option)? {
+                    "TFIDF" => Scorer::TfIdf,
+                    "BM25STD" => Scorer::Bm25,
+                    other => return unsupported(&format!("the scorer {other}")),
+                }
+            }
+            "LANGUAGE" if words.takes("english") => {}
+            "LANGUAGE" => return unsupported("a LANGUAGE other than English"),
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "HIGHLIGHT" | "SUMMARIZE" | "WITHCURSOR" | "WITHPAYLOADS" | "PAYLOAD" | "EXPANDER"
+            | "EXPLAINSCORE" | "FORMAT" => {
+                return unsupported(option);
+            }
+            _ => fail!("Unknown argument `{option}`"),
+        }
+        Ok(())
+    }
+
+    /// Returns a request for all matches, or the nearest ones, with the distances as its columns.
+    fn request(self, schema: &Schema) -> Result<Request> {
+        let (query, mut columns) =
+            (Query::parse(self.text, schema, self.options)?, Columns::default());
+        for (at, name) in
+            query.probes.iter().enumerate().filter_map(|(at, it)| Some((at, it.name.as_ref()?)))
+        {
+            if schema.field(name).is_some() || columns.position(name).is_some() {
+                fail!("Property `{}` already exists in schema", shown(name));
+            }
+            columns.add(name, Origin::Distance(at))?;
+        }
+        let (origin, count) = query
+            .nearest
+            .map_or((Origin::Version, usize::MAX), |it| (Origin::Distance(it.0), it.1));
+        Ok(Request {
+            query,
+            scorer: self.scorer,
+            timeout_ms: self.timeout_ms,
+            order: Order { origin, is_descending: false, is_newest_first: false },
+            page: 0..count,
+            columns,
+            loads_all: false,
+            pipeline: Pipeline::default(),
+            layout: Layout::default(),
+        })
+    }
+}
+
+fn limit(words: &mut Words<'_>) -> Result<Range<usize>> {
+    let (offset, count) = (words.count("LIMIT")?, words.count("LIMIT")?);
+    Ok(offset..offset.saturating_add(count))
+}
+
+/// Takes `ASC` or `DESC` if one follows.
+fn is_descending(words: &mut Words<'_>) -> bool {
+    !words.takes("ASC") && words.takes("DESC")
+}

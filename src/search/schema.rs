@@ -1,0 +1,283 @@
+//! The definition of an index, as `FT.CREATE` gives it.
+
+use std::collections::BTreeSet;
+
+use kvorum_collections::Kind;
+use kvorum_json::Path;
+use kvorum_protocol::limits::{SEARCH_FIELDS_MAX, VECTOR_DIMENSIONS_MAX};
+
+use crate::text::fold;
+use crate::vector::{Element, Metric, Space};
+use crate::words::Words;
+use crate::{Result, check_limit, shown, unsupported};
+
+const STOPWORDS: &str = "a is the an and are as at be but by for if in into it no not of on or \
+    such that their then there these they this to was will with";
+
+/// The options of a field, in the order of `FT.INFO`.
+const FLAGS: [&str; 8] = [
+    "CASESENSITIVE",
+    "SORTABLE",
+    "UNF",
+    "NOSTEM",
+    "NOINDEX",
+    "WITHSUFFIXTRIE",
+    "INDEXEMPTY",
+    "INDEXMISSING",
+];
+
+/// A position in [`FLAGS`].
+#[derive(Clone, Copy)]
+pub enum Flag {
+    CaseSensitive,
+    Sortable,
+    /// Sorting keeps the case.
+    Unnormalized,
+    NoStem,
+    NoIndex,
+    IndexEmpty = 6,
+    IndexMissing,
+}
+
+/// The keys that an index covers, and their fields.
+#[derive(Clone, Debug)]
+pub struct Schema {
+    /// The type of the keys.
+    pub kind: Kind,
+    /// Their names start with one of these.
+    pub prefixes: Vec<Vec<u8>>,
+    pub(crate) score: f64,
+    pub(crate) stopwords: BTreeSet<Vec<u8>>,
+    pub(crate) has_own_stopwords: bool,
+    /// The options that only save memory in Redis.
+    pub(crate) tuning: Vec<String>,
+    pub(crate) fields: Vec<Field>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Field {
+    pub number: u16,
+    pub name: Vec<u8>,
+    pub place: Place,
+    pub kind: FieldKind,
+    flags: u8,
+}
+
+/// The name of a hash field, or a path.
+#[derive(Clone, Debug)]
+pub struct Place {
+    pub text: Vec<u8>,
+    pub path: Option<Path>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum FieldKind {
+    /// `ordinal` counts only the text fields.
+    Text {
+        weight: f64,
+        ordinal: u16,
+    },
+    Tag {
+        separator: Option<u8>,
+    },
+    Numeric,
+    Geo,
+    /// `graph` has `M` and `EF_CONSTRUCTION` of `HNSW`, which are only reported.
+    Vector {
+        space: Space,
+        graph: Option<[usize; 2]>,
+    },
+}
+
+impl Schema {
+    /// Parses the arguments of `FT.CREATE` after the name.
+    ///
+    /// # Errors
+    /// They are invalid, exceed a limit, or name an unsupported feature.
+    pub fn parse(words: &[&[u8]]) -> Result<Schema> {
+        let words = &mut Words(words);
+        let mut schema = Schema {
+            kind: Kind::Hash,
+            prefixes: Vec::new(),
+            score: 1.0,
+            stopwords: STOPWORDS.split(' ').map(Vec::from).collect(),
+            has_own_stopwords: false,
+            tuning: Vec::new(),
+            fields: Vec::new(),
+        };
+        while !words.takes("SCHEMA") {
+            schema.option(&words.keyword().ok_or("No schema found")?, words)?;
+        }
+        check_limit("prefixes", schema.prefixes.len(), SEARCH_FIELDS_MAX)?;
+        schema.prefixes.resize(schema.prefixes.len().max(1), Vec::new());
+        schema.add_fields(words.0).map(|()| schema)
+    }
+
+    fn option(&mut self, option: &str, words: &mut Words<'_>) -> Result {
+        match option {
+            "ON" if words.takes("HASH") => self.kind = Kind::Hash,
+            "ON" if words.takes("JSON") => self.kind = Kind::Json,
+            "ON" => fail!("Invalid rule type"),
+            "PREFIX" => {
+                self.prefixes = words.list(option)?.0.iter().map(|it| it.to_vec()).collect()
+            }
+            "SCORE" => match words.number(option)? {
+                score @ 0.0..=1.0 => self.score = score,
+                _ => fail!("Invalid score"),
+            },
+            "STOPWORDS" => {
+                self.stopwords = words.list(option)?.0.iter().map(|it| fold(it).into()).collect();
+                self.has_own_stopwords = true;
+            }
+            "LANGUAGE" if words.takes("english") => {}
+            "LANGUAGE" => return unsupported("a LANGUAGE other than English"),
+            "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
+                self.tuning.push(option.into())
+            }
+            // Each start builds the index from all keys.
+            "SKIPINITIALSCAN" => {}
+            "FILTER" | "TEMPORARY" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" => {
+                return unsupported(&format!("{option} in FT.CREATE"));
+            }
+            _ => fail!("Unknown argument `{option}`"),
+        }
+        Ok(())
+    }
+
+    /// Parses the arguments after `SCHEMA`, and adds these fields.
+    pub(crate) fn add_fields(&mut self, words: &[&[u8]]) -> Result {
+        words.first().ok_or("Fields arguments are missing")?;
+        let words = &mut Words(words);
+        while let Some(text) = words.0.split_off_first() {
+            let name = words.alias()?.unwrap_or(text);
+            if self.field(name).is_some() {
+                fail!("Duplicate field in schema - {}", shown(name));
+            }
+            check_limit("fields", self.fields.len() + 1, SEARCH_FIELDS_MAX)?;
+            let path = (self.kind == Kind::Json).then(|| Path::parse(text)).transpose()?;
+            let (place, kind) =
+                (Place { text: text.to_vec(), path }, self.field_kind(name, words)?);
+            let number = self.fields.last().map_or(0, |last| last.number + 1);
+            let mut field = Field { number, name: name.into(), place, kind, flags: 0 };
+            while field.option(words)? {}
+            let keeps_case = kind == FieldKind::Numeric
+                || self.kind == Kind::Json
+                || field.has(Flag::CaseSensitive);
+            field.flags |=
+                u8::from(keeps_case && field.has(Flag::Sortable)) << Flag::Unnormalized as u8;
+            self.fields.push(field);
+        }
+        Ok(())
+    }
+
+    fn field_kind(&self, name: &[u8], words: &mut Words<'_>) -> Result<FieldKind> {
+        Ok(match words.keyword().as_deref() {
+            Some("TEXT") => {
+                let ordinal = self.fields.iter().map(|it| u16::from(it.mask() != 0)).sum();
+                check_limit("TEXT fields", usize::from(ordinal) + 1, u128::BITS as usize)?;
+                FieldKind::Text { weight: 1.0, ordinal }
+            }
+            Some("TAG") => FieldKind::Tag { separator: (self.kind == Kind::Hash).then_some(b',') },
+            Some("NUMERIC") => FieldKind::Numeric,
+            Some("GEO") => FieldKind::Geo,
+            Some("VECTOR") => vector_kind(words)?,
+            Some(kind @ "GEOSHAPE") => return unsupported(kind),
+            Some(_) => fail!("Invalid field type for field `{}`", shown(name)),
+            None => fail!("Field `{}` does not have a type", shown(name)),
+        })
+    }
+
+    /// Whether a key has one of the prefixes.
+    #[inline]
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    pub(crate) fn field(&self, name: &[u8]) -> Option<&Field> {
+        self.fields.iter().find(|field| field.name == name)
+    }
+}
+
+impl Field {
+    /// Takes an option if one follows, and returns whether it has.
+    fn option(&mut self, words: &mut Words<'_>) -> Result<bool> {
+        // The next field may be named `weight`.
+        let mut ahead = Words(words.0.get(1..).unwrap_or_default());
+        let is_name =
+            ["AS", "TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"].iter().any(|it| ahead.takes(it));
+        match &mut self.kind {
+            FieldKind::Text { weight, .. } if !is_name && words.takes("WEIGHT") => {
+                *weight = words.number("weight")?
+            }
+            FieldKind::Text { .. } if !is_name && words.takes("PHONETIC") => {
+                return unsupported("PHONETIC");
+            }
+            FieldKind::Tag { separator } if !is_name && words.takes("SEPARATOR") => match words
+                .value("SEPARATOR")?
+            {
+                [byte] => *separator = Some(*byte),
+                other => fail!("Tag separator must be a single character. Got `{}`", shown(other)),
+            },
+            _ => match FLAGS.iter().position(|flag| words.takes(flag)) {
+                Some(position) => self.flags |= 1 << position,
+                None => return Ok(false),
+            },
+        }
+        Ok(true)
+    }
+
+    #[inline]
+    pub fn has(&self, flag: Flag) -> bool {
+        self.flags >> flag as u8 & 1 != 0
+    }
+
+    pub fn flag_names(&self) -> impl Iterator<Item = &'static str> {
+        (0..FLAGS.len()).filter(|at| self.flags >> at & 1 != 0).map(|at| FLAGS[at])
+    }
+
+    /// Returns the bit of a text field, or else 0.
+    pub fn mask(&self) -> u128 {
+        if let FieldKind::Text { ordinal, .. } = self.kind { 1 << ordinal } else { 0 }
+    }
+}
+
+fn vector_kind(words: &mut Words<'_>) -> Result<FieldKind> {
+    let algorithm = words.choice("vector similarity algorithm")?;
+    if algorithm != "FLAT" && algorithm != "HNSW" {
+        return unsupported(&format!("the vector algorithm {algorithm}"));
+    }
+    let (mut element, mut dimensions, mut metric, mut graph) = (None, 0, None, [16, 200]);
+    let mut words = words.list("vector similarity number of parameters")?;
+    while let Some(option) = words.keyword() {
+        match &*option {
+            "TYPE" => {
+                element = Some(match &*words.choice(&option)? {
+                    "FLOAT16" => Element::Float16,
+                    "BFLOAT16" => Element::Bfloat16,
+                    "FLOAT32" => Element::Float32,
+                    "FLOAT64" => Element::Float64,
+                    other => return unsupported(&format!("the vector type {other}")),
+                })
+            }
+            "DISTANCE_METRIC" => {
+                metric = Some(match &*words.choice(&option)? {
+                    "COSINE" => Metric::Cosine,
+                    "L2" => Metric::L2,
+                    "IP" => Metric::Ip,
+                    other => fail!("Bad arguments for DISTANCE_METRIC: {other}"),
+                })
+            }
+            "DIM" => dimensions = words.count(&option)?,
+            "M" => graph[0] = words.count(&option)?,
+            "EF_CONSTRUCTION" => graph[1] = words.count(&option)?,
+            "EF_RUNTIME" | "EPSILON" | "INITIAL_CAP" | "BLOCK_SIZE" => _ = words.number(&option)?,
+            _ => fail!("Bad arguments for algorithm {algorithm}: {option}"),
+        }
+    }
+    check_limit("dimensions", dimensions, VECTOR_DIMENSIONS_MAX)?;
+    let (Some(element), 1.., Some(metric)) = (element, dimensions, metric) else {
+        fail!("Missing mandatory parameter: a vector needs TYPE, DIM and DISTANCE_METRIC");
+    };
+    let graph = (algorithm == "HNSW").then_some(graph);
+    Ok(FieldKind::Vector { space: Space { element, dimensions, metric }, graph })
+}

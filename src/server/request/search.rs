@@ -1,0 +1,240 @@
+//! Gives searches a share of each turn.
+//!
+//! A search first submits an empty read under its own reply address. That read waits for the
+//! client's quorum and its earlier writes, and any refusal of it is the search's reply. Every later
+//! state is then recent enough. The connection pauses meanwhile, so that the search sees none of
+//! its later writes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use kvorum_commands::{SlowCommand, Work, command_of};
+use kvorum_core::{Answer, Instant, Node, ReadOutcome, Refusal, Reply, ReplyTo, TimedRequest};
+use kvorum_protocol::command::{Transaction, TransactionBuilder};
+use kvorum_protocol::limits::SEARCH_BYTES_MAX;
+use kvorum_protocol::{Read, Request, Response};
+use kvorum_state::store::search::{Caller, Progress, Search};
+
+use super::execute::waits;
+use super::{ClientState, Outcome, RequestOptions, Turn};
+use crate::clock;
+use crate::stats::latencies::Group;
+
+/// The time of a turn for new searches, and again for those that continue.
+pub const SEARCH_SLICE: Duration = Duration::from_millis(1);
+
+/// A search that waits for the disk or for an entry is retried after this long at the latest.
+const RETRY: Duration = Duration::from_millis(5);
+
+/// Larger results of an abandoned search are freed on another thread.
+const FREED_BYTES_MAX: usize = 4 << 20;
+
+const NO_MEMORY: &[u8] =
+    b"-OOM the results of the running searches exceed 512 MiB; use a lower LIMIT, or try again\r\n";
+const _: () = assert!(SEARCH_BYTES_MAX == 512 << 20);
+
+const REVOKED: &[u8] = b"-NOPERM the user has lost a permission that this search needs\r\n";
+
+/// A search whose reply is pending.
+pub struct Running {
+    pub to: ReplyTo,
+    search: Search,
+    since: Instant,
+    /// The time spent on its steps.
+    took: Duration,
+    bytes: usize,
+    progress: Progress,
+    error: Option<&'static [u8]>,
+}
+
+impl Running {
+    /// Takes steps, at least one, until `end`. Returns whether the search has ended.
+    fn run(&mut self, node: &mut Node, client: &ClientState, end: Instant) -> bool {
+        let began = clock::monotonic();
+        let caller = Caller {
+            connection: client.id,
+            user: client.access.rules().filter(|_| client.access.is_restricted),
+            elapsed_ms: began.since(self.since).as_millis().try_into().unwrap_or(u64::MAX),
+        };
+        let (name, request) = (client.user().as_bytes(), Request::Read(self.search.read()));
+        if client.access.is_restricted
+            && !caller.user.is_some_and(|it| it.still_permits(name, &request))
+        {
+            self.error = Some(REVOKED);
+            return true;
+        }
+        loop {
+            self.progress = node.machine_mut().search(&mut self.search, caller);
+            let now = clock::monotonic();
+            if self.progress != Progress::Running || now >= end {
+                self.took += now.since(began);
+                return self.progress == Progress::Ready;
+            }
+        }
+    }
+
+    /// Returns the response of a search that has ended.
+    pub fn response<'a>(&'a self, node: &'a Node) -> Response<'a> {
+        match self.error.or_else(|| self.search.reply()) {
+            Some(reply) => Response::Reply { version: node.applied(), reply },
+            None => Refusal::ReplyTooLarge.response(node.members()),
+        }
+    }
+
+    /// Returns its duration for the statistics and the slow log.
+    pub fn timed(&self, slow: Option<Duration>) -> TimedRequest {
+        let (request, took) = (Request::Read(self.search.read()), self.took);
+        let slow = slow.filter(|it| took >= *it).and_then(|_| SlowCommand::of_request(&request));
+        let (command, sender) = (command_of(&request), Some(self.to));
+        TimedRequest { command, work: Work::Serve, took, sender, slow }
+    }
+
+    /// Frees its results.
+    pub fn free(self) {
+        if self.search.bytes() > FREED_BYTES_MAX {
+            // Without a thread, they are freed here.
+            _ = std::thread::Builder::new().name("search".into()).spawn(|| drop(self.search));
+        }
+    }
+}
+
+/// The pending searches of a node.
+#[derive(Default)]
+pub struct Searches {
+    /// Those that wait for their empty read, by connection.
+    waiting: BTreeMap<u64, Running>,
+    /// The others, in the order of their next steps.
+    queue: VecDeque<Running>,
+    /// The memory of their results.
+    bytes: usize,
+}
+
+impl std::fmt::Debug for Searches {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} searches", self.waiting.len() + self.queue.len())
+    }
+}
+
+impl Searches {
+    /// Returns the number of searches that can take steps.
+    #[inline]
+    pub fn started(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Returns the time of the next step.
+    #[inline]
+    pub fn deadline(&self) -> Instant {
+        match self.queue.iter().find(|it| it.progress == Progress::Running) {
+            Some(running) => running.since,
+            None if self.queue.is_empty() => Instant::NEVER,
+            None => clock::monotonic().after(RETRY),
+        }
+    }
+
+    /// Takes the reply to a search's empty read, unless it is a refusal. Returns whether it has.
+    #[inline]
+    pub fn take_reply(&mut self, reply: &Reply, client: &mut ClientState) -> bool {
+        self.waiting.get(&client.id).is_some_and(|it| it.to.tag == reply.to.tag)
+            && self.start(reply, client)
+    }
+
+    #[inline(never)]
+    fn start(&mut self, reply: &Reply, client: &mut ClientState) -> bool {
+        let starts = !matches!(reply.answer, Answer::Refused(_));
+        self.queue.extend(self.waiting.remove(&client.id).filter(|_| starts));
+        (!starts).then(|| client.end_pause());
+        starts
+    }
+
+    /// Returns the connection of the next search to [run](Searches::run_next).
+    pub fn next_connection(&self) -> Option<u64> {
+        Some(self.queue.front()?.to.connection)
+    }
+
+    /// Runs the next search until `end`, and returns it if it has ended.
+    pub fn run_next(
+        &mut self,
+        node: &mut Node,
+        client: &ClientState,
+        end: Instant,
+    ) -> Option<Running> {
+        let mut running = self.queue.pop_front()?;
+        self.bytes -= running.bytes;
+        if running.run(node, client, end) {
+            return Some(running);
+        }
+        running.bytes = running.search.bytes();
+        let share = SEARCH_BYTES_MAX / (1 + self.queue.len());
+        if self.bytes + running.bytes > SEARCH_BYTES_MAX && running.bytes > share {
+            return Some(Running { error: Some(NO_MEMORY), ..running });
+        }
+        self.bytes += running.bytes;
+        self.queue.push_back(running);
+        None
+    }
+
+    /// Abandons the search of a connection that has closed.
+    pub fn forget(&mut self, connection: u64) {
+        self.waiting.remove(&connection);
+        let at = self.queue.iter().position(|it| it.to.connection == connection);
+        if let Some(running) = at.and_then(|at| self.queue.remove(at)) {
+            self.bytes -= running.bytes;
+            running.free();
+        }
+    }
+}
+
+impl ClientState {
+    /// Executes a read that uses an index, like [`execute`](ClientState::execute).
+    #[inline(never)]
+    pub(super) fn search(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        read: &Read<'_>,
+        options: &RequestOptions,
+        emit: Box<dyn FnOnce(&Response<'_>) + '_>,
+    ) -> Outcome {
+        // Unlike a read of no keys, a transaction waits until expired keys are invisible.
+        let mut empty = Vec::new();
+        TransactionBuilder::default().encode(&mut empty);
+        let empty = Read::Transaction(Transaction::trusted(&empty));
+        let options = RequestOptions { is_timed: false, hash: None, ..*options };
+        let is_recent = match self.read(turn, tag, &empty, &options) {
+            Ok(ReadOutcome::Later) => match self.await_admission(turn, options.timeout) {
+                Ok(()) => return Outcome::Later,
+                Err(refusal) => Err(refusal),
+            },
+            outcome => outcome.map(|it| matches!(it, ReadOutcome::Ready(..))),
+        };
+        let mut running = Running {
+            to: self.reply_to(turn, tag, Group::Read),
+            search: Search::new(read),
+            since: clock::monotonic(),
+            took: Duration::ZERO,
+            bytes: 0,
+            progress: Progress::Running,
+            error: None,
+        };
+        let end = turn.now.monotonic.after(SEARCH_SLICE);
+        match is_recent {
+            Err(refusal) => {
+                let response = self.refused(turn, refusal);
+                let reason = self.note_refusal(&response);
+                emit(&response);
+                turn.server.latencies.refuse(reason);
+                return Outcome::Answered;
+            }
+            Ok(true) if running.since < end && running.run(turn.node, self, end) => {
+                emit(&running.response(turn.node));
+                turn.server.latencies.answer(Group::Read);
+                return Outcome::Answered;
+            }
+            Ok(true) => turn.server.searches.queue.push_back(running),
+            Ok(false) => _ = turn.server.searches.waiting.insert(self.id, running),
+        }
+        self.pause_until_answered();
+        waits(turn)
+    }
+}

@@ -1,0 +1,199 @@
+//! The search indexes of a node. They derive from the replicated [`Catalog`] and database 0, and no
+//! log entry reads them.
+//!
+//! An entry only marks keys as dirty, or the definitions as stale. The background work and each
+//! [`Search`] then bring the indexes up to date.
+
+mod request;
+mod upkeep;
+
+use std::collections::BTreeMap;
+
+use kvorum_protocol::limits::SETTINGS;
+pub use kvorum_search::Progress;
+use kvorum_search::{Catalog, Schema};
+pub use request::{Caller, Search};
+use upkeep::Maintained;
+
+use super::{Item, KeyHash, Store};
+
+/// The background work of a turn, in the units of [`kvorum_search::Index::put`].
+const TURN_WORK: usize = 1024;
+
+/// A turn works this many times as much when writes outpace the indexes, which slows the writers.
+const HASTE_MAX: usize = 16;
+
+/// The indexes of a store that has or had any.
+#[derive(Default)]
+pub(super) struct Indexes {
+    /// The store index of database 0.
+    database: u8,
+    /// The indexes, in the order of the catalog.
+    all: Vec<Maintained>,
+    /// The position in `all` for each name and alias. `None` while the definitions are stale.
+    names: Option<BTreeMap<Box<[u8]>, usize>>,
+    /// Former indexes, which are freed in steps. They do not count for the limits.
+    dropped: Vec<Maintained>,
+    /// The index that gets the next background work.
+    cursor: usize,
+    /// Whether the memory is so far over a limit that builds pause.
+    is_full: bool,
+    pub(super) bytes: usize,
+}
+
+/// The figures of one index on this node.
+#[derive(Clone, Copy, Debug)]
+pub struct IndexStatus<'a> {
+    /// Its name.
+    pub name: &'a [u8],
+    /// The documents that it has.
+    pub documents: u64,
+    /// Its estimated memory.
+    pub bytes: usize,
+    /// The progress of its build, from 0 to 1.
+    pub built: f64,
+    /// The changed keys that it has yet to read.
+    pub pending: usize,
+    /// How often a document could not be indexed.
+    pub failures: u64,
+}
+
+impl Indexes {
+    /// Notes that a key is about to change.
+    pub(super) fn mark(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
+        if database == self.database {
+            self.bytes += self.all.iter_mut().map(|it| it.mark(hash, key)).sum::<usize>();
+        }
+    }
+
+    /// Notes that any key of a database may have changed.
+    pub(super) fn note_replaced(&mut self, database: u8) {
+        (database == self.database).then(|| self.rebuild());
+    }
+
+    /// Discards the contents of all indexes.
+    pub(super) fn rebuild(&mut self) {
+        self.dropped.append(&mut self.all);
+        (self.names, self.bytes) = (None, 0);
+    }
+
+    /// Follows the catalog, and keeps the indexes whose definitions are unchanged.
+    fn refresh(&mut self, store: &Store, database: u8) {
+        let record = store.item(SETTINGS, Catalog::KEY).map_or(&[][..], Item::value);
+        let (mut former, mut names) = (std::mem::take(&mut self.all), BTreeMap::new());
+        for definition in Catalog::decode(record).0 {
+            let index = match former.iter().position(|it| it.has_definition(&definition)) {
+                Some(at) => former.swap_remove(at),
+                None => {
+                    let Ok(schema) = Schema::parse(&definition.words) else { continue };
+                    Maintained::new(&definition, schema, store.table.hash(b"search").as_number())
+                }
+            };
+            for alias in definition.aliases {
+                names.entry(alias.into()).or_insert(self.all.len());
+            }
+            names.insert(definition.name.into(), self.all.len());
+            self.all.push(index);
+        }
+        self.dropped.append(&mut former);
+        (self.database, self.names, self.bytes) =
+            (database, Some(names), self.bytes_from_scratch());
+    }
+
+    pub(super) fn bytes_from_scratch(&self) -> usize {
+        self.all.iter().map(Maintained::bytes).sum()
+    }
+
+    /// Works on one index: see [`Maintained::advance`].
+    fn advance(
+        &mut self,
+        at: usize,
+        store: &Store,
+        pending_max: usize,
+        work: &mut usize,
+    ) -> Progress {
+        let index = &mut self.all[at];
+        self.bytes -= index.bytes();
+        let keys = upkeep::Documents::new(store, self.database, super::tier::Waiter::Index(at));
+        let progress = index.advance(&keys, !self.is_full, pending_max, work);
+        self.bytes += index.bytes();
+        progress
+    }
+
+    fn maintain(&mut self, store: &Store) {
+        self.dropped.pop_if(|index| index.free(2 * TURN_WORK));
+        let lag = self.all.iter().map(Maintained::lag).sum::<usize>();
+        let mut work = TURN_WORK * (1 + lag / 1024).min(HASTE_MAX);
+        self.all.iter_mut().for_each(|index| index.is_waiting = false);
+        for _ in 0..self.all.len() {
+            if work > 0 {
+                self.cursor = (self.cursor + 1) % self.all.len();
+                if self.all[self.cursor].has_work() {
+                    self.advance(self.cursor, store, usize::MAX, &mut work);
+                }
+            }
+        }
+    }
+}
+
+impl Store {
+    /// Whether any search index is defined.
+    #[must_use]
+    pub fn has_indexes(&self) -> bool {
+        self.item(SETTINGS, Catalog::KEY).is_some()
+    }
+
+    /// Notes that the definitions of the search indexes may have changed.
+    pub fn reload_indexes(&mut self) {
+        if self.search.is_some() || self.has_indexes() {
+            self.search.get_or_insert_default().names = None;
+        }
+    }
+
+    /// Deletes the definitions of all search indexes.
+    pub(crate) fn drop_indexes(&mut self) {
+        if self.has_indexes() {
+            self.remove(SETTINGS, Catalog::KEY);
+            self.reload_indexes();
+        }
+    }
+
+    /// Returns the figures of the search indexes.
+    pub fn indexes(&self) -> impl Iterator<Item = IndexStatus<'_>> {
+        self.search.iter().flat_map(|it| &it.all).map(Maintained::status)
+    }
+
+    /// Whether [`maintain_indexes`](Store::maintain_indexes) has work that waits for nothing.
+    #[inline]
+    #[must_use]
+    pub fn has_index_work(&self) -> bool {
+        self.search.as_ref().is_some_and(|it| {
+            it.names.is_none() || !it.dropped.is_empty() || it.all.iter().any(Maintained::has_work)
+        })
+    }
+
+    /// Whether [`maintain_indexes`](Store::maintain_indexes) must be called in each turn.
+    #[inline]
+    #[must_use]
+    pub fn maintains_indexes(&self) -> bool {
+        self.search.is_some()
+    }
+
+    /// Does a bounded amount of work on the search indexes. `database` is the store index of
+    /// database 0. Builds pause while the memory `is_full`.
+    pub fn maintain_indexes(&mut self, database: u8, is_full: bool) {
+        self.with_indexes(database, |indexes, store| {
+            indexes.is_full = is_full;
+            indexes.maintain(store);
+        });
+    }
+
+    /// Lends the indexes with their current definitions.
+    fn with_indexes<T>(&mut self, database: u8, with: impl FnOnce(&mut Indexes, &Store) -> T) -> T {
+        let mut indexes = self.search.take().unwrap_or_default();
+        indexes.names.is_none().then(|| indexes.refresh(self, database));
+        let result = with(&mut indexes, self);
+        self.search = Some(indexes).filter(|it| !(it.all.is_empty() && it.dropped.is_empty()));
+        result
+    }
+}

@@ -1,0 +1,247 @@
+//! Executes a read that uses indexes, in short steps between which entries may be applied.
+//!
+//! The reply shows one state: the one at which the jobs of all its commands are ready. A
+//! transaction's other commands run at that state too. The caller makes the read linearizable by
+//! waiting for a read barrier before the first step.
+
+use kvorum_commands::acl::User;
+use kvorum_commands::{reads_index, run_around_searches};
+use kvorum_protocol::Read;
+use kvorum_protocol::command::{Call, Transaction};
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::resp::{Reply, Version};
+use kvorum_search::{Error, Job, Output, Progress, Result, put_info, shown};
+
+use super::Indexes;
+use super::upkeep::Documents;
+use crate::State;
+use crate::store::Store;
+use crate::store::tier::Waiter;
+
+/// The work that a step spends on its index.
+const STEP_WORK: usize = 256;
+
+const NO_MEMORY: &str = "OOM the index does not fit within --memory-max or --resident-max; \
+    delete keys, drop an index, or raise the limit";
+
+/// The client of a search, at the time of a step.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller<'a> {
+    /// Its connection.
+    pub connection: u64,
+    /// Its permissions, if they are restricted.
+    pub user: Option<&'a User>,
+    /// How long it has waited.
+    pub elapsed_ms: u64,
+}
+
+/// A command that reads an index, or a read-only transaction with such commands.
+pub struct Search {
+    transaction: Option<Box<[u8]>>,
+    parts: Vec<Part>,
+    /// The parts before this one have completed the current phase.
+    next: usize,
+    /// The replies of the other commands, once the state has been read.
+    frame: Option<Vec<u8>>,
+    reply: Vec<u8>,
+}
+
+/// One command that reads an index.
+#[derive(Default)]
+struct Part {
+    call: Box<[u8]>,
+    /// The offset of its reply in the frame, if the command has run.
+    place: Option<usize>,
+    /// The dirty keys of the built index after the last step. The next step reads all that are
+    /// added meanwhile, so that writes cannot starve the search.
+    pending: Option<usize>,
+    job: Option<Job>,
+    output: Option<Output>,
+    timeout_ms: Option<u64>,
+    has_failed: bool,
+    reply: Vec<u8>,
+}
+
+fn calls_of(transaction: Transaction<'_>) -> impl Iterator<Item = Call<'_>> {
+    transaction.calls(true).chain(transaction.calls(false))
+}
+
+impl Search {
+    /// Whether a read must be executed as a search.
+    #[inline]
+    #[must_use]
+    pub fn is_needed_for(read: &Read<'_>) -> bool {
+        match *read {
+            Read::Call(call) => reads_index(call),
+            Read::Transaction(all) => calls_of(all).any(reads_index),
+            _ => false,
+        }
+    }
+
+    /// Copies a read for which a search [is needed](Search::is_needed_for).
+    #[must_use]
+    pub fn new(read: &Read<'_>) -> Search {
+        let part = |call: Call<'_>| Part { call: call.as_bytes().into(), ..Part::default() };
+        let (transaction, parts) = match *read {
+            Read::Call(call) => (None, vec![Part { place: Some(0), ..part(call) }]),
+            Read::Transaction(all) => {
+                let calls = calls_of(all).filter(|call| reads_index(*call));
+                (Some(all.as_bytes().into()), calls.map(part).collect())
+            }
+            _ => unreachable!("it is no search"),
+        };
+        Search { transaction, parts, next: 0, frame: None, reply: Vec::new() }
+    }
+
+    /// Returns the read.
+    #[must_use]
+    pub fn read(&self) -> Read<'_> {
+        match &self.transaction {
+            Some(bytes) => Read::Transaction(Transaction::trusted(bytes)),
+            None => Read::Call(Call::trusted(&self.parts[0].call)),
+        }
+    }
+
+    /// Estimates the memory of its results.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let of = |Part { job, output, reply, .. }: &Part| {
+            job.as_ref().map_or(0, Job::bytes)
+                + output.as_ref().map_or(0, Output::bytes)
+                + reply.len()
+        };
+        self.parts.iter().map(of).sum::<usize>() + self.frame.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Returns the neutral reply of a search that is ready, or `None` if it is too large.
+    #[must_use]
+    pub fn reply(&self) -> Option<&[u8]> {
+        let reply = if self.transaction.is_some() { &self.reply } else { &self.parts[0].reply };
+        Some(&reply[..]).filter(|it| !it.is_empty())
+    }
+
+    /// Takes a step on a state that corresponds to a log index.
+    pub fn step(&mut self, state: &mut State, caller: Caller<'_>) -> Progress {
+        if self.frame.is_none() {
+            let database = state.metadata.db_index(0);
+            match state.store.with_indexes(database, |all, store| self.find(all, store, caller)) {
+                Progress::Ready => self.read_state(state, caller),
+                progress => return progress,
+            }
+        }
+        self.next += usize::from(self.parts[self.next].encode(caller));
+        if self.next < self.parts.len() {
+            return Progress::Running;
+        }
+        if self.transaction.is_some() && self.bytes() <= REPLY_BYTES_MAX {
+            let (frame, mut copied) = (self.frame.as_deref().unwrap_or_default(), 0);
+            for (place, part) in self.parts.iter().filter_map(|it| Some((it.place?, it))) {
+                self.reply.extend_from_slice(&frame[std::mem::replace(&mut copied, place)..place]);
+                self.reply.extend_from_slice(&part.reply);
+            }
+            self.reply.extend_from_slice(&frame[copied..]);
+        }
+        Progress::Ready
+    }
+
+    /// Advances the jobs one after another. They are ready when all are at once.
+    fn find(&mut self, indexes: &mut Indexes, store: &Store, caller: Caller<'_>) -> Progress {
+        let is_last = self.next + 1 == self.parts.len();
+        let parts = self.parts[if is_last { 0 } else { self.next }..=self.next].iter_mut();
+        for part in parts.rev().filter(|part| !part.has_failed) {
+            match part.find(indexes, store, caller) {
+                Ok(Progress::Ready) => {}
+                Ok(progress) => return progress,
+                Err(error) => part.fail(&error),
+            }
+        }
+        self.next = (self.next + 1) % self.parts.len();
+        if is_last { Progress::Ready } else { Progress::Running }
+    }
+
+    /// Takes everything that the reply needs from the state.
+    fn read_state(&mut self, state: &State, caller: Caller<'_>) {
+        let frame = self.frame.insert(Vec::new());
+        if let Some(transaction) = self.transaction.as_deref().map(Transaction::trusted) {
+            let mut parts = self.parts.iter_mut();
+            run_around_searches(&state.view(0), transaction, frame, &mut |call, place| {
+                let part = parts.find(|part| *part.call == *call.as_bytes());
+                part.expect("each search has a part").place = Some(place);
+            });
+            state.scripts.trace.borrow_mut().end_request(Some(caller.connection));
+        }
+        for part in self.parts.iter_mut().filter(|it| it.place.is_some() && !it.has_failed) {
+            part.output = part.job.take().map(Job::finish);
+        }
+    }
+}
+
+impl Part {
+    /// Keeps the results so far, because freeing them may take long.
+    fn fail(&mut self, Error(text): &Error) {
+        (self.has_failed, self.reply) = (true, Vec::new());
+        Reply::new(&mut self.reply, Version::Resp3).error(text.as_bytes());
+    }
+
+    fn check_timeout(&self, caller: Caller<'_>) -> Result {
+        match self.timeout_ms {
+            Some(limit) if caller.elapsed_ms > limit => Err("Timeout limit was reached".into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn find(
+        &mut self,
+        indexes: &mut Indexes,
+        store: &Store,
+        caller: Caller<'_>,
+    ) -> Result<Progress> {
+        self.check_timeout(caller)?;
+        let call = Call::trusted(&self.call);
+        let (name, is_info) = (call.iter().nth(1).unwrap_or_default(), call.len() == 2);
+        let at = match indexes.names.as_ref().and_then(|names| names.get(name)) {
+            Some(at) => *at,
+            None if is_info => return Err("Unknown index name".into()),
+            None => return Err(Error(format!("{}: no such index", shown(name)))),
+        };
+        let index = &indexes.all[at].index;
+        if caller.user.is_some_and(|user| !user.permits_search(call, index.schema())) {
+            return Err(Error::denied());
+        }
+        // The name may now belong to another index, or the index may have been replaced.
+        if !is_info && self.job.as_ref().is_none_or(|job| !job.is_for(index)) {
+            let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
+            (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
+        }
+        let progress =
+            indexes.advance(at, store, self.pending.unwrap_or(usize::MAX), &mut { STEP_WORK });
+        let (index, status) = (&indexes.all[at], indexes.all[at].status());
+        self.pending = index.is_built().then_some(status.pending);
+        match &mut self.job {
+            Some(_) if indexes.is_full && !index.is_built() => Err(NO_MEMORY.into()),
+            Some(job) if progress == Progress::Ready => {
+                let waiter = Waiter::Connection(caller.connection);
+                job.step(&index.index, &Documents::new(store, indexes.database, waiter))
+            }
+            // `FT.INFO` counts all earlier writes, but reports a build without waiting for it.
+            None if progress == Progress::Ready || !index.is_built() => {
+                self.reply.clear();
+                let reply = &mut Reply::neutral(&mut self.reply, REPLY_BYTES_MAX);
+                put_info(&index.name, &index.index, status.built, reply);
+                Ok(Progress::Ready)
+            }
+            _ => Ok(progress),
+        }
+    }
+
+    /// Takes a step of the output, and returns whether the reply is complete.
+    fn encode(&mut self, caller: Caller<'_>) -> bool {
+        let Some(output) = &mut self.output else { return true };
+        match (output.step(), self.check_timeout(caller)) {
+            (Ok(Some(reply)), _) => (self.reply, self.output) = (reply, None),
+            (Ok(None), Ok(())) => return false,
+            (Err(error), _) | (_, Err(error)) => self.fail(&error),
+        }
+        true
+    }
+}

@@ -1,0 +1,210 @@
+//! Builds one index, and keeps it up to date.
+//!
+//! Invariant: for each key in a bucket before `next_bucket`, the index has the key's present state
+//! unless the key is dirty or has expired. It has no key of a later bucket.
+
+use std::collections::BTreeSet;
+
+use kvorum_collections::CollectionRef;
+use kvorum_search::{Definition, Index, Progress, Schema, Source};
+
+use super::IndexStatus;
+use crate::store::tier::{self, Waiter};
+use crate::store::{BUCKETS, Item, KeyHash, Store, Wanted, bucket_of};
+
+/// The memory of a dirty key beyond its name.
+const DIRTY_KEY_BYTES: usize = 40;
+
+/// The cold documents that are fetched together.
+const FETCHED_DOCUMENTS: usize = 64;
+
+/// The keys of database 0, for one waiter.
+pub(super) struct Documents<'a> {
+    store: &'a Store,
+    database: u8,
+    waiter: Waiter,
+}
+
+impl<'a> Documents<'a> {
+    pub(super) fn new(store: &'a Store, database: u8, waiter: Waiter) -> Documents<'a> {
+        Documents { store, database, waiter }
+    }
+
+    fn item(&self, key: &[u8]) -> Option<&'a Item> {
+        self.store.item(self.database, key)
+    }
+}
+
+impl Source for Documents<'_> {
+    fn get(&self, key: &[u8]) -> Option<CollectionRef<'_>> {
+        let hash = self.store.table.hash_in(self.database, key);
+        self.store.read(hash, self.database, key)?.collection()
+    }
+
+    fn fetch(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool {
+        self.store.tier.is_none() || {
+            let items = Vec::from_iter(keys.filter_map(|key| self.item(key)));
+            tier::fetch(self.store, self.waiter, &|each| {
+                items.iter().for_each(|item| each(Wanted::Value(item)));
+            })
+        }
+    }
+}
+
+/// An index, and the work that it needs.
+pub(super) struct Maintained {
+    pub(super) name: Box<[u8]>,
+    words: Vec<Box<[u8]>>,
+    pub(super) index: Index,
+    dirty: BTreeSet<Box<[u8]>>,
+    dirty_bytes: usize,
+    next_bucket: usize,
+    /// The dirty keys that remain to be read before the next bucket. Waiting for all would let
+    /// writes starve the build.
+    bucket_keys: usize,
+    /// Whether the work of this turn has stopped for cold values or for memory.
+    pub(super) is_waiting: bool,
+}
+
+impl Maintained {
+    pub(super) fn new(definition: &Definition<'_>, schema: Schema, seed: u64) -> Maintained {
+        Maintained {
+            name: definition.name.into(),
+            words: definition.words.iter().copied().map(Box::from).collect(),
+            index: Index::new(schema, seed),
+            dirty: BTreeSet::new(),
+            dirty_bytes: 0,
+            next_bucket: 0,
+            bucket_keys: 0,
+            is_waiting: false,
+        }
+    }
+
+    pub(super) fn has_definition(&self, Definition { name, words, .. }: &Definition<'_>) -> bool {
+        *self.name == **name && self.words.iter().map(|it| &**it).eq(words.iter().copied())
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.index.bytes() + self.dirty_bytes
+    }
+
+    /// Whether the build has visited all buckets.
+    pub(super) fn is_built(&self) -> bool {
+        self.next_bucket == BUCKETS
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !(self.is_waiting || self.is_built() && self.dirty.is_empty())
+    }
+
+    /// Returns the number of keys that are dirty because of writes.
+    pub(super) fn lag(&self) -> usize {
+        self.dirty.len() - self.bucket_keys
+    }
+
+    pub(super) fn status(&self) -> IndexStatus<'_> {
+        IndexStatus {
+            name: &self.name,
+            documents: self.index.count(),
+            bytes: self.bytes(),
+            built: self.next_bucket as f64 / BUCKETS as f64,
+            pending: self.dirty.len(),
+            failures: self.index.failure_count(),
+        }
+    }
+
+    /// Notes that a key is about to change, and returns the memory that this takes.
+    pub(super) fn mark(&mut self, hash: KeyHash, key: &[u8]) -> usize {
+        let is_covered = bucket_of(hash) < self.next_bucket && self.index.schema().covers(key);
+        if is_covered { self.add_dirty(key) } else { 0 }
+    }
+
+    fn add_dirty(&mut self, key: &[u8]) -> usize {
+        let bytes = usize::from(self.dirty.insert(key.into())) * (DIRTY_KEY_BYTES + key.len());
+        self.dirty_bytes += bytes;
+        bytes
+    }
+
+    /// Reads the dirty keys beyond `pending_max` whatever that takes, and then spends `work`.
+    pub(super) fn advance(
+        &mut self,
+        keys: &Documents<'_>,
+        may_build: bool,
+        pending_max: usize,
+        work: &mut usize,
+    ) -> Progress {
+        while self.dirty.len() > pending_max {
+            self.read_dirty(keys, true);
+        }
+        while *work > 0 {
+            let may_build = may_build && keys.store.table.is_settled();
+            let done = if may_build && !self.is_built() && self.bucket_keys == 0 {
+                Some(self.visit_buckets(keys))
+            } else if !self.dirty.is_empty() {
+                self.read_dirty(keys, false)
+            } else if self.is_built() {
+                let Some(done) = self.index.remove_expired(keys.store.time().0) else {
+                    return Progress::Ready;
+                };
+                Some(done)
+            } else {
+                None
+            };
+            self.is_waiting = done.is_none();
+            let Some(done) = done else { return Progress::Waiting };
+            *work = work.saturating_sub(done);
+        }
+        Progress::Running
+    }
+
+    /// Marks the documents of the next buckets as dirty, and returns the work.
+    fn visit_buckets(&mut self, Documents { store, database, .. }: &Documents<'_>) -> usize {
+        let (before, mut items) = (self.dirty.len(), 0);
+        while items < FETCHED_DOCUMENTS && !self.is_built() {
+            let bucket = &store.table.buckets[self.next_bucket];
+            bucket.iter().for_each(Item::prefetch_key);
+            for item in bucket.iter().filter(|item| item.database() == *database) {
+                let schema = self.index.schema();
+                if item.form().kind() == Some(schema.kind) && schema.covers(item.key()) {
+                    self.add_dirty(item.key());
+                }
+            }
+            (self.next_bucket, items) = (self.next_bucket + 1, items + bucket.len());
+        }
+        self.bucket_keys = self.dirty.len() - before;
+        1 + items / 16 + self.bucket_keys / 2
+    }
+
+    /// Indexes or removes the first dirty key, and returns the work. Returns `None` if its value is
+    /// being fetched, unless it `blocks`.
+    fn read_dirty(&mut self, keys: &Documents<'_>, blocks: bool) -> Option<usize> {
+        let kind = Some(self.index.schema().kind);
+        let item = keys.item(self.dirty.first()?).filter(|item| item.form().kind() == kind);
+        if !blocks
+            && item.is_some_and(Item::is_absent)
+            && !keys.fetch(&mut self.dirty.iter().take(FETCHED_DOCUMENTS).map(|key| &**key))
+        {
+            return None;
+        }
+        let key = self.dirty.pop_first()?;
+        self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
+        self.bucket_keys = self.bucket_keys.saturating_sub(1);
+        Some(match item.zip(item.and_then(Item::collection)) {
+            Some((item, value)) => {
+                self.index.put(&key, item.version().0, item.deadline().map(|it| it.0), value)
+            }
+            None => self.index.remove(&key),
+        })
+    }
+
+    /// Frees a part of a dropped index, and returns whether it is empty.
+    pub(super) fn free(&mut self, mut work: usize) -> bool {
+        while work > 0
+            && let Some(done) =
+                self.dirty.pop_first().map(|_| 1).or_else(|| self.index.remove_any())
+        {
+            work = work.saturating_sub(done);
+        }
+        work > 0
+    }
+}
