@@ -64,9 +64,11 @@ impl<H: Host> Turn<'_, H> {
     /// Step 2. Receives peer messages, runs the timers, applies committed entries, and replies.
     fn apply_committed(&mut self) -> Result<(), H::Error> {
         self.host.receive(&self.now)?;
-        let has_waited = self.node().awaits_disk();
+        let has_indexes = self.node().store().maintains_indexes();
+        let has_waited = self.node().awaits_disk()
+            || has_indexes && self.node().store().expected_index_bytes() > 0;
         self.divide_disk();
-        if self.node().has_queued_writes() {
+        if self.node().has_queued_writes() || has_indexes {
             self.host.run_commands(|replica| replica.node.tick(&self.now));
         } else {
             self.host.replica().node.tick(&self.now);

@@ -1,14 +1,16 @@
 //! How a write depends on free memory and disk space.
 
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::{Args, Arguments};
 
+use crate::data::search::has_index;
 use crate::data::shrinking::shortens_keys;
 use crate::keyspace::Keyspace;
 use crate::spec::traits::{Growth, Role};
 use crate::spec::{CommandSpec, Handler, StateHandler};
-use crate::table::{resolve, resolve_in};
+use crate::table::resolve_in;
 
 /// How a write depends on free memory, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,15 +148,15 @@ pub fn frees(op: &Op<'_>, keys: &dyn Keyspace) -> Frees {
     let if_any = |exists: bool| if exists { Frees::Keys } else { Frees::Nothing };
     let of_call = |call: Call<'_>| {
         let (mut args, own) = (Args::new(), keys.of(call.database()));
-        let args = args.load(call);
-        let Ok(row) = resolve(args) else { return Frees::Nothing };
+        let Some((row, args)) = effective(call, NEWEST, &mut args) else { return Frees::Nothing };
         let has_keys = |database| keys.count(database).keys > 0;
         match row.about.growth {
             Growth::Flush if has_keys(call.database()) => Frees::Database,
             Growth::FlushAll if (0..DATABASES).any(has_keys) => Frees::Database,
             _ if MemoryNeed::of_row(row) > MemoryNeed::None || row.reads() => Frees::Nothing,
-            // These may delete by prefix.
-            _ if matches!(row.about.role, Role::UsesKeysByVerb | Role::DefinesIndex) => Frees::Keys,
+            _ if row.about.role == Role::DefinesIndex => if_any(has_index(keys, args.get(1))),
+            // Its key may be a prefix.
+            _ if row.about.role == Role::UsesKeysByVerb => Frees::Keys,
             _ => if_any(row.keys(args).any(|(at, _)| own.find(args.get(at)).is_some())),
         }
     };

@@ -232,6 +232,7 @@ fn flushdb<'a>(
 ) -> Answered<'a> {
     check_flush(args)?;
     keys.flush(keys.database());
+    (keys.database() == 0).then(|| keys.drop_indexes());
     reply.simple("OK");
     Ok(())
 }
@@ -243,6 +244,7 @@ fn flushall<'a>(
 ) -> Answered<'a> {
     check_flush(args)?;
     (0..DATABASES).for_each(|database| keys.flush(database));
+    keys.drop_indexes();
     reply.simple("OK");
     Ok(())
 }

@@ -141,6 +141,11 @@ fn record(keys: &dyn Keyspace) -> Vec<u8> {
     keys.of(SETTINGS).find(Catalog::KEY).and_then(|it| it.value.as_string()).unwrap_or(b"").into()
 }
 
+/// Whether an index has this name or alias.
+pub(crate) fn has_index(keys: &dyn Keyspace, name: &[u8]) -> bool {
+    Catalog::decode(&record(keys)).position(name).is_some()
+}
+
 fn list(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let record = record(keys);
     let Catalog(all) = Catalog::decode(&record);
@@ -268,6 +273,8 @@ impl<'a> Change<'a> {
         const EXISTS: &str = "Alias already exists";
         let at = self.catalog.0.iter().position(|it| it.name == index);
         let at = at.ok_or("Unknown index name (or name is an alias itself)")?;
+        // The alias would take the searches of an index with its name, once that is dropped.
+        self.catalog.position(alias).map(|other| self.definition(other)).transpose()?;
         match self.catalog.0.iter().position(|it| it.aliases.contains(&alias)) {
             None => self.definition(at).map(|it| it.aliases.push(alias)),
             Some(owner) if owner == at => self.repeated(EXISTS),

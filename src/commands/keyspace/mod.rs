@@ -324,6 +324,9 @@ pub trait KeyspaceMut: Keyspace {
     /// Removes all keys of a database.
     fn flush(&mut self, database: u8);
 
+    /// Deletes the definitions of all search indexes.
+    fn drop_indexes(&mut self) {}
+
     /// Selects another database.
     fn select(&mut self, database: u8);
 

@@ -284,11 +284,11 @@ impl Machine {
 
     /// Takes a step of a search whose read barrier has passed.
     pub fn search(&mut self, search: &mut Search, caller: Caller<'_>) -> Progress {
-        if self.is_readable() { search.step(&mut self.state, caller) } else { Progress::Waiting }
+        if self.is_readable() { search.step(&mut self.state, caller) } else { search.wait(caller) }
     }
 
     /// Does a turn's work on the search indexes. One `FT.CREATE` can need any amount of memory on
-    /// every node and after each restart, so a build pauses at a quarter above a limit. The margin
+    /// every node and after each restart, so a build pauses at 25 % above a limit. The margin
     /// lets an index that has fit before be rebuilt.
     #[inline(never)]
     pub(crate) fn maintain_indexes(&mut self) {

@@ -140,17 +140,17 @@ impl Node {
         self.machine.update_read_time(now);
         inject_bug!(self.machine, OwnClockEndsKeys, self.machine.expire_keys_by(now.wall_ms));
         self.expiry.remove_expired(&mut self.machine, now);
-        self.evictor.evict(&mut self.machine);
-        self.compactor.compact_etcd(&mut self.machine);
         if Tier::of(self.store()).is_some() {
             self.maintain_values();
         }
-        self.shards.tick(&mut self.machine);
-        self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
-        self.machine.state.store.do_maintenance();
         if self.store().maintains_indexes() {
             self.machine.maintain_indexes();
         }
+        self.evictor.evict(&mut self.machine);
+        self.compactor.compact_etcd(&mut self.machine);
+        self.shards.tick(&mut self.machine);
+        self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
+        self.machine.state.store.do_maintenance();
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.machine.applying.resume();
         if self.requests.waits.deadline() <= self.machine.raft.now() {

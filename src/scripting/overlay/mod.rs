@@ -103,6 +103,7 @@ pub struct WriteOverlay<'a> {
     used: Cell<u8>,
     spares: &'a mut Spares,
     swaps: Vec<(u8, u8)>,
+    drops_indexes: bool,
     /// In order, each with its database.
     notifications: Vec<(u8, Notification)>,
     version: LogIndex,
@@ -134,6 +135,7 @@ impl<'a> WriteOverlay<'a> {
             used: Cell::new(database + 1),
             spares,
             swaps,
+            drops_indexes: false,
             notifications,
             version,
             random,
@@ -163,6 +165,7 @@ impl<'a> WriteOverlay<'a> {
         let (Base::Write(state), true) = (&mut self.state, commits) else {
             return used.iter_mut().for_each(|pending| pending.drain(|_, _| {}));
         };
+        self.drops_indexes.then(|| state.drop_indexes());
         for (number, pending) in (0..).zip(used) {
             let is_flushed = pending.is_flushed;
             state.select(number);
@@ -500,6 +503,10 @@ impl KeyspaceMut for WriteOverlay<'_> {
 
     fn schedule_flush(&mut self, _: Option<LogTimeMs>) {
         unreachable!("scripts cannot call MCFLUSH");
+    }
+
+    fn drop_indexes(&mut self) {
+        self.drops_indexes = true;
     }
 
     fn select(&mut self, database: u8) {

@@ -426,12 +426,6 @@ impl Connection {
         }
     }
 
-    /// Returns its client, for a request that continues outside the frontend.
-    #[inline]
-    pub fn client_mut(&mut self) -> &mut ClientState {
-        &mut self.client
-    }
-
     /// Records a write that was submitted for the client while it was blocked.
     pub fn note_write(&mut self, index: LogIndex) {
         self.client.last_write = self.client.last_write.max(index);

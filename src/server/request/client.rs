@@ -145,11 +145,6 @@ impl ClientState {
         self.is_paused_until_answered = true;
     }
 
-    /// Ends that pause, even if other replies are pending.
-    pub fn end_pause(&mut self) {
-        self.is_paused_until_answered = false;
-    }
-
     /// Records that all its requests are answered.
     #[inline]
     pub fn on_all_answered(&mut self) {

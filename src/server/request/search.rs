@@ -1,9 +1,9 @@
 //! Gives searches a share of each turn.
 //!
-//! A search first submits an empty read under its own reply address. That read waits for the
+//! A search first submits a read barrier under its own reply address. The barrier waits for the
 //! client's quorum and its earlier writes, and any refusal of it is the search's reply. Every later
-//! state is then recent enough. The connection pauses meanwhile, so that the search sees none of
-//! its later writes.
+//! state is then recent enough. A RESP or text connection pauses meanwhile, so that the search sees
+//! none of its later writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use kvorum_state::store::search::{Caller, Progress, Search};
 use super::execute::waits;
 use super::{ClientState, Outcome, RequestOptions, Turn};
 use crate::clock;
+use crate::output::OUTBOX_BYTES_SOFT;
 use crate::stats::latencies::Group;
 
 /// The time of a turn for new searches, and again for those that continue.
@@ -32,6 +33,14 @@ const FREED_BYTES_MAX: usize = 4 << 20;
 const NO_MEMORY: &[u8] =
     b"-OOM the results of the running searches exceed 512 MiB; use a lower LIMIT, or try again\r\n";
 const _: () = assert!(SEARCH_BYTES_MAX == 512 << 20);
+
+/// A search on a closing connection ends at this age, or retries would accumulate. A client that
+/// has only shut down its sending side still gets the reply to a shorter one.
+const CLOSING_MAX: Duration = Duration::from_millis(500);
+const CLOSING: &[u8] = b"-TRYAGAIN the search was canceled, because its connection is closing\r\n";
+
+/// A connection pauses after this many concurrent searches.
+const CONCURRENT_MAX: usize = 64;
 
 const REVOKED: &[u8] = b"-NOPERM the user has lost a permission that this search needs\r\n";
 
@@ -101,9 +110,9 @@ impl Running {
 /// The pending searches of a node.
 #[derive(Default)]
 pub struct Searches {
-    /// Those that wait for their empty read, by connection.
-    waiting: BTreeMap<u64, Running>,
-    /// The others, in the order of their next steps.
+    /// The searches that wait for their barriers, by connection and tag.
+    waiting: BTreeMap<(u64, u32), Running>,
+    /// The started searches, in the order of their next steps.
     queue: VecDeque<Running>,
     /// The memory of their results.
     bytes: usize,
@@ -132,19 +141,18 @@ impl Searches {
         }
     }
 
-    /// Takes the reply to a search's empty read, unless it is a refusal. Returns whether it has.
+    /// Starts the search whose barrier a reply confirms. Returns false for any other reply, which
+    /// belongs to the client.
     #[inline]
-    pub fn take_reply(&mut self, reply: &Reply, client: &mut ClientState) -> bool {
-        self.waiting.get(&client.id).is_some_and(|it| it.to.tag == reply.to.tag)
-            && self.start(reply, client)
+    pub fn take_reply(&mut self, reply: &Reply) -> bool {
+        !self.waiting.is_empty() && self.start(reply)
     }
 
     #[inline(never)]
-    fn start(&mut self, reply: &Reply, client: &mut ClientState) -> bool {
-        let starts = !matches!(reply.answer, Answer::Refused(_));
-        self.queue.extend(self.waiting.remove(&client.id).filter(|_| starts));
-        (!starts).then(|| client.end_pause());
-        starts
+    fn start(&mut self, Reply { to, answer }: &Reply) -> bool {
+        let search = self.waiting.remove(&(to.connection, to.tag));
+        let search = search.filter(|_| !matches!(answer, Answer::Refused(_)));
+        search.map(|it| self.queue.push_back(it)).is_some()
     }
 
     /// Returns the connection of the next search to [run](Searches::run_next).
@@ -157,12 +165,16 @@ impl Searches {
         &mut self,
         node: &mut Node,
         client: &ClientState,
+        is_closing: bool,
         end: Instant,
     ) -> Option<Running> {
         let mut running = self.queue.pop_front()?;
         self.bytes -= running.bytes;
         if running.run(node, client, end) {
             return Some(running);
+        }
+        if is_closing && end.since(running.since) > CLOSING_MAX {
+            return Some(Running { error: Some(CLOSING), ..running });
         }
         running.bytes = running.search.bytes();
         let share = SEARCH_BYTES_MAX / (1 + self.queue.len());
@@ -174,11 +186,12 @@ impl Searches {
         None
     }
 
-    /// Abandons the search of a connection that has closed.
+    /// Abandons the searches of a connection that has closed.
     pub fn forget(&mut self, connection: u64) {
-        self.waiting.remove(&connection);
-        let at = self.queue.iter().position(|it| it.to.connection == connection);
-        if let Some(running) = at.and_then(|at| self.queue.remove(at)) {
+        self.waiting.retain(|(other, _), _| *other != connection);
+        while let Some(at) = self.queue.iter().position(|it| it.to.connection == connection)
+            && let Some(running) = self.queue.remove(at)
+        {
             self.bytes -= running.bytes;
             running.free();
         }
@@ -196,6 +209,7 @@ impl ClientState {
         options: &RequestOptions,
         emit: Box<dyn FnOnce(&Response<'_>) + '_>,
     ) -> Outcome {
+        self.has_used_data = true;
         // Unlike a read of no keys, a transaction waits until expired keys are invisible.
         let mut empty = Vec::new();
         TransactionBuilder::default().encode(&mut empty);
@@ -232,9 +246,10 @@ impl ClientState {
                 return Outcome::Answered;
             }
             Ok(true) => turn.server.searches.queue.push_back(running),
-            Ok(false) => _ = turn.server.searches.waiting.insert(self.id, running),
+            Ok(false) => _ = turn.server.searches.waiting.insert((self.id, tag), running),
         }
-        self.pause_until_answered();
+        self.waiting_bytes += OUTBOX_BYTES_SOFT / CONCURRENT_MAX;
+        (!options.is_concurrent).then(|| self.pause_until_answered());
         waits(turn)
     }
 }

@@ -530,8 +530,11 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         }
         let db_index = self.metadata.db_index(database);
         self.store.flush(self.version, db_index, self.has_written);
-        (database == 0).then(|| self.store.drop_indexes());
         self.note(database, What::Replaced);
+    }
+
+    fn drop_indexes(&mut self) {
+        self.store.drop_indexes();
     }
 
     fn select(&mut self, database: u8) {

@@ -248,6 +248,7 @@ impl<'a> Eviction<'a> {
     pub fn is_reclaiming(self) -> bool {
         (!self.store.table.is_settled() || self.store.maintenance.is_sweeping())
             && self.store.walk.is_none()
+            || self.store.has_lagging_index()
     }
 
     /// Returns the evictable items of the lowest `rank` that together hold `goal_bytes` of a

@@ -5,7 +5,7 @@
 //! as if they had expired. Before version 9, there is no position of a followed export, no class of
 //! events for arrays, and no count of repeated Lock calls. A snapshot cannot be converted if it has
 //! a type that the version lacks, a pending entry without a consumer, attributes, a scheduled
-//! flush, a Consul session or a catalog, or if the etcd keyspace has been used.
+//! flush, a search index, a Consul session or a catalog, or if the etcd keyspace has been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
@@ -20,6 +20,7 @@ use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::settings::SWAP_PREFIX;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_core::state::store::leases::{CONSUL_TIMER, id_of};
+use kvorum_core::state::store::search::Catalog;
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{
     CONSUL, DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS,
@@ -131,6 +132,7 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
         None if item.fields.attributes.is_some() || item.scheduled_flush().is_some() => {
             rules.has_attributes
         }
+        None if (item.fields.database, item.key) == (SETTINGS, Catalog::KEY) => rules.has_modules,
         None if item.fields.database == CONSUL => rules.has_consul || !is_registered(item.key),
         None => rules.has_etcd || item.fields.database != ETCD,
     }

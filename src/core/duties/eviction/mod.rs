@@ -149,7 +149,9 @@ impl Evictor {
         list: &'a mut Vec<u8>,
     ) -> Option<Removal<'a>> {
         let (state, pending) = (&machine.state, machine.gauges().pending_bytes());
-        let take = |all| victims::take(all, gauge, pending, |it| gauge.resource.bytes_of(it));
+        let take = |all| {
+            victims::take(all, gauge, pending, |it| gauge.resource.bytes_of(&state.store, it))
+        };
         let (store, mut chosen) = (&state.store, Vec::new());
         let mut caches = Vec::from_iter(store.limits.iter());
         caches.sort_by_key(|it| Reverse(machine.gauges().database(it.0).bytes));

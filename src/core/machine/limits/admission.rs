@@ -22,6 +22,9 @@ use crate::refusal::Refusal;
 /// The floor is assumed to take at most this multiple of its [`Size`].
 const FLOOR_FACTOR_MAX: u64 = 4;
 
+/// A text of rare words takes this multiple of its size in a search index.
+const INDEX_FACTOR: u64 = 16;
+
 /// Returns whether a write is within the limits now. If not, it has to wait or is refused.
 #[inline(never)]
 pub(crate) fn admits(
@@ -48,11 +51,22 @@ fn has_space(
     let Some(gauge) = gauges.get(resource) else { return Ok(true) };
     let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
-    if pending >= gauge.window() && may_wait {
+    let awaits_indexes =
+        || machine.state.store.maintains_indexes() && awaits_indexes(machine, gauge);
+    if (pending >= gauge.window() || awaits_indexes()) && may_wait {
         return Ok(false);
     }
     let fits = gauge.fits(gauges.can_evict(gauge), pending, || command.encoded_len() as u64);
     if fits { Ok(true) } else { admits_at_limit(machine, gauge, command) }
+}
+
+/// Whether the earlier writes may exceed a limit once the search indexes have read them.
+#[inline(never)]
+fn awaits_indexes(machine: &Machine, gauge: Gauge) -> bool {
+    let pending = INDEX_FACTOR * machine.gauges().pending_bytes();
+    let headroom = gauge.margin().max(gauge.max.saturating_sub(gauge.used) / 2);
+    gauge.resource != Resource::Disk
+        && pending + machine.state.store.expected_index_bytes() >= headroom
 }
 
 #[cold]

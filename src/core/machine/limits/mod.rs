@@ -13,7 +13,7 @@ use std::fmt;
 
 use kvorum_state::apply::floor_reserve;
 use kvorum_state::store::tier::Tier;
-use kvorum_state::store::{Item, Size};
+use kvorum_state::store::{Item, Size, Store};
 
 use crate::conditions::Condition;
 use crate::config::Evict;
@@ -84,10 +84,10 @@ impl Resource {
     }
 
     /// Returns about how much the removal of an item frees.
-    pub(crate) fn bytes_of(self, item: &Item) -> u64 {
+    pub(crate) fn bytes_of(self, store: &Store, item: &Item) -> u64 {
         match self {
-            Resource::Memory => item.bytes() as u64,
-            Resource::Floor => item.floor_bytes() as u64,
+            Resource::Memory => item.bytes() as u64 + store.index_bytes_of(item),
+            Resource::Floor => item.floor_bytes() as u64 + store.index_bytes_of(item),
             Resource::Disk => Size::Data.of(item),
         }
     }

@@ -40,7 +40,7 @@ impl Clients {
     #[inline]
     fn on_client_reply(&mut self, reply: &Reply, out: &Output, node: &Node, text: &mut Vec<u8>) {
         let Some(connection) = self.connections.mark_dirty(reply.to.connection) else { return };
-        if self.server.searches.take_reply(reply, connection.client_mut()) {
+        if self.server.searches.take_reply(reply) {
             return;
         }
         self.server.latencies.complete(reply.to.stamp);

@@ -12,9 +12,9 @@ impl Clients {
         for _ in 0..self.server.searches.started() {
             let id = self.server.searches.next_connection();
             let connection = id.and_then(|id| self.connections.get_mut(id));
-            let client = connection.expect("a search ends with its connection").client_mut();
-            if let Some(ended) = self.server.searches.run_next(node, client, end) {
-                client.end_pause();
+            let connection = connection.expect("a search ends with its connection");
+            let (client, is_closing) = (connection.client(), connection.is_closing());
+            if let Some(ended) = self.server.searches.run_next(node, client, is_closing, end) {
                 out.timed.push(ended.timed(self.server.control.slow_log.threshold()));
                 self.queue_reply(ended.to, &ended.response(node), node.applied());
                 ended.free();

@@ -10,8 +10,8 @@ mod upkeep;
 use std::collections::BTreeMap;
 
 use kvorum_protocol::limits::SETTINGS;
-pub use kvorum_search::Progress;
-use kvorum_search::{Catalog, Schema};
+use kvorum_search::Schema;
+pub use kvorum_search::{Catalog, Progress};
 pub use request::{Caller, Search};
 use upkeep::Maintained;
 
@@ -21,7 +21,7 @@ use super::{Item, KeyHash, Store};
 const TURN_WORK: usize = 1024;
 
 /// A turn works this many times as much when writes outpace the indexes, which slows the writers.
-const HASTE_MAX: usize = 16;
+const WORK_FACTOR_MAX: usize = 16;
 
 /// The indexes of a store that has or had any.
 #[derive(Default)]
@@ -105,17 +105,11 @@ impl Indexes {
     }
 
     /// Works on one index: see [`Maintained::advance`].
-    fn advance(
-        &mut self,
-        at: usize,
-        store: &Store,
-        pending_max: usize,
-        work: &mut usize,
-    ) -> Progress {
+    fn advance(&mut self, at: usize, store: &Store, forced: usize, work: &mut usize) -> Progress {
         let index = &mut self.all[at];
         self.bytes -= index.bytes();
         let keys = upkeep::Documents::new(store, self.database, super::tier::Waiter::Index(at));
-        let progress = index.advance(&keys, !self.is_full, pending_max, work);
+        let progress = index.advance(&keys, self.is_full, forced, work);
         self.bytes += index.bytes();
         progress
     }
@@ -123,13 +117,13 @@ impl Indexes {
     fn maintain(&mut self, store: &Store) {
         self.dropped.pop_if(|index| index.free(2 * TURN_WORK));
         let lag = self.all.iter().map(Maintained::lag).sum::<usize>();
-        let mut work = TURN_WORK * (1 + lag / 1024).min(HASTE_MAX);
+        let mut work = TURN_WORK * (1 + lag / 1024).min(WORK_FACTOR_MAX);
         self.all.iter_mut().for_each(|index| index.is_waiting = false);
         for _ in 0..self.all.len() {
             if work > 0 {
                 self.cursor = (self.cursor + 1) % self.all.len();
                 if self.all[self.cursor].has_work() {
-                    self.advance(self.cursor, store, usize::MAX, &mut work);
+                    self.advance(self.cursor, store, 0, &mut work);
                 }
             }
         }
@@ -160,7 +154,30 @@ impl Store {
 
     /// Returns the figures of the search indexes.
     pub fn indexes(&self) -> impl Iterator<Item = IndexStatus<'_>> {
-        self.search.iter().flat_map(|it| &it.all).map(Maintained::status)
+        self.maintained().map(Maintained::status)
+    }
+
+    fn maintained(&self) -> impl Iterator<Item = &Maintained> {
+        self.search.iter().flat_map(|it| &it.all)
+    }
+
+    /// Whether the memory of a search index has yet to follow a write or a deletion.
+    pub(super) fn has_lagging_index(&self) -> bool {
+        self.maintained().any(|it| it.lag() > 0)
+    }
+
+    /// Estimates the memory that the applied writes have yet to add to the search indexes.
+    #[must_use]
+    pub fn expected_index_bytes(&self) -> u64 {
+        self.maintained().map(|it| it.expected_bytes() as u64).sum()
+    }
+
+    /// Estimates the memory that a key takes in the search indexes.
+    #[must_use]
+    pub fn index_bytes_of(&self, item: &Item) -> u64 {
+        let all = self.search.iter().filter(|it| it.database == item.database());
+        let all = all.flat_map(|it| &it.all).filter(|it| it.index.contains(item.key()));
+        all.map(|it| it.index.bytes() as u64 / it.index.count()).sum()
     }
 
     /// Whether [`maintain_indexes`](Store::maintain_indexes) has work that waits for nothing.
@@ -188,7 +205,7 @@ impl Store {
         });
     }
 
-    /// Lends the indexes with their current definitions.
+    /// Refreshes stale definitions, and passes the indexes to `with`.
     fn with_indexes<T>(&mut self, database: u8, with: impl FnOnce(&mut Indexes, &Store) -> T) -> T {
         let mut indexes = self.search.take().unwrap_or_default();
         indexes.names.is_none().then(|| indexes.refresh(self, database));

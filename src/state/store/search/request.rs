@@ -21,8 +21,8 @@ use crate::store::tier::Waiter;
 /// The work that a step spends on its index.
 const STEP_WORK: usize = 256;
 
-const NO_MEMORY: &str = "OOM the index does not fit within --memory-max or --resident-max; \
-    delete keys, drop an index, or raise the limit";
+const NO_MEMORY: &str = "OOM the indexes exceed this node's --memory-max or --resident-max; delete \
+    keys, drop an index that INFO search shows as large, or raise the limit";
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
@@ -52,9 +52,12 @@ struct Part {
     call: Box<[u8]>,
     /// The offset of its reply in the frame, if the command has run.
     place: Option<usize>,
-    /// The dirty keys of the built index after the last step. The next step reads all that are
-    /// added meanwhile, so that writes cannot starve the search.
+    /// The dirty keys of the built index after the last step.
     pending: Option<usize>,
+    /// The keys that were last read beyond the budget. The number doubles up to that of the keys
+    /// which are written between two steps, so that steady writes cannot starve the search, and a
+    /// single large write causes no pause.
+    forced: usize,
     job: Option<Job>,
     output: Option<Output>,
     timeout_ms: Option<u64>,
@@ -88,7 +91,7 @@ impl Search {
                 let calls = calls_of(all).filter(|call| reads_index(*call));
                 (Some(all.as_bytes().into()), calls.map(part).collect())
             }
-            _ => unreachable!("it is no search"),
+            _ => unreachable!("the read uses no index"),
         };
         Search { transaction, parts, next: 0, frame: None, reply: Vec::new() }
     }
@@ -141,6 +144,15 @@ impl Search {
             }
             self.reply.extend_from_slice(&frame[copied..]);
         }
+        Progress::Ready
+    }
+
+    /// Checks only the `TIMEOUT` of a single command, while the state is not readable.
+    pub fn wait(&mut self, caller: Caller<'_>) -> Progress {
+        let (None, Err(error)) = (&self.transaction, self.parts[0].check_timeout(caller)) else {
+            return Progress::Waiting;
+        };
+        self.parts[0].fail(&error);
         Progress::Ready
     }
 
@@ -213,14 +225,17 @@ impl Part {
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
             (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
         }
-        let progress =
-            indexes.advance(at, store, self.pending.unwrap_or(usize::MAX), &mut { STEP_WORK });
+        let written =
+            self.pending.map_or(0, |it| indexes.all[at].status().pending.saturating_sub(it));
+        let forced = written.min(2 * self.forced + 1);
+        (written > 0).then(|| self.forced = forced);
+        let progress = indexes.advance(at, store, forced, &mut { STEP_WORK });
         let (index, status) = (&indexes.all[at], indexes.all[at].status());
         self.pending = index.is_built().then_some(status.pending);
         match &mut self.job {
-            Some(_) if indexes.is_full && !index.is_built() => Err(NO_MEMORY.into()),
+            Some(_) if index.lacks_memory(indexes.is_full) => Err(NO_MEMORY.into()),
             Some(job) if progress == Progress::Ready => {
-                let waiter = Waiter::Connection(caller.connection);
+                let waiter = Waiter::Search(caller.connection);
                 job.step(&index.index, &Documents::new(store, indexes.database, waiter))
             }
             // `FT.INFO` counts all earlier writes, but reports a build without waiting for it.

@@ -17,6 +17,10 @@ const DIRTY_KEY_BYTES: usize = 40;
 
 /// The cold documents that are fetched together.
 const FETCHED_DOCUMENTS: usize = 64;
+const FETCHED_BYTES_SOFT: u64 = 1 << 20;
+
+/// A smaller index is built even if the memory is full, so that a large one cannot block it.
+const SMALL_INDEX_BYTES: usize = 256 << 10;
 
 /// The keys of database 0, for one waiter.
 pub(super) struct Documents<'a> {
@@ -62,6 +66,8 @@ pub(super) struct Maintained {
     /// The dirty keys that remain to be read before the next bucket. Waiting for all would let
     /// writes starve the build.
     bucket_keys: usize,
+    /// The most that a recent document has added to the index.
+    growth_bytes: usize,
     /// Whether the work of this turn has stopped for cold values or for memory.
     pub(super) is_waiting: bool,
 }
@@ -76,6 +82,7 @@ impl Maintained {
             dirty_bytes: 0,
             next_bucket: 0,
             bucket_keys: 0,
+            growth_bytes: 0,
             is_waiting: false,
         }
     }
@@ -91,6 +98,15 @@ impl Maintained {
     /// Whether the build has visited all buckets.
     pub(super) fn is_built(&self) -> bool {
         self.next_bucket == BUCKETS
+    }
+
+    pub(super) fn lacks_memory(&self, is_full: bool) -> bool {
+        is_full && !self.is_built() && self.bytes() > SMALL_INDEX_BYTES
+    }
+
+    /// Estimates the memory that the dirty keys will add.
+    pub(super) fn expected_bytes(&self) -> usize {
+        self.lag() * self.growth_bytes
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -125,19 +141,19 @@ impl Maintained {
         bytes
     }
 
-    /// Reads the dirty keys beyond `pending_max` whatever that takes, and then spends `work`.
+    /// Reads the first `forced` dirty keys without a budget, and then spends `work`.
     pub(super) fn advance(
         &mut self,
         keys: &Documents<'_>,
-        may_build: bool,
-        pending_max: usize,
+        is_full: bool,
+        forced: usize,
         work: &mut usize,
     ) -> Progress {
-        while self.dirty.len() > pending_max {
+        for _ in 0..forced {
             self.read_dirty(keys, true);
         }
         while *work > 0 {
-            let may_build = may_build && keys.store.table.is_settled();
+            let may_build = !self.lacks_memory(is_full) && keys.store.table.is_settled();
             let done = if may_build && !self.is_built() && self.bucket_keys == 0 {
                 Some(self.visit_buckets(keys))
             } else if !self.dirty.is_empty() {
@@ -171,7 +187,7 @@ impl Maintained {
             }
             (self.next_bucket, items) = (self.next_bucket + 1, items + bucket.len());
         }
-        self.bucket_keys = self.dirty.len() - before;
+        self.bucket_keys = self.dirty.len().min(2 * (self.dirty.len() - before));
         1 + items / 16 + self.bucket_keys / 2
     }
 
@@ -180,21 +196,32 @@ impl Maintained {
     fn read_dirty(&mut self, keys: &Documents<'_>, blocks: bool) -> Option<usize> {
         let kind = Some(self.index.schema().kind);
         let item = keys.item(self.dirty.first()?).filter(|item| item.form().kind() == kind);
-        if !blocks
-            && item.is_some_and(Item::is_absent)
-            && !keys.fetch(&mut self.dirty.iter().take(FETCHED_DOCUMENTS).map(|key| &**key))
-        {
+        if !blocks && item.is_some_and(Item::is_absent) && !self.fetch(keys) {
             return None;
         }
         let key = self.dirty.pop_first()?;
         self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
         self.bucket_keys = self.bucket_keys.saturating_sub(1);
-        Some(match item.zip(item.and_then(Item::collection)) {
+        let before = self.index.bytes();
+        let work = match item.zip(item.and_then(Item::collection)) {
             Some((item, value)) => {
                 self.index.put(&key, item.version().0, item.deadline().map(|it| it.0), value)
             }
             None => self.index.remove(&key),
-        })
+        };
+        self.growth_bytes =
+            self.index.bytes().saturating_sub(before).max(self.growth_bytes / 16 * 15);
+        Some(work)
+    }
+
+    /// Returns whether the values of the next dirty keys are in memory, and fetches them otherwise.
+    fn fetch(&self, keys: &Documents<'_>) -> bool {
+        let next = self.dirty.iter().take(FETCHED_DOCUMENTS);
+        keys.fetch(&mut next.scan(0, |bytes, key| {
+            let fits = *bytes < FETCHED_BYTES_SOFT;
+            *bytes += keys.item(key).map_or(0, Item::size);
+            fits.then_some(&**key)
+        }))
     }
 
     /// Frees a part of a dropped index, and returns whether it is empty.

@@ -43,6 +43,8 @@ pub enum Waiter {
     Move,
     /// The search index at this position.
     Index(usize),
+    /// The searches of a connection.
+    Search(u64),
 }
 
 /// The owner of a record.
