@@ -110,6 +110,7 @@ pub use stats::facts::{
     StatsFacts, UserFacts, VersionFacts,
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
+pub use stats::indexes::IndexFacts;
 pub use stats::slow_log::{SlowCommand, SlowLog};
 pub use stats::topology::{MemberFacts, Topology};
 pub use table::acl;

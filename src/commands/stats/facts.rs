@@ -9,6 +9,7 @@ use kvorum_protocol::{NodeId, cluster_version};
 
 use super::commands::CommandStats;
 use super::hot_keys::HotKeys;
+use super::indexes::IndexFacts;
 use super::slow_log::SlowLog;
 use super::topology::{MemberFacts, Topology};
 use crate::connection::subscriptions::SubscriptionKind;
@@ -83,6 +84,8 @@ pub struct Facts<'a> {
     pub stats: StatsFacts,
     /// Returns the fields of `INFO tiering`, or none without `--resident-max`.
     pub tiering: &'a dyn Fn() -> Vec<(&'static str, String)>,
+    /// Returns the figures of the search indexes.
+    pub indexes: &'a dyn Fn() -> Vec<IndexFacts>,
     /// The key counts of each database.
     pub databases: &'a [KeyCount],
     /// The sizes of the databases that have keys or limits.

@@ -1,5 +1,5 @@
 //! `INFO`: the sections and fields that Redis's clients and tools read, with the true values of
-//! this node, and two sections of kvorum's own.
+//! this node, and some sections of kvorum's own.
 
 use std::fmt::{self, Write};
 
@@ -8,6 +8,7 @@ use kvorum_protocol::types::NodeId;
 
 use super::commands::CommandUse;
 use super::facts::{Facts, Fsync, REDIS_VERSION, other_sentinels};
+use super::indexes::IndexFacts;
 use crate::command_error::host_and_port;
 use crate::connection::Mode;
 use crate::database_limits::DatabaseUse;
@@ -16,7 +17,7 @@ use crate::keyspace::KeyCount;
 type Print = fn(&mut String, &Facts<'_>) -> fmt::Result;
 
 /// `# Server` comes first because redis-cli expects a line ending before `redis_version`.
-const SECTIONS: [(&str, Print); 15] = [
+const SECTIONS: [(&str, Print); 16] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -31,6 +32,7 @@ const SECTIONS: [(&str, Print); 15] = [
     ("Cluster", cluster),
     ("Kvorum", kvorum),
     ("Tiering", tiering),
+    ("Search", search),
     ("Keyspace", keyspace),
 ];
 
@@ -288,6 +290,21 @@ fn tiering(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let fields = (facts.tiering)();
     write!(text, "tiering_enabled:{}\r\n", u8::from(!fields.is_empty()))?;
     fields.iter().try_for_each(|(name, value)| write!(text, "{name}:{value}\r\n"))
+}
+
+fn search(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
+    let all = (facts.indexes)();
+    let sum = |of: fn(&IndexFacts) -> u64| all.iter().map(of).sum::<u64>();
+    write!(text, "search_number_of_indexes:{}\r\n", all.len())?;
+    write!(text, "search_total_num_docs_in_indexes:{}\r\n", sum(|it| it.documents))?;
+    write!(text, "search_used_memory_indexes:{}\r\n", sum(|it| it.bytes))?;
+    write!(text, "search_errors_indexing_failures:{}\r\n", sum(|it| it.failures))?;
+    for (number, index) in all.iter().enumerate() {
+        let IndexFacts { label, documents, bytes, built, pending, failures } = index;
+        write!(text, "search_index{number}:name={label},documents={documents},memory={bytes},")?;
+        write!(text, "progress={built},pending={pending},failures={failures}\r\n")?;
+    }
+    Ok(())
 }
 
 /// No line for a database without keys, as in Redis.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::{DatabaseUse, MachineMemory, VersionFacts};
+use kvorum_commands::{DatabaseUse, IndexFacts, MachineMemory, VersionFacts};
 use kvorum_core::NodeStatus;
 use kvorum_core::conditions::Conditions;
 use kvorum_core::limits::Gauge;
@@ -12,7 +12,7 @@ use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
 
 use crate::discovery::client_address;
-use crate::request::facts::{stats_facts, tiering_stats};
+use crate::request::facts::{index_facts, stats_facts, tiering_stats};
 use crate::request::{Baseline, Turn};
 use crate::service::ServiceReport;
 use crate::stats::latencies::Latencies;
@@ -57,6 +57,8 @@ pub struct Report {
     pub machine: Option<MachineMemory>,
     /// `None` without `--resident-max`.
     pub tiering: Option<TieringStats>,
+    /// The search indexes.
+    pub indexes: Vec<IndexFacts>,
     /// `--http-listen`.
     pub http_listen: Option<String>,
     /// Whether keys are evicted at the memory limit.
@@ -156,6 +158,7 @@ impl Report {
             disk_space: turn.group.disk.map(|disk| (disk.free, disk.size)),
             machine: server.control.settings.machine_memory,
             tiering: tiering_stats(turn),
+            indexes: index_facts(turn),
             http_listen: server.config.http_listen.clone(),
             evicts: server.config.evict != kvorum_config::Evict::None,
             is_open: server.is_open(),

@@ -2,7 +2,7 @@
 
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
 use kvorum_commands::{
-    ClientFacts, ConnectionState, EvictionPolicy, Facts, LogLevel, Mode, SocketFacts,
+    ClientFacts, ConnectionState, EvictionPolicy, Facts, IndexFacts, LogLevel, Mode, SocketFacts,
     SubscriptionKind, UserFacts, cached_scripts, describe_client,
 };
 use kvorum_protocol::NodeId;
@@ -76,6 +76,7 @@ pub fn with_facts<R>(
             server: server_facts(turn, &data_dir),
             stats,
             tiering: &|| tiering_stats(turn).map_or_else(Vec::new, |it| it.fields()),
+            indexes: &|| index_facts(turn),
             databases: &databases,
             database_use: &Vec::from_iter(turn.node.machine().gauges().databases()),
             database_limits: &turn.node.config().database_limits,
@@ -274,6 +275,19 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         cpu_user_us: process.cpu_user_us,
         cpu_system_us: process.cpu_system_us,
     }
+}
+
+/// Returns the figures of the search indexes.
+pub fn index_facts(turn: &Turn<'_>) -> Vec<IndexFacts> {
+    let indexes = turn.node.store().indexes().map(|it| IndexFacts {
+        label: IndexFacts::label_of(it.name),
+        documents: it.documents,
+        bytes: it.bytes as u64,
+        built: it.built,
+        pending: it.pending as u64,
+        failures: it.failures,
+    });
+    indexes.collect()
 }
 
 /// Returns the statistics of tiering, or `None` without `--resident-max`.

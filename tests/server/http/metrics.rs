@@ -1,5 +1,6 @@
 //! The Prometheus metrics endpoint.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -25,6 +26,30 @@ fn promtool(arguments: &[&str], input: &str) {
 fn promtool_accepts_the_metrics() {
     let (server, http) = start(&["--memory-max", "1gb"]);
     assert_eq!(server.text().ask("SET a b"), "OK");
+    promtool(&["check", "metrics"], &get(&http, "/metrics").body);
+}
+
+#[test]
+fn each_index_has_its_own_series_and_info_line() {
+    let (server, http) = start(&[]);
+    let mut client = Resp::connect(server.address());
+    client.ask(&["HSET", "good", "n", "1"]);
+    client.ask(&["HSET", "bad", "n", "text"]);
+    let long = ["a", "b"].map(|end| "x".repeat(1000) + end);
+    for name in ["idx:a", "\"\\\n,é", "%22%5C%0A%2C%C3%A9", &long[0], &long[1]] {
+        client.ask(&["FT.CREATE", name, "SCHEMA", "n", "NUMERIC"]);
+        client.ask(&["FT.SEARCH", name, "*"]);
+    }
+    let info = client.ask(&["INFO", "search"]).concat();
+    assert!(info.contains("search_number_of_indexes:5"), "{info}");
+    assert_eq!(info.matches("progress=1,pending=0,failures=1").count(), 5, "{info}");
+    let labels =
+        BTreeSet::from_iter(info.split("name=").skip(1).flat_map(|it| it.split(',').next()));
+    assert!(labels.len() == 5 && labels.contains("idx:a") && info.len() < 1000, "{info}");
+    for label in labels {
+        let name = format!("kvorum_search_documents{{index=\"{label}\"}}");
+        until(&name, || metric(&http, &name).filter(|it| *it == 1.0));
+    }
     promtool(&["check", "metrics"], &get(&http, "/metrics").body);
 }
 

@@ -1,5 +1,6 @@
 //! The page with the Prometheus metrics that [`table`] defines.
 
+mod search;
 mod shards;
 mod table;
 mod tiering;

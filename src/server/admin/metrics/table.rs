@@ -3,6 +3,7 @@
 
 use kvorum_core::conditions::Condition;
 
+use super::search::SEARCH;
 use super::shards::SHARDS;
 use super::tiering::TIERING;
 use super::{Kind, Metric, Samples, Source, seconds};
@@ -64,9 +65,9 @@ fn of_service(source: &Source<'_>, out: &mut Samples<'_>) {
 }
 
 /// All metrics, by topic.
-pub const METRICS: [&[Metric]; 11] = [
-    &CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMCACHED, &CONSUL, &MEMORY, &TIERING, &DISK, &ARCHIVE,
-    &PROCESS,
+pub const METRICS: [&[Metric]; 12] = [
+    &CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMCACHED, &CONSUL, &MEMORY, &TIERING, &SEARCH, &DISK,
+    &ARCHIVE, &PROCESS,
 ];
 
 const ETCD: [Metric; 7] = [
