@@ -86,6 +86,26 @@ enum Change {
     RemoveEntry {
         name: Bytes,
     },
+    SetJson {
+        path: Bytes,
+        value: Bytes,
+    },
+    /// Adds the member with which the path ends.
+    AddJson {
+        path: Bytes,
+        value: Bytes,
+    },
+    AppendJson {
+        path: Bytes,
+        value: Bytes,
+    },
+    RemoveJson {
+        path: Bytes,
+    },
+    CreateFilter {
+        capacity: Bytes,
+        error_rate: Bytes,
+    },
     /// Sets or removes the TTL.
     Expire {
         ms: Option<std::num::NonZeroU64>,
@@ -120,9 +140,12 @@ impl Session {
         let replies = self.transaction(&[&edit.key], |session| session.prepare(edit))?;
         let adds = matches!(
             edit.change,
-            Change::AddField { .. } | Change::AddMember { .. } | Change::AddScore { .. }
+            Change::AddField { .. }
+                | Change::AddMember { .. }
+                | Change::AddScore { .. }
+                | Change::AddJson { .. }
         );
-        if adds && replies == [Reply::Integer(0)] {
+        if adds && matches!(replies[..], [Reply::Integer(0) | Reply::Null]) {
             return Err(Error::Reply("this field or member already exists".into()));
         }
         Ok(json!({}))
@@ -223,12 +246,20 @@ impl Session {
             Change::RemoveSlot { name } => command(&[b"ARDEL", key, name]),
             Change::AddEntry { name, value } => command(&[b"XADD", key, b"*", name, value]),
             Change::RemoveEntry { name } => command(&[b"XDEL", key, name]),
+            Change::SetJson { path, value } => command(&[b"JSON.SET", key, path, value]),
+            Change::AddJson { path, value } => command(&[b"JSON.SET", key, path, value, b"NX"]),
+            Change::AppendJson { path, value } => command(&[b"JSON.ARRAPPEND", key, path, value]),
+            Change::RemoveJson { path } => command(&[b"JSON.DEL", key, path]),
+            Change::CreateFilter { capacity, error_rate } => {
+                command(&[b"BF.RESERVE", key, error_rate, capacity])
+            }
             Change::Expire { ms: Some(ms) } => command(&[b"PEXPIRE", key, &decimal(ms)]),
             Change::Expire { ms: None } => command(&[b"PERSIST", key]),
             Change::Rename { to, replaces } => return self.rename(key, to, *replaces),
             Change::Delete => command(&[b"DEL", key]),
         }];
-        if matches!(edit.change, Change::Expire { .. }) {
+        let sets_root = matches!(&edit.change, Change::SetJson { path, .. } if path.0 == b"$");
+        if sets_root || matches!(edit.change, Change::Expire { .. }) {
             commands.extend(self.reattach(key, key)?);
         }
         Ok(commands)

@@ -5,9 +5,11 @@ mod bytes;
 mod clients;
 mod command;
 mod delete;
+mod document;
 mod edit;
 mod etcd;
 mod groups;
+mod indexes;
 mod locks;
 mod scan;
 mod services;
@@ -148,6 +150,8 @@ impl Session {
             "etcd-keys" => self.etcd_keys(&parse(body)?),
             "etcd-key" => self.etcd_key(&parse(body)?),
             "services" => self.services(&parse(body)?),
+            "indexes" => self.indexes(&parse(body)?),
+            "query" => self.query(&parse(body)?),
             "groups" => Ok(self.groups()),
             "leases" => self.in_group(group)?.leases(&parse(body)?),
             "hot" => self.in_group(group)?.hot_keys(),
@@ -195,6 +199,8 @@ impl Session {
             "prefixes": prefixes,
             "patterns": patterns,
             "databases": self.readable_databases(),
+            "indexes": self.store.map.is_none()
+                && self.profile.user.permits_words(indexes::LIST, 0).is_ok(),
             "etcd": self.store.network.etcd.is_some(),
             "services": self.store.network.has_catalog && self.permits(services::LIST),
         })

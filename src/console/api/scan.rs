@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::bytes::{Bytes, Key, encode};
+use super::value::{DOCUMENT, FILTER};
 use super::{Session, literal_prefix};
 use crate::error::Error;
 use crate::reply::Reply;
@@ -32,7 +33,8 @@ const PATTERN_BYTES_MAX: usize = 1024;
 /// The number of largest keys in one response.
 const LARGEST_MAX: usize = 30;
 
-const TYPES: [&str; 7] = ["string", "hash", "list", "set", "zset", "stream", "array"];
+const TYPES: [&str; 9] =
+    ["string", "hash", "list", "set", "zset", "stream", "array", DOCUMENT, FILTER];
 
 /// Keys with their types and sizes.
 pub type Page = super::groups::Page<(String, u64)>;

@@ -14,6 +14,10 @@ use super::edit::{TRANSACTION, is_lock};
 use crate::error::Error;
 use crate::reply::{Reply, STRING_BYTES_MAX};
 
+/// The types of JSON documents and Bloom filters.
+pub const DOCUMENT: &str = "ReJSON-RL";
+pub const FILTER: &str = "MBbloom--";
+
 /// The most elements in a page. A page has fewer if their average size would exceed its size.
 const PAGE_ELEMENTS_MAX: u64 = 100;
 const PAGE_BYTES: u64 = 1 << 20;
@@ -27,8 +31,8 @@ const ENTRY_WORDS_MAX: usize = 128;
 #[derive(Deserialize)]
 pub struct View {
     key: Key,
-    /// The start of the page: an offset, a rank, an index, a scan cursor or a stream id. Empty for
-    /// the first.
+    /// The start of the page: an offset, a rank, an index, a scan cursor, a stream id or a place in
+    /// a document. Empty for the first.
     #[serde(default)]
     cursor: String,
     /// The stamp that the page already shows.
@@ -36,7 +40,7 @@ pub struct View {
 }
 
 /// The rows of a page, and the cursor of the next one.
-type Page = (Vec<Value>, Option<String>);
+pub type Page = (Vec<Value>, Option<String>);
 
 /// Returns the command that measures a type, and an example of a command that changes it.
 fn commands_of<'a>(kind: &str, key: &'a [u8]) -> (&'a [u8], Vec<&'a [u8]>) {
@@ -47,6 +51,8 @@ fn commands_of<'a>(kind: &str, key: &'a [u8]) -> (&'a [u8], Vec<&'a [u8]>) {
         "list" => (b"LLEN", vec![b"RPUSH", key, b""]),
         "array" => (b"ARCOUNT", vec![b"ARSET", key, b"0", b""]),
         "stream" => (b"XLEN", vec![b"XADD", key, b"*", b"", b""]),
+        DOCUMENT => (b"JSON.DEBUG MEMORY", vec![b"JSON.SET", key, b"$", b"0"]),
+        FILTER => (b"BF.CARD", vec![b"BF.ADD", key, b""]),
         _ => (b"STRLEN", vec![b"SET", key, b""]),
     }
 }
@@ -70,7 +76,8 @@ impl Session {
             return Ok(json!({ "type": kind, "version": 0, "stamp": 0 }));
         }
         let (measure, change) = commands_of(&kind, key);
-        let length = self.store.call(&[measure, key])?.number().unwrap_or_default();
+        let measure = Vec::from_iter(measure.split(|byte| *byte == b' ').chain([key]));
+        let length = self.store.call(&measure)?.number().unwrap_or_default();
         let size = self.call_if_permitted(&[b"MEMORY", b"USAGE", key])?.number();
         let ttl_ms = self.call_if_permitted(&[b"PTTL", key])?.number();
         let lease = self.call_if_permitted(&[b"LEASE", b"OF", key])?;
@@ -78,7 +85,14 @@ impl Session {
         let flags = if is_item { self.flags(key)? } else { None };
         let average = size.unwrap_or_default().checked_div(length).unwrap_or_default();
         let count = (PAGE_BYTES / average.max(1)).clamp(1, PAGE_ELEMENTS_MAX);
+        let mut part = Value::Null;
         let (rows, next) = match kind.as_str() {
+            DOCUMENT => {
+                let page;
+                (page, part) = self.document_page(key, &view.cursor, length)?;
+                page
+            }
+            FILTER => self.filter_page(key)?,
             "string" => self.string_page(view, length)?,
             "hash" => self.scanned_page(b"HSCAN", view, count, 2)?,
             "set" => self.scanned_page(b"SSCAN", view, count, 1)?,
@@ -102,6 +116,7 @@ impl Session {
             "in_group": self.store.owner(key),
             "rows": rows,
             "next": next,
+            "part": part,
             "may": {
                 "edit": may(&change),
                 "expire": may(&[b"PEXPIRE", key, b"1"]),
@@ -142,6 +157,17 @@ impl Session {
         }
         let next = has_more(bytes).then(|| (start + bytes.len() as u64).to_string());
         Ok((vec![json!([{ "bytes": encode(bytes), "length": bytes.len() }])], next))
+    }
+
+    /// Each row has a name of `BF.INFO` and its number, as text.
+    fn filter_page(&mut self, key: &[u8]) -> Result<Page, Error> {
+        let info = self.store.call(&[b"BF.INFO", key])?;
+        let cell = |word: &Reply| {
+            let text = word.number().map_or(word.text(), |it| it.to_string());
+            json!({ "bytes": encode(text.as_bytes()), "length": text.len() })
+        };
+        let rows = info.elements().chunks_exact(2).map(|row| row.iter().map(cell).collect());
+        Ok((rows.collect(), None))
     }
 
     fn scanned_page(

@@ -2,6 +2,7 @@
 
 mod command_line;
 mod deletion;
+mod documents;
 mod edits;
 mod etcd;
 mod groups;

@@ -27,6 +27,8 @@ fn the_page_browses_and_edits_keys() {
     gaps_and_unknown_outcomes_are_shown(&mut browser);
     a_client_is_disconnected(&fixture, &mut browser);
     an_etcd_key_is_shown_as_text(&etcd, &mut browser);
+    a_document_is_folded_and_edited(&mut fixture, &mut browser);
+    a_query_links_to_its_keys(&mut fixture, &mut browser);
     every_view_fits_a_phone(&mut fixture, &mut browser);
     a_restricted_user_logs_in(&mut fixture, &mut browser);
 }
@@ -296,6 +298,58 @@ fn an_etcd_key_is_shown_as_text(etcd: &str, browser: &mut Browser) {
     save(browser, "Close");
 }
 
+fn a_document_is_folded_and_edited(fixture: &mut Fixture, browser: &mut Browser) {
+    let act = |browser: &mut Browser, start: &str, end: &str| {
+        focus(browser, &format!("[aria-label^={start}][aria-label$='{end}']"));
+        browser.press("Enter");
+    };
+    fixture.run(r#"JSON.SET doc $ {"<img>\"]\\\né":[18446744073709551615,1.0],"1":true}"#);
+    browser.value("location.hash = 'keys/0/doc'");
+    focus(browser, "#value [aria-expanded=true]");
+    browser.press("Enter");
+    wait_for_text(browser, "#value", "[18446744073709551615,1.0]");
+    browser.press("Enter");
+    act(browser, "Remove", "[1]");
+    fixture.run("JSON.ARRINSERT doc $.* 0 7");
+    browser.activate("Remove");
+    wait_for_text(browser, ".conflict", "start again");
+    save(browser, "Cancel");
+    act(browser, "Edit", "[2]");
+    browser.fill("9007199254740993");
+    save(browser, "Save");
+    wait_for_text(browser, "#value", "9007199254740993");
+    act(browser, "Add", "$");
+    browser.fill("*");
+    focus(browser, "textarea");
+    browser.fill("\"<img>\"");
+    fixture.run("JSON.TOGGLE doc $['1']");
+    browser.activate("Add");
+    wait_for_text(browser, "dialog:not([aria-busy]) .conflict", "false");
+    save(browser, "Add anyway");
+    assert_eq!(
+        fixture.query::<String>("JSON.GET doc"),
+        r#"{"<img>\"]\\\né":[7,18446744073709551615,9007199254740993],"1":false,"*":"<img>"}"#
+    );
+    wait_for_text(browser, "#value", "\"<img>\"");
+    assert_eq!(browser.value("!document.querySelector('main img')"), true);
+}
+
+fn a_query_links_to_its_keys(fixture: &mut Fixture, browser: &mut Browser) {
+    let vector = "VECTOR FLAT 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC L2";
+    fixture.run(&format!("FT.CREATE vectors PREFIX 1 v: SCHEMA t TEXT v {vector}"));
+    fixture.run("HSET v:1 t hello v \0\x3e\0\x34");
+    browser.value("location.hash = 'indexes/0/vectors'");
+    focus(browser, "#query input");
+    for (query, text) in [("(", "Syntax error"), ("hello", "[1.5, 0.25]")] {
+        browser.fill(query);
+        browser.press("Enter");
+        wait_for_text(browser, "#query", text);
+    }
+    focus(browser, "#query a");
+    browser.press("Enter");
+    wait_for_text(browser, "#key-name", "v:1");
+}
+
 fn every_view_fits_a_phone(fixture: &mut Fixture, browser: &mut Browser) {
     fixture.run("HSET app:hash field value");
     fixture.run("LOCK app:lock 1000000 holder");
@@ -303,6 +357,8 @@ fn every_view_fits_a_phone(fixture: &mut Fixture, browser: &mut Browser) {
     for (view, path, text) in [
         ("keys", "/app:hash", "field"),
         ("keys", "/jobs", "workers"),
+        ("keys", "/doc", "object"),
+        ("indexes", "/vectors", "FLOAT16"),
         ("etcd", "", "<b>key"),
         ("command", "", "(redacted)"),
         ("clients", "", "this session"),

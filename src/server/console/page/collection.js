@@ -4,6 +4,7 @@ import { openViewer } from "./dialog.js";
 import { $, make, render } from "./dom.js";
 import { addElement, editElement, removeElement } from "./edit.js";
 import { showName, showPreview, showValue } from "./text.js";
+import { DOCUMENT, FILTER, typeName } from "./types.js";
 import { button, empty, number, table } from "./widgets.js";
 
 // Each type's words, and the suffix of its actions in the API. `name` and `value` are the titles of
@@ -38,6 +39,17 @@ export const COLLECTIONS = {
     start: "ID",
   },
 };
+
+// The words of all types.
+export const KINDS = {
+  string: { title: "Value", unit: "byte", value: "Value", start: "offset" },
+  ...COLLECTIONS,
+  [DOCUMENT]: { title: "Document", unit: "byte", start: "position" },
+  [FILTER]: { title: "Bloom filter", unit: "item" },
+};
+
+export const typeOptions = () =>
+  Object.keys(KINDS).map(value => make("option", { value }, typeName(value)));
 
 const COLUMNS = {
   hash: ["Field.first", "Value"],

@@ -1,13 +1,14 @@
 // The forms that create, change and delete keys and their elements.
 
 import { call } from "./api.js";
-import { COLLECTIONS, elementsOf } from "./collection.js";
+import { COLLECTIONS, KINDS, elementsOf, typeOptions } from "./collection.js";
 import { confirm } from "./confirm.js";
 import { openForm } from "./dialog.js";
 import { make } from "./dom.js";
-import { lineField, valueField } from "./editor.js";
+import { jsonField, lineField, valueField } from "./editor.js";
 import { go } from "./route.js";
 import { showName, showPreview, showValue } from "./text.js";
+import { DOCUMENT, FILTER, typeName } from "./types.js";
 import { duration, number, plural } from "./widgets.js";
 
 const UNITS = { ms: 1, s: 1000, min: 60000, m: 60000, h: 3600000, d: 86400000 };
@@ -16,7 +17,7 @@ const currentValue = bytes => [make("h2", "Current value"), showValue(bytes)];
 
 // Shows the length and the TTL of a newer page, for changes that replace no value.
 function summary({ type, length, ttl_ms }) {
-  const { unit = "byte", units } = COLLECTIONS[type] ?? {};
+  const { unit, units } = KINDS[type];
   const ttl = ttl_ms === null ? "no TTL" : `a TTL of ${duration(ttl_ms)}`;
   return make("p", `It now has ${plural(length, unit, units)} and ${ttl}.`);
 }
@@ -88,7 +89,12 @@ export function renameKey(page) {
     if (other.type === "none") return rename;
     if (other.is_lock) throw new Error("a lock with this name is held; choose another name");
     const warning = [
-      make("p", `The ${other.type} `, showName(key), " exists, and its value will be lost."),
+      make(
+        "p",
+        `The ${typeName(other.type)} `,
+        showName(key),
+        " exists, and its value will be lost.",
+      ),
       summary(other),
     ];
     if (await confirm("Replace key", warning, "Replace")) {
@@ -128,9 +134,27 @@ export function deleteKey(page) {
   });
 }
 
-// Returns the fields of a new element or string, and a function that returns its change.
+function newDocument() {
+  const field = jsonField("{}");
+  const change = () => ({ action: "set_json", path: btoa("$"), value: btoa(field.read()) });
+  return { content: [field.element], change };
+}
+
+function newFilter() {
+  const [capacity, rate] = [lineField("Capacity", "10000"), lineField("Error rate", "0.01")];
+  const change = () => ({
+    action: "create_filter",
+    capacity: btoa(capacity.read()),
+    error_rate: btoa(rate.read()),
+  });
+  return { content: [capacity.element, rate.element], change };
+}
+
+// Returns the fields of a new element or key, and a function that returns its change.
 function newElement(type) {
-  const kind = COLLECTIONS[type] ?? { value: "Value" };
+  if (type === DOCUMENT) return newDocument();
+  if (type === FILTER) return newFilter();
+  const kind = KINDS[type];
   const name = kind.name && lineField(kind.name);
   const value = kind.value && (type === "zset" ? lineField : valueField)(kind.value);
   const change = () => ({
@@ -148,10 +172,7 @@ export function addElement(page) {
 
 export function createKey(database, prefix, saved) {
   const name = lineField("Name", prefix);
-  const type = make(
-    "select",
-    ["string", ...Object.keys(COLLECTIONS)].map(it => make("option", it)),
-  );
+  const type = make("select", typeOptions());
   const fields = make("div.form");
   let element;
   type.onchange = () => {

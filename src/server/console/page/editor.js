@@ -1,7 +1,7 @@
 // The input fields for names and values. A field has an `element`, and `read()` returns its bytes.
 // A field that is not changed returns exactly the bytes that it started with.
 
-import { encode, escapeName, escapeValue, plainText, unescape } from "./bytes.js";
+import { decode, encode, escapeName, escapeValue, plainText, unescape } from "./bytes.js";
 import { make, put } from "./dom.js";
 import { format, layoutOf, tokenize } from "./json.js";
 
@@ -82,4 +82,18 @@ export function valueField(title, bytes = "") {
   enter(names[0], modes[names[0]].write(bytes));
   const element = make("div.field", make("div.bar", make("span", title), select), area, hint);
   return { element, read: () => modes[mode].read(area.value) };
+}
+
+/**
+ * Returns a field for a value of a JSON document. The server checks its syntax.
+ * @param {string} bytes
+ */
+export function jsonField(bytes = "") {
+  const text = decode(bytes);
+  const area = make("textarea.code", { ...TYPING, rows: bytes.length > 60 ? 14 : 5 });
+  area.value = tokenize(text) ? format(tokenize(text)) : text;
+  area.setSelectionRange(0, 0);
+  const hint = make("p.note", 'JSON, such as "text" with its quotes, 12, true, [] or {}.');
+  const read = () => encode(tokenize(area.value)?.join("") ?? area.value);
+  return { element: make("div", make("label", "Value", area), hint), read };
 }

@@ -45,3 +45,24 @@ export function layoutOf(text) {
   const layouts = [oneLine([]), oneLine([":", ","]), tokens => format(tokens) + end];
   return layouts.find(layout => layout(tokens) === text) ?? null;
 }
+
+/**
+ * Returns the name and the text of each member of an object, each with `bytes` and `length`. The
+ * elements of an array have empty names.
+ * @param {string} bytes The compact text of a stored value.
+ */
+export function membersOf(bytes) {
+  const members = [];
+  let [depth, name, text] = [0, "", ""];
+  for (const token of tokenize(bytes)?.slice(1) ?? []) {
+    if (depth === 0 && token === ":") [name, text] = [JSON.parse(text), ""];
+    else if (depth === 0 && (token === "," || closes(token))) {
+      if (text) members.push([name, text].map(bytes => ({ bytes, length: bytes.length })));
+      text = "";
+    } else {
+      depth += opens(token) - closes(token);
+      text += token;
+    }
+  }
+  return members;
+}

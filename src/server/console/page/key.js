@@ -1,18 +1,18 @@
 // The selected key: its attributes, its actions, and the pages of its value.
 
 import { call, isTemporary } from "./api.js";
-import { COLLECTIONS, showCollection } from "./collection.js";
+import { KINDS, showCollection } from "./collection.js";
 import { showConsumers, updateConsumers } from "./consumers.js";
 import { noteVersion } from "./dialog.js";
+import { showDocument } from "./document.js";
 import { $, make, put, render } from "./dom.js";
 import { deleteKey, editTtl, renameKey } from "./edit.js";
 import { bytes } from "./format.js";
 import { href } from "./route.js";
 import { showString } from "./string.js";
 import { showName } from "./text.js";
-import { badge, button, duration, number, plural, showError } from "./widgets.js";
-
-const STRING = { title: "Value", unit: "byte", start: "offset" };
+import { DOCUMENT, FILTER } from "./types.js";
+import { badge, button, duration, number, plural, showError, table } from "./widgets.js";
 
 // The selected key, with the cursors of the pages up to the current one.
 let selection = null;
@@ -63,7 +63,7 @@ async function load(cursors = selection?.cursors) {
     const page = (await read(own.database, own.key, cursors.at(-1), known)) ?? own.page;
     if (!isCurrent()) return;
     // A cursor has no meaning for another type.
-    if (cursors.length > 1 && page.type !== own.page?.type) return load([""]);
+    if (cursors.at(-1) && page.type !== own.page?.type) return load([""]);
     if (cursors !== own.cursors) $("key").scrollTop = 0;
     Object.assign(own, { page, cursors, isLoading: false });
     showError($("key-error"), page.type === "none" && "this key does not exist");
@@ -71,7 +71,7 @@ async function load(cursors = selection?.cursors) {
     show();
   } catch (error) {
     if (!isCurrent()) return;
-    if (known && cursors.length > 1 && !isTemporary(error)) return load([""]);
+    if (known && cursors.at(-1) && !isTemporary(error)) return load([""]);
     Object.assign(own, { isStale: isTemporary(error), isLoading: false });
     showError($("key-error"), error);
   }
@@ -83,7 +83,7 @@ function show() {
   for (const id of ["key-actions", "key-facts", "value-card"]) $(id).hidden = !exists;
   showConsumers(page?.type === "stream" ? page : null);
   if (!exists) return;
-  const kind = COLLECTIONS[page.type] ?? STRING;
+  const kind = KINDS[page.type];
   const latest = action => () => action(selection.page);
   render($("key-actions"), page.may, () => [
     page.may.expire && button("Set TTL", latest(editTtl)),
@@ -93,7 +93,8 @@ function show() {
   ]);
   showFacts(page);
   put($("value-title"), kind.title);
-  (kind === STRING ? showString : showCollection)(page);
+  const views = { string: showString, [DOCUMENT]: showDocument, [FILTER]: showFilter };
+  (views[page.type] ?? showCollection)(page, cursor => load([cursor]));
 
   $("pager").hidden = cursors.length === 1 && page.next === null;
   $("page-previous").ariaDisabled = cursors.length === 1;
@@ -101,17 +102,27 @@ function show() {
   $("page-start").hidden = !kind.start;
   $("page-start").ariaLabel = $("page-start").placeholder = `Go to ${kind.start}`;
   const [start, length] = [
-    +page.cursor,
-    kind === STRING ? page.rows[0][0].length : page.rows.length,
+    page.part?.start ?? +page.cursor,
+    page.type === "string" ? page.rows[0][0].length : page.rows.length,
   ];
   const isRanked = kind.start && !["array", "stream"].includes(page.type) && length > 0;
   const range = isRanked ? `${number(start)} to ${number(start + length - 1)}` : number(length);
-  put($("page-range"), `${range} of ${plural(page.length, kind.unit, kind.units)}`);
+  const total = page.part
+    ? plural(page.part.count, "value")
+    : plural(page.length, kind.unit, kind.units);
+  put($("page-range"), `${range} of ${total}`);
+}
+
+/** @param {{rows: {bytes: string}[][]}} page The names and numbers of `BF.INFO`. */
+function showFilter({ rows }) {
+  const cells = rows.map(([name, it]) => [name.bytes, it.bytes ? number(+it.bytes) : "none"]);
+  render($("value-tools"), null, () => null);
+  render($("value"), cells, () => table(["Property.first", "Value"], cells));
 }
 
 function showFacts(page) {
   if (page.type === "none") return;
-  const kind = COLLECTIONS[page.type] ?? STRING;
+  const kind = KINDS[page.type];
   const facts = [
     ["Type", page.type],
     ["Length", plural(page.length, kind.unit, kind.units)],
@@ -133,5 +144,6 @@ $("page-next").onclick = () =>
   selection.page.next !== null && load([...selection.cursors, selection.page.next]);
 $("pager").onsubmit = event => {
   event.preventDefault();
-  load([...selection.cursors, $("page-start").value.trim().replaceAll(",", "")]);
+  const start = $("page-start").value.trim().replaceAll(",", "");
+  load([...selection.cursors, start + (selection.page.part?.path ?? "")]);
 };

@@ -1,8 +1,8 @@
 // The view of keys: the tree or the search results, next to the selected key.
 
 import { escapeName } from "./bytes.js";
-import { COLLECTIONS } from "./collection.js";
-import { $, make, put } from "./dom.js";
+import { typeOptions } from "./collection.js";
+import { $, put } from "./dom.js";
 import { createKey } from "./edit.js";
 import { TYPING_MS } from "./editor.js";
 import { openKey, updateKey } from "./key.js";
@@ -68,7 +68,7 @@ export function keysView(session) {
     startSearch();
     $("tree").focus();
   };
-  $("type").append(...["string", ...Object.keys(COLLECTIONS)].map(it => make("option", it)));
+  $("type").append(...typeOptions());
   $("type").onchange = startSearch;
   $("purge").onclick = () => {
     const text = $("pattern").value;

@@ -10,6 +10,7 @@ import { commandView } from "./command.js";
 import { $, make, put, render } from "./dom.js";
 import { etcdView } from "./etcd.js";
 import { bytes, count } from "./format.js";
+import { indexesView } from "./indexes.js";
 import { keysView } from "./keys.js";
 import { largestView } from "./largest.js";
 import { locksView } from "./locks.js";
@@ -54,6 +55,7 @@ const views = new Map([
   ["activity", activityView],
   ["cluster", clusterView],
 ]);
+if (session.indexes) views.set("indexes", indexesView);
 if (session.etcd) views.set("etcd", etcdView);
 if (session.services) views.set("services", servicesView);
 let view;

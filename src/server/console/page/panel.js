@@ -67,7 +67,11 @@ export class Panel {
     if (isUpdate && !page.isDenied && this.#isInUse()) return;
     const next = [...requests, { ...request, after: page.after }];
     render(this.element, [page, requests], () => [
-      make("div", page.error ? empty(page.error) : this.build(page)),
+      make(
+        "div",
+        { role: page.error && "alert" },
+        page.error ? empty(page.error) : this.build(page),
+      ),
       make(
         "div.buttons.pager",
         requests.length > 1 && button("Previous", () => this.#turn(requests.slice(0, -1))),

@@ -3,6 +3,7 @@
 import { make, put } from "./dom.js";
 import { href } from "./route.js";
 import { showName } from "./text.js";
+import { typeName } from "./types.js";
 
 export const number = value => value.toLocaleString("en");
 
@@ -47,7 +48,7 @@ export function showError(node, error) {
   put(node, error ? sentence(error) : "");
 }
 
-export const badge = type => make(`span.badge.${type}`, type);
+export const badge = type => make(`span.badge.${typeName(type)}`, typeName(type));
 
 export const button = (label, onclick, style = "plain", attributes = {}) =>
   make(`button.${style}`, { type: "button", onclick, ...attributes }, label);
