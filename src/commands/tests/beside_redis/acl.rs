@@ -301,7 +301,8 @@ fn categories_have_the_commands_that_they_have_in_redis() {
     };
     let categories = names(redis.ask(&words("ACL CAT")));
     // Redis 7.0 has no arrays and no modules.
-    let extended = [&categories[..], &["array", "json", "bloom"].map(String::from)].concat();
+    let extended =
+        [&categories[..], &["array", "json", "bloom", "search"].map(String::from)].concat();
     assert_eq!(names(node.ask(0, &words("ACL CAT"))), extended);
     let all = |names: Vec<String>| names.into_iter().collect::<std::collections::BTreeSet<_>>();
     let theirs = all(names(redis.ask(&words("COMMAND LIST"))));
