@@ -1,5 +1,6 @@
 //! The order of a turn, which is one iteration of a host's event loop.
 
+use kvorum_core::state::store::search::Indexing;
 use kvorum_core::{Node, Now, Record, Writers};
 use kvorum_protocol::LogIndex;
 
@@ -64,9 +65,9 @@ impl<H: Host> Turn<'_, H> {
     /// Step 2. Receives peer messages, runs the timers, applies committed entries, and replies.
     fn apply_committed(&mut self) -> Result<(), H::Error> {
         self.host.receive(&self.now)?;
-        let has_indexes = self.node().store().maintains_indexes();
+        let has_indexes = Indexing::of(self.node().store()).is_active();
         let has_waited = self.node().awaits_disk()
-            || has_indexes && self.node().store().expected_index_bytes() > 0;
+            || has_indexes && Indexing::of(self.node().store()).expected_bytes() > 0;
         self.divide_disk();
         if self.node().has_queued_writes() || has_indexes {
             self.host.run_commands(|replica| replica.node.tick(&self.now));

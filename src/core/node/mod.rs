@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{LogIndex, Lsn};
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
 use crate::config::{Evict, NodeConfig};
@@ -143,7 +144,7 @@ impl Node {
         if Tier::of(self.store()).is_some() {
             self.maintain_values();
         }
-        if self.store().maintains_indexes() {
+        if Indexing::of(self.store()).is_active() {
             self.machine.maintain_indexes();
         }
         self.evictor.evict(&mut self.machine);
@@ -229,7 +230,7 @@ impl Node {
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if self.machine.state.store.needs_maintenance()
-            || self.store().has_index_work()
+            || Indexing::of(self.store()).has_work()
             || self.machine.applying.is_due()
             || Tier::of(self.store()).is_some_and(Tier::has_work)
             || self.evictor.is_due(&self.machine)

@@ -12,6 +12,7 @@ use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS, REPORTED_READS_MAX};
 
 use super::databases::Size;
+use super::search::Indexing;
 use super::{Item, KeyHash, Store};
 
 /// The LRU clock ticks after as many uses as this fraction of all keys, so its resolution does not
@@ -248,7 +249,7 @@ impl<'a> Eviction<'a> {
     pub fn is_reclaiming(self) -> bool {
         (!self.store.table.is_settled() || self.store.maintenance.is_sweeping())
             && self.store.walk.is_none()
-            || self.store.has_lagging_index()
+            || Indexing::of(self.store).lags()
     }
 
     /// Returns the evictable items of the lowest `rank` that together hold `goal_bytes` of a

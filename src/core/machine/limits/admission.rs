@@ -12,6 +12,7 @@ use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::{Command, Request};
 use kvorum_state::store::Size;
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::{Pressure, Tier};
 
 use super::{Gauge, Refused, Resource, databases, full_log};
@@ -52,7 +53,7 @@ fn has_space(
     let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
     let awaits_indexes =
-        || machine.state.store.maintains_indexes() && awaits_indexes(machine, gauge);
+        || Indexing::of(&machine.state.store).is_active() && awaits_indexes(machine, gauge);
     if (pending >= gauge.window() || awaits_indexes()) && may_wait {
         return Ok(false);
     }
@@ -66,7 +67,7 @@ fn awaits_indexes(machine: &Machine, gauge: Gauge) -> bool {
     let pending = INDEX_FACTOR * machine.gauges().pending_bytes();
     let headroom = gauge.margin().max(gauge.max.saturating_sub(gauge.used) / 2);
     gauge.resource != Resource::Disk
-        && pending + machine.state.store.expected_index_bytes() >= headroom
+        && pending + Indexing::of(&machine.state.store).expected_bytes() >= headroom
 }
 
 #[cold]

@@ -12,6 +12,7 @@ mod majority;
 use std::fmt;
 
 use kvorum_state::apply::floor_reserve;
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 use kvorum_state::store::{Item, Size, Store};
 
@@ -86,8 +87,8 @@ impl Resource {
     /// Returns about how much the removal of an item frees.
     pub(crate) fn bytes_of(self, store: &Store, item: &Item) -> u64 {
         match self {
-            Resource::Memory => item.bytes() as u64 + store.index_bytes_of(item),
-            Resource::Floor => item.floor_bytes() as u64 + store.index_bytes_of(item),
+            Resource::Memory => item.bytes() as u64 + Indexing::of(store).bytes_of(item),
+            Resource::Floor => item.floor_bytes() as u64 + Indexing::of(store).bytes_of(item),
             Resource::Disk => Size::Data.of(item),
         }
     }

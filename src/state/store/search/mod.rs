@@ -154,46 +154,7 @@ impl Store {
 
     /// Returns the figures of the search indexes.
     pub fn indexes(&self) -> impl Iterator<Item = IndexStatus<'_>> {
-        self.maintained().map(Maintained::status)
-    }
-
-    fn maintained(&self) -> impl Iterator<Item = &Maintained> {
-        self.search.iter().flat_map(|it| &it.all)
-    }
-
-    /// Whether the memory of a search index has yet to follow a write or a deletion.
-    pub(super) fn has_lagging_index(&self) -> bool {
-        self.maintained().any(|it| it.lag() > 0)
-    }
-
-    /// Estimates the memory that the applied writes have yet to add to the search indexes.
-    #[must_use]
-    pub fn expected_index_bytes(&self) -> u64 {
-        self.maintained().map(|it| it.expected_bytes() as u64).sum()
-    }
-
-    /// Estimates the memory that a key takes in the search indexes.
-    #[must_use]
-    pub fn index_bytes_of(&self, item: &Item) -> u64 {
-        let all = self.search.iter().filter(|it| it.database == item.database());
-        let all = all.flat_map(|it| &it.all).filter(|it| it.index.contains(item.key()));
-        all.map(|it| it.index.bytes() as u64 / it.index.count()).sum()
-    }
-
-    /// Whether [`maintain_indexes`](Store::maintain_indexes) has work that waits for nothing.
-    #[inline]
-    #[must_use]
-    pub fn has_index_work(&self) -> bool {
-        self.search.as_ref().is_some_and(|it| {
-            it.names.is_none() || !it.dropped.is_empty() || it.all.iter().any(Maintained::has_work)
-        })
-    }
-
-    /// Whether [`maintain_indexes`](Store::maintain_indexes) must be called in each turn.
-    #[inline]
-    #[must_use]
-    pub fn maintains_indexes(&self) -> bool {
-        self.search.is_some()
+        Indexing::of(self).maintained().map(Maintained::status)
     }
 
     /// Does a bounded amount of work on the search indexes. `database` is the store index of
@@ -212,5 +173,57 @@ impl Store {
         let result = with(&mut indexes, self);
         self.search = Some(indexes).filter(|it| !(it.all.is_empty() && it.dropped.is_empty()));
         result
+    }
+}
+
+/// A view of the pending work and the memory of a store's indexes.
+#[derive(Clone, Copy)]
+pub struct Indexing<'a>(Option<&'a Indexes>);
+
+impl<'a> Indexing<'a> {
+    /// Returns the view of a store.
+    #[inline]
+    #[must_use]
+    pub fn of(store: &'a Store) -> Indexing<'a> {
+        Indexing(store.search.as_deref())
+    }
+
+    fn maintained(self) -> impl Iterator<Item = &'a Maintained> {
+        self.0.into_iter().flat_map(|it| &it.all)
+    }
+
+    /// Whether the memory of a search index has yet to follow a write or a deletion.
+    pub(super) fn lags(self) -> bool {
+        self.maintained().any(|it| it.lag() > 0)
+    }
+
+    /// Estimates the memory that the applied writes have yet to add to the search indexes.
+    #[must_use]
+    pub fn expected_bytes(self) -> u64 {
+        self.maintained().map(|it| it.expected_bytes() as u64).sum()
+    }
+
+    /// Estimates the memory that a key takes in the search indexes.
+    #[must_use]
+    pub fn bytes_of(self, item: &Item) -> u64 {
+        let all = self.0.iter().filter(|it| it.database == item.database());
+        let all = all.flat_map(|it| &it.all).filter(|it| it.index.contains(item.key()));
+        all.map(|it| it.index.bytes() as u64 / it.index.count()).sum()
+    }
+
+    /// Whether [`maintain_indexes`](Store::maintain_indexes) has work that waits for nothing.
+    #[inline]
+    #[must_use]
+    pub fn has_work(self) -> bool {
+        self.0.is_some_and(|it| {
+            it.names.is_none() || !it.dropped.is_empty() || it.all.iter().any(Maintained::has_work)
+        })
+    }
+
+    /// Whether [`maintain_indexes`](Store::maintain_indexes) must be called in each turn.
+    #[inline]
+    #[must_use]
+    pub fn is_active(self) -> bool {
+        self.0.is_some()
     }
 }
