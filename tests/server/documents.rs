@@ -8,7 +8,7 @@ use crate::support::until;
 
 /// Sends each line, which has a command, an arrow, and the beginning of the reply.
 #[track_caller]
-fn expect(server: &Server, lines: &str) -> Resp {
+pub fn expect(server: &Server, lines: &str) -> Resp {
     let mut client = Resp::connect(server.address());
     for (command, start) in lines.lines().map(|line| line.trim().split_once(" -> ").unwrap()) {
         let reply = ask(&mut client, command);
@@ -45,6 +45,20 @@ fn transactions_and_scripts_get_the_reply_of_their_resp_version() {
     assert_eq!(sum, Value::Array(vec![Value::Integer(6)]));
     client.command(&["JSON.SET", "k", "$", &("[".repeat(127) + "1" + &"]".repeat(127))]).unwrap();
     client.command(&["JSON.RESP", "k", "$"]).unwrap();
+}
+
+#[test]
+fn an_error_that_only_resp2_has_is_counted_for_resp2() {
+    let server = Server::start(&[]);
+    let lines = "JSON.SET k $ 1 -> +OK
+        JSON.NUMINCRBY k .x 1 -> -ERR
+        MULTI -> +OK
+        JSON.NUMINCRBY k .x 1 -> +QUEUED
+        EXEC -> *1 -ERR
+        HELLO 3 -> %
+        JSON.NUMINCRBY k .x 1 -> *0";
+    let stats = ask(&mut expect(&server, lines), "INFO errorstats");
+    assert!(stats.contains("errorstat_ERR:count=2"), "{stats}");
 }
 
 #[test]

@@ -216,7 +216,7 @@ impl RespFrontend {
             return if is_served == Ok(true) { Ok(true) } else { Err(Pause::Backlog) };
         };
         let error = shards::refusal_response(refusal, client.routing, turn.node, turn.scratch);
-        self.errors.note_response(self.state.command(), Shape::Read, &error);
+        self.errors.note_response(self.state.version(), self.state.command(), Shape::Read, &error);
         self.reply_version().inspect(|version| encode(out, *version, Shape::Read, &error));
         Ok(false)
     }

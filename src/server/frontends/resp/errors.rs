@@ -3,18 +3,18 @@
 
 use kvorum_commands::{CommandNumber, CommandStats, ErrorReply};
 use kvorum_protocol::Response;
-use kvorum_protocol::resp::{Shape, Version, elements, encode};
+use kvorum_protocol::resp::{Shape, Tokenizer, Version, elements, encode};
 use memchr::memchr;
 
 /// The errors that are not counted yet.
 #[derive(Debug, Default)]
 pub struct Errors(Vec<ErrorReply>);
 
-/// Whether a response is an error, or may be the reply of a transaction that contains one.
+/// Whether a response is an error, or may have one in a transaction or among alternatives.
 #[inline]
 pub fn may_have_errors(response: &Response<'_>) -> bool {
     match response {
-        Response::Reply { reply, .. } => matches!(reply, [b'-' | b'*', ..]),
+        Response::Reply { reply, .. } => matches!(reply, [b'-' | b'*' | b'~', ..]),
         other => matches!(other, Response::Error { .. } | Response::NotLeader { .. }),
     }
 }
@@ -29,21 +29,29 @@ impl Errors {
     #[inline(never)]
     pub fn note_response(
         &mut self,
+        version: Version,
         mut command: CommandNumber,
         shape: Shape,
         response: &Response<'_>,
     ) {
+        let chosen =
+            |reply| Tokenizer::new(reply).alternative(version == Version::Resp3).unwrap_or(reply);
         match *response {
             Response::Reply { reply, .. }
                 if shape == Shape::Exec && memchr(b'-', reply).is_none() => {}
             Response::Reply { reply, .. } if shape == Shape::Exec => {
-                let errors =
-                    elements(reply).into_iter().flatten().filter(|it| it.starts_with(b"-"));
+                let errors = elements(reply)
+                    .into_iter()
+                    .flatten()
+                    .map(chosen)
+                    .filter(|it| it.starts_with(b"-"));
                 for error in errors {
                     self.0.extend(ErrorReply::of(std::mem::take(&mut command), error, true));
                 }
             }
-            Response::Reply { reply, .. } => self.0.extend(ErrorReply::of(command, reply, true)),
+            Response::Reply { reply, .. } => {
+                self.0.extend(ErrorReply::of(command, chosen(reply), true))
+            }
             _ => {
                 let mut reply = Vec::new();
                 encode(&mut reply, Version::Resp2, shape, response);

@@ -188,9 +188,10 @@ impl Protocol for RespFrontend {
         let RespFrontend { replies, state, catch_up, exec, errors, is_blocked, .. } = self;
         catch_up.on_response(response);
         if may_have_errors(response) {
-            let ((_, shape), command) = replies.waiting(tag);
+            let ((version, shape), command) = replies.waiting(tag);
             response = error_in_mode(state.mode(), shape, response);
             errors.note_response(
+                version.unwrap_or(state.version()),
                 if *is_blocked { state.command() } else { command },
                 shape,
                 response,
@@ -496,7 +497,7 @@ impl RespFrontend {
         };
         let emit = |response: &Response<'_>, item: Option<&Item>| {
             if may_have_errors(response) {
-                self.errors.note_response(command, shape, response);
+                self.errors.note_response(self.state.version(), command, shape, response);
             }
             let Some(version) = version else { return };
             match item.filter(|item| out.sends(item.value().len()) && self.replies.is_empty()) {
@@ -520,7 +521,7 @@ impl RespFrontend {
         let (version, command) = (self.reply_version(), self.state.command());
         let tag = self.replies.next_tag();
         let mut emit = |response: &Response<'_>| {
-            self.errors.note_response(command, shape, response);
+            self.errors.note_response(self.state.version(), command, shape, response);
             if let Some(version) = version {
                 self.replies.reply(out, |out| encode(out, version, shape, response));
             }

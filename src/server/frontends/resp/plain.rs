@@ -113,7 +113,12 @@ impl RespFrontend {
         let is_answered = command.read(&view, args, version, turn.scratch, out);
         if let reply @ [b'-', ..] = &out[start..] {
             let response = Response::Reply { version: LogIndex(0), reply };
-            self.errors.note_response(self.state.command(), Shape::Read, &response);
+            self.errors.note_response(
+                self.state.version(),
+                self.state.command(),
+                Shape::Read,
+                &response,
+            );
         }
         is_answered
     }

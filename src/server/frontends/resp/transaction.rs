@@ -76,7 +76,7 @@ impl RespFrontend {
                 state.end_transaction();
             }
             if may_have_errors(response) {
-                errors.note_response(command, shape, response);
+                errors.note_response(state.version(), command, shape, response);
             }
             replies
                 .reply(out, |out| encode_reply(state, exec, (tag, version, shape), response, out));
