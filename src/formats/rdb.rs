@@ -28,7 +28,8 @@ pub mod opcode {
     pub const END: u8 = 255;
 }
 
-/// The name of an auxiliary field that has the number of search indexes, which are not read.
+/// The name of an auxiliary field that stands for search indexes. Its value has the strings of
+/// their definitions, separated by zero bytes, or is empty if there are too many.
 pub const SEARCH_INDEXES: &[u8] = b"search-indexes";
 
 /// The first version with a checksum.
@@ -202,14 +203,16 @@ impl<'i, 'a> RdbReader<'i, 'a> {
             opcode::AUX => return self.decode(|it| Ok(Step::Aux(string(it)?, string(it)?))),
             opcode::FUNCTION => return self.decode(string).map(Step::Function),
             opcode::MODULE_AUX => {
-                let read = |it: ModuleData<'_>| (it.name(), it.integer(1));
+                let read = |it: ModuleData<'_>| {
+                    (it.name(), it.integer(1), it.strings().unwrap_or_default().join(&0))
+                };
                 match self.decode(|it| ModuleData::read(it).map(read))? {
                     // The search module writes both even without an index or a dictionary.
-                    (name, Some(count @ 1..)) if name == "ft_index0" => {
-                        return Ok(Step::Aux(SEARCH_INDEXES.into(), count.to_string().into()));
+                    (name, Some(1..), strings) if name == "ft_index0" => {
+                        return Ok(Step::Aux(SEARCH_INDEXES.into(), strings));
                     }
-                    (name, _) if name == "ft_index0" || name == "scdtype00" => {}
-                    (name, _) => {
+                    (name, ..) if name == "ft_index0" || name == "scdtype00" => {}
+                    (name, ..) => {
                         let what =
                             format!("kvorum does not support the data of module type {name}");
                         return Err(Problem::Unsupported(what));

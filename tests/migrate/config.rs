@@ -103,6 +103,7 @@ fn ask(client: &mut Resp, command: &str) -> String {
 
 #[test]
 fn settings_get_their_equivalents() {
+    check("loadmodule /lib/redisearch.so", "", "are built in");
     check("loadmodule /lib/rejson.so", "", "are built in");
     check("loadmodule /lib/redistimeseries.so", "", "loads no modules");
     check("appendonly no", "", "kvorum syncs every write");

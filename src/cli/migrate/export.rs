@@ -23,6 +23,8 @@ use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 
 const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` includes it";
+pub(super) const OMITS_INDEXES: &str = "the file omits the search indexes; FT._DEFINITIONS returns \
+    their commands, and `kvorum backup` and `kvorum export --to` include them";
 pub(super) const OMITS_CONSUL: &str =
     "an export omits Consul's catalog and sessions; `kvorum backup` includes them";
 
@@ -224,6 +226,7 @@ fn download(
         });
         match part.map_err(lost)? {
             Value::Bytes(lines) if lines.is_empty() => warn(OMITS_CONSUL),
+            Value::Bytes(lines) if lines == b"\n\n" => warn(OMITS_INDEXES),
             Value::Bytes(lines) => output.write_lines(&lines)?,
             _ => break,
         }
@@ -314,6 +317,9 @@ fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> R
         while export.append_next(&mut lines)? {
             output.write_lines(&lines)?;
             lines.clear();
+        }
+        if export.omits_indexes {
+            warn(OMITS_INDEXES);
         }
         Ok(())
     })

@@ -6,7 +6,7 @@ use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb::{Dialect, Loss};
 use kvorum_formats::{Name, RdbWriter};
 
-use super::export::{ExportFlags, Output};
+use super::export::{ExportFlags, OMITS_INDEXES, Output};
 use super::values::{Exported, each_value};
 use crate::Error;
 use crate::output::{counted, warn};
@@ -44,7 +44,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
     let mut writer = RdbWriter::new(dialect);
     // For each kind of loss, the number of keys and the name of the first.
     let (mut losses, mut keys) = (BTreeMap::new(), 0);
-    each_value(flags, &mut |exported| {
+    let indexes = each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => writer.function(code),
             Exported::Key { database, name, expires_at, value, .. } => {
@@ -78,6 +78,9 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
         }
         Ok(())
     })?;
+    if !indexes.is_empty() {
+        warn(OMITS_INDEXES);
+    }
     for (loss, (count, name)) in losses {
         let keys = counted(count, "key", "keys");
         let version = if matches!(loss, Loss::FieldTtls | Loss::Modules) { "7.4" } else { "8.8" };

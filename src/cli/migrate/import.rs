@@ -48,7 +48,7 @@ pub(crate) struct ImportFlags {
     /// Check the input and report what would be imported, without writing
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Delete all keys and function libraries of the target before importing an AOF or a running
+    /// Delete all keys, functions and indexes of the target before importing an AOF or a running
     /// Redis; for memcached, delete only the keys of its database; for Consul, only overwrite keys
     #[arg(long)]
     pub(crate) replace: bool,

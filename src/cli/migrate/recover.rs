@@ -17,6 +17,7 @@ use kvorum_config::parse_resident_max;
 use kvorum_core::SalvagedState;
 use kvorum_formats::{Bytes, Name, Record};
 use kvorum_migrate::groups::Groups;
+use kvorum_migrate::redis::Indexes;
 use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::TransactionBuilder;
@@ -121,7 +122,11 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
         connect(Mode::DryRun { keeps_existing: !flags.overwrite }).map_err(failed)?;
     rehearsal.rehearse(false).map_err(failed)?;
     rehearsal.check_writable().map_err(failed)?;
-    let (mut counts, libraries) = plan(flags, &mut source, rehearsal)?;
+    let (mut counts, libraries, indexes) = plan(flags, &mut source, rehearsal)?;
+    let skips = |what: &dyn std::fmt::Display| {
+        flags.skip_unsupported.then(|| warn(format_args!("skipped: {what}"))).is_some()
+    };
+    let indexes = indexes.supported(&groups, &skips).map_err(failed)?;
     if !flags.dry_run {
         let mode = if flags.overwrite { Mode::Overwrite } else { Mode::KeepExisting };
         let mut target = connect(mode).map_err(failed)?;
@@ -129,11 +134,15 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
             target.rehearse(false).map_err(failed)?;
         }
         counts = store(flags, &mut source, target)?;
+        indexes.store(&client, mode, &|line| warn(line)).map_err(failed)?;
     }
     let verb = if flags.dry_run { "would recover" } else { "recovered" };
     let mut line = format!("{verb} {}", counted(counts.keys - counts.kept_keys, "key", "keys"));
     if let count @ 1.. = libraries - counts.kept_libraries {
         line = format!("{line}, {}", counted(count, "function library", "function libraries"));
+    }
+    if !indexes.is_empty() {
+        line += " and the search indexes";
     }
     writeln!(Stdout, "{line}{}", kept(counts))
 }
@@ -326,12 +335,12 @@ impl Changes<'_> {
 }
 
 /// Checks the keys, and lists the changes in a dry run. Returns the expected counts, and the number
-/// of selected libraries.
+/// of selected libraries, and the selected search indexes.
 fn plan(
     flags: &RecoverFlags,
     source: &mut Source,
     mut target: Target,
-) -> Result<(Counts, u64), Error> {
+) -> Result<(Counts, u64, Indexes), Error> {
     let groups = target.groups().clone();
     let mut lookups: Vec<_> = groups.clients().iter().map(|_| Lookups::default()).collect();
     let (mut counts, mut libraries) = (Counts::default(), Vec::new());
@@ -358,7 +367,7 @@ fn plan(
     };
     let (mut has_match, mut has_other_libraries) = (false, false);
     let mut unmatched: Vec<_> = flags.patterns.iter().map(|it| it.as_bytes()).collect();
-    let omitted = source.each_value(flags, &mut |exported| {
+    let mut omitted = source.each_value(flags, &mut |exported| {
         if matches!(exported, Exported::Function(_)) && !flags.selects_libraries() {
             has_other_libraries = true;
             return Ok(());
@@ -401,11 +410,14 @@ fn plan(
     }
     changes.finish(counts.kept_keys)?;
     warn_of(flags, &omitted);
-    check_selection(flags, has_match, &unmatched, &omitted)?;
+    if (flags.has_filter() || flags.functions) && !std::mem::take(&mut omitted.indexes).is_empty() {
+        warn("skipped the search indexes; recover without a selection includes them");
+    }
+    check_selection(flags, has_match || !omitted.indexes.is_empty(), &unmatched, &omitted)?;
     if !flags.ignore_memory_max {
         check_memory(&target, &lookups)?;
     }
-    Ok((counts, libraries.len() as u64))
+    Ok((counts, libraries.len() as u64, omitted.indexes))
 }
 
 /// Warns of the `unmatched` patterns, and fails if the source has nothing to recover.

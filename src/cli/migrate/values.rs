@@ -8,11 +8,13 @@ use kvorum_commands::rdb;
 use kvorum_core::SnapshotHead;
 use kvorum_core::state::consul::is_registered;
 use kvorum_formats::Name;
-use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES};
+use kvorum_migrate::redis::Indexes;
+use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES, SETTINGS};
 use kvorum_protocol::shards::{Map, SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 use kvorum_state::metadata::StateMetadata;
 use kvorum_state::store::leases::id_of;
+use kvorum_state::store::search::Catalog;
 use kvorum_state::store::{EncodedItem, Form};
 use kvorum_storage::snapshot::{Chunk, Reader};
 
@@ -31,8 +33,8 @@ pub(crate) enum Exported<'a> {
 pub(super) type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>;
 
 /// Visits the data of the backup in `--from`, or of a new snapshot of the cluster, and warns about
-/// the keys that it omits. It holds one large collection in memory at a time.
-pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Error> {
+/// the keys that it omits. It holds one large collection in memory at a time. Returns the indexes.
+pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<Indexes, Error> {
     let snapshot = Snapshot::open(flags, None)?;
     let (now, mut all) = (snapshot.now, Shared::default());
     snapshot.each_group(|reader, map, release| {
@@ -65,7 +67,7 @@ pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Er
     if all.etcd > 0 {
         warn("omitted the data of the etcd API, which Redis cannot represent");
     }
-    Ok(())
+    Ok(all.indexes)
 }
 
 pub(super) fn each_item(
@@ -100,6 +102,7 @@ type Place = (u8, Option<u64>);
 pub(super) struct Shared {
     /// The code of the exported libraries, by key. Each group has its own copies.
     libraries: HashMap<Vec<u8>, Vec<u8>>,
+    pub(super) indexes: Indexes,
     /// The numbers of omitted items.
     pub(super) leased: u64,
     pub(super) expired: u64,
@@ -167,6 +170,9 @@ impl<'a> Values<'a> {
         match (fields.form, place) {
             _ if fields.database == FUNCTIONS && rdb::is_library_key(key) => {
                 return self.library(key, value);
+            }
+            _ if (fields.database, key) == (SETTINGS, Catalog::KEY) => {
+                self.all.indexes = Indexes::decode(value);
             }
             (Form::String, Some((database, expires_at))) => {
                 let (value, flags) = (Value::String(value), fields.attributes.unpack().flags);

@@ -96,6 +96,17 @@ impl<'a> ModuleData<'a> {
         if let Field::Integer(number) = self.fields.get(position)? { Some(*number) } else { None }
     }
 
+    /// Returns its strings, or `None` if it exceeds the limits.
+    #[must_use]
+    pub fn strings(&self) -> Option<Vec<&[u8]>> {
+        let all = self.fields.iter().filter_map(|field| match field {
+            Field::String(bytes) => Some(&bytes[..]),
+            _ => None,
+        });
+        (self.fields.len() <= FIELDS_MAX && self.string_bytes <= VALUE_BYTES_MAX)
+            .then(|| all.collect())
+    }
+
     /// Returns the document or the filter, or `None` for another type.
     #[must_use]
     pub fn value(&self) -> Option<Result<Collection>> {

@@ -218,7 +218,7 @@ pub(super) fn explain(directives: Directives, conversion: &mut Conversion) {
         let value = directive.arguments.join(&b'/');
         match verdict(&directive.name) {
             _ if loads_built_in_module(directive) => {
-                conversion.omits(directive, "JSON and Bloom filters are built in");
+                conversion.omits(directive, "JSON, search and Bloom filters are built in");
             }
             Some(Verdict::Unneeded(reason)) => conversion.omits(directive, reason),
             Some(Verdict::Unsupported { default: Some(default), .. })
@@ -236,8 +236,9 @@ pub(super) fn explain(directives: Directives, conversion: &mut Conversion) {
 }
 
 fn loads_built_in_module(directive: &Directive) -> bool {
-    let is_built_in =
-        |path: &Vec<u8>| ["json.so", "bloom.so"].iter().any(|it| path.ends_with(it.as_bytes()));
+    let is_built_in = |path: &Vec<u8>| {
+        ["json.so", "search.so", "bloom.so"].iter().any(|it| path.ends_with(it.as_bytes()))
+    };
     directive.name == "loadmodule" && directive.arguments.first().is_some_and(is_built_in)
 }
 

@@ -58,7 +58,12 @@ impl Rehearsal {
     fn renew(&mut self) {
         let dump = self.apply(0, &[&[b"FUNCTION", b"DUMP"]]);
         let functions = dump.as_ref().and_then(Reply::as_bytes);
+        let indexes = self.apply(0, &[&[b"FT._DEFINITIONS"]]);
         *self = Rehearsal::new(self.version(), self.limits, functions);
+        let list = |reply| if let Reply::Array(all) = reply { all } else { Vec::new() };
+        for words in indexes.into_iter().flat_map(list).map(list) {
+            self.apply(0, &[&Vec::from_iter(words.iter().filter_map(Reply::as_bytes))]);
+        }
         self.is_complete = false;
     }
 

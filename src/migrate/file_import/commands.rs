@@ -146,7 +146,9 @@ pub(super) fn route(groups: &Groups, words: &[&[u8]], send: Send<'_>) -> Result<
         Err(format!("{name} {cause}; import an RDB file instead, or import before sharding"))
     };
     match (name.split('|').next().unwrap_or_default(), &owners[..]) {
-        ("swapdb", _) => return refuse("is not supported in a sharded store"),
+        ("swapdb" | "ft._createifnx" | "ft.create", _) => {
+            return refuse("is not supported in a sharded store");
+        }
         ("eval" | "evalsha" | "fcall", []) => return refuse("declares no keys, so has no group"),
         ("flushall" | "flushdb" | "function" | "script" | "import", _) => {
             (0..count).for_each(|group| send(group, words));

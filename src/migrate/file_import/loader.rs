@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::cluster_version::Rules;
 
 use super::Options;
+use crate::redis::Indexes;
 use crate::redis::replay::call_bytes;
 use crate::target::{Batch, Error, Probe, Target, TargetError};
 use kvorum_formats::Record;
@@ -68,9 +69,12 @@ pub(super) fn admit(target: &Target, is_aof: bool, options: Options) -> Result<V
     } else {
         probe.require(&[b"DBSIZE"])?;
         probe.flush()?;
+        let indexes = Indexes::of_kvorum(&target.groups().clients()[0]);
+        let indexes = indexes.map_err(|error| Error::refused(error.to_string()))?;
         match target.keys()? {
-            0 => {}
+            0 if indexes.is_empty() => {}
             _ if options.replaces => probe.require(keys)?,
+            0 => return refuse("an AOF needs a target without search indexes; use --replace"),
             count => {
                 return refuse(&format!(
                     "an AOF needs an empty target, but this one has {count} keys; use --replace \

@@ -50,6 +50,8 @@ pub(super) enum Notice<'a> {
     Skipped(&'a FileError),
     /// The bytes that the server which saved the file had allocated.
     SourceMemory(u64),
+    /// The file has search indexes, which are not read.
+    Indexes,
 }
 
 type Notify<'a> = &'a mut dyn FnMut(Notice<'_>);
@@ -147,6 +149,10 @@ impl<'t> Pass<'t> {
                 }
                 b"aof-base" | b"aof-preamble" => {
                     self.summary.is_aof |= value == b"1";
+                    return Ok(());
+                }
+                kvorum_formats::SEARCH_INDEXES => {
+                    notify(Notice::Indexes);
                     return Ok(());
                 }
                 b"used-mem" => {

@@ -11,6 +11,7 @@ mod connection;
 mod copy;
 mod export;
 mod follow;
+mod indexes;
 mod psync;
 pub mod replay;
 mod switch;
@@ -30,6 +31,7 @@ pub use copy::copy;
 pub use export::Destination;
 pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export};
 pub use follow::{HOLD, Outcome, Phase, Status, finish, follow};
+pub use indexes::Indexes;
 pub use switch::{Switched, drain, switch};
 pub use verify::{Summary, verify};
 

@@ -7,9 +7,12 @@ use kvorum_client::Value;
 
 use super::Error;
 use super::connection::{Connection, read_line};
+use super::indexes::{HIDDEN_ALIASES, HIDDEN_OPTIONS, Indexes};
 use super::topology::Shard;
+use crate::Notify;
+use crate::groups::Groups;
 use crate::target::{self, Target};
-use kvorum_formats::{Input, Record};
+use kvorum_formats::{Input, Record, SEARCH_INDEXES};
 
 /// The length of a replication id, and of the mark that ends a diskless transfer.
 const ID_BYTES: usize = 40;
@@ -78,6 +81,39 @@ enum End {
     Mark(String),
 }
 
+/// The properties of a snapshot.
+#[derive(Default)]
+pub(super) struct Loaded {
+    /// The database that the stream after it has selected.
+    pub(super) database: u32,
+    /// The value of [`SEARCH_INDEXES`], if it has indexes.
+    index_strings: Option<Vec<u8>>,
+}
+
+impl Loaded {
+    /// Returns the present search indexes of the source, if the snapshot has any.
+    pub(super) fn indexes(
+        &self,
+        connect: impl FnOnce() -> Result<Connection, Error>,
+        groups: &Groups,
+        notify: Notify<'_>,
+        skips: &dyn Fn(&dyn Display) -> bool,
+    ) -> Result<Indexes, Error> {
+        let Some(strings) = &self.index_strings else { return Ok(Indexes::default()) };
+        notify(HIDDEN_OPTIONS);
+        strings.is_empty().then(|| notify(HIDDEN_ALIASES));
+        let candidates = strings.split(|byte| *byte == 0).filter(|it| !it.is_empty());
+        let indexes = Indexes::to_import(
+            &mut connect()?,
+            &Vec::from_iter(candidates.map(Vec::from)),
+            groups,
+            skips,
+        )?;
+        indexes.is_empty().then(|| notify("none of the snapshot's search indexes is copied"));
+        Ok(indexes)
+    }
+}
+
 impl Snapshot {
     /// Waits until the source starts to send its snapshot.
     pub(super) fn begin(input: &mut Input<'_>, shard: &Shard) -> Result<Snapshot, Error> {
@@ -90,8 +126,7 @@ impl Snapshot {
         Ok(Snapshot { end })
     }
 
-    /// Writes the keys of the shard to the target, and calls `copied` for each. Returns the
-    /// database that the stream after the snapshot has selected.
+    /// Writes the keys of the shard to the target, and calls `copied` for each.
     pub(super) fn load(
         self,
         input: &mut Input<'_>,
@@ -99,7 +134,7 @@ impl Snapshot {
         target: &mut Target,
         copied: &mut dyn FnMut(),
         skips: &dyn Fn(&dyn Display) -> bool,
-    ) -> Result<u32, Error> {
+    ) -> Result<Loaded, Error> {
         self.load_with(input, shard, target, copied, skips, &mut |_| true)
     }
 
@@ -113,11 +148,15 @@ impl Snapshot {
         copied: &mut dyn FnMut(),
         skips: &dyn Fn(&dyn Display) -> bool,
         loads: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Result<u32, Error> {
-        let mut database = 0;
+    ) -> Result<Loaded, Error> {
+        let mut loaded = Loaded::default();
         target::load(input, target, &mut |record| match record {
             Record::Aux { name, value } if name == b"repl-stream-db" => {
-                database = String::from_utf8_lossy(value).parse().unwrap_or(0);
+                loaded.database = String::from_utf8_lossy(value).parse().unwrap_or(0);
+                true
+            }
+            Record::Aux { name, value } if name == SEARCH_INDEXES && shard.has_functions => {
+                loaded.index_strings = Some(value.clone());
                 true
             }
             Record::Function { code, .. } => shard.has_functions && loads(code),
@@ -134,7 +173,7 @@ impl Snapshot {
             }
         };
         match is_complete {
-            true => Ok(database),
+            true => Ok(loaded),
             false => Err(Error::fatal(format!("the snapshot of {shard} has an invalid end"))),
         }
     }

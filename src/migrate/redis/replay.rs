@@ -16,6 +16,16 @@ const SENTINEL_CHANNEL: &[u8] = b"__sentinel__:hello";
 /// with which a stream detects a repeated `XADD`.
 const IGNORED: [&str; 5] = ["PING", "REPLCONF", "PFDEBUG", "XCFGSET", "XIDMPRECORD"];
 
+const DEFINITIONS: [&str; 7] = [
+    "FT._CREATEIFNX",
+    "FT._ALTERIFNX",
+    "FT._DROPINDEXIFX",
+    "FT._DROPIFX",
+    "FT._ALIASADDIFNX",
+    "FT._ALIASDELIFX",
+    "FT.ALIASUPDATE",
+];
+
 /// Commands that end in a list of independent elements: the name, the number of words before the
 /// list, and the number of words in an element.
 const VARIADIC: [(&str, usize, usize); 20] = [
@@ -45,6 +55,23 @@ pub(super) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
+/// Whether a propagated command changes a search index or an alias, and no key.
+pub(super) fn defines_index(words: &[&[u8]]) -> bool {
+    // The shards of a cluster add an underscore.
+    let name = words[0].strip_prefix(b"_").unwrap_or(words[0]);
+    DEFINITIONS.iter().any(|it| is(name, it)) && !deletes_documents(words)
+}
+
+/// Whether a propagated command leaves it to the replica to delete the documents of an index.
+/// kvorum would also delete those that Redis failed to index. Redis Stack 7.4 sends `DEL` instead.
+fn deletes_documents(words: &[&[u8]]) -> bool {
+    match *words {
+        [name, _] | [name, _, b""] => is(name, "FT._DROPIFX"),
+        [name, _, option] => is(name, "FT._DROPINDEXIFX") && is(option, "DD"),
+        _ => false,
+    }
+}
+
 /// Returns the size of a command in a transaction.
 pub(crate) fn call_bytes(words: &[&[u8]]) -> usize {
     CALL_OVERHEAD + words.iter().map(|word| WORD_OVERHEAD + word.len()).sum::<usize>()
@@ -54,7 +81,8 @@ pub(crate) fn call_bytes(words: &[&[u8]]) -> usize {
 /// propagated command. The caller handles `SELECT`, `MULTI` and `EXEC`.
 ///
 /// # Errors
-/// The command is too large and cannot be split. Some of its parts may have been emitted.
+/// The command is too large and cannot be split, or its effect is unknown. Some of its parts may
+/// have been emitted.
 pub fn translate(
     words: &[&[u8]],
     bytes_max: usize,
@@ -72,6 +100,10 @@ pub fn translate(
         [name, ..] if is(name, "XADD") || is(name, "XTRIM") => {
             plain_stream_write(words).map_or(Ok(()), |words| split(&words, bytes_max, emit))
         }
+        [name, ..] if deletes_documents(words) => Err(format!(
+            "{} does not name the keys that it has deleted; import a later snapshot",
+            quoted(name)
+        )),
         _ => split(words, bytes_max, emit),
     }
 }

@@ -81,7 +81,7 @@ impl Slots {
 pub(super) struct Shard {
     pub(super) address: String,
     pub(super) slots: Slots,
-    /// Each shard of a cluster has its own copy of the functions. Those of the first are used.
+    /// Each shard of a cluster has its own functions and search indexes. The first one's are used.
     pub(super) has_functions: bool,
 }
 

@@ -34,8 +34,9 @@ use kvorum_commands::ExportOptions;
 use kvorum_core::state::consul::is_registered;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
+use kvorum_core::state::store::search::Catalog;
 use kvorum_core::state::store::{EncodedItem, Form};
-use kvorum_protocol::limits::{CONSUL, LEASES};
+use kvorum_protocol::limits::{CONSUL, LEASES, SETTINGS};
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -209,6 +210,8 @@ pub struct Export<'a> {
     names: Names,
     /// Whether it has skipped a record of Consul's catalog or sessions.
     pub omits_consul: bool,
+    /// Whether it has skipped the definitions of search indexes.
+    pub omits_indexes: bool,
 }
 
 impl<'a> Export<'a> {
@@ -271,6 +274,7 @@ impl<'a> Export<'a> {
             progress,
             names,
             omits_consul: false,
+            omits_indexes: false,
         })
     }
 
@@ -286,6 +290,7 @@ impl<'a> Export<'a> {
                 self.progress = Progress { offset: 0, total: self.totals.pop_front() };
             }
             self.omits_consul |= fields.database == CONSUL && is_registered(item.key);
+            self.omits_indexes |= (fields.database, item.key) == (SETTINGS, Catalog::KEY);
             // Users, scripts and leases are in databases that have no number.
             let Some(database) = self.metadata.database_at(fields.database) else { continue };
             if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(key))) {

@@ -6,6 +6,7 @@ mod copy;
 mod every_write;
 mod export;
 mod following;
+mod indexes;
 mod read_only;
 mod recover;
 mod results;

@@ -21,7 +21,7 @@ pub(crate) struct FollowFlags {
     #[arg(long, requires = "to")]
     #[arg(conflicts_with_all = ["file", "from", "include_leased", "no_expiry", "overwrite"])]
     pub(crate) follow: bool,
-    /// With --follow, overwrite Redis's keys and functions, and delete those that kvorum lacks
+    /// With --follow, overwrite Redis's keys, functions and indexes, and delete all others
     #[arg(long, requires = "follow", conflicts_with_all = ["file", "overwrite"])]
     replace: bool,
     /// End the followed export for good, so that it cannot be resumed

@@ -266,7 +266,7 @@ pub(crate) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     let endpoint = endpoint(&flags.remote, "--to", url)?;
     let mut destination = crate::migrate::destination(flags, &endpoint)?;
     let (mut progress, mut keys) = (Progress::new("export", "keys"), 0);
-    each_value(flags, &mut |exported| {
+    let indexes = each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => destination.function(code),
             Exported::Key { database, name, expires_at, value, .. } => {
@@ -277,6 +277,9 @@ pub(crate) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
         }
         .map_err(failed)
     })?;
+    if !indexes.is_empty() {
+        destination.indexes(&indexes, false).map_err(failed)?;
+    }
     keys -= destination.omitted();
     destination.finish().map_err(failed)?.iter().for_each(warn);
     progress.end();

@@ -12,6 +12,7 @@ use kvorum_protocol::limits::DATABASES;
 
 use super::connection::Connection;
 use super::export::follow::check_unfollowed;
+use super::indexes::{HIDDEN_ALIASES, HIDDEN_OPTIONS, Indexes, UNREADABLE};
 use super::psync::{self, Snapshot, Sync};
 use super::switch::check_unswitched;
 use super::topology::{Nodes, Shard, Topology};
@@ -57,7 +58,8 @@ pub fn copy(
         false => Ok(()),
     };
     for shard in &topology.shards {
-        let mut connection = source.connect(&shard.address, &Arc::default())?;
+        let connect = || source.connect(&shard.address, &Arc::default());
+        let mut connection = connect()?;
         if !options.scans {
             // The source need not buffer the stream for this replica.
             connection.try_call(&["REPLCONF", "rdb-only", "1"])?;
@@ -66,7 +68,13 @@ pub fn copy(
                     let mut input = Input::new(connection);
                     let snapshot = Snapshot::begin(&mut input, shard)?;
                     begin()?;
-                    snapshot.load(&mut input, shard, &mut target, &mut copied, &skips)?;
+                    let loaded =
+                        snapshot.load(&mut input, shard, &mut target, &mut copied, &skips)?;
+                    loaded.indexes(connect, &groups, notify, &skips)?.store(
+                        client,
+                        options.mode,
+                        notify,
+                    )?;
                     continue;
                 }
                 Sync::Forbidden(error) => notify(&error.to_string()),
@@ -90,6 +98,11 @@ pub fn copy(
         )?;
         begin()?;
         copy_functions(&mut connection, shard, &mut target, notify, &skips)?;
+        scan_indexes(&mut connection, shard, notify)?.supported(&groups, &skips)?.store(
+            client,
+            options.mode,
+            notify,
+        )?;
         match before.zip(connection.info_number("stats", "evicted_keys")?) {
             Some((before, after)) => evicted = after.saturating_sub(before).saturating_add(evicted),
             None => notify(&format!("cannot check whether {shard} has evicted keys; grant +info")),
@@ -162,6 +175,10 @@ pub(super) fn survey(
         let used = connection.info_number("memory", "used_memory_dataset")?;
         needed = needed.saturating_add(used.unwrap_or(0));
     }
+    if !options.skips_unsupported && !matches!(options.mode, Mode::DryRun { .. }) {
+        let indexes = Indexes::of_redis(&mut nodes.connections[0], &[])?.unwrap_or_default();
+        indexes.supported(groups, &|_| false)?;
+    }
     for memory in Capacity::of(groups)?.limited() {
         if memory.share(needed) > memory.max && !options.ignores_memory_max {
             let (needed, max, place) =
@@ -208,12 +225,15 @@ pub(super) fn skipper(options: Options, notify: Notify<'_>) -> impl Fn(&dyn Disp
     move |what| options.skips_unsupported.then(|| notify(&format!("skipped: {what}"))).is_some()
 }
 
-/// Deletes a group's keys and functions. A followed import cannot resume after it.
+/// Deletes a group's keys, functions and indexes. A followed import cannot resume after it.
 fn flush(client: &Client) -> Result<(), Error> {
     if target::is_following(client) {
         client.with(CallOptions::default()).command(&["IMPORT", "END"])?;
     }
     let mut writes = TransactionBuilder::default();
+    for words in Indexes::of_kvorum(client)?.changes_to(&Indexes::default()) {
+        writes.call(0, words.iter().map(Vec::as_slice));
+    }
     for words in target::flush_commands(client)? {
         writes.call(0, words.iter().copied());
     }
@@ -246,6 +266,25 @@ fn copy_functions(
             _ => Ok(()),
         }
     })
+}
+
+/// Returns the search indexes of a source that sends no snapshot.
+fn scan_indexes(
+    node: &mut Connection,
+    shard: &Shard,
+    notify: Notify<'_>,
+) -> Result<Indexes, Error> {
+    if shard.has_functions {
+        match Indexes::of_redis(node, &[])? {
+            None => notify(&format!("{UNREADABLE}, so none is copied")),
+            Some(indexes) if indexes.is_empty() => {}
+            Some(indexes) => {
+                [HIDDEN_OPTIONS, HIDDEN_ALIASES].into_iter().for_each(notify);
+                return Ok(indexes);
+            }
+        }
+    }
+    Ok(Indexes::default())
 }
 
 /// Returns the number of a database if kvorum has it.

@@ -12,6 +12,7 @@ use kvorum_commands::keyspace::{LazyValue, Value};
 use kvorum_commands::rdb::{self, Dialect, Loss};
 
 use super::connection::{Connection, is_transient};
+use super::indexes::{Indexes, UNREADABLE};
 use super::switch::replicas;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Words, quoted, words};
@@ -42,6 +43,10 @@ pub struct Destination {
     /// The commands for each database. The second word of each is its key.
     queued: BTreeMap<u8, Vec<Words>>,
     queued_bytes: usize,
+    /// The aliases that an export may have created.
+    aliases: Words,
+    /// The skipped indexes and aliases that are not reported yet.
+    warnings: Vec<String>,
     /// The types that some shard lacks.
     missing_kinds: Vec<Kind>,
     /// For each kind of loss, the number of keys and the name of the first.
@@ -72,8 +77,8 @@ impl Destination {
             }
             if !overwrites && !is_empty(connection)? {
                 return Err(Error::fatal(format!(
-                    "Redis at {address} is not empty; pass --overwrite to replace the keys and \
-                     functions that have the same names"
+                    "Redis at {address} is not empty; pass --overwrite to replace the keys, \
+                     functions and indexes that have the same names"
                 )));
             }
             has_field_ttls &= connection.has_command("HPEXPIREAT")?;
@@ -98,6 +103,8 @@ impl Destination {
             skips_unsupported: false,
             queued: BTreeMap::new(),
             queued_bytes: 0,
+            aliases: Vec::new(),
+            warnings: Vec::new(),
             missing_kinds,
             losses: BTreeMap::new(),
         })
@@ -123,6 +130,39 @@ impl Destination {
                 _ => Ok(()),
             }
         })
+    }
+
+    /// Creates search indexes in place of any with their names. If it `prunes`, it drops the rest.
+    ///
+    /// # Errors
+    /// A shard failed or refused one.
+    pub fn indexes(&mut self, own: &Indexes, prunes: bool) -> Result<(), Error> {
+        let candidates =
+            [std::mem::replace(&mut self.aliases, own.aliases()), own.aliases()].concat();
+        for node in &mut self.nodes.connections {
+            let theirs = match Indexes::of_redis(node, &candidates)? {
+                None if own.is_empty() => continue,
+                theirs => theirs.ok_or_else(|| Error::fatal(UNREADABLE))?,
+            };
+            for words in theirs.changes_to(&if prunes { own.clone() } else { theirs.with(own) }) {
+                node.select(0)?;
+                if self.sends_tallies {
+                    node.require(&TALLY)?;
+                }
+                let Reply::Error(text) = node.call(&words)? else { continue };
+                let command = format!("{} {}", words[0].escape_ascii(), quoted(&words[1]));
+                let error = node.refusal(&command, &with_remedy(&text));
+                match self.skips_unsupported {
+                    _ if error.is_transient => return Err(error),
+                    true => self.warnings.push(format!("skipped: {error}")),
+                    false => {
+                        let remedy = "use --skip-unsupported to export without this search index";
+                        return Err(Error::fatal(format!("{error}; {remedy}")));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Stores a key in place of any other with its name.
@@ -205,7 +245,7 @@ impl Destination {
     pub fn finish(mut self) -> Result<Vec<String>, Error> {
         self.flush()?;
         let evicted = self.evictions.check(&mut self.nodes)?;
-        Ok(self.losses.iter().map(describe_loss).chain(evicted).collect())
+        Ok(self.losses.iter().map(describe_loss).chain(self.warnings).chain(evicted).collect())
     }
 
     fn remove(&mut self, database: u8, name: &[u8]) -> Result<(), Error> {
@@ -300,5 +340,6 @@ fn is_empty(connection: &mut Connection) -> Result<bool, Error> {
             return Ok(false);
         }
     }
-    Ok(connection.libraries()?.is_none_or(|libraries| libraries.is_empty()))
+    Ok(connection.libraries()?.is_none_or(|libraries| libraries.is_empty())
+        && Indexes::of_redis(connection, &[])?.is_none_or(|indexes| indexes.is_empty()))
 }

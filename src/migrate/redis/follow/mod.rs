@@ -192,7 +192,10 @@ fn may_replace(context: &Context<'_>) -> Result<bool, Error> {
         return Ok(true);
     }
     let functions = client.with(CallOptions::default()).command(&["FUNCTION", "LIST"])?;
-    if Target::connect(Groups::one(client))?.keys()? == 0 && elements(&functions).is_empty() {
+    if Target::connect(Groups::one(client))?.keys()? == 0
+        && elements(&functions).is_empty()
+        && super::Indexes::of_kvorum(client)?.is_empty()
+    {
         return Ok(true);
     }
     let can_resume = |shard| ledger::offset_of(&recorded, shard).is_some();
@@ -202,8 +205,8 @@ fn may_replace(context: &Context<'_>) -> Result<bool, Error> {
 fn not_empty() -> Error {
     Error::fatal(
         "kvorum is not empty and has no import of this source to resume; following would delete \
-         its keys and functions, also those written since a switch; use an empty cluster, or pass \
-         --replace",
+         its keys, functions and indexes, also those written since a switch; use an empty cluster, \
+         or pass --replace",
     )
 }
 

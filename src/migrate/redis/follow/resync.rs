@@ -12,10 +12,10 @@ use super::ledger::{Ledger, State};
 use crate::groups::Groups;
 use crate::redis::connection::{Library, libraries};
 use crate::redis::copy::skipper;
-use crate::redis::psync::{Offset, Snapshot};
+use crate::redis::psync::{Loaded, Offset, Snapshot};
 use crate::redis::topology::Shard;
 use crate::redis::verify::scan_target;
-use crate::redis::{Error, Words, words};
+use crate::redis::{Error, Indexes, Words, words};
 use crate::target::{Capacity, Target};
 use kvorum_formats::Input;
 
@@ -97,12 +97,13 @@ impl Resync {
         ledger.guard(target)?;
         let skips = skipper(context.options, context.notify);
         let Some(version) = self.version else {
-            return snapshot.load(input, shard, target, copied, &skips);
+            let loaded = snapshot.load(input, shard, target, copied, &skips)?;
+            return self.copy_indexes(context, shard, ledger, &loaded).map(|()| loaded.database);
         };
 
         // A function may have moved to another library, so the outdated ones must be deleted first.
         let mut codes = Vec::new();
-        let database = snapshot.load_with(input, shard, target, copied, &skips, &mut |code| {
+        let loaded = snapshot.load_with(input, shard, target, copied, &skips, &mut |code| {
             codes.push(code.to_vec());
             false
         })?;
@@ -114,7 +115,25 @@ impl Resync {
         ledger.guard(target)?;
         codes.iter().try_for_each(|code| target.function(0, code))?;
         target.flush()?;
-        Ok(database)
+        self.copy_indexes(context, shard, ledger, &loaded).map(|()| loaded.database)
+    }
+
+    fn copy_indexes(
+        &self,
+        context: &Context<'_>,
+        shard: &Shard,
+        ledger: &mut Ledger<'_>,
+        loaded: &Loaded,
+    ) -> Result<(), Error> {
+        if !shard.has_functions {
+            return Ok(());
+        }
+        let &Context { client, notify, options, .. } = context;
+        let connect = || context.source.connect(&shard.address, &context.halt);
+        let theirs =
+            loaded.indexes(connect, &Groups::one(client), notify, &skipper(options, notify))?;
+        let changes = ledger.retry(|| Indexes::of_kvorum(client))?.changes_to(&theirs);
+        self.commit(ledger, changes.into_iter().map(|words| (0, words)))
     }
 
     /// Applies commands in their databases, and records that the copy is incomplete.

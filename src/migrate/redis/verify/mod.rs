@@ -18,6 +18,7 @@ use kvorum_protocol::limits::DATABASES;
 use super::connection::{Connection, SCAN_COUNT, libraries, page};
 use super::copy::identities;
 use super::follow::ledger;
+use super::indexes::Indexes;
 use super::switch::clients::PROBE_NAME;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Stop, Words, quoted, words};
@@ -60,6 +61,8 @@ pub struct Summary {
     pub unsettled: u64,
     /// The source forbids reading its functions.
     pub lacks_functions: bool,
+    /// The source forbids reading its search indexes.
+    pub lacks_indexes: bool,
 }
 
 /// Compares all keys and functions. Calls `report` with the progress, and with a line for each
@@ -164,6 +167,7 @@ impl<'a> Verifier<'a> {
         }
         self.find_extra_databases()?;
         self.compare_functions()?;
+        self.compare_indexes()?;
         if groups.have_slots_moved()? {
             return Err(Error::fatal(
                 "slots moved between kvorum's groups meanwhile; verify again",
@@ -266,6 +270,23 @@ impl<'a> Verifier<'a> {
         }
         for (name, text) in differences {
             self.differs(&format!("library {}: {text}", quoted(&name)));
+        }
+        Ok(())
+    }
+
+    fn compare_indexes(&mut self) -> Result<(), Error> {
+        let ours = Indexes::of_kvorum(&self.groups.clients()[0])?;
+        let Some(theirs) = Indexes::of_redis(&mut self.nodes.connections[0], &ours.aliases())?
+        else {
+            self.summary.lacks_indexes = true;
+            return Ok(());
+        };
+        for (what, exists) in theirs.unmatched_in(&ours) {
+            let text = if exists { "the definition differs" } else { "missing in kvorum" };
+            self.differs(&format!("{what}: {text}"));
+        }
+        for (what, _) in ours.unmatched_in(&theirs).filter(|(_, exists)| !exists) {
+            self.differs(&format!("{what}: missing in Redis"));
         }
         Ok(())
     }

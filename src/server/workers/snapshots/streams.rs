@@ -288,11 +288,14 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Ends an export. An empty part comes first if it has omitted Consul's records.
+    /// Ends an export. An empty part comes first if it has omitted Consul's records, and two empty
+    /// lines if it has omitted search indexes.
     fn end_export(&mut self) -> StreamReply {
-        if let Source::Export(export) = &mut self.source
-            && std::mem::take(&mut export.omits_consul)
-        {
+        let Source::Export(export) = &mut self.source else { return StreamReply::End };
+        if std::mem::take(&mut export.omits_indexes) {
+            return StreamReply::Lines(b"$2\r\n\n\n\r\n".into());
+        }
+        if std::mem::take(&mut export.omits_consul) {
             return StreamReply::Lines(b"$0\r\n\r\n".into());
         }
         StreamReply::End

@@ -102,6 +102,9 @@ impl Journal {
         discarded: &mut Discarded,
     ) {
         if database >= DATABASES {
+            // The export copies the search indexes together with the functions.
+            let is_catalog = (database, key) == (SETTINGS, super::search::Catalog::KEY);
+            let database = if is_catalog { FUNCTIONS } else { database };
             return self.note_replaced(clock, database, discarded);
         }
         let Some(journal) = &mut self.active else { return };

@@ -13,9 +13,9 @@ use kvorum_protocol::limits::{DATABASES, FUNCTIONS, KEY_BYTES_MAX};
 use super::guard::{Counts, Seen, TALLY};
 use super::writer::{Applied, Writer};
 use crate::groups::Groups;
-use crate::redis::Error;
 use crate::redis::connection::libraries;
 use crate::redis::export::Destination;
+use crate::redis::{Error, Indexes};
 
 /// The longest time between two records of a position while keys change, and while none do.
 const RECORD_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(60)];
@@ -280,7 +280,7 @@ impl Feed {
         redis.flush()
     }
 
-    /// Makes the libraries of each shard equal to those of the first group that has slots.
+    /// Makes the libraries and indexes of each shard equal to those of the first group with slots.
     fn copy_functions(&self, groups: &Groups, redis: &mut Destination) -> Result<(), Error> {
         if (0..=self.at).find(|at| groups.has_slots(*at)) != Some(self.at) {
             return Ok(());
@@ -297,7 +297,8 @@ impl Feed {
             }
             missing.extend(own.iter().filter(|library| !theirs.contains(library)));
         }
-        missing.into_iter().try_for_each(|(_, code)| redis.function(code))
+        missing.into_iter().try_for_each(|(_, code)| redis.function(code))?;
+        redis.indexes(&Indexes::of_kvorum(&self.client)?, true)
     }
 
     pub(super) fn record_if_due(&mut self) -> Result<(), Error> {

@@ -23,6 +23,10 @@ pub(in crate::redis::export) const TALLY: [&str; 2] = ["CLIENT", "GETREDIR"];
 /// The commands that Redis counts as writes, although they only read without `STORE`.
 const MOSTLY_READS: [&str; 3] = ["cmdstat_sort", "cmdstat_georadius", "cmdstat_georadiusbymember"];
 
+/// Redis Stack has these `FT.` commands in no ACL category.
+const INDEX_WRITES: [&str; 7] =
+    ["CREATE", "ALTER", "DROP", "DROPINDEX", "ALIASADD", "ALIASUPDATE", "ALIASDEL"];
+
 const SECTIONS: &str = "commandstats keyspace persistence replication stats";
 
 /// The commands that Redis has executed since its start.
@@ -118,7 +122,8 @@ pub(super) struct Guard {
 
 impl Guard {
     pub(super) fn new(nodes: &mut Nodes, allows_evictions: bool) -> Result<Guard, Error> {
-        let mut guard = Guard { fields: HashSet::new(), servers: Vec::new(), allows_evictions };
+        let fields = INDEX_WRITES.map(|name| format!("cmdstat_FT.{name}")).into();
+        let mut guard = Guard { fields, servers: Vec::new(), allows_evictions };
         for node in &mut nodes.connections {
             node.try_call(&["CLIENT", "SETNAME", CLIENT_NAME])?;
             let names = node.try_call(&["COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"])?;

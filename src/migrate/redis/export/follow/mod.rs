@@ -36,7 +36,7 @@ use crate::groups::Groups;
 use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
 use crate::redis::topology::Nodes;
-use crate::redis::{Endpoint, Error, Phase, Stop};
+use crate::redis::{Endpoint, Error, Indexes, Phase, Stop};
 use crate::target::Usage;
 use feed::{Feed, Position};
 use guard::{Guard, Seen};
@@ -185,6 +185,7 @@ impl Export<'_> {
         let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?
             .skipping_unsupported(self.options.skips_unsupported);
         redis.sends_tallies = true;
+        redis.aliases = self.unwatched(|| Indexes::of_kvorum(&groups.clients()[0]))?.aliases();
         check::unpaused(&mut redis.nodes)?;
         let guard = Guard::new(&mut redis.nodes, ignores)?;
         let seen = guard.look(&mut redis.nodes)?;
@@ -216,6 +217,7 @@ impl Export<'_> {
             }
             let losses = redis.losses.iter().filter(|(loss, _)| self.losses.insert(**loss));
             losses.for_each(|loss| (self.notify)(&describe_loss(loss)));
+            redis.warnings.drain(..).for_each(|line| (self.notify)(&line));
 
             let synced_at = feeds.iter().map(Feed::synced_at).min().flatten();
             self.status.lag = synced_at.map_or(Duration::ZERO, |at| at.elapsed());
@@ -365,7 +367,7 @@ fn check_resemblance(node: &mut Connection, groups: &Groups) -> Result<(), Error
 
 fn needs_replace(address: &str, cause: &str) -> Error {
     Error::fatal(format!(
-        "Redis at {address} {cause}; pass --replace to overwrite its keys and functions, and to \
-         delete those that kvorum lacks"
+        "Redis at {address} {cause}; pass --replace to overwrite its keys, functions and indexes, \
+         and to delete those that kvorum lacks"
     ))
 }

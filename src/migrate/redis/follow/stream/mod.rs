@@ -21,9 +21,11 @@ use kvorum_protocol::resp::{Args, Decoded, Decoder, parse_integer};
 use super::Context;
 use super::ledger::{Ledger, State};
 use super::shard::Progress;
-use crate::redis::copy::check_database;
+use crate::groups::Groups;
+use crate::redis::copy::{check_database, skipper};
+use crate::redis::indexes::{HIDDEN_OPTIONS, Indexes};
 use crate::redis::psync::Offset;
-use crate::redis::replay::{call_bytes, is, translate};
+use crate::redis::replay::{call_bytes, defines_index, is, translate};
 use crate::redis::topology::{Shard, Slots};
 use crate::redis::{Endpoint, Error};
 use crate::target::Target;
@@ -46,6 +48,7 @@ struct Batch {
 
 /// Turns the stream into import transactions.
 pub(super) struct Applier<'a, 'c> {
+    context: &'a Context<'a>,
     shard: &'a Shard,
     ledger: &'a mut Ledger<'c>,
     target: &'a mut Target,
@@ -55,6 +58,8 @@ pub(super) struct Applier<'a, 'c> {
     batch: Batch,
     args: Args,
     ttls: Ttls<'a>,
+    /// The search indexes that the target has after the batch.
+    indexes: Indexes,
     /// The point before the command that is being processed.
     offset: Offset,
     is_in_multi: bool,
@@ -65,7 +70,7 @@ pub(super) struct Applier<'a, 'c> {
 
 impl<'a, 'c> Applier<'a, 'c> {
     pub(super) fn new(
-        context: &Context<'a>,
+        context: &'a Context<'a>,
         shard: &'a Shard,
         ledger: &'a mut Ledger<'c>,
         target: &'a mut Target,
@@ -75,6 +80,8 @@ impl<'a, 'c> Applier<'a, 'c> {
         let source = Endpoint { address: shard.address.clone(), ..context.source.clone() };
         Applier {
             ttls: Ttls::new(source, Arc::clone(&context.halt), context.notify),
+            context,
+            indexes: Indexes::default(),
             shard,
             ledger,
             bytes_max: target.request_bytes_max(),
@@ -90,6 +97,10 @@ impl<'a, 'c> Applier<'a, 'c> {
 
     /// Commits the starting point, and applies the stream until an error ends it.
     pub(super) fn run(mut self, mut stream: impl Read) -> Error {
+        match self.ledger.retry(|| Indexes::of_kvorum(self.context.client)) {
+            Ok(indexes) => self.indexes = indexes,
+            Err(error) => return error,
+        }
         let (mut decoder, mut args) = (Decoder::default(), Args::new());
         let (mut chunk, mut input) = (vec![0; CHUNK_BYTES], Vec::new());
         let mut step = || {
@@ -166,6 +177,12 @@ impl<'a, 'c> Applier<'a, 'c> {
                 self.offset.database = integer(number).unwrap_or(u32::MAX);
             }
             [name, ..] if is(name, "FUNCTION") && !self.shard.has_functions => {}
+            [_, name, ref rest @ ..] if defines_index(words) => {
+                if rest.iter().any(|it| is(it, "PHONETIC") || is(it, "TEMPORARY")) {
+                    (self.context.notify)(HIDDEN_OPTIONS);
+                }
+                self.copy_indexes(Some(name))?;
+            }
             [name, ..] if is(name, "FLUSHALL") => self.flush(&self.shard.slots, 0..DATABASES)?,
             [name, ..] if is(name, "FLUSHDB") => {
                 self.flush(&self.shard.slots, self.database()?..self.database()? + 1)?;
@@ -207,7 +224,34 @@ impl<'a, 'c> Applier<'a, 'c> {
         // A flush takes constant time only if its entry has not written before.
         self.commit_complete()?;
         let words: Vec<_> = command.iter().map(Vec::as_slice).collect();
-        databases.into_iter().try_for_each(|database| self.push(database, &words))
+        if slots.is_all() && databases.contains(&0) {
+            self.indexes = Indexes::default();
+        }
+        databases.into_iter().try_for_each(|database| self.push(database, &words))?;
+        // Some releases of Redis drop their indexes with a flush of any database.
+        if self.indexes.is_empty() { Ok(()) } else { self.copy_indexes(None) }
+    }
+
+    /// Gives the target the present search indexes of the source, where `name` may be a new alias.
+    ///
+    /// The copy has read definitions that are newer than its snapshot, so replaying a command could
+    /// fail, or drop the wrong index through an alias that has moved.
+    fn copy_indexes(&mut self, name: Option<&[u8]>) -> Result<(), Error> {
+        if !self.shard.has_functions {
+            return Ok(());
+        }
+        self.commit_complete()?;
+        let &Context { source, client, notify, options, ref halt, .. } = self.context;
+        let node = &mut source.connect(&self.shard.address, halt)?;
+        let mut candidates = self.indexes.aliases();
+        candidates.extend(name.map(Vec::from));
+        let theirs =
+            Indexes::to_import(node, &candidates, &Groups::one(client), &skipper(options, notify))?;
+        for words in self.indexes.changes_to(&theirs) {
+            self.push(0, &Vec::from_iter(words.iter().map(Vec::as_slice)))?;
+        }
+        self.indexes = theirs;
+        Ok(())
     }
 
     /// Deletes the shard's keys in the slots between each two of `bounds`.

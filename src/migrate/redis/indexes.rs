@@ -1,0 +1,296 @@
+//! Reads, compares and recreates the definitions of search indexes.
+//!
+//! Redis cannot list aliases, but `FT.INFO` resolves one. Callers therefore pass *candidates*:
+//! names that may be aliases, such as the strings of the search module's record in a snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use kvorum_client::{CallOptions, Client, Quorum, Value};
+use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::command::TransactionBuilder;
+use kvorum_search::{Catalog, Schema};
+
+use super::connection::{Connection, elements, field, is_transient};
+use super::replay::is;
+use super::{Error, Words, quoted, words};
+use crate::Notify;
+use crate::groups::Groups;
+use crate::target::{Mode, Target};
+
+pub(super) const UNREADABLE: &str =
+    "the search indexes of Redis cannot be read without +ft._list +ft.info and ~*";
+pub(super) const HIDDEN_OPTIONS: &str =
+    "search indexes are copied without PHONETIC, TEMPORARY and synonyms, which kvorum lacks";
+pub(super) const HIDDEN_ALIASES: &str =
+    "Redis cannot list the aliases of its search indexes; if it has any, add them with FT.ALIASADD";
+
+/// The definitions of all search indexes of a server.
+#[derive(Clone, Debug, Default)]
+pub struct Indexes {
+    /// The arguments of `FT.CREATE` after each name.
+    schemas: BTreeMap<Vec<u8>, Words>,
+    /// The index of each alias.
+    aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Indexes {
+    /// Decodes the record of a snapshot of kvorum.
+    #[must_use]
+    pub fn decode(record: &[u8]) -> Indexes {
+        Indexes::of_commands(Catalog::decode(record).commands().iter().map(|it| words(it)))
+    }
+
+    fn of_commands(commands: impl Iterator<Item = Words>) -> Indexes {
+        let mut all = Indexes::default();
+        for command in commands {
+            match &command[..] {
+                [_, alias, index] => _ = all.aliases.insert(alias.clone(), index.clone()),
+                [_, name, schema @ ..] => _ = all.schemas.insert(name.clone(), schema.into()),
+                _ => {}
+            }
+        }
+        all
+    }
+
+    /// Reads those of kvorum. Returns none if it lacks or denies the command.
+    pub(crate) fn of_kvorum(client: &Client) -> Result<Indexes, Error> {
+        let options = CallOptions { read_quorum: Some(Quorum::Majority), ..CallOptions::default() };
+        match client.with(options).command(&["FT._DEFINITIONS"]).map_err(Error::from) {
+            Err(error) if !error.is_transient => Ok(Indexes::default()),
+            reply => Ok(Indexes::of_commands(elements(&reply?).iter().map(texts))),
+        }
+    }
+
+    /// Reads those of a Redis. Returns `None` if it denies that.
+    pub(super) fn of_redis(
+        node: &mut Connection,
+        candidates: &[Vec<u8>],
+    ) -> Result<Option<Indexes>, Error> {
+        let mut all = Indexes::default();
+        let names = match node.call(&["FT._LIST"])? {
+            Value::Error(text) if is_transient(&text) => {
+                return Err(node.refusal("FT._LIST", &text));
+            }
+            Value::Error(text) => return Ok((!text.starts_with("NOPERM")).then_some(all)),
+            reply => texts(&reply),
+        };
+        let candidates = candidates.iter().filter(|_| !names.is_empty());
+        for name in BTreeSet::from_iter(names.iter().chain(candidates)) {
+            let info = match node.call(&[&b"FT.INFO"[..], name])? {
+                Value::Error(text) if is_unknown_index(&text) => continue,
+                Value::Error(text) if text.starts_with("NOPERM") => return Ok(None),
+                Value::Error(text) => return Err(node.refusal("FT.INFO", &text)),
+                info => info,
+            };
+            let parsed = field(&info, "index_name").map(text).zip(schema_of(&info));
+            let (index, schema) = parsed.ok_or_else(|| node.unexpected("FT.INFO"))?;
+            all.aliases.extend((index != *name).then(|| (name.clone(), index.clone())));
+            all.schemas.insert(index, schema);
+        }
+        Ok(Some(all))
+    }
+
+    /// Reads the indexes of a Redis that has some, without those that are unsupported and skipped.
+    pub(super) fn to_import(
+        node: &mut Connection,
+        candidates: &[Vec<u8>],
+        groups: &Groups,
+        skips: &dyn Fn(&dyn Display) -> bool,
+    ) -> Result<Indexes, Error> {
+        match Indexes::of_redis(node, candidates)? {
+            Some(all) => all.supported(groups, skips),
+            None if skips(&UNREADABLE) => Ok(Indexes::default()),
+            None => Err(Error::unsupported(&UNREADABLE)),
+        }
+    }
+
+    /// Leaves out the indexes that a kvorum cannot have.
+    ///
+    /// # Errors
+    /// `skips` returned false for one, or a request failed.
+    pub fn supported(
+        mut self,
+        groups: &Groups,
+        skips: &dyn Fn(&dyn Display) -> bool,
+    ) -> Result<Indexes, Error> {
+        if self.is_empty() {
+            return Ok(self);
+        }
+        let target = Target::connect(groups.clone())?;
+        for (name, schema) in self.schemas.clone() {
+            let cause = match Schema::parse(&Vec::from_iter(schema.iter().map(Vec::as_slice))) {
+                Err(error) => error.0,
+                _ if groups.map().is_some() => "a sharded store has no search".into(),
+                _ if Rules::of(target.cluster_version()).has_modules => continue,
+                _ => "search needs cluster version 10".into(),
+            };
+            let what =
+                format!("search index {}: {}", quoted(&name), cause.trim_start_matches("ERR "));
+            if !skips(&what) {
+                return Err(Error::unsupported(&what));
+            }
+            self.schemas.remove(&name);
+            self.aliases.retain(|_, index| *index != name);
+        }
+        Ok(self)
+    }
+
+    /// Adds the indexes to a kvorum, and reports each name that has another definition there.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub fn store(&self, client: &Client, mode: Mode, notify: Notify<'_>) -> Result<(), Error> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let own = Indexes::of_kvorum(client)?;
+        let (merged, winner) = match mode {
+            Mode::KeepExisting | Mode::DryRun { keeps_existing: true } => {
+                (self.with(&own), "target")
+            }
+            _ => (own.with(self), "source"),
+        };
+        for (what, _) in self.unmatched_in(&own).filter(|(_, exists)| *exists) {
+            notify(&format!("{what} differs in the target; using the {winner}'s definition"));
+        }
+        let mut writes = TransactionBuilder::default();
+        own.changes_to(&merged).iter().for_each(|it| writes.call(0, it.iter().map(Vec::as_slice)));
+        if writes.calls() > 0 && !matches!(mode, Mode::DryRun { .. }) {
+            client.with(CallOptions::default()).write_all(&writes)?;
+        }
+        Ok(())
+    }
+
+    /// Whether there is no index.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.schemas.is_empty()
+    }
+
+    pub(super) fn aliases(&self) -> Words {
+        self.aliases.keys().cloned().collect()
+    }
+
+    /// Returns the union, in which `other` takes precedence.
+    pub(super) fn with(&self, other: &Indexes) -> Indexes {
+        let mut all = self.clone();
+        all.schemas.extend(other.schemas.clone());
+        all.aliases.extend(other.aliases.clone());
+        all
+    }
+
+    fn shares(&self, other: &Indexes, name: &[u8]) -> bool {
+        let both = self.schemas.get(name).zip(other.schemas.get(name));
+        both.is_some_and(|(own, other)| own == other || meaning(own) == meaning(other))
+    }
+
+    /// Describes each index and alias without an equal in `other`, and whether its name is there.
+    pub(super) fn unmatched_in(&self, other: &Indexes) -> impl Iterator<Item = (String, bool)> {
+        let indexes = self.schemas.keys().filter(|name| !self.shares(other, name));
+        let aliases =
+            self.aliases.keys().filter(|it| other.aliases.get(*it) != self.aliases.get(*it));
+        indexes
+            .map(|it| (format!("search index {}", quoted(it)), other.schemas.contains_key(it)))
+            .chain(
+                aliases.map(|it| (format!("alias {}", quoted(it)), other.aliases.contains_key(it))),
+            )
+    }
+
+    /// Returns the commands that turn these definitions into `new`. They delete no document.
+    pub(super) fn changes_to(&self, new: &Indexes) -> Vec<Words> {
+        let has_moved = |(alias, index): &(&Vec<u8>, &Vec<u8>)| {
+            self.aliases.get(*alias) != new.aliases.get(*alias) || !self.shares(new, index)
+        };
+        let has_changed = |(name, _): &(&Vec<u8>, &Words)| !self.shares(new, name);
+        let mut all = Vec::new();
+        all.extend(self.aliases.iter().filter(has_moved).map(|it| words(&[b"FT.ALIASDEL", it.0])));
+        all.extend(
+            self.schemas.iter().filter(has_changed).map(|it| words(&[b"FT.DROPINDEX", it.0])),
+        );
+        for (name, schema) in new.schemas.iter().filter(has_changed) {
+            // The documents may arrive first.
+            let schema = without_options(schema, &["SKIPINITIALSCAN"]);
+            all.push(words(&[&[&b"FT.CREATE"[..], name], &schema[..]].concat()));
+        }
+        all.extend(
+            new.aliases.iter().filter(has_moved).map(|it| words(&[b"FT.ALIASUPDATE", it.0, it.1])),
+        );
+        all
+    }
+}
+
+fn is_unknown_index(error: &str) -> bool {
+    let error = error.to_ascii_lowercase();
+    ["unknown index", "no such index", "index not found"].iter().any(|it| error.contains(it))
+}
+
+fn without_options<'a>(schema: &'a Words, options: &[&str]) -> Vec<&'a [u8]> {
+    let (head, fields) =
+        schema.split_at(schema.iter().position(|it| is(it, "SCHEMA")).unwrap_or(0));
+    let head = head.iter().filter(|word| !options.iter().any(|it| is(word, it)));
+    head.chain(fields).map(Vec::as_slice).collect()
+}
+
+/// Returns a text that is equal for all spellings of a schema, whatever their tuning options.
+fn meaning(schema: &Words) -> String {
+    let tuning = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
+    format!("{:?}", Schema::parse(&without_options(schema, &tuning)))
+}
+
+fn text(value: &Value) -> Vec<u8> {
+    match value {
+        Value::Integer(number) => number.to_string().into(),
+        _ => value.as_bytes().unwrap_or_default().into(),
+    }
+}
+
+fn texts(list: &Value) -> Words {
+    elements(list).iter().map(text).collect()
+}
+
+fn counted(option: &[u8], list: Words) -> Words {
+    [vec![option.into(), list.len().to_string().into()], list].concat()
+}
+
+/// Turns a reply to `FT.INFO` into the arguments of `FT.CREATE`. An unknown property becomes an
+/// option of the same name, which kvorum then refuses.
+fn schema_of(info: &Value) -> Option<Words> {
+    let mut all = texts(field(info, "index_options")?);
+    for pair in elements(field(info, "index_definition")?).chunks_exact(2) {
+        all.extend(match (&text(&pair[0])[..], &text(&pair[1])[..]) {
+            (b"key_type", kind) => words(&[b"ON", kind]),
+            (b"prefixes", _) => counted(b"PREFIX", texts(&pair[1])),
+            // A tuning option, and the defaults that older releases report.
+            (b"indexes_all", _) | (_, b"__language" | b"__score" | b"__payload") => continue,
+            (name, value) => words(&[name.strip_prefix(b"default_").unwrap_or(name), value]),
+        });
+    }
+    all.extend(
+        field(info, "stopwords_list").into_iter().flat_map(|it| counted(b"STOPWORDS", texts(it))),
+    );
+    all.push(b"SCHEMA".into());
+    for attribute in elements(field(info, "attributes")?).iter().map(texts) {
+        let [_, place, _, name, _, kind, options @ ..] = &attribute[..] else { return None };
+        all.extend(words(&[place, b"AS", name, kind]));
+        all.extend(field_options(options));
+    }
+    Some(all)
+}
+
+fn field_options(reported: &[Vec<u8>]) -> Words {
+    let mut all = match reported {
+        [name, none, flags @ ..] if is(name, "SEPARATOR") && none.is_empty() => flags.into(),
+        [name, algorithm, rest @ ..] if is(name, "algorithm") => {
+            let (pairs, flags) = rest.split_at(rest.len() / 2 * 2);
+            let pairs = pairs
+                .iter()
+                .map(|it| if is(it, "data_type") { b"TYPE".into() } else { it.clone() });
+            [counted(algorithm, pairs.collect()), flags.into()].concat()
+        }
+        _ => reported.to_vec(),
+    };
+    // Redis accepts these only after the other options.
+    all.sort_by_key(|word| ["SORTABLE", "UNF", "NOINDEX"].iter().any(|it| is(word, it)));
+    all
+}
