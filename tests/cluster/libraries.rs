@@ -76,3 +76,24 @@ fn libraries_that_need_collections_work_as_documented() {
     let output = Command::new("python3").args([script, port]).run();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
+
+#[test]
+fn a_langgraph_agent_resumes_from_its_last_checkpoint_after_a_failover() {
+    let agent = |address: &str| {
+        let mut command = Command::new("python3");
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/langgraph_agent.py"));
+        Process::start(command.arg(format!("redis://{address}")).env("LANGSMITH_TRACING", "false"))
+    };
+    let answer = |agent: &mut Process, message: &str| {
+        agent.send(message);
+        agent.line()
+    };
+    let mut cluster = Cluster::start(3);
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let mut first = agent(cluster.address(follower));
+    assert_eq!(answer(&mut first, "a\n"), "aA 3");
+    cluster.kill(leader);
+    assert_eq!(answer(&mut first, "b\n"), "aAbB 6");
+    cluster.start_node(leader);
+    assert_eq!(answer(&mut agent(cluster.address(leader)), "c\n"), "aAbBcC 9");
+}

@@ -27,6 +27,7 @@ mod peer_tls;
 mod reads;
 mod revocation;
 mod scripts;
+mod search;
 mod settings;
 mod sharding;
 mod upgrades;

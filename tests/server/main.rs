@@ -24,6 +24,7 @@ mod plain_commands;
 mod python_client;
 mod resp_compat;
 mod scripts;
+mod search;
 mod sessions;
 mod shared_values;
 mod tiering;

@@ -258,8 +258,8 @@ fn obstacle<'a>(
         return Some("the same group is named twice; give one ADDRESS for each group".to_owned());
     }
     (new.map.is_none() && new.holds_data).then(|| {
-        "it already holds data (keys, leases, etcd data or Consul's catalog); start it with empty \
-         data directories"
+        "it already holds data (keys, leases, search indexes, etcd data or Consul's catalog); \
+         start it with empty data directories"
             .to_owned()
     })
 }

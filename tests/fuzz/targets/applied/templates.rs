@@ -67,6 +67,11 @@ const COMMANDS: &str = "XADD <s> [NOMKSTREAM] *|*|5-* <string> <string> [f,v]
     BF.MADD|BF.MEXISTS <b> <string> <string>
     BF.LOADCHUNK <b> <number> <string>
     BF.SCANDUMP <b> <number>
+    FT.CREATE|FT._CREATEIFNX i|j [PREFIX,1,<key>] [SCORE,<number>] SCHEMA <string> TEXT|TAG|GEO
+    FT.CREATE i|j ON JSON SCHEMA <path> VECTOR FLAT 6 TYPE FLOAT16 DIM <number> DISTANCE_METRIC L2
+    FT.ALTER|FT._ALTERIFNX i|j|a SCHEMA ADD <string> [AS,<string>] TEXT|NUMERIC [SORTABLE]
+    FT.ALIASADD|FT.ALIASUPDATE|FT._ALIASADDIFNX a|i i|j|a
+    FT.DROPINDEX|FT.DROP|FT._DROPIFX|FT.ALIASDEL i|j|a [DD|KEEPDOCS]
     COPY|RENAME <key> <key>
     DUMP <key>";
 

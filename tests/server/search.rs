@@ -1,0 +1,190 @@
+//! Search indexes, with the features of a connection and the limits of a node.
+
+use std::ops::Range;
+
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{Read, Request};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::documents::expect;
+use crate::support::resp::{Resp, ask};
+use crate::support::server::Server;
+use crate::support::{deadline, until};
+
+const CREATE: &str = "FT.CREATE i SCHEMA t TEXT -> +OK";
+const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
+
+fn info(client: &mut Resp, name: &str) -> usize {
+    let (all, start) = (ask(client, "INFO everything"), format!("{name}:"));
+    all.split_whitespace().find_map(|it| it.strip_prefix(&start)?.parse().ok()).expect(name)
+}
+
+/// Writes hashes of 300 random words in one pipeline, and returns how many were stored.
+fn load(client: &mut Resp, keys: Range<u64>) -> usize {
+    for key in keys.clone() {
+        let mut rng = SmallRng::seed_from_u64(key);
+        let text = String::from_iter((0..300).map(|_| format!("w{:x} ", rng.random::<u32>())));
+        client.send(&["HSET", &key.to_string(), "t", &text]);
+    }
+    let replies = keys.map(|_| client.next()).filter(|it| !it.starts_with("-OOM"));
+    replies.inspect(|it| assert_eq!(it, ":1 ")).count()
+}
+
+#[test]
+fn only_transactions_that_read_can_search() {
+    let server = Server::start(&[]);
+    let mut client = expect(
+        &server,
+        "FT.CREATE i SCHEMA t TAG -> +OK
+        HSET k t a -> :1
+        MULTI -> +OK
+        FT.SEARCH i @t:{a} NOCONTENT -> +QUEUED
+        HGET k t -> +QUEUED
+        FT.SEARCH absent * -> +QUEUED
+        FT.SEARCH i @t:{a} NOCONTENT -> +QUEUED
+        EXEC -> *4 *2 :1 $1 k $1 a -absent: no such index *2 :1 $1 k
+        EVAL redis.call('FT.SEARCH','i','*') 0 -> -ERR This Redis command is not allowed
+        EVAL_RO redis.call('FT.INFO','i') 0 -> -ERR This Redis command is not allowed",
+    );
+    for [first, second] in [["DEL k", COUNT], [COUNT, "DEL k"]] {
+        let replies = ["MULTI", first, second, "EXEC"].map(|it| ask(&mut client, it));
+        assert!(replies[3].starts_with('-'), "{replies:?}");
+        assert_eq!(ask(&mut client, COUNT), "*1 :1");
+    }
+}
+
+#[test]
+fn a_user_needs_permissions_for_all_prefixes() {
+    let server = Server::start(&[]);
+    let mut ada = expect(
+        &server,
+        "FT.CREATE foreign PREFIX 2 a: b: SCHEMA t TAG -> +OK
+        FT.ALIASADD theirs foreign -> +OK
+        HSET a:1 t x -> :1
+        ACL SETUSER ada on nopass %R~a:* +@search -> +OK
+        AUTH ada any -> +OK
+        FT.CREATE i SCHEMA t TAG -> -NOPERM
+        FT.CREATE i PREFIX 1 a SCHEMA t TAG -> -NOPERM
+        FT.CREATE i PREFIX 1 a: SCHEMA t TAG -> +OK
+        FT.SEARCH foreign * -> -NOPERM
+        FT.AGGREGATE theirs * -> -NOPERM
+        FT.INFO theirs -> -NOPERM
+        FT.ALTER foreign SCHEMA ADD u TAG -> -NOPERM
+        FT.DROPINDEX theirs -> -NOPERM
+        FT.ALIASADD mine foreign -> -NOPERM
+        FT.ALIASADD foreign i -> -NOPERM
+        FT.ALIASUPDATE theirs i -> -NOPERM
+        FT.ALIASDEL theirs -> -NOPERM
+        FT.DROPINDEX i DD -> -NOPERM
+        FT.DROP i -> -NOPERM
+        FT.ALIASADD mine i -> +OK
+        FT.SEARCH mine * -> *3 :1",
+    );
+    expect(&server, "ACL SETUSER ada resetkeys -> +OK");
+    assert!(ask(&mut ada, COUNT).starts_with("-NOPERM"));
+    expect(&server, "ACL SETUSER ada ~a:* -> +OK");
+    assert_eq!(ask(&mut ada, "FT.DROPINDEX i DD"), "+OK");
+    expect(&server, "DBSIZE -> :0");
+}
+
+#[test]
+fn only_a_flush_of_database_0_drops_the_indexes() {
+    let lines = format!(
+        "{CREATE}
+        HSET k t x -> :1
+        SWAPDB 0 1 -> +OK
+        {COUNT} -> *1 :0
+        EVAL redis.call('SWAPDB',0,1)redis.call('SELECT',1)redis.call('FLUSHDB') 0 -> $-1
+        {COUNT} -> *1 :1
+        MCFLUSH -> +OK
+        {COUNT} -> *1 :0
+        FLUSHDB -> +OK
+        {COUNT} -> -i: no such index
+        {CREATE}
+        FLUSHALL -> +OK
+        {CREATE}
+        EVAL redis.call('FLUSHDB')redis.call('SWAPDB',0,1) 0 -> $-1
+        {CREATE}
+        EVAL redis.call('SWAPDB',0,1)redis.call('FLUSHDB') 0 -> $-1
+        FT._LIST -> *0"
+    );
+    expect(&Server::start(&[]), &lines);
+}
+
+#[test]
+fn a_bulk_load_stops_near_the_limit_and_is_searchable_after_a_restart() {
+    let mut server = Server::start(&["--memory-max=8mb"]);
+    let client = &mut expect(&server, CREATE);
+    let stored = load(client, 0..2000);
+    assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
+    let used = info(client, "used_memory_dataset");
+    assert!((7 << 20..9 << 20).contains(&used), "{stored} keys take {used} bytes");
+    server.kill();
+    server.start_again();
+    expect(&server, &format!("{COUNT} -> *1 :{stored}"));
+}
+
+#[test]
+fn dropping_an_oversized_index_or_deleting_its_keys_restores_service() {
+    let server = Server::start(&["--memory-max=8mb"]);
+    let client = &mut Resp::connect(server.address());
+    assert_eq!(load(client, 0..1000), 1000);
+    let delete = (50..1000).fold("DEL".to_owned(), |line, key| format!("{line} {key}"));
+    for remedy in ["FT.DROPINDEX i -> +OK".to_owned(), format!("{delete} -> :950")] {
+        expect(&server, &format!("{CREATE}\n{COUNT} -> -OOM\nAPPEND s x -> -OOM\n{remedy}"));
+        until("a write fits", || ask(client, "APPEND s x").starts_with(':').then_some(()));
+    }
+    assert_eq!(ask(client, COUNT), "*1 :50");
+}
+
+#[test]
+fn eviction_counts_the_index_memory_of_its_victims() {
+    let server = Server::start(&["--memory-max=1gb", "--evict=lru"]);
+    let client = &mut expect(&server, CREATE);
+    load(client, 0..500);
+    assert_eq!(ask(client, COUNT), "*1 :500");
+    let limit = info(client, "used_memory_dataset") / 10 * 9;
+    assert_eq!(ask(client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
+    until("keys are evicted", || (info(client, "used_memory_dataset") <= limit).then_some(()));
+    assert_eq!(ask(client, "SET after eviction"), "+OK");
+    let left: usize = ask(client, COUNT)["*1 :".len()..].parse().unwrap();
+    assert!((400..475).contains(&left), "{left} keys are left");
+}
+
+#[test]
+fn cold_documents_are_fetched_for_the_index_and_for_replies() {
+    let server = Server::start(&["--spill-everything=true"]);
+    let client = &mut expect(&server, "HSET k t cold,words -> :1");
+    load(client, 0..100);
+    let phrase = r#"FT.SEARCH i "cold,words" -> *3 :1 $1 k *2 $1 t $10 cold,words"#;
+    expect(&server, &format!("{CREATE}\n{phrase}\nDEL 0 -> :1\n{COUNT} -> *1 :100"));
+    assert!(info(client, "cold_reads") >= 100);
+    assert_eq!(info(client, "cold_blocking_reads"), 0);
+}
+
+#[test]
+fn a_long_search_delays_no_other_request_and_ends_with_its_client_or_its_permission() {
+    let server = Server::start(&[]);
+    let client = &mut expect(&server, CREATE);
+    load(client, 0..300);
+    // Each of these terms is compared with all 90,000 words.
+    let query = Vec::from_iter((0..100).map(|it| format!("%%%zzzzz{it}%%%"))).join("|");
+    let (search, mut call) = (["FT.SEARCH", "i", &query], Vec::new());
+    Call::encode(0, search.into_iter().map(str::as_bytes), &mut call);
+    let mut binary = server.binary();
+    let [_, ping] = [Request::Read(Read::Call(Call::written(&call))), Request::Ping]
+        .map(|request| binary.send(RequestHead::default(), &request, deadline()).unwrap());
+    assert_eq!(binary.receive(deadline()).unwrap().0, ping);
+
+    let login = "ACL SETUSER ada on nopass ~* +@search -> +OK\nAUTH ada any -> +OK";
+    let [mut leaving, mut revoked] = [login; 2].map(|it| expect(&server, it));
+    leaving.send(&search);
+    revoked.send(&search);
+    assert_eq!(ask(client, COUNT), "*1 :300");
+    drop((binary, leaving));
+    until("two searches end", || (info(client, "connected_clients") == 2).then_some(()));
+    assert_eq!(ask(client, "ACL SETUSER ada resetkeys"), "+OK");
+    assert!(revoked.next().starts_with("-NOPERM"));
+}
