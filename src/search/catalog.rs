@@ -6,7 +6,7 @@
 use kvorum_protocol::limits::{SEARCH_CATALOG_BYTES_MAX, SEARCH_INDEXES_MAX};
 use kvorum_protocol::resp::{Reply, Token, Tokenizer, Version};
 
-use crate::schema::Schema;
+use crate::schema::{Schema, bounded};
 use crate::{Result, check_limit};
 
 /// The definitions, in the order of their creation.
@@ -33,6 +33,7 @@ impl<'a> Definition<'a> {
         let mut altered = Schema::parse(&self.words)?;
         altered.add_fields(words)?;
         self.words.extend(words);
+        bounded(&self.words)?;
         match Schema::parse(&self.words) {
             Ok(joined)
                 if joined

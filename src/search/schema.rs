@@ -1,10 +1,13 @@
 //! The definition of an index, as `FT.CREATE` gives it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use kvorum_collections::Kind;
 use kvorum_json::Path;
-use kvorum_protocol::limits::{SEARCH_FIELDS_MAX, VECTOR_DIMENSIONS_MAX};
+use kvorum_protocol::limits::{
+    QUERY_TERMS_MAX, SEARCH_CATALOG_BYTES_MAX, SEARCH_FIELDS_MAX, VECTOR_DIMENSIONS_MAX,
+};
 
 use crate::text::fold;
 use crate::vector::{Element, Metric, Space};
@@ -58,7 +61,7 @@ pub struct Schema {
 pub struct Field {
     pub number: u16,
     pub name: Vec<u8>,
-    pub place: Place,
+    pub place: Arc<Place>,
     pub kind: FieldKind,
     flags: u8,
 }
@@ -95,7 +98,7 @@ impl Schema {
     /// # Errors
     /// They are invalid, exceed a limit, or name an unsupported feature.
     pub fn parse(words: &[&[u8]]) -> Result<Schema> {
-        let words = &mut Words(words);
+        let words = &mut bounded(words)?;
         let mut schema = Schema {
             kind: Kind::Hash,
             prefixes: Vec::new(),
@@ -147,7 +150,7 @@ impl Schema {
     /// Parses the arguments after `SCHEMA`, and adds these fields.
     pub(crate) fn add_fields(&mut self, words: &[&[u8]]) -> Result {
         words.first().ok_or("Fields arguments are missing")?;
-        let words = &mut Words(words);
+        let words = &mut bounded(words)?;
         while let Some(text) = words.0.split_off_first() {
             let name = words.alias()?.unwrap_or(text);
             if self.field(name).is_some() {
@@ -156,7 +159,7 @@ impl Schema {
             check_limit("fields", self.fields.len() + 1, SEARCH_FIELDS_MAX)?;
             let path = (self.kind == Kind::Json).then(|| Path::parse(text)).transpose()?;
             let (place, kind) =
-                (Place { text: text.to_vec(), path }, self.field_kind(name, words)?);
+                (Arc::new(Place { text: text.to_vec(), path }), self.field_kind(name, words)?);
             let number = self.fields.last().map_or(0, |last| last.number + 1);
             let mut field = Field { number, name: name.into(), place, kind, flags: 0 };
             while field.option(words)? {}
@@ -239,6 +242,13 @@ impl Field {
     pub fn mask(&self) -> u128 {
         if let FieldKind::Text { ordinal, .. } = self.kind { 1 << ordinal } else { 0 }
     }
+}
+
+/// Limits the work of parsing, which a log entry does before the catalog checks its size.
+pub fn bounded<'a>(words: &'a [&'a [u8]]) -> Result<Words<'a>> {
+    check_limit("arguments", words.len(), QUERY_TERMS_MAX)?;
+    let bytes = words.iter().map(|word| word.len()).sum();
+    check_limit("bytes of definitions", bytes, SEARCH_CATALOG_BYTES_MAX).map(|()| Words(words))
 }
 
 fn vector_kind(words: &mut Words<'_>) -> Result<FieldKind> {

@@ -72,7 +72,7 @@ impl Pattern {
     /// Returns the start of all matches.
     pub fn prefix(&self) -> &[u8] {
         match self.form {
-            Form::Prefix => &self.text,
+            Form::Prefix | Form::Fuzzy(0) => &self.text,
             Form::Wildcard => self.text.split(|it| b"*?\\".contains(it)).next().unwrap_or_default(),
             _ => &[],
         }

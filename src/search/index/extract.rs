@@ -21,6 +21,8 @@ pub(super) struct Extract {
     pub terms: Vec<(Vec<u8>, Cell)>,
     pub numbers: Vec<Cell>,
     pub vectors: Vec<(Slot, Vector)>,
+    /// The vector fields after the last word.
+    pub later_vectors: u32,
     /// The size of the fields so far.
     pub bytes: usize,
 }
@@ -39,6 +41,7 @@ impl Extract {
             fail!("the indexed fields are over the limit of {INDEXED_BYTES_MAX} bytes");
         }
         if let FieldKind::Vector { space, .. } = field.kind {
+            self.later_vectors += u32::from(found.iter().any(|it| it.text() != b"null"));
             return found.iter().try_for_each(|datum| self.vector(field, space, *datum));
         }
         for (position, datum) in scalars(&found).enumerate() {
@@ -72,6 +75,7 @@ impl Extract {
             FieldKind::Text { weight, ordinal } => {
                 let words = text::words(string).filter(|it| !schema.stopwords.contains(&**it));
                 for word in words.chain((keeps_empty && string.is_empty()).then(|| string.into())) {
+                    self.later_vectors = 0;
                     self.term(Slot::WORD, &word, ordinal, weight)?;
                     if !field.has(Flag::NoStem)
                         && word.len() >= STEMMED_BYTES_MIN

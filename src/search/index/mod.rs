@@ -269,7 +269,7 @@ impl Index {
             ordinal: 0,
             value,
         }));
-        let id = self.documents.next_id();
+        let (id, later_vectors) = (self.documents.next_id(), extract.later_vectors);
         let cells = self.store(extract, id);
         let mut document =
             Document { key: key.into(), version, cells, length: 0, frequency_max: 0 };
@@ -277,6 +277,8 @@ impl Index {
         let [words, stems] = [Slot::WORD, Slot::STEM].map(|slot| document.cells(slot));
         (document.length, document.frequency_max) =
             (sum(words), by_term(words).chain(by_term(stems)).map(sum).max().unwrap_or(0));
+        // Redis adds 1 for a vector field, which changes the order of results with `TFIDF`.
+        document.frequency_max = document.frequency_max.saturating_add(later_vectors);
 
         self.length += u64::from(document.length);
         self.cells += document.cells.len();

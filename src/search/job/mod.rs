@@ -11,7 +11,7 @@ mod ranking;
 use std::sync::Arc;
 
 use kvorum_collections::CollectionRef;
-use kvorum_protocol::limits::DOCUMENT_TESTS_MAX;
+use kvorum_protocol::limits::{DOCUMENT_TESTS_MAX, REPLY_BYTES_MAX};
 use kvorum_protocol::resp::encode_bulk;
 pub use output::Output;
 use ranking::{Rank, Ranking};
@@ -22,13 +22,19 @@ use crate::content::Content;
 use crate::index::Index;
 use crate::pipeline::{Row, check_memory};
 use crate::query::{Matcher, Scoring};
-use crate::request::{Order, Request};
+use crate::request::{Order, Origin, Request};
 use crate::schema::Schema;
 use crate::value::{SortKey, Value};
 use crate::{Result, check_limit};
 
 /// The work of a step in tests, which take about 20 ns each.
 const STEP_WORK: usize = 4096;
+
+/// The further work of a step for changed documents. It is large, so that a job outpaces writes.
+const CATCH_UP_WORK: usize = 64 * STEP_WORK;
+
+/// A job fails if changes arrive this many times in a row before it has tested the earlier ones.
+const OVERRUNS_MAX: usize = 1024;
 
 /// The work of keeping a match, and of finding a document in the store.
 const HIT_WORK: usize = 24;
@@ -37,7 +43,7 @@ const HIT_WORK: usize = 24;
 const BATCH_DOCUMENTS: usize = 1024;
 const FETCHED_DOCUMENTS: usize = 32;
 
-/// The matches that are kept beyond the page, in case some of the page are removed meanwhile.
+/// The fewest matches that are kept beyond the page, in case some of the page are removed.
 const SPARE_HITS: usize = 4;
 
 /// The documents of an index, in the state that the index has.
@@ -69,21 +75,25 @@ pub struct Job {
     change_count: usize,
     scan: Scan,
     ranking: Ranking,
+    spare_hits: usize,
+    /// The rankings of earlier attempts, which are freed in steps.
+    abandoned: Vec<Ranking>,
     work: usize,
 }
 
 /// The progress through the documents.
 #[derive(Default)]
 struct Scan {
+    /// The documents to test, and later those to load.
     candidates: Option<IntoIter>,
-    /// The next documents to test or to load, from the end.
+    /// The next ones of those, from the end.
     batch: Vec<u32>,
-    /// The documents that were tested because they have changed.
-    changed: RoaringBitmap,
-    matches: RoaringBitmap,
     is_loading: bool,
-    /// Whether the ranking has changed since its page was listed.
-    is_stale: bool,
+    /// The documents that have changed since the start, and those of them that await their test.
+    changed: RoaringBitmap,
+    untested: RoaringBitmap,
+    overruns: usize,
+    matches: RoaringBitmap,
 }
 
 impl Job {
@@ -94,15 +104,15 @@ impl Job {
     pub fn new(words: &[&[u8]], index: &Index) -> Result<Job> {
         let request = Request::parse(words, index.schema())?;
         let (schema, scoring) = (Arc::clone(index.schema()), Scoring::new(request.scorer, index));
-        let ranking =
-            Ranking { len_max: request.page.end.saturating_add(SPARE_HITS), ..Ranking::default() };
         Ok(Job {
+            spare_hits: SPARE_HITS + request.page.end / 16,
             request,
             schema,
             scoring,
             change_count: 0,
             scan: Scan::default(),
-            ranking,
+            ranking: Ranking::default(),
+            abandoned: Vec::new(),
             work: 0,
         })
     }
@@ -119,7 +129,7 @@ impl Job {
 
     /// Estimates the memory.
     pub fn bytes(&self) -> usize {
-        self.ranking.bytes
+        self.ranking.bytes + self.abandoned.iter().map(|it| it.bytes).sum::<usize>()
     }
 
     /// Takes a step. The index must be up to date with the source.
@@ -127,10 +137,18 @@ impl Job {
     /// # Errors
     /// A limit is exceeded.
     pub fn step(&mut self, index: &Index, source: &dyn Source) -> Result<Progress> {
-        self.absorb_changes(index, source)?;
+        self.withdraw_changed(index)?;
+        if !self.catch_up(index, source)? {
+            return Ok(Progress::Running);
+        }
         self.work = 0;
         while self.work < STEP_WORK {
-            if self.scan.batch.is_empty() && !self.next_batch(index, source)? {
+            if !self.abandoned.is_empty() {
+                self.abandoned.pop_if(|ranking| ranking.pop().is_none());
+                self.work += HIT_WORK;
+                continue;
+            }
+            if self.scan.batch.is_empty() && !self.next_batch(index) {
                 return Ok(Progress::Ready);
             }
             if !self.fetch(index, source) {
@@ -141,6 +159,7 @@ impl Job {
                 && self.scan.batch.len() > end
                 && let Some(id) = self.scan.batch.pop()
             {
+                self.work += 1;
                 if self.scan.is_loading {
                     self.load(id, index, source)?;
                 } else if !self.scan.changed.contains(id) {
@@ -158,57 +177,76 @@ impl Job {
         Output::new(self.request, self.ranking, total)
     }
 
-    fn start(&mut self, index: &Index, len_max: usize) {
+    fn start(&mut self, index: &Index) {
         self.scoring = Scoring::new(self.request.scorer, index);
-        self.request.query.bind(index, &self.scoring);
+        self.request.query.bind(index, Some(&self.scoring));
         let candidates = Some(self.request.query.candidates(index).into_iter());
         (self.scan, self.change_count) =
             (Scan { candidates, ..Scan::default() }, index.change_count);
-        self.ranking = Ranking { len_max, ..Ranking::default() };
+        let empty = Ranking::new(&self.request.page, self.spare_hits);
+        let former = std::mem::replace(&mut self.ranking, empty);
+        self.abandoned.extend((former.bytes > 0).then_some(former));
     }
 
-    /// This work is not limited, or writes could keep the job from ending. It is proportional to
-    /// that of the writes since the last step.
-    fn absorb_changes(&mut self, index: &Index, source: &dyn Source) -> Result {
-        let changed =
-            self.scan.candidates.as_ref().and_then(|_| index.changed_since(self.change_count));
-        let Some(changed) = changed else {
-            self.start(index, self.ranking.len_max);
-            return Ok(());
-        };
-        if std::mem::replace(&mut self.change_count, index.change_count) != index.change_count {
-            self.request.query.bind(index, &self.scoring);
-            self.scan.matches -= &changed;
-            self.scan.changed |= &changed;
-            changed.iter().for_each(|id| self.scan.is_stale |= self.ranking.withdraw(id));
+    /// Forgets the results for the documents that have changed since the last step.
+    fn withdraw_changed(&mut self, index: &Index) -> Result {
+        let scan = &mut self.scan;
+        match scan.candidates.as_ref().and_then(|_| index.changed_since(self.change_count)) {
+            None => self.start(index),
+            Some(changed) if changed.is_empty() => {}
+            Some(_) if scan.overruns == OVERRUNS_MAX => {
+                fail!("ERR the documents change faster than the query can test them; simplify it")
+            }
+            Some(changed) => {
+                (self.change_count, scan.overruns) = (index.change_count, scan.overruns + 1);
+                self.request.query.bind(index, None);
+                changed.iter().for_each(|id| self.ranking.withdraw(id));
+                scan.matches -= &changed;
+                scan.changed |= &changed;
+                scan.untested |= changed;
+            }
         }
-        changed.iter().try_for_each(|id| self.test(id, index, source))
+        Ok(())
+    }
+
+    /// Tests the changed documents, and loads those that have entered the page late. It blocks for
+    /// cold values, or writes could keep the job from ending. Returns whether none remains.
+    fn catch_up(&mut self, index: &Index, source: &dyn Source) -> Result<bool> {
+        let pop = |ids: &mut RoaringBitmap| ids.max().filter(|id| ids.remove(*id));
+        self.work = 0;
+        while self.work < CATCH_UP_WORK {
+            self.work += 1;
+            if let Some(id) = pop(&mut self.scan.untested) {
+                self.test(id, index, source)?;
+            } else if self.scan.is_loading
+                && let Some(id) = pop(&mut self.ranking.entered)
+            {
+                self.load(id, index, source)?;
+            } else {
+                self.scan.overruns = 0;
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns false if the job is ready.
-    fn next_batch(&mut self, index: &Index, source: &dyn Source) -> Result<bool> {
-        let (scan, ranking, page) = (&mut self.scan, &self.ranking, &self.request.page);
+    fn next_batch(&mut self, index: &Index) -> bool {
+        let scan = &mut self.scan;
         scan.batch.extend(scan.candidates.iter_mut().flatten().take(BATCH_DOCUMENTS));
         if !scan.batch.is_empty() {
             // Ids tend to follow the age, and good matches at the start save insertions.
             (!self.request.order.is_newest_first).then(|| scan.batch.reverse());
-            return Ok(true);
+        } else if self.ranking.has_gap() {
+            self.spare_hits = self.spare_hits.saturating_mul(16);
+            self.start(index);
+        } else if scan.is_loading {
+            return false;
+        } else {
+            scan.is_loading = true;
+            scan.candidates = Some(std::mem::take(&mut self.ranking.entered).into_iter());
         }
-        if !std::mem::take(&mut scan.is_stale) {
-            return Ok(false);
-        }
-        if ranking.cutoff.is_some() && ranking.order.len() < page.end {
-            self.start(index, ranking.len_max.saturating_mul(8));
-            return Ok(true);
-        }
-        let ids = ranking.order.values().copied().take(page.end).skip(page.start);
-        if !std::mem::replace(&mut scan.is_loading, true) {
-            scan.batch.extend(ids);
-            return Ok(true);
-        }
-        // These have entered the page while it was being loaded.
-        let late = Vec::from_iter(ids.filter(|id| ranking.hits[id].row.is_none()));
-        late.into_iter().try_for_each(|id| self.load(id, index, source)).map(|()| false)
+        true
     }
 
     fn needs_content(&self, is_loading: bool) -> bool {
@@ -237,18 +275,19 @@ impl Job {
         let Request { query, order: Order { origin, is_descending, is_newest_first }, .. } =
             &self.request;
         let mut matcher =
-            Matcher { query, scoring: &self.scoring, index, document, content, work: 2 };
+            Matcher { query, scoring: &self.scoring, index, document, content, work: 1 };
         if let Some(score) = matcher.score()
             && let value = origin.value(&mut matcher, score)?
             && (value.exists() || query.nearest.is_none())
         {
             self.scan.matches.insert(id);
+            self.work += (value.bytes() + document.key.len()) / 128;
             let (key, age) = (
                 SortKey { value, is_descending: *is_descending },
                 (document.version, document.key[..].into()),
             );
             if self.ranking.offer(id, Rank { key, age, is_newest_first: *is_newest_first }, score) {
-                (self.scan.is_stale, self.work) = (true, self.work + HIT_WORK);
+                self.work += HIT_WORK;
                 check_memory(self.ranking.bytes)?;
             }
         }
@@ -258,38 +297,53 @@ impl Job {
 
     fn load(&mut self, id: u32, index: &Index, source: &dyn Source) -> Result {
         let needs_content = self.needs_content(true);
-        let Some(hit) = self.ranking.hits.get_mut(&id) else { return Ok(()) };
-        let (Request { query, columns, loads_all, .. }, document) =
+        let Some(hit) = self.ranking.hits.get_mut(&id).filter(|hit| hit.row.is_none()) else {
+            return Ok(());
+        };
+        let (Request { query, columns, loads_all, layout, .. }, document) =
             (&self.request, &index.documents[id]);
         let content = needs_content.then(|| source.get(&document.key)).flatten().map(Content::new);
         let mut matcher =
             Matcher { query, scoring: &self.scoring, index, document, content, work: HIT_WORK };
-        let (mut row, mut bytes) = (Row::default(), self.ranking.bytes);
+        let (mut row, mut bytes) = (Row::default(), 0);
         row.values.reserve_exact(columns.0.len());
         for column in &columns.0 {
             let value = column.origin.value(&mut matcher, hit.score)?;
             bytes += value.bytes();
-            row.values.push(check_memory(bytes).map(|()| value.into_owned())?);
+            row.values.push(check_reply(bytes).map(|()| value.into_owned())?);
         }
         if let Some(content) = matcher.content.as_ref().filter(|_| *loads_all) {
             let fields =
                 content.value.hash().unwrap_or_default().iter().map(|it| (it.name, it.value));
             for (name, value) in fields.chain(content.json().map(|json| (&b"$"[..], json.text()))) {
-                match columns.position(name).map(|at| &mut row.values[at]) {
-                    Some(column @ Value::Missing) => *column = value.to_vec().into(),
+                // The field of `SORTBY` keeps its text, because a number has only 12 digits.
+                let takes_text = |at: usize| match columns.0[at].origin {
+                    Origin::Number(_) if layout.key.is_some() => true,
+                    _ => row.values[at] == Value::Missing,
+                };
+                match columns.position(name) {
+                    Some(at) if takes_text(at) => {
+                        (row.values[at], bytes) = (value.to_vec().into(), bytes + value.len())
+                    }
                     Some(_) => {}
                     None => {
                         row.rest.0 += 1;
                         [name, value].into_iter().for_each(|it| encode_bulk(&mut row.rest.1, it));
                     }
                 }
-                check_memory(bytes + row.rest.1.len())?;
+                matcher.work += columns.0.len() / 8;
+                work_of(&matcher).and_then(|_| check_reply(bytes + row.rest.1.len()))?;
             }
         }
         self.work += work_of(&matcher)? + row.bytes() / 32;
         self.ranking.bytes += hit.row.insert(row).bytes();
-        Ok(())
+        check_memory(self.ranking.bytes)
     }
+}
+
+/// Also limits each row, which is copied in one step. A reply is encoded for both versions of RESP.
+fn check_reply(bytes: usize) -> Result {
+    check_limit("bytes of a reply; request fewer results or fields", bytes, REPLY_BYTES_MAX / 4)
 }
 
 #[inline]

@@ -1,15 +1,13 @@
 //! Passes the rows of a job through its pipeline, and encodes the reply.
 
-use std::ops::Range;
-
-use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
 
+use super::check_reply;
 use super::ranking::Ranking;
-use crate::pipeline::{Pipeline, Row};
+use crate::Result;
+use crate::pipeline::{Pipeline, Row, Step};
 use crate::request::{Layout, Request};
 use crate::value::{Value, put_double};
-use crate::{Result, check_limit};
 
 /// The bytes that a step processes, and the count for taking a hit.
 const STEP_BYTES: usize = 64 << 10;
@@ -18,9 +16,6 @@ const HIT_BYTES: usize = 256;
 /// The results of a job that has ended.
 pub struct Output {
     ranking: Ranking,
-    /// The next rank, and those that have rows.
-    rank: usize,
-    page: Range<usize>,
     matches: usize,
     pipeline: Pipeline,
     layout: Layout,
@@ -32,17 +27,20 @@ pub struct Output {
 
 impl Output {
     pub(super) fn new(
-        Request { page, pipeline, layout, .. }: Request,
+        Request { page, mut pipeline, layout, .. }: Request,
         ranking: Ranking,
         matches: usize,
     ) -> Output {
+        if !pipeline.steps.iter().any(|step| matches!(step, Step::Group(..))) {
+            pipeline.dropped = matches.saturating_sub(page.end);
+        }
         let (resp3, resp2) = Default::default();
-        Output { ranking, rank: 0, page, matches, pipeline, layout, rows: 0, resp3, resp2 }
+        Output { ranking, matches, pipeline, layout, rows: 0, resp3, resp2 }
     }
 
     /// Estimates the memory.
     pub fn bytes(&self) -> usize {
-        self.ranking.bytes + self.resp3.len() + self.resp2.len()
+        self.ranking.bytes + self.pipeline.bytes + self.resp3.len() + self.resp2.len()
     }
 
     /// Takes a step. After the last one, returns the neutral reply.
@@ -52,21 +50,17 @@ impl Output {
     pub fn step(&mut self) -> Result<Option<Vec<u8>>> {
         self.pipeline.work = 0;
         while self.pipeline.work < STEP_BYTES {
-            let (row, step) = if let Some((_, id)) = self.ranking.order.pop_first() {
-                let row = self.ranking.hits.remove(&id).and_then(|hit| hit.row);
-                (self.rank, self.pipeline.work) = (self.rank + 1, self.pipeline.work + HIT_BYTES);
-                if !self.page.contains(&(self.rank - 1)) {
-                    continue;
-                }
-                (row.expect("the page was loaded"), 0)
-            } else if let Some(held) = self.pipeline.take() {
-                held
-            } else {
-                return Ok(Some(self.reply()));
-            };
-            if let Some(row) = self.pipeline.push(row, step)? {
+            let next = self.ranking.pop().map(|row| (row, 0)).or_else(|| self.pipeline.take());
+            let Some((row, step)) = next else { return Ok(Some(self.reply())) };
+            self.pipeline.work += HIT_BYTES + 8 * self.pipeline.steps.len();
+            if let Some(row) = row
+                && let Some(row) = self.pipeline.push(row, step)?
+            {
+                let before = self.resp3.len();
+                check_reply(row.bytes())?;
                 self.put(&row);
-                check_limit("bytes of a reply; use LIMIT", self.resp3.len(), REPLY_BYTES_MAX / 4)?;
+                self.pipeline.work += self.resp3.len() - before;
+                check_reply(self.resp3.len())?;
             }
         }
         Ok(None)

@@ -3,13 +3,19 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
+
+use roaring::RoaringBitmap;
 
 use crate::pipeline::Row;
 use crate::value::SortKey;
 
 /// The memory of a hit beyond its rank and its row.
 const HIT_BYTES: usize = 256;
+
+/// The section of a ranking that becomes rows.
+const PAGE: usize = 1;
 
 #[derive(PartialEq, Eq)]
 pub(super) struct Rank<'a> {
@@ -52,15 +58,28 @@ impl Hit {
 /// It has exactly the offered documents that rank before `cutoff`, less the withdrawn ones.
 #[derive(Default)]
 pub(super) struct Ranking {
-    pub len_max: usize,
-    pub order: BTreeMap<Arc<Rank<'static>>, u32>,
+    /// The hits before the page, in it and after it. A section is full if a later one has any.
+    sections: [BTreeMap<Arc<Rank<'static>>, u32>; 3],
+    capacities: [usize; 3],
     pub hits: BTreeMap<u32, Hit>,
+    /// The hits that have entered the page, until the job takes them to load their rows.
+    pub entered: RoaringBitmap,
     /// The best rank that was dropped.
-    pub cutoff: Option<Arc<Rank<'static>>>,
+    cutoff: Option<Arc<Rank<'static>>>,
     pub bytes: usize,
 }
 
 impl Ranking {
+    /// It keeps `spare` hits after the page, which replace withdrawn ones.
+    pub fn new(page: &Range<usize>, spare: usize) -> Ranking {
+        Ranking { capacities: [page.start, page.len(), spare], ..Ranking::default() }
+    }
+
+    /// Whether a dropped document may belong in the page.
+    pub fn has_gap(&self) -> bool {
+        self.cutoff.is_some() && self.sections[PAGE].len() < self.capacities[PAGE]
+    }
+
     /// Returns whether the document is good enough to be kept.
     #[inline]
     pub fn offer(&mut self, id: u32, rank: Rank<'_>, score: f64) -> bool {
@@ -71,20 +90,52 @@ impl Ranking {
     fn insert(&mut self, id: u32, Rank { key, age, is_newest_first }: Rank<'_>, score: f64) {
         let key = SortKey { value: key.value.into_owned(), is_descending: key.is_descending };
         let rank = Arc::new(Rank { key, age: (age.0, age.1.into_owned().into()), is_newest_first });
-        self.order.insert(Arc::clone(&rank), id);
+        let mut moved = (Arc::clone(&rank), id);
         self.bytes += self.hits.entry(id).or_insert(Hit { rank, score, row: None }).bytes();
-        if self.order.len() > self.len_max
-            && let Some((rank, last)) = self.order.pop_last()
-        {
-            self.bytes -= self.hits.remove(&last).map_or(0, |hit| hit.bytes());
-            self.cutoff = Some(rank);
+        for at in 0..self.sections.len() {
+            let section = &mut self.sections[at];
+            if section.len() < self.capacities[at] {
+                return self.enter(at, moved);
+            }
+            if let Some(last) = section.last_entry().filter(|last| moved.0 < *last.key()) {
+                let better = std::mem::replace(&mut moved, last.remove_entry());
+                self.entered.remove(moved.1);
+                self.enter(at, better);
+            }
+        }
+        self.remove(moved.1);
+        self.cutoff = Some(moved.0);
+    }
+
+    fn enter(&mut self, section: usize, (rank, id): (Arc<Rank<'static>>, u32)) {
+        self.sections[section].insert(rank, id);
+        if section == PAGE {
+            self.entered.insert(id);
         }
     }
 
-    /// Returns whether it had the document.
-    pub fn withdraw(&mut self, id: u32) -> bool {
-        let Some(hit) = self.hits.remove(&id) else { return false };
-        self.bytes -= hit.bytes();
-        self.order.remove(&hit.rank).is_some()
+    fn remove(&mut self, id: u32) -> Option<Hit> {
+        self.hits.remove(&id).inspect(|hit| self.bytes -= hit.bytes())
+    }
+
+    /// Removes a document if it has it.
+    pub fn withdraw(&mut self, id: u32) {
+        let Some(hit) = self.remove(id) else { return };
+        self.entered.remove(id);
+        for at in 0..self.sections.len() {
+            self.sections[at].remove(&hit.rank);
+            if self.sections[at].len() < self.capacities[at]
+                && let Some(next) = self.sections[at + 1..].iter_mut().find_map(BTreeMap::pop_first)
+            {
+                self.enter(at, next);
+            }
+        }
+    }
+
+    /// Removes the best hit of a ranking that has ended. Returns its row if it is in the page.
+    pub fn pop(&mut self) -> Option<Option<Row>> {
+        let section = self.sections.iter().position(|it| !it.is_empty())?;
+        let (_, id) = self.sections[section].pop_first()?;
+        Some(self.remove(id)?.row.filter(|_| section == PAGE))
     }
 }

@@ -1,6 +1,6 @@
 //! The expressions of `APPLY` and `FILTER`. An operand that is missing gives null.
 
-use kvorum_protocol::limits::{EXPRESSION_BYTES_MAX, QUERY_DEPTH_MAX};
+use kvorum_protocol::limits::{EXPRESSION_BYTES_MAX, QUERY_DEPTH_MAX, QUERY_TERMS_MAX};
 
 use super::functions::{self, Function, numeric};
 use crate::value::Value;
@@ -22,6 +22,7 @@ pub enum Expression {
 
 struct Parser<'a> {
     input: Scanner<'a>,
+    operands: &'a mut usize,
     column: &'a mut dyn FnMut(&[u8]) -> Result<usize>,
 }
 
@@ -36,6 +37,8 @@ impl Parser<'_> {
     }
 
     fn operand(&mut self, depth: usize) -> Result<Expression> {
+        *self.operands += 1;
+        check_limit("terms", *self.operands, QUERY_TERMS_MAX)?;
         check_limit("levels", depth, QUERY_DEPTH_MAX)?;
         if let Some(digits) = self.input.decimal().and_then(number) {
             return Ok(Expression::Constant(digits.into()));
@@ -77,12 +80,14 @@ impl Parser<'_> {
 }
 
 impl Expression {
-    /// `column` returns the position of a property in the rows.
+    /// `column` returns the position of a property in the rows. `operands` counts those of all
+    /// expressions of the command.
     pub fn parse(
         text: &[u8],
+        operands: &mut usize,
         column: &mut dyn FnMut(&[u8]) -> Result<usize>,
     ) -> Result<Expression> {
-        let mut parser = Parser { input: Scanner { text, at: 0 }, column };
+        let mut parser = Parser { input: Scanner { text, at: 0 }, operands, column };
         let expression = parser.chain(0, 0)?;
         if parser.input.rest().is_empty() { Ok(expression) } else { parser.input.error() }
     }

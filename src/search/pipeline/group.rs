@@ -4,11 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::limits::{EXPRESSION_BYTES_MAX, QUERY_TERMS_MAX};
 
+use super::Row;
 use crate::value::{SortKey, Value};
 use crate::{Result, check_limit};
 
 /// The memory of a group or a distinct value, beyond its values.
 const ENTRY_BYTES: usize = 96;
+
+/// The distinct values that are moved or freed at once.
+const DRAINED_VALUES: usize = 32;
 
 /// A reducer with its result so far.
 #[derive(Clone)]
@@ -19,8 +23,9 @@ pub enum Reducer {
     Average(f64, f64),
     Min(Option<f64>),
     Max(Option<f64>),
-    DistinctCount(BTreeSet<Value<'static>>),
-    List(BTreeSet<Value<'static>>),
+    /// These two have the values, and the result into which those are drained at the end.
+    DistinctCount(BTreeSet<Value<'static>>, f64),
+    List(BTreeSet<Value<'static>>, Vec<Value<'static>>),
     /// The column and the direction of `BY`, and the best value.
     First(Option<(usize, bool)>, Option<(SortKey<'static>, Value<'static>)>),
 }
@@ -39,7 +44,7 @@ impl Reducer {
                 *least = Some(number.min(least.unwrap_or(number)))
             }
             (Reducer::Max(most), Some(number)) => *most = Some(number.max(most.unwrap_or(number))),
-            (Reducer::DistinctCount(seen) | Reducer::List(seen), _) => {
+            (Reducer::DistinctCount(seen, _) | Reducer::List(seen, _), _) => {
                 let new =
                     value.elements().iter().filter(|it| it.exists() && seen.insert((*it).clone()));
                 return new.map(|value| ENTRY_BYTES + value.bytes()).sum();
@@ -59,13 +64,22 @@ impl Reducer {
         0
     }
 
+    /// Moves one distinct value to the result, if any remains.
+    fn drain(&mut self) -> Option<()> {
+        match self {
+            Reducer::DistinctCount(seen, count) => seen.pop_first().map(|_| *count += 1.0),
+            Reducer::List(seen, list) => seen.pop_first().map(|value| list.push(value)),
+            _ => None,
+        }
+    }
+
     fn finish(self) -> Value<'static> {
         match self {
             Reducer::Count(sum) | Reducer::Sum(sum) => sum.into(),
             Reducer::Average(sum, count) => (sum / count.max(1.0)).into(),
             Reducer::Min(number) | Reducer::Max(number) => number.unwrap_or(0.0).into(),
-            Reducer::DistinctCount(seen) => (seen.len() as f64).into(),
-            Reducer::List(seen) => Value::List(seen.into_iter().collect()),
+            Reducer::DistinctCount(_, count) => count.into(),
+            Reducer::List(_, list) => Value::List(list),
             Reducer::First(_, best) => best.map_or(Value::Null, |best| best.1),
         }
     }
@@ -118,9 +132,16 @@ impl Grouping {
         Ok((read, gained))
     }
 
-    /// Removes the next group, and returns its keys and its results.
-    pub(super) fn take(&mut self) -> Option<Vec<Value<'static>>> {
-        let (keys, reducers) = self.groups.pop_first()?;
-        Some(keys.into_iter().chain(reducers.into_iter().map(Reducer::finish)).collect())
+    /// Drains the next group further. Once it is empty, returns a row of its keys and results.
+    pub(super) fn take(&mut self, columns: usize) -> Option<Option<Row>> {
+        let mut group = self.groups.first_entry()?;
+        let drained = group.get_mut().iter_mut().flat_map(|it| std::iter::from_fn(|| it.drain()));
+        if drained.take(DRAINED_VALUES).count() == DRAINED_VALUES {
+            return Some(None);
+        }
+        let (mut values, reducers) = group.remove_entry();
+        values.extend(reducers.into_iter().map(Reducer::finish));
+        values.resize(columns, Value::Missing);
+        Some(Some(Row { values, ..Row::default() }))
     }
 }

@@ -55,11 +55,16 @@ pub struct Sorting {
     count: usize,
 }
 
+/// Returns the memory of a row with the copies of its sort keys.
+fn sorted_bytes(keys: &[(usize, bool)], row: &Row) -> usize {
+    row.bytes() + keys.iter().map(|(at, _)| row.values[*at].bytes()).sum::<usize>()
+}
+
 #[derive(Default)]
 pub struct Pipeline {
     pub steps: Vec<Step>,
     /// The memory of the rows and groups that the steps hold.
-    bytes: usize,
+    pub bytes: usize,
     /// The bytes that have been processed.
     pub work: usize,
     /// The rows that a limit has dropped since the last grouping, which count as results.
@@ -95,13 +100,13 @@ impl Pipeline {
                         value: row.values[at].clone(),
                         is_descending,
                     };
-                    (self.bytes, *count) = (self.bytes + row.bytes(), *count + 1);
+                    (self.bytes, *count) = (self.bytes + sorted_bytes(keys, &row), *count + 1);
                     rows.insert((keys.iter().map(key).collect(), *count), row);
                     if let Some((_, last)) =
                         (rows.len() > *rows_max).then(|| rows.pop_last()).flatten()
                     {
                         (self.bytes, self.dropped) =
-                            (self.bytes - last.bytes(), self.dropped + counts);
+                            (self.bytes - sorted_bytes(keys, &last), self.dropped + counts);
                     }
                     return check_memory(self.bytes).map(|()| None);
                 }
@@ -115,17 +120,14 @@ impl Pipeline {
     }
 
     /// After the last input, takes a row from the first step that has any. Also returns the step
-    /// at which the row continues.
-    pub fn take(&mut self) -> Option<(Row, usize)> {
+    /// at which the row continues. A large group needs several calls before it has a row.
+    pub fn take(&mut self) -> Option<(Option<Row>, usize)> {
         self.steps.iter_mut().zip(1..).find_map(|(step, next)| match step {
             Step::Sort(sorting) => sorting.rows.pop_first().map(|(_, row)| {
-                self.bytes -= row.bytes();
-                (row, next)
+                self.bytes -= sorted_bytes(&sorting.keys, &row);
+                (Some(row), next)
             }),
-            Step::Group(grouping, columns) => grouping.take().map(|mut values| {
-                values.resize(*columns, Value::Missing);
-                (Row { values, ..Row::default() }, next)
-            }),
+            Step::Group(grouping, columns) => grouping.take(*columns).map(|row| (row, next)),
             _ => None,
         })
     }

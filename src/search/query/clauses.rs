@@ -21,7 +21,7 @@ impl Parser<'_> {
     }
 
     /// Parses the rest of a clause that starts with `@`.
-    pub(super) fn field(&mut self, scope: Scope) -> Result<Option<Node>> {
+    pub(super) fn field(&mut self, mut scope: Scope) -> Result<Option<Node>> {
         let (name, schema) = (self.name()?, self.schema);
         let mask = |name: &[u8]| schema.field(name).map_or(0, Field::mask);
         let mut fields = mask(&name);
@@ -38,10 +38,8 @@ impl Parser<'_> {
         if self.input.takes("[") {
             return self.bracketed(&name).map(Some);
         }
-        let mut scope = scope;
-        (scope.fields, scope.ends_at_field) = (scope.fields & fields, self.options.is_dialect_1);
-        let is_single = !scope.ends_at_field || self.input.rest().starts_with(b"(");
-        if is_single { self.operand(scope) } else { self.union(scope) }
+        scope.fields &= fields;
+        self.factor(scope)
     }
 
     fn comparison(&mut self, name: &[u8]) -> Result<Node> {
@@ -126,7 +124,7 @@ impl Parser<'_> {
         let has_start = self.input.takes("*");
         let text = match ["\"", "'"].into_iter().find(|quote| self.input.takes(quote)) {
             Some(quote) => unescape(self.input.quoted(quote)?),
-            None if self.input.rest().starts_with(b"$") => self.atom()?,
+            None if self.input.rest().starts_with(b"$") => unescape(&self.atom()?),
             None => {
                 let mut words = Vec::new();
                 let word = |it: &mut Scanner<'_>| unescape(it.span(|it| !b"{}|* ".contains(&it)));
@@ -201,6 +199,7 @@ impl Parser<'_> {
 
     /// Applies `=>{$name: value; ...}`, if that follows.
     pub(super) fn attributes(&mut self, node: Option<Node>) -> Result<Option<Node>> {
+        self.input.rest();
         let (start, mut weight, mut proximity) = (self.input.at, 1.0, Proximity::default());
         if !(self.input.takes("=>") && self.input.takes("{")) {
             self.input.at = start;

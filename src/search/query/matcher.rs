@@ -1,6 +1,8 @@
 //! Tests and scores one document, with the formulas of Redis. Its `TFIDF` also divides by the
 //! distance between the words, which would need their positions.
 
+use std::cell::OnceCell;
+
 use kvorum_protocol::limits::DOCUMENT_TESTS_MAX;
 
 use super::{Mask, Node, Proximity, Query};
@@ -109,7 +111,7 @@ impl Matcher<'_> {
             Node::Term(term) => {
                 let term = &self.query.terms[*term];
                 Some(
-                    term.rarity?
+                    term.rarity
                         * self
                             .term_weight(document.occurrences(term.slot, term.id?), term.fields)?,
                 )
@@ -125,9 +127,9 @@ impl Matcher<'_> {
                 // The best term counts, because the order of the terms differs between nodes.
                 scores.flatten().reduce(f64::max)
             }
-            Node::Phrase(inner, groups, proximity) => {
+            Node::Phrase(inner, proximity) => {
                 let score = self.test(inner)?;
-                (self.content.is_none() || self.has_phrase(groups, *proximity)?).then_some(score)
+                (self.content.is_none() || self.has_phrase(inner, *proximity)?).then_some(score)
             }
             Node::Range(slot, range) => {
                 self.any(*slot, 1, |it| range.contains(&it)).map(|()| is_tf_idf)
@@ -136,7 +138,7 @@ impl Matcher<'_> {
                 self.any(*slot, 8, |it| circle.contains(it)).map(|()| is_tf_idf)
             }
             Node::Near(probe, radius) => (self.distance(*probe)? <= *radius).then_some(0.0),
-            Node::Keys(keys) => keys.contains(&*document.key).then_some(is_tf_idf),
+            Node::Keys(keys) => keys.contains(&*document.key).then_some(0.0),
         }
     }
 
@@ -165,37 +167,38 @@ impl Matcher<'_> {
     /// Reads the text of the document, because the index has no positions.
     fn has_phrase(
         &mut self,
-        groups: &[Vec<usize>],
+        node: &Node,
         Proximity { slop, is_ordered }: Proximity,
     ) -> Option<bool> {
-        let (schema, terms) = (self.index.schema(), &self.query.terms);
-        let all = || groups.iter().flatten().map(|term| &terms[*term]);
-        let (fields, count) = (all().fold(0, |fields, it| fields | it.fields), all().count());
-        let has_stems = all().any(|term| term.slot == Slot::STEM);
+        let (schema, mut groups) = (self.index.schema(), Vec::new());
+        self.query.words(node, &mut groups);
+        self.spend(groups.len() + schema.fields.len())?;
+        let fields =
+            groups.iter().try_fold(0, |all, it| Some(all | self.query.fields_of_word(it)?))?;
         // For each group, the latest position of its word, or of the start of the words up to it.
         let (mut starts, mut position) = (vec![None; groups.len()], 0_usize);
         for field in
             schema.fields.iter().filter(|it| it.mask() & fields != 0 && !it.has(Flag::NoIndex))
         {
-            for datum in scalars(&self.content.as_mut()?.find(&field.place).ok()?) {
+            // The path has succeeded for the index, so it can only have exceeded its work.
+            let found = self.content.as_mut()?.find(&field.place);
+            for datum in scalars(&found.inspect_err(|_| self.work += DOCUMENT_TESTS_MAX).ok()?) {
                 position += VALUE_GAP;
                 self.spend(datum.text().len() / 2)?;
                 for word in text::words(&datum.string().ok()?)
                     .filter(|it| !schema.stopwords.contains(&**it))
                 {
-                    self.spend(count / 4 + 16 * usize::from(has_stems))?;
-                    let stem = has_stems.then(|| text::stem(&word)).flatten();
-                    let is_here = |term: &usize| {
-                        let term = &terms[*term];
-                        let own =
-                            if term.slot == Slot::STEM { stem.as_deref() } else { Some(&*word) };
-                        term.fields & field.mask() != 0 && own == Some(&term.text)
-                    };
+                    let has_stem =
+                        !field.has(Flag::NoStem) && word.len() >= text::STEMMED_BYTES_MIN;
+                    let stem = if has_stem { OnceCell::new() } else { OnceCell::from(None) };
                     position += 1;
-                    for at in (0..groups.len()).rev().filter(|at| groups[*at].iter().any(is_here)) {
-                        starts[at] =
-                            if is_ordered && at > 0 { starts[at - 1] } else { Some(position) };
+                    for (at, group) in groups.iter().enumerate().rev() {
+                        if self.is_word(group, field.mask(), &word, &stem) {
+                            starts[at] =
+                                if is_ordered && at > 0 { starts[at - 1] } else { Some(position) };
+                        }
                     }
+                    self.spend(if has_stem && stem.get().is_some() { 8 } else { 0 })?;
                     let others = starts
                         .iter()
                         .min()?
@@ -207,5 +210,32 @@ impl Matcher<'_> {
             }
         }
         Some(false)
+    }
+
+    /// Whether a word of a field matches a part of a phrase.
+    fn is_word(
+        &mut self,
+        node: &Node,
+        field: Mask,
+        word: &[u8],
+        stem: &OnceCell<Option<Vec<u8>>>,
+    ) -> bool {
+        self.work += 1;
+        let form = |slot| match slot {
+            Slot::STEM => stem.get_or_init(|| text::stem(word)).as_deref(),
+            _ => Some(word),
+        };
+        match node {
+            Node::Or(any) => any.iter().any(|node| self.is_word(node, field, word, stem)),
+            Node::Pattern(slot, fields, pattern) if fields & field != 0 => self
+                .spend(pattern.cost(word))
+                .and(form(*slot))
+                .is_some_and(|it| pattern.matches(it)),
+            Node::Term(term) => {
+                let term = &self.query.terms[*term];
+                term.fields & field != 0 && form(term.slot) == Some(&term.text)
+            }
+            _ => false,
+        }
     }
 }

@@ -66,8 +66,8 @@ pub enum Node {
     Weighted(f64, Box<Node>),
     Term(usize),
     Pattern(Slot, Mask, Pattern),
-    /// Matches if the node does, and the text has one term of each group close enough to the others.
-    Phrase(Box<Node>, Vec<Vec<usize>>, Proximity),
+    /// Matches if the node does, and its [words](Query::words) are close enough in the text.
+    Phrase(Box<Node>, Proximity),
     Range(Slot, RangeInclusive<u64>),
     Circle(Slot, Circle),
     /// A probe and a radius.
@@ -82,7 +82,7 @@ struct Term {
     /// Its id in the index, which changes with the index.
     id: Option<u32>,
     /// Its inverse document frequency at the start of the job.
-    rarity: Option<f64>,
+    rarity: f64,
 }
 
 /// A vector of the query.
@@ -92,6 +92,27 @@ pub struct Probe {
     vector: Vector,
     /// The name under which results have their distance to it.
     pub name: Option<Vec<u8>>,
+}
+
+impl Query {
+    /// Appends the parts of an intersection that each match one word of a text.
+    fn words<'a>(&self, node: &'a Node, words: &mut Vec<&'a Node>) {
+        match node {
+            Node::And(all) => all.iter().for_each(|node| self.words(node, words)),
+            Node::Phrase(inner, _) | Node::Weighted(_, inner) => self.words(inner, words),
+            _ => words.extend(self.fields_of_word(node).map(|_| node)),
+        }
+    }
+
+    /// Returns the fields of a node that is a word, a pattern or a union of these.
+    fn fields_of_word(&self, node: &Node) -> Option<Mask> {
+        match node {
+            Node::Term(at) if self.terms[*at].slot >= Slot::WORD => Some(self.terms[*at].fields),
+            Node::Pattern(Slot::WORD | Slot::STEM, fields, _) => Some(*fields),
+            Node::Or(any) => any.iter().try_fold(0, |all, it| Some(all | self.fields_of_word(it)?)),
+            _ => None,
+        }
+    }
 }
 
 impl Node {

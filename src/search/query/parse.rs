@@ -1,7 +1,10 @@
 //! Parses the operators and the words of a query; `clauses` has the other kinds of fields.
 //!
-//! In dialect 1, `-`, `~` and a text field apply to all that follows them. In dialect 2, they apply
-//! to one operand. A stop word is `None`, which its operators ignore.
+//! In dialect 2, a space binds more tightly than `|`, and `-`, `~` and a text field apply to one
+//! operand. In dialect 1, `|` binds more tightly, but adjacent plain words are one operand. There,
+//! a text field applies to a union, and `-` and `~` apply to an intersection.
+//!
+//! A stop word is `None`, which its operators ignore.
 
 use kvorum_protocol::limits::{
     QUERY_BYTES_MAX, QUERY_DEPTH_MAX, QUERY_PATTERN_BYTES_MAX, QUERY_TERMS_MAX,
@@ -36,27 +39,27 @@ pub(super) struct Scope {
     pub fields: Mask,
     stems: bool,
     depth: usize,
-    /// Whether the next field ends the operands, as it does those of a field in dialect 1.
-    pub ends_at_field: bool,
 }
 
 impl Query {
     pub fn parse(text: &[u8], schema: &Schema, options: Options<'_>) -> Result<Query> {
         check_limit("bytes of a query", text.len(), QUERY_BYTES_MAX)?;
-        let scope =
-            Scope { fields: options.fields, stems: options.stems, depth: 0, ends_at_field: false };
+        let scope = Scope { fields: options.fields, stems: options.stems, depth: 0 };
         let (input, query) = (Scanner { text, at: 0 }, Query::default());
         let mut parser = Parser { input, schema, options, query, operands: 0, bytes: text.len() };
-        let root = if parser.next().is_empty() { None } else { parser.union(scope)? };
+        let root = if parser.next().is_empty() { None } else { parser.expression(scope)? };
         if parser.input.takes("=>") {
             parser.nearest()?;
         }
         if !parser.next().is_empty() {
             return parser.input.error();
         }
-        parser.options.filters.push(root.unwrap_or_default());
+        // The star before `KNN` adds nothing to the score.
+        if parser.query.nearest.is_none() || !matches!(root, Some(Node::All)) {
+            parser.options.filters.push(root.unwrap_or_default());
+        }
         Ok(Query {
-            root: combine(parser.options.filters, Node::And).unwrap_or_default(),
+            root: combine(parser.options.filters, Node::And).unwrap_or(Node::All),
             ..parser.query
         })
     }
@@ -72,6 +75,7 @@ impl<'a> Parser<'a> {
         loop {
             match self.input.rest() {
                 rest @ [b'=', b'>', ..] => return rest,
+                rest @ [b'\'', b'\'', ..] if !self.options.is_dialect_1 => return rest,
                 [byte, ..] if b"!#&'+,./<=>?^`".contains(byte) || byte.is_ascii_control() => {
                     self.input.at += 1
                 }
@@ -80,25 +84,52 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn is_at_end(&mut self, scope: Scope) -> bool {
-        let rest = self.next();
-        matches!(rest, [] | [b')' | b'|' | b'=', ..])
-            || scope.ends_at_field && starts_with_field(rest)
+    fn expression(&mut self, scope: Scope) -> Result<Option<Node>> {
+        if self.options.is_dialect_1 { self.intersection(scope, b"") } else { self.union(scope) }
     }
 
-    pub fn union(&mut self, scope: Scope) -> Result<Option<Node>> {
-        let mut alternatives = Vec::new();
+    fn union(&mut self, scope: Scope) -> Result<Option<Node>> {
+        let mut any = Vec::new();
         loop {
-            let mut all = Vec::from_iter(self.operand(scope)?);
-            while !self.is_at_end(scope) {
-                all.extend(self.operand(scope)?);
-            }
-            alternatives
-                .extend(combine(all, Node::And).map(|it| self.phrase(it, self.options.proximity)));
-            if scope.ends_at_field && starts_with_field(self.next()) || !self.input.takes("|") {
-                return Ok(combine(alternatives, Node::Or));
+            any.extend(match self.options.is_dialect_1 {
+                true => self.adjacent_words(scope)?,
+                false => self.intersection(scope, b"")?,
+            });
+            self.next();
+            if !self.input.takes("|") {
+                return Ok(combine(any, Node::Or));
             }
         }
+    }
+
+    /// It also ends before a factor that starts with one of the `ends`.
+    fn intersection(&mut self, scope: Scope, ends: &[u8]) -> Result<Option<Node>> {
+        let mut all = Vec::from_iter(self.factor(scope)?);
+        while self.next().first().is_some_and(|it| !b")|=".contains(it) && !ends.contains(it)) {
+            all.extend(self.factor(scope)?);
+        }
+        Ok(combine(all, Node::And).map(|all| self.phrase(all, self.options.proximity)))
+    }
+
+    /// Parses a part of an intersection.
+    pub fn factor(&mut self, scope: Scope) -> Result<Option<Node>> {
+        if self.options.is_dialect_1 { self.union(scope) } else { self.operand(scope) }
+    }
+
+    /// Parses an operand. If it is a plain word, also parses those that follow it.
+    fn adjacent_words(&mut self, scope: Scope) -> Result<Option<Node>> {
+        let is_plain = |text| {
+            let mut ahead = Scanner { text, at: 0 };
+            !ahead.word().is_empty() && text.get(ahead.at) != Some(&b'*')
+        };
+        if !is_plain(self.next()) {
+            return self.operand(scope);
+        }
+        let mut all = Vec::new();
+        while is_plain(self.next()) {
+            all.extend(self.operand(scope)?);
+        }
+        Ok(combine(all, Node::And).map(|all| self.phrase(all, self.options.proximity)))
     }
 
     pub fn count_operand(&mut self) -> Result {
@@ -106,7 +137,7 @@ impl<'a> Parser<'a> {
         check_limit("terms", self.operands, QUERY_TERMS_MAX)
     }
 
-    pub fn operand(&mut self, scope: Scope) -> Result<Option<Node>> {
+    fn operand(&mut self, scope: Scope) -> Result<Option<Node>> {
         let scope = Scope { depth: scope.depth + 1, ..scope };
         check_limit("levels", scope.depth, QUERY_DEPTH_MAX)?;
         self.count_operand()?;
@@ -118,11 +149,14 @@ impl<'a> Parser<'a> {
         } else if self.input.takes("-") || self.input.takes("~") {
             // As in Redis, these words are not stemmed.
             let scope = Scope { stems: false, ..scope };
-            let inner =
-                if self.options.is_dialect_1 { self.union(scope) } else { self.operand(scope) };
+            let inner = match (self.options.is_dialect_1, rest[0]) {
+                (true, b'-') => self.intersection(scope, b"-~\""),
+                (true, _) => self.intersection(scope, b"~"),
+                (false, _) => self.operand(scope),
+            };
             inner?.map(Box::new).map(if rest[0] == b'-' { Node::Not } else { Node::Optional })
         } else if self.input.takes("(") {
-            let inner = self.union(Scope { ends_at_field: false, ..scope })?;
+            let inner = self.expression(scope)?;
             self.input.expect(")").map(|()| inner)?
         } else if self.input.takes("@") {
             self.field(scope)?
@@ -136,6 +170,9 @@ impl<'a> Parser<'a> {
     fn text(&mut self, scope: Scope) -> Result<Option<Node>> {
         if self.input.takes("ismissing(") {
             return self.missing().map(Some);
+        }
+        if self.input.takes("''") {
+            return self.word(b"", scope);
         }
         if self.input.takes("\"") {
             let (quoted, mut all) = (self.input.quoted("\"")?, Vec::new());
@@ -162,10 +199,14 @@ impl<'a> Parser<'a> {
             let word = self.atom()?;
             (word, affix(has_start, is_next(&self.input, |it| it == b'*') && self.input.takes("*")))
         };
+        let of = |slot, form| pattern(slot, scope.fields, text::fold(&word).into(), form);
         match form {
-            Some(form) => {
-                pattern(Slot::WORD, scope.fields, text::fold(&word).into(), form).map(Some)
-            }
+            // Redis also compares the stems, whose marker counts as one edit.
+            Some(form @ Form::Fuzzy(edits)) => Ok(Some(Node::Or(vec![
+                of(Slot::WORD, form)?,
+                of(Slot::STEM, Form::Fuzzy(edits - 1))?,
+            ]))),
+            Some(form) => of(Slot::WORD, form).map(Some),
             None => self.word(&word, scope),
         }
     }
@@ -198,17 +239,15 @@ impl<'a> Parser<'a> {
 
     fn word(&mut self, word: &[u8], Scope { fields, stems, .. }: Scope) -> Result<Option<Node>> {
         let (word, schema) = (text::fold(word), self.schema);
-        let any = |test: fn(&Field) -> bool| {
-            schema.fields.iter().any(|it| it.mask() & fields != 0 && test(it))
-        };
-        if word.is_empty() && fields != Mask::MAX && !any(|it| it.has(Flag::IndexEmpty)) {
+        let keeps_empty = |it: &Field| it.mask() & fields != 0 && it.has(Flag::IndexEmpty);
+        if word.is_empty() && fields != Mask::MAX && !schema.fields.iter().any(keeps_empty) {
             return Err(NO_EMPTY.into());
         }
         if self.options.has_stopwords && schema.stopwords.contains(&*word) {
             return Ok(None);
         }
         let mut forms = vec![self.term(Slot::WORD, fields, &word)];
-        if stems && any(|it| !it.has(Flag::NoStem)) {
+        if stems {
             let stem = text::stem(&word);
             forms.push(self.term(Slot::STEM, fields, stem.as_deref().unwrap_or(&word)));
             forms.extend(stem.map(|stem| self.term(Slot::WORD, fields, &stem)));
@@ -217,36 +256,19 @@ impl<'a> Parser<'a> {
     }
 
     pub fn term(&mut self, slot: Slot, fields: Mask, text: &[u8]) -> Node {
-        self.query.terms.push(Term { slot, fields, text: text.into(), id: None, rarity: None });
+        self.query.terms.push(Term { slot, fields, text: text.into(), id: None, rarity: 0.0 });
         Node::Term(self.query.terms.len() - 1)
     }
 
     /// Requires the words of an intersection to be close to each other.
     pub fn phrase(&mut self, node: Node, proximity: Proximity) -> Node {
-        let groups = match &node {
-            Node::And(all) if proximity != Proximity::default() => {
-                Vec::from_iter(all.iter().filter_map(|it| self.alternatives(it)))
-            }
-            _ => return node,
-        };
-        self.query.has_phrases |= groups.len() > 1;
-        if groups.len() > 1 { Node::Phrase(node.into(), groups, proximity) } else { node }
-    }
-
-    /// Returns the terms of a node that is a word, or a union of words.
-    fn alternatives(&self, node: &Node) -> Option<Vec<usize>> {
-        match node {
-            Node::Term(term) if self.query.terms[*term].slot >= Slot::WORD => Some(vec![*term]),
-            Node::Or(any) => Some(
-                any.iter().map(|it| self.alternatives(it)).collect::<Option<Vec<_>>>()?.concat(),
-            ),
-            _ => None,
+        let mut words = Vec::new();
+        if matches!(node, Node::And(_)) && proximity != Proximity::default() {
+            self.query.words(&node, &mut words);
         }
+        self.query.has_phrases |= words.len() > 1;
+        if words.len() > 1 { Node::Phrase(node.into(), proximity) } else { node }
     }
-}
-
-fn starts_with_field(text: &[u8]) -> bool {
-    text.iter().take(QUERY_DEPTH_MAX).find(|byte| !b" |(-~".contains(byte)) == Some(&b'@')
 }
 
 /// Returns the form of a word with a star at its start or its end.

@@ -12,12 +12,13 @@ use crate::index::Index;
 const VISITS_MAX: usize = 20_000;
 
 impl Query {
-    /// Looks up its terms. Call it again after each change of the index.
-    pub fn bind(&mut self, index: &Index, scoring: &Scoring) {
+    /// Looks up its terms. Call it again after each change of the index, but without `scoring`, so
+    /// that the scores of a job stay comparable.
+    pub fn bind(&mut self, index: &Index, scoring: Option<&Scoring>) {
         for term in &mut self.terms {
             term.id = index.terms.id(&term.slot.key(&term.text));
             let count = || term.id.map_or(1, |id| index.terms.all[id].count());
-            term.rarity = term.rarity.or_else(|| Some(scoring.rarity(count())));
+            term.rarity = scoring.map_or(term.rarity, |it| it.rarity(count()));
         }
     }
 

@@ -17,6 +17,7 @@ struct Builder<'a> {
     stages: Vec<Columns>,
     loads_all: bool,
     steps: Vec<Step>,
+    operands: usize,
     /// The names that must be distances, which are known once the query is parsed.
     unknown: Vec<Vec<u8>>,
 }
@@ -32,6 +33,7 @@ pub(super) fn parse<'a>(
         stages: vec![first],
         loads_all: false,
         steps: Vec::new(),
+        operands: 0,
         unknown: Vec::new(),
     };
     let (mut trial, mut steps) = (builder(Columns::default()), Vec::new());
@@ -102,8 +104,10 @@ impl Builder<'_> {
                 }
             }
             "APPLY" | "FILTER" => {
-                let text = words.value(option)?;
-                let expression = Expression::parse(text, &mut |name| self.column(name))?;
+                let (text, mut operands) = (words.value(option)?, self.operands);
+                let expression =
+                    Expression::parse(text, &mut operands, &mut |name| self.column(name))?;
+                self.operands = operands;
                 let step = match option {
                     "FILTER" => Step::Filter(expression),
                     _ => Step::Apply(
@@ -117,7 +121,8 @@ impl Builder<'_> {
             "SORTBY" => self.sort(words)?,
             "LIMIT" => {
                 let range = limit(words)?;
-                // It replaces the default limit of the latest sorting.
+                // It replaces a limit directly before it, and that of the latest sorting.
+                self.steps.pop_if(|step| matches!(step, Step::Limit(..)));
                 let latest = self
                     .steps
                     .iter_mut()
@@ -178,12 +183,12 @@ impl Builder<'_> {
             if function == "COUNT" { usize::MAX } else { self.column(words.value(function)?)? };
         let reducer = match function {
             "COUNT" => Reducer::Count(0.0),
-            "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Reducer::DistinctCount(BTreeSet::new()),
+            "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Reducer::DistinctCount(BTreeSet::new(), 0.0),
             "SUM" => Reducer::Sum(0.0),
             "AVG" => Reducer::Average(0.0, 0.0),
             "MIN" => Reducer::Min(None),
             "MAX" => Reducer::Max(None),
-            "TOLIST" => Reducer::List(BTreeSet::new()),
+            "TOLIST" => Reducer::List(BTreeSet::new(), Vec::new()),
             "FIRST_VALUE" if words.takes("BY") => Reducer::First(
                 Some((self.column(words.value("BY")?)?, is_descending(&mut words))),
                 None,

@@ -1,5 +1,7 @@
 //! The columns of a result, and the source of each.
 
+use std::sync::Arc;
+
 use kvorum_collections::Kind;
 use kvorum_json::Path;
 use kvorum_protocol::limits::SEARCH_FIELDS_MAX;
@@ -21,7 +23,7 @@ pub enum Origin {
     Distance(usize),
     Number(Slot),
     SortKey(Slot),
-    Content(Place),
+    Content(Arc<Place>),
     /// A step of the pipeline sets it.
     Step,
 }
@@ -34,7 +36,7 @@ impl Origin {
                 Origin::Number(Slot::NUMBER.of(field))
             }
             _ if field.has(Flag::Sortable) => Origin::SortKey(Slot::SORT_KEY.of(field)),
-            _ => Origin::Content(field.place.clone()),
+            _ => Origin::Content(Arc::clone(&field.place)),
         }
     }
 
@@ -47,11 +49,11 @@ impl Origin {
             {
                 Origin::of(it)
             }
-            Some(field) => Origin::Content(field.place.clone()),
+            Some(field) => Origin::Content(Arc::clone(&field.place)),
             None if name == b"__key" => Origin::Key,
             None => {
                 let path = name.starts_with(b"$").then(|| Path::parse(name).ok()).flatten();
-                Origin::Content(Place { text: name.into(), path })
+                Origin::Content(Arc::new(Place { text: name.into(), path }))
             }
         }
     }

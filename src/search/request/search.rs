@@ -37,6 +37,7 @@ pub(super) fn parse<'a>(
             }
             "INKEYS" => filters
                 .push(Node::Keys(words.list(option)?.0.iter().map(|it| it.to_vec()).collect())),
+            "INFIELDS" if words.takes("0") => {}
             "INFIELDS" => {
                 let fields = words.list(option)?.0.iter().filter_map(|name| schema.field(name));
                 common.options.fields = fields.fold(0, |mask, field| mask | field.mask());
