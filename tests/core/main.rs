@@ -14,6 +14,7 @@ mod model;
 mod one_state;
 mod raft_rs;
 mod scripts;
+mod search;
 mod tiering;
 
 use kvorum_test_support as support;
