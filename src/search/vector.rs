@@ -130,7 +130,10 @@ fn sum<T: Real>(one: &[T], other: &[T], term: impl Fn(T, T) -> T) -> T {
         for line in (0..size_of_val(one)).step_by(64) {
             prefetch(one.as_ptr().cast::<u8>().wrapping_add(AHEAD_BYTES + line));
         }
-        (0..LANES).for_each(|at| lanes[at] = lanes[at] + term(one[at], other[at]));
+        // The loop of an adapter such as `for_each` may not be inlined, and then lacks AVX2.
+        for at in 0..LANES {
+            lanes[at] = lanes[at] + term(one[at], other[at]);
+        }
     }
     let rest = one_rest.iter().zip(other_rest).map(|(one, other)| term(*one, *other));
     lanes.into_iter().chain(rest).fold(T::from(0), T::add)

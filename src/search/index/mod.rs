@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use extract::Extract;
 use hashbrown::HashTable;
-use kvorum_collections::CollectionRef;
+use kvorum_collections::{CollectionRef, prefetch};
 use roaring::RoaringBitmap;
 use slots::Slots;
 use terms::Terms;
@@ -218,6 +218,18 @@ impl Index {
     /// Whether it has a key.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.id(key).is_some()
+    }
+
+    /// Prefetches documents into the CPU cache, so that their misses overlap.
+    pub(crate) fn prefetch(&self, ids: &[u32]) {
+        const CELLS_PER_LINE: usize = 64 / size_of::<Cell>();
+        ids.iter().for_each(|id| self.documents.prefetch(*id));
+        for document in ids.iter().filter_map(|id| self.documents.get(*id)) {
+            let lines = document.cells.iter().step_by(CELLS_PER_LINE).take(16);
+            lines
+                .chain(document.cells.last())
+                .for_each(|cell| prefetch(std::ptr::from_ref(cell).cast()));
+        }
     }
 
     /// Returns the documents with a number in a range, possibly several times.

@@ -1,5 +1,7 @@
 //! Values with small numbers as their ids.
 
+use kvorum_collections::prefetch;
+
 /// Values are allocated this many at a time, so that growth never copies them all.
 const CHUNK: usize = 1024;
 
@@ -45,6 +47,16 @@ impl<T> Slots<T> {
     #[inline]
     pub fn get(&self, id: u32) -> Option<&T> {
         self.chunks.get(id as usize / CHUNK)?.get(id as usize % CHUNK)?.as_ref()
+    }
+
+    /// Prefetches a value into the CPU cache.
+    #[inline]
+    pub fn prefetch(&self, id: u32) {
+        if let Some(chunk) = self.chunks.get(id as usize / CHUNK) {
+            let start = chunk.as_ptr().wrapping_add(id as usize % CHUNK);
+            prefetch(start.cast());
+            prefetch(start.wrapping_add(1).wrapping_byte_sub(1).cast());
+        }
     }
 
     fn place(&mut self, id: u32) -> &mut Option<T> {

@@ -155,6 +155,7 @@ impl Job {
                 return Ok(Progress::Waiting);
             }
             let end = self.scan.batch.len().saturating_sub(FETCHED_DOCUMENTS);
+            index.prefetch(&self.scan.batch[end..]);
             while self.work < STEP_WORK
                 && self.scan.batch.len() > end
                 && let Some(id) = self.scan.batch.pop()

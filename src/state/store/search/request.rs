@@ -59,6 +59,8 @@ struct Part {
     /// single large write causes no pause.
     forced: usize,
     job: Option<Job>,
+    /// The jobs for former indexes of that name, which may take long to free.
+    replaced: Vec<Job>,
     output: Option<Output>,
     timeout_ms: Option<u64>,
     has_failed: bool,
@@ -108,8 +110,8 @@ impl Search {
     /// Estimates the memory of its results.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let of = |Part { job, output, reply, .. }: &Part| {
-            job.as_ref().map_or(0, Job::bytes)
+        let of = |Part { job, replaced, output, reply, .. }: &Part| {
+            job.iter().chain(replaced).map(Job::bytes).sum::<usize>()
                 + output.as_ref().map_or(0, Output::bytes)
                 + reply.len()
         };
@@ -222,6 +224,7 @@ impl Part {
         }
         // The name may now belong to another index, or the index may have been replaced.
         if !is_info && self.job.as_ref().is_none_or(|job| !job.is_for(index)) {
+            self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
             (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
         }
