@@ -193,7 +193,12 @@ impl<'a> Values<'a> {
             }
             _ => {}
         }
-        if let Some(((_, _, large), piece)) = self.large.as_mut().zip(item.piece()) {
+        if let Some(((_, name, large), piece)) = self.large.as_mut().zip(item.piece()) {
+            if name != key {
+                let text =
+                    format!("the pieces of {} are out of order; use kvorum restore", Name(key));
+                return Err(Error::Command(text.into()));
+            }
             large.extend(piece).map_err(|invalid| Error::Command(invalid.into()))?;
         }
         Ok(())

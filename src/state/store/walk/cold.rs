@@ -2,15 +2,18 @@
 //!
 //! Values are spilled in the order of the table, so those of neighboring buckets are neighbors on
 //! the disk. Items are therefore passed on in that order, even if they change earlier.
+//!
+//! In a snapshot, no large collection may begin between the pieces of another. With tiering, all
+//! pieces therefore pass through this queue, which holds back the cold collections meanwhile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kvorum_collections::Page;
 use kvorum_values::{Damage, Extent, LinkError, Linker, PageRecord, ValueFiles, read_all};
 
 use crate::store::linked::{Facts, Link, LinkedItem};
-use crate::store::{EncodedItem, Item};
+use crate::store::{EncodedItem, Form, Item};
 
 /// The values of one batch. A larger one needs fewer requests to the disk.
 const BATCH_BYTES: usize = 4 << 20;
@@ -23,6 +26,7 @@ pub(super) struct ColdItem {
     start: Vec<u8>,
     record: Option<(Extent, Facts)>,
     is_key: bool,
+    is_large: bool,
 }
 
 impl ColdItem {
@@ -32,7 +36,8 @@ impl ColdItem {
             record.as_ref().map_or(item.value.len(), |it| it.0.value_len()),
             &mut start,
         );
-        ColdItem { start, record, is_key: item.is_key() }
+        let is_large = matches!(item.fields.form, Form::Large(_));
+        ColdItem { start, record, is_key: item.is_key(), is_large }
     }
 
     fn extent(&self) -> Option<&Extent> {
@@ -80,11 +85,11 @@ impl ColdItems {
     /// # Errors
     /// The disk is full, or a value is damaged.
     pub fn encode_linked(mut self, linker: &mut Linker) -> Result<Vec<u8>, LinkError> {
-        // A reader of the values then finds neighbors together. The pieces keep their order.
-        self.items.sort_by_key(|item| match &item.record {
-            Some((extent, Facts::Value(_))) => Some(extent.location()),
-            _ => None,
-        });
+        // A reader of the values then finds neighbors together. The pieces keep their places.
+        let is_whole = |item: &ColdItem| matches!(item.record, Some((_, Facts::Value(_))));
+        for run in self.items.chunk_by_mut(|one, next| is_whole(one) && is_whole(next)) {
+            run.sort_by_key(|item| item.extent().map(Extent::location));
+        }
         let newest = self.items.iter().filter_map(ColdItem::extent).max_by_key(|it| it.location());
         newest.into_iter().for_each(|extent| self.files.write_up_to(extent));
         let mut body = Body::default();
@@ -136,21 +141,33 @@ impl<'a> Body<'a> {
 pub(super) struct ColdQueue {
     /// The items of each bucket that the walk has not reached.
     waiting: BTreeMap<usize, Vec<ColdItem>>,
-    ready: Vec<ColdItem>,
+    /// While a collection has further pieces: the large collections that must follow it.
+    held: Option<Vec<ColdItem>>,
+    ready: VecDeque<ColdItem>,
     /// The encoded length of `ready`.
     ready_bytes: usize,
     pub memory_bytes: usize,
 }
 
 impl ColdQueue {
-    /// Queues a piece of a collection that has pages, after its earlier ones. Returns its length.
+    /// Queues a piece of a collection after its earlier ones. Returns its length.
     pub fn push_piece(&mut self, piece: &EncodedItem<'_>, page: Option<Page>) -> usize {
         let record = page.map(|it| (PageRecord::of(&it).extent(), Facts::Page(it.contents)));
         let item = ColdItem::new(piece, record);
         let len = item.start.len();
-        self.ready_bytes += item.encoded_len();
-        self.ready.push(item);
+        self.held.get_or_insert_default();
+        self.push(item);
         len
+    }
+
+    /// Notes that a collection has no further piece.
+    pub fn end_collection(&mut self) {
+        self.held.take().into_iter().flatten().for_each(|item| self.push(item));
+    }
+
+    fn push(&mut self, item: ColdItem) {
+        self.ready_bytes += item.encoded_len();
+        self.ready.push_back(item);
     }
 
     /// Whether a batch can be taken.
@@ -187,12 +204,20 @@ impl ColdQueue {
                 entry.remove();
             }
             self.memory_bytes -= item.memory_bytes();
-            self.ready_bytes += item.encoded_len();
-            self.ready.push(item);
+            match &mut self.held {
+                Some(held) if item.is_large => held.push(item),
+                _ => self.push(item),
+            }
         }
         (self.ready_bytes >= if is_last { 1 } else { BATCH_BYTES }).then(|| {
-            self.ready_bytes = 0;
-            std::mem::take(&mut self.ready)
+            let (end, mut batch) = (self.ready_bytes.saturating_sub(BATCH_BYTES), Vec::new());
+            while self.ready_bytes > end
+                && let Some(item) = self.ready.pop_front()
+            {
+                self.ready_bytes -= item.encoded_len();
+                batch.push(item);
+            }
+            batch
         })
     }
 }

@@ -65,6 +65,7 @@ pub(super) struct Walk {
     /// The large collections that are still to be written.
     large: VecDeque<PendingLarge>,
     cold: ColdQueue,
+    has_tiering: bool,
     /// See [`ColdItems::write_back`].
     writes_back: bool,
 }
@@ -97,6 +98,7 @@ impl Store {
             stray_bytes: 0,
             large,
             cold: ColdQueue::default(),
+            has_tiering: self.tier.is_some(),
             writes_back: false,
         });
     }
@@ -206,7 +208,7 @@ impl Walk {
         self.bucket == BUCKETS && self.large.is_empty()
     }
 
-    /// Appends the next piece of the first large collection, or queues it if that has pages.
+    /// Appends the next piece of the first large collection, or with tiering queues it.
     /// Returns the number of keys that it has appended, and the bytes that it has queued.
     fn write_piece(
         &mut self,
@@ -220,6 +222,7 @@ impl Walk {
             // The walk may hold the last reference.
             discarded.add(pending.item.large());
             self.large.pop_front();
+            self.cold.end_collection();
             return (0, 0);
         }
         let mut piece = EncodedItem { value: &value, ..pending.item.encoded() };
@@ -227,7 +230,7 @@ impl Walk {
             piece.fields.form = Form::Continuation(kind);
         }
         pending.is_started = true;
-        if pending.item.has_pages() {
+        if self.has_tiering {
             return (0, self.cold.push_piece(&piece, page));
         }
         piece.encode(out);
