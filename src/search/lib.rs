@@ -64,7 +64,7 @@ impl Error {
     /// Returns the error for a user that may not access all keys of an index.
     pub fn denied() -> Error {
         "NOPERM the user may not access all keys of the index; it needs a rule such as ~PREFIX* \
-         for each prefix"
+         for each prefix, in database 0"
             .into()
     }
 }

@@ -290,6 +290,9 @@ impl<'a> Change<'a> {
     }
 
     fn apply(self, keys: &mut dyn KeyspaceMut) -> Result {
+        if self.deleted.is_some() && keys.database() != 0 {
+            return Err("ERR the documents of an index are in database 0; select it first".into());
+        }
         let record = self.catalog.encode()?;
         within(keys, SETTINGS, |settings| match record.is_empty() {
             true => _ = settings.remove(Catalog::KEY),
@@ -300,13 +303,11 @@ impl<'a> Change<'a> {
         let mut names = Vec::new();
         keys.of(0).each(&mut |key| names.extend(schema.covers(key).then(|| key.to_vec())));
         names.sort_unstable();
-        within(keys, 0, |keys| {
-            for key in names {
-                if keys.find(&key).is_some_and(|it| it.value.kind() == Some(schema.kind)) {
-                    delete_one(keys, &key);
-                }
+        for key in names {
+            if keys.find(&key).is_some_and(|it| it.value.kind() == Some(schema.kind)) {
+                delete_one(keys, &key);
             }
-        });
+        }
         Ok(())
     }
 }
