@@ -187,7 +187,7 @@ impl SnapshotWork {
                     info.index
                 );
                 let (disk, cluster) = (&*self.disk, Some(self.cluster));
-                let options = snapshot::LoadOptions { on_chunk: None, tiering };
+                let options = snapshot::LoadOptions { omitted: None, on_chunk: None, tiering };
                 let loaded = snapshot::load_with(
                     disk,
                     &info,

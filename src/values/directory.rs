@@ -34,6 +34,12 @@ impl Directory {
         path.extension().is_some_and(|it| it == EXTENSION)
     }
 
+    /// Returns the path of a segment's file in a directory.
+    #[must_use]
+    pub fn path_of(directory: &Path, number: u32) -> PathBuf {
+        directory.join(format!("{number:08}.{EXTENSION}"))
+    }
+
     /// Deletes the value files in a directory, which need not exist.
     ///
     /// # Errors
@@ -72,7 +78,7 @@ impl Directory {
     }
 
     fn file(&self, number: u32, capacity: usize) -> DirectFile {
-        let path = self.path.join(format!("{number:08}.{EXTENSION}"));
+        let path = Directory::path_of(&self.path, number);
         let link = self.path.with_file_name(link_name(number));
         DirectFile {
             path,

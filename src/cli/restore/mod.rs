@@ -100,6 +100,9 @@ pub(super) struct RestoreFlags {
         conflicts_with = "point"
     )]
     skipped: Vec<u64>,
+    /// Leave out the keys whose cold values are damaged in a data directory, and list them
+    #[arg(long, conflicts_with = "point")]
+    skip_damaged_values: bool,
     /// Advance the version counter by this much, so that new versions and fencing tokens are higher
     /// than those issued after the backup; use the same value for every node
     #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN)]
@@ -186,7 +189,7 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
     })?;
     let target = Target::lock(&node.data)?;
     kvorum_crash::install(false);
-    let mut stopped = Stopped::read(source, node, &flags.skipped)?;
+    let mut stopped = Stopped::read(source, node, &flags.skipped, flags.skip_damaged_values)?;
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;
     let restored = restore_state(node, &target, &origin, &mut stopped.remains)?;

@@ -34,6 +34,7 @@ impl Stopped {
         directory: &Path,
         node: &NewNode,
         skipped: &[u64],
+        skips_damaged_values: bool,
     ) -> Result<Stopped, Error> {
         let disk = FileDisk::open_stopped(directory).map_err(|error| match error {
             DiskError::Locked { directory } => RestoreError::Running(directory),
@@ -41,8 +42,13 @@ impl Stopped {
         })?;
         let owner = wal::owner(&disk);
         let (mut notes, tiering) = (Vec::new(), node.spill().start()?);
-        let snapshot =
-            load_newest(&disk, owner.map(|owner| owner.cluster), tiering.as_ref(), &mut notes)?;
+        let snapshot = load_newest(
+            &disk,
+            owner.map(|owner| owner.cluster),
+            tiering.as_ref(),
+            skips_damaged_values,
+            &mut notes,
+        )?;
         let (snapshot_index, mut recovery) = match snapshot {
             Some((info, recovery)) => (info.index, recovery),
             None => (LogIndex(0), Recovery::new(HashSecret(rand::random())).with_tiering(tiering)),
@@ -109,12 +115,18 @@ fn load_newest(
     disk: &dyn Disk,
     cluster: Option<ClusterId>,
     tiering: Option<&Tiering>,
+    skips_damaged_values: bool,
     notes: &mut Vec<String>,
 ) -> Result<Option<(SnapshotInfo, Recovery)>, SnapshotError> {
     let threads = load_threads();
     let secret = HashSecret(rand::random());
     for info in snapshot::list(disk)? {
-        let options = LoadOptions { tiering: tiering.cloned(), ..LoadOptions::default() };
+        // Loading reports any error of this pass.
+        let damaged = (skips_damaged_values && info.is_incremental())
+            .then(|| snapshot::damaged_keys(disk, &info.name()).ok());
+        let damaged = damaged.flatten().filter(|keys| !keys.is_empty());
+        let options =
+            LoadOptions { tiering: tiering.cloned(), omitted: damaged.as_ref(), on_chunk: None };
         match snapshot::load_with(
             disk,
             &info,
@@ -124,7 +136,17 @@ fn load_newest(
             SessionBounds::default(),
             options,
         ) {
-            Ok((head, state)) => return Ok(Some((info, Recovery::from_snapshot(head, state)))),
+            Ok((head, state)) => {
+                notes.extend(damaged.iter().flatten().map(|(at, key)| {
+                    format!(
+                        "missing: the value of \"{}\" in database {} as of index {}, which is damaged",
+                        key.escape_ascii(),
+                        head.metadata.database_at(*at).unwrap_or(*at),
+                        info.index
+                    )
+                }));
+                return Ok(Some((info, Recovery::from_snapshot(head, state))));
+            }
             Err(error) => notes.push(format!("snapshot ignored: {error}")),
         }
     }

@@ -48,8 +48,9 @@ pub enum SnapshotError {
     },
     /// A value of an incremental snapshot is damaged or missing.
     #[error(
-        "{path} is incomplete: {damage}; put a missing file back, copy the data from the node's \
-         peers with `kvorum repair`, or restore a backup or the archive"
+        "{path} is incomplete: {damage}; put a missing file back, copy the data from any peers \
+         with `kvorum repair`, restore a backup or the archive, or save the other keys with \
+         `kvorum restore --skip-damaged-values`"
     )]
     Values {
         /// The key file.

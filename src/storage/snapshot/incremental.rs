@@ -170,6 +170,10 @@ impl<'a> Portion<'a> {
         self.0.iter().map(|linked| u32::from(linked.item.is_key())).sum()
     }
 
+    pub fn omit(&mut self, keys: &DamagedKeys) {
+        self.0.retain(|it| !keys.contains(&(it.item.fields.database, it.item.key.into())));
+    }
+
     /// Reads the values, and returns the body of the full chunk. `path` is that of the key file.
     pub fn expand(&self, segments: &LinkedSegments, path: &Path) -> Result<Vec<u8>, SnapshotError> {
         let damaged = |damage| SnapshotError::Values { path: path.to_owned(), damage };
@@ -184,6 +188,49 @@ impl<'a> Portion<'a> {
         }
         body.fill().map_err(damaged)
     }
+}
+
+/// The store index and the name of each key whose value cannot be read.
+pub type DamagedKeys = BTreeSet<(u8, Box<[u8]>)>;
+
+/// Reads all linked values of a key file.
+///
+/// # Errors
+/// The key file is damaged, or a link is missing.
+pub fn damaged_keys(disk: &dyn Disk, name: &str) -> Result<DamagedKeys, SnapshotError> {
+    let (failed, path) = (|source| io_error(disk, "read", name, source), disk.path(name));
+    let (file, segments) =
+        (disk.open_to_read(name).map_err(failed)?, Links::of(disk, name)?.open(disk, name)?);
+    let mut sequence = Sequence::of_key_file(file.bytes().map_err(failed)?);
+    let (mut buffer, mut keys) = (AlignedBuffer::new(), DamagedKeys::new());
+    let is_damaged = |portion: &Portion<'_>| portion.expand(&segments, &path).is_err();
+    while !sequence.has_ended() {
+        let location = read_chunk(&path, &*file, &mut sequence, &mut buffer)?;
+        let corrupt = |fault| location.corrupt(&path, fault);
+        let mut body = location.body(buffer.as_slice()).map_err(corrupt)?;
+        while location.header.kind == Kind::Linked && !body.is_empty() {
+            let portion = Some(Portion::take(&mut body).map_err(corrupt)?).filter(is_damaged);
+            let items = portion
+                .into_iter()
+                .flat_map(|it| it.0)
+                .filter(|it| is_damaged(&Portion(vec![*it])));
+            keys.extend(items.map(|it| (it.item.fields.database, it.item.key.into())));
+        }
+    }
+    Ok(keys)
+}
+
+/// Whether a directory has any link.
+#[must_use]
+pub fn has_links(disk: &dyn Disk) -> bool {
+    disk.list().is_ok_and(|names| names.iter().any(|it| linked_segment(it).is_some()))
+}
+
+/// Returns the segments that a readable key file lists, and whose links cannot be opened.
+#[must_use]
+pub fn missing_links(disk: &dyn Disk, name: &str) -> Vec<u32> {
+    let listed = Links::of(disk, name).into_iter().flat_map(|links| links.segments);
+    listed.filter(|number| disk.open_to_read(&link_name(*number)).is_err()).collect()
 }
 
 fn damaged_index(name: &str) -> Option<LogIndex> {

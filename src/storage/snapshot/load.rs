@@ -17,7 +17,7 @@ use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
 use kvorum_values::LinkedSegments;
 
 use super::error::SnapshotError;
-use super::incremental::{Links, Portion};
+use super::incremental::{DamagedKeys, Links, Portion};
 use super::layout::{CHUNK_HEADER_BYTES, ChunkHeader, Fault, Kind};
 use super::reader::{corrupt, read_head};
 use super::sequence::{ChunkLocation, Sequence};
@@ -50,6 +50,8 @@ pub struct LoadOptions<'a> {
     pub on_chunk: Option<&'a (dyn Fn() + Sync)>,
     /// Keeps the state within a limit. One thread loads it then, which reads the file only once.
     pub tiering: Option<Tiering>,
+    /// Leaves out these keys of an incremental snapshot, and so does not check the state hash.
+    pub omitted: Option<&'a DamagedKeys>,
 }
 
 /// Like [`load`], with options.
@@ -63,7 +65,7 @@ pub fn load_with(
     threads: usize,
     secret: impl Into<HashSecret>,
     bounds: SessionBounds,
-    LoadOptions { on_chunk, tiering }: LoadOptions<'_>,
+    LoadOptions { on_chunk, tiering, omitted }: LoadOptions<'_>,
 ) -> Result<(SnapshotHead, State), SnapshotError> {
     let (name, on_chunk) = (info.name(), on_chunk.unwrap_or(&|| {}));
     let io = |source| io_error(disk, "read", &name, source);
@@ -72,10 +74,12 @@ pub fn load_with(
         let file = disk.open_to_read(&name).map_err(io)?;
         if info.is_incremental() {
             let links = Links::read(disk, &name, &*file)?;
-            values = Some(match tiering.as_ref().filter(|it| it.files.can_link()) {
-                Some(tiering) => Values::Adopted(links.adopt(disk, &name, &tiering.files)?),
-                None => Values::Copied(links.open(disk, &name)?, links.full_bytes),
-            });
+            values = Some(
+                match tiering.as_ref().filter(|it| it.files.can_link() && omitted.is_none()) {
+                    Some(tiering) => Values::Adopted(links.adopt(disk, &name, &tiering.files)?),
+                    None => Values::Copied(links.open(disk, &name)?, links.full_bytes),
+                },
+            );
         }
         threads = 1;
         (file.bytes().map_err(io)?, File::Open(file.into()))
@@ -83,7 +87,8 @@ pub fn load_with(
         disk.read(&name).map(|it| (it.len() as u64, File::Whole(it))).map_err(io)?
     };
     let (is_streamed, file, values) = (threads == 1, &file, values.as_ref());
-    let source = Source { disk, name: &name, file, file_bytes, values, is_streamed, on_chunk };
+    let source =
+        Source { disk, name: &name, file, file_bytes, values, omitted, is_streamed, on_chunk };
     let Outline { head, locations, last } = source.outline(cluster)?;
     if head.end.index != info.index {
         let (found, expected) = (head.end.index, info.index);
@@ -95,7 +100,7 @@ pub fn load_with(
     state.store.clock.advance(head.end.index, head.end.time);
     source.load_sessions(&head, &locations, &mut state)?;
     source.load_items(&head, &locations, threads, &mut state)?;
-    if state.hash() != head.state_hash {
+    if state.hash() != head.state_hash && omitted.is_none() {
         return Err(corrupt(disk, &name, &last, Fault::StateHash));
     }
     if !state.index_etcd() {
@@ -144,6 +149,7 @@ struct Source<'a> {
     file: &'a File,
     file_bytes: u64,
     values: Option<&'a Values>,
+    omitted: Option<&'a DamagedKeys>,
     /// Whether a single thread reads the file in one pass, so that pages can be released after use.
     is_streamed: bool,
     on_chunk: &'a (dyn Fn() + Sync),
@@ -330,11 +336,12 @@ impl<'a> Source<'a> {
             Some(Values::Copied(segments, _)) => {
                 while !body.is_empty() {
                     (self.on_chunk)();
-                    let portion = Portion::take(&mut body).map_err(corrupt)?;
+                    let mut portion = Portion::take(&mut body).map_err(corrupt)?;
+                    keys += portion.keys();
+                    self.omitted.inspect(|omitted| portion.omit(omitted));
                     let header = ChunkHeader { items: portion.keys(), ..location.header };
                     let expanded = portion.expand(segments, &path)?;
                     load(&ChunkLocation { header, ..*location }, &expanded).map_err(corrupt)?;
-                    keys += header.items;
                 }
             }
             Some(Values::Adopted(segments)) => {

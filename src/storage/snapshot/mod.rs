@@ -42,7 +42,10 @@ pub use backup::{GROUPS_MAGIC, Section, Verified, encode_table, sections, verify
 pub use copy::copy;
 pub use error::SnapshotError;
 pub use export::{Export, Line, items};
-pub use incremental::{key_file_head, remove_unused_links, skip_linked_numbers};
+pub use incremental::{
+    DamagedKeys, damaged_keys, has_links, key_file_head, missing_links, remove_unused_links,
+    skip_linked_numbers,
+};
 pub use layout::{Fault, keys_name, snapshot_name};
 pub use legacy::Downgrade;
 pub use load::{LoadOptions, load, load_with};
@@ -226,22 +229,20 @@ fn unwrap_error(disk: &dyn Disk, error: SnapshotError) -> SnapshotError {
     error
 }
 
-/// Removes the incremental snapshots that a valid full one has replaced, and all unused links. A
-/// start may need their space for the values of that one. Call it after [`remove_temporary_files`].
+/// Removes the incremental snapshots and the links that a valid full snapshot has replaced. A start
+/// may need their space for the values of that one. Call it after [`remove_temporary_files`]. Other
+/// links must stay until the log has opened, because their key file may only be missing.
 ///
 /// # Errors
 /// An I/O operation failed.
 pub fn remove_replaced(disk: &dyn Disk, cluster: ClusterId) -> Result<(), SnapshotError> {
     if let [newest, older @ ..] = &*list(disk)?
         && !newest.is_incremental()
-        && older.iter().any(SnapshotInfo::is_incremental)
+        && (older.iter().any(SnapshotInfo::is_incremental) || has_links(disk))
         && verify(disk, &newest.name(), Some(cluster)).is_ok_and(|it| it.index == newest.index)
     {
         older.iter().try_for_each(|info| remove(disk, info))?;
+        return remove_unused_links(disk, []).or_else(|it| it.is_damage().then_some(()).ok_or(it));
     }
-    match remove_unused_links(disk, []) {
-        // Loading that snapshot reports the damage.
-        Err(error) if error.is_damage() => Ok(()),
-        result => result,
-    }
+    Ok(())
 }

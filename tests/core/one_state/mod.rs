@@ -199,8 +199,11 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
                     let info = writer.finish().unwrap();
                     let secret = HashSecret(rng.random());
                     let disk: Arc<_> = disk.handle();
-                    let options =
-                        LoadOptions { tiering: tiering(snapshots % 4 == 1), on_chunk: None };
+                    let options = LoadOptions {
+                        omitted: None,
+                        tiering: tiering(snapshots % 4 == 1),
+                        on_chunk: None,
+                    };
                     let loaded = snapshot::load_with(
                         &*disk,
                         &info,

@@ -116,6 +116,7 @@ fn links(disk: &MemoryDisk) -> Vec<String> {
 fn start(disk: &MemoryDisk, tiering: Option<Tiering>) -> Result<Option<State>, SnapshotError> {
     snapshot::remove_temporary_files(disk)?;
     snapshot::remove_replaced(disk, CLUSTER)?;
+    snapshot::remove_unused_links(disk, [])?;
     tiering.iter().try_for_each(|it| snapshot::skip_linked_numbers(disk, &it.files))?;
     let Some(info) = snapshot::list(disk)?.into_iter().next() else { return Ok(None) };
     let options = LoadOptions { tiering, ..LoadOptions::default() };

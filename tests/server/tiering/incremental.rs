@@ -195,13 +195,19 @@ fn a_member_finds_a_damaged_value_and_repairs_itself() {
     check(cluster.node(follower), 0..3 * KEYS);
 }
 
-#[test]
-fn a_single_node_with_a_damaged_value_stops_and_keeps_its_files() {
-    let mut server = Server::start(&[SPILL, INCREMENTAL, "--snapshot-log-bytes-min=1mb"]);
+/// Like `saved`, without the log of the values.
+fn compacted() -> Server {
+    let server = Server::start(&[SPILL, INCREMENTAL, "--snapshot-log-bytes-min=1mb"]);
     store_cold(&server, 8 * KEYS);
     save(&server);
     let first_segment = server.data().join("segment-0000000000000001.log");
     until("the log is compacted", || (!first_segment.exists()).then_some(()));
+    server
+}
+
+#[test]
+fn a_single_node_with_a_damaged_value_stops_and_keeps_its_files() {
+    let mut server = compacted();
     damage_links(server.data());
     let exit = server.wait();
     assert!(exit.error_line().contains("restore a backup or the archive"), "{}", exit.stderr);
@@ -260,7 +266,7 @@ fn grown() -> Cluster {
 #[test]
 fn members_repair_themselves_without_a_member_list_in_their_flags() {
     let mut cluster = grown();
-    for id in [3, 1] {
+    for id in [3, 3, 1] {
         damage_links(&cluster.data(id));
         cluster.wait_for_restart(id);
         await_repair(&cluster, id);
@@ -279,6 +285,7 @@ fn a_missing_file_needs_a_repair_that_keeps_the_former_data() {
     let (data, moved) = (cluster.data(3), aside.path().join("link"));
     let link = files(&data, "cold").into_iter().min().unwrap();
     fs::rename(&link, &moved).unwrap();
+    fs::remove_dir_all(data.join("values")).unwrap();
     assert!(cluster.start_and_fail(3).error_line().contains("put a missing file back"));
     succeeds(kvorum().args(["repair", "--data"]).arg(&data));
 
@@ -288,4 +295,76 @@ fn a_missing_file_needs_a_repair_that_keeps_the_former_data() {
     check(&Server::start_in(&restored, &[]), 0..8 * KEYS + 1);
     cluster.start_node(3);
     cluster.wait_until_applied(&[1, 2, 3]);
+}
+
+#[test]
+fn a_start_with_missing_files_destroys_no_last_copy() {
+    let mut server = compacted();
+    server.kill();
+    files(server.data(), "cold").iter().for_each(|link| fs::remove_file(link).unwrap());
+    server.start_again();
+    server.kill();
+
+    let rename = |data: &Path, from, to| {
+        files(data, from).iter().for_each(|it| fs::rename(it, it.with_extension(to)).unwrap());
+    };
+    rename(server.data(), "keys", "aside");
+    let Err(exit) = Server::try_start(server.data(), &[SPILL, INCREMENTAL]) else { panic!() };
+    assert!(exit.stderr.contains("snapshot-*.keys"), "{}", exit.stderr);
+    rename(server.data(), "aside", "keys");
+    server.start_again();
+    check(&server, 0..8 * KEYS);
+}
+
+#[test]
+fn a_restore_can_save_the_undamaged_values() {
+    let (mut server, restored) = (compacted(), tempfile::tempdir().unwrap());
+    server.kill();
+    damage_links(server.data());
+    let mut restore = kvorum();
+    restore.args(["restore", "--data"]).args([restored.path(), server.data()]);
+    let refusal = String::from_utf8(restore.output().unwrap().stderr).unwrap();
+    assert!(refusal.contains("--skip-damaged-values"), "{refusal}");
+    let report = restore.arg("--skip-damaged-values").output().unwrap().stdout;
+    let is_lost =
+        |key: &usize| String::from_utf8_lossy(&report).contains(&format!("of \"{key}\" in"));
+    let (lost, kept): (Vec<_>, Vec<_>) = (0..8 * KEYS).partition(is_lost);
+    assert!((1..=files(server.data(), "cold").len()).contains(&lost.len()), "{lost:?}");
+    let server = Server::start_in(restored.path(), &[]);
+    assert_eq!(ask(&mut connect(&server), "DBSIZE"), format!(":{}", kept.len()));
+    check(&server, kept.into_iter());
+}
+
+#[test]
+fn jobs_backlogs_and_large_hashes_are_not_mixed_up_in_backups_and_exports() {
+    const LOAD: &str = "for n = ARGV[1] * 100, ARGV[1] * 100 + 99 do
+        local value = n .. string.rep('x', 2000)
+        redis.call('HSET', 'job' .. n, 'payload', value)
+        redis.call('RPUSH', 'queue' .. n % 3, value)
+        redis.call('HSET', 'resident' .. n % 3, n, value)
+    end";
+    const DIGEST: &str = "local sum = ''
+    for n = ARGV[1] * 100, ARGV[1] * 100 + 99 do
+        sum = redis.sha1hex(sum .. table.concat(redis.call('HGETALL', 'job' .. n))
+            .. redis.call('LINDEX', 'queue' .. n % 3, math.floor(n / 3))
+            .. redis.call('HGET', 'resident' .. n % 3, n))
+    end
+    return sum";
+    let run = |server: &Server, script| {
+        let mut client = connect(server);
+        Vec::from_iter((0..25).map(|part| {
+            client.send(&["EVAL", script, "0", &part.to_string()]);
+            Some(client.next()).filter(|it| it.starts_with('$')).expect("the script succeeds")
+        }))
+    };
+    for flags in [&[SPILL][..], &[SPILL, INCREMENTAL]] {
+        let (source, scratch) = (Server::start(flags), tempfile::tempdir().unwrap());
+        run(&source, LOAD);
+        for (name, save, load) in [("a.kv", "backup", "recover"), ("a.jsonl", "export", "import")] {
+            let (target, file) = (Server::start(&["--fsync=never"]), scratch.path().join(name));
+            succeeds(kvorum().args([save, "-u", source.address()]).arg(&file));
+            succeeds(kvorum().args([load, "-u", target.address()]).arg(&file));
+            assert_eq!(run(&target, DIGEST), run(&source, DIGEST), "{flags:?} {save}");
+        }
+    }
 }

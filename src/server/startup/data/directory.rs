@@ -104,7 +104,7 @@ fn read(
 ) -> Result<Data, ServeError> {
     snapshot::remove_temporary_files(&**disk).map_err(ServeError::Snapshot)?;
     let secret = hash_secret::read(&**disk).unwrap_or_else(|| HashSecret(rand::random()));
-    let Loaded { snapshots, newest, mut damaged } = load_newest(disk, secret, tiering, manager)?;
+    let Loaded { snapshots, newest, damaged } = load_newest(disk, secret, tiering, manager)?;
     let snapshot_index = snapshots.first().map_or(LogIndex(0), |newest| newest.index);
     let wal_config = WalConfig {
         batch_bytes_max: BATCH_BYTES_SOFT + config.limits.request_bytes_max(),
@@ -120,14 +120,21 @@ fn read(
     manager.status("replaying the log");
     let mut replay = Replay::new(recovery.of(config.id), snapshot_index, manager.clone());
     let opened = wal::open(Arc::clone(disk), wal_config, &mut replay);
-    let (writer, recovered) = match (opened, &mut damaged) {
-        (Ok(opened), _) => opened,
+    let (writer, recovered) = match opened {
+        Ok(opened) => opened,
         // The log starts after a damaged snapshot, so report the snapshot as the cause.
-        (Err(WalError::Missing { .. }), Some(_)) => {
-            let (_, error) = damaged.take().expect("matched above");
-            return Err(ServeError::Snapshot(error));
+        Err(error @ (WalError::Missing { .. } | WalError::InvalidRecord { .. }))
+            if error.is_damage() =>
+        {
+            if damaged.is_none() && snapshots.is_empty() && snapshot::has_links(&**disk) {
+                log::error!(
+                    "{} has snapshot-*.cold files without their snapshot-*.keys file; put that back",
+                    config.data.display()
+                );
+            }
+            return Err(damaged.map_or(ServeError::Log(error), |it| ServeError::Snapshot(it.1)));
         }
-        (Err(error), _) => return Err(ServeError::Log(error)),
+        Err(error) => return Err(ServeError::Log(error)),
     };
     if let Some(cut) = &recovered.cut {
         log::warn!(
@@ -144,6 +151,9 @@ fn read(
             return Err(ServeError::Snapshot(damaged));
         }
         snapshot::set_aside(&**disk, &info).map_err(ServeError::Snapshot)?;
+    }
+    if let Err(error) = snapshot::remove_unused_links(&**disk, []) {
+        log::warn!("obsolete value files may remain: {error}");
     }
     // The file rarely exists.
     _ = disk.remove(VERIFY_NAME);
@@ -188,8 +198,11 @@ fn load_newest(
         let start = Instant::now();
         manager.status(&format!("loading the snapshot at index {}", newest.index));
         let (bounds, on_chunk) = (SessionBounds::default(), || manager.progress());
-        let options =
-            snapshot::LoadOptions { on_chunk: Some(&on_chunk), tiering: tiering.cloned() };
+        let options = snapshot::LoadOptions {
+            omitted: None,
+            on_chunk: Some(&on_chunk),
+            tiering: tiering.cloned(),
+        };
         let load =
             |()| snapshot::load_with(disk, newest, cluster, threads, secret, bounds, options);
         match verify_if_suspect(disk, newest, manager).and_then(load) {

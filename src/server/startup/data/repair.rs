@@ -91,7 +91,9 @@ pub fn repair(
     }
     finish_repair(disk, snapshot_index)?;
     let (last, former_end) = (found.kept.max(snapshot_index), found.former_end());
-    Ok(Some(Repaired { directory: directory.to_owned(), damage: found.damage, last, former_end }))
+    // Without an incremental snapshot, the log only appears to lack its start.
+    let damage = found.damage.filter(|_| !damaged.iter().any(SnapshotInfo::is_incremental));
+    Ok(Some(Repaired { directory: directory.to_owned(), damage, last, former_end }))
 }
 
 /// Executes the recorded repair by opening the log.

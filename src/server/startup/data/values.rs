@@ -1,21 +1,49 @@
 //! Opens the value files.
 
+use std::fs::hard_link;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_state::store::tier::Tiering;
-use kvorum_values::{Directory, Host, Sizes, ValueFiles, Volume as _};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{self, SnapshotError};
+use kvorum_values::{Directory, Host, Sizes, ValueFiles, Volume as _, link_name};
 use rustix::fs::{Access, access};
 
 use crate::disk_meter::VALUES_DIRECTORY;
 use crate::memory_pool::claim_resident_share;
 use crate::startup::error::ServeError;
+use crate::workers::values::VERIFY_NAME;
 use kvorum_config::Settings;
 
 /// The settings of `--spill-everything`, with which few values stay in unwritten blocks.
 const TEST_SIZES: Sizes = Sizes { block_bytes: 4 << 10, segment_bytes_min: 1 << 20 };
 const TEST_RESIDENT_MAX: usize = 1 << 30;
+
+/// Recreates the deleted links of a snapshot from the files of the last run, which may be the only
+/// copies. They must match the snapshot's state hash, because the numbers of files can repeat.
+pub fn restore_links(disk: &dyn Disk) {
+    let values = disk.path(VALUES_DIRECTORY);
+    for info in snapshot::list(disk).iter().flatten().filter(|it| it.is_incremental()) {
+        let mut restored = snapshot::missing_links(disk, &info.name());
+        restored.retain(|it| {
+            hard_link(Directory::path_of(&values, *it), disk.path(&link_name(*it))).is_ok()
+        });
+        if restored.is_empty() {
+            continue;
+        }
+        log::warn!("{}: restored missing .cold files; checking all values", info.path.display());
+        match snapshot::verify(disk, &info.name(), None) {
+            Ok(_) => {}
+            // The start finds this damage again, and the other values can still be saved.
+            Err(SnapshotError::Values { .. }) if disk.write_file(VERIFY_NAME, b"").is_ok() => {}
+            Err(_) => restored.into_iter().for_each(|it| _ = disk.remove(&link_name(it))),
+        }
+        // A failure also fails the next sync of the start.
+        _ = disk.sync_dir();
+    }
+}
 
 /// Deletes the files of the last run, and starts new ones if the settings ask for them. The data
 /// directory must be locked.
