@@ -103,3 +103,15 @@ fn removals_may_repeat_nest_and_touch() {
         assert_eq!(edits.finish(), Ok((expected.into(), count)), "{path}");
     }
 }
+
+#[test]
+fn a_container_ends_at_its_bracket_at_any_offset() {
+    for tail in [r#""]}""#, r#""\"]""#, r#""\\""#, r#"{"[":[[],{}]}"#, r#""é""#] {
+        for (padding, count) in (0..130).flat_map(|padding| [(padding, 1), (padding, 30)]) {
+            let inner = format!(r#"["{}",{}]"#, "[".repeat(padding), vec![tail; count].join(","));
+            let outer = format!("[{inner},{inner}]");
+            let children = Json::new(outer.as_bytes()).children().map(Json::text);
+            assert!(children.eq([inner.as_bytes(); 2]), "{inner}");
+        }
+    }
+}

@@ -8,6 +8,9 @@ use kvorum_protocol::limits::JSON_DEPTH_MAX;
 use crate::number::Number;
 use crate::{Result, Work};
 
+/// The end of a container is searched in blocks of this length, with a bit for each byte.
+const BLOCK_BYTES: usize = 64;
+
 /// The canonical text of one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Json<'a>(&'a [u8]);
@@ -189,16 +192,60 @@ fn value_len(text: &[u8]) -> usize {
 
 fn container_len(text: &[u8]) -> usize {
     let (mut at, mut depth) = (1, 1_usize);
-    while let Some(byte) = text.get(at).filter(|_| depth > 0) {
-        match byte {
-            b'"' => at = string_end(text, at) - 1,
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth -= 1,
-            _ => {}
+    let mut is_last = |bracket| {
+        depth = if matches!(bracket, b'[' | b'{') { depth + 1 } else { depth - 1 };
+        depth == 0
+    };
+    while at < text.len() {
+        let end = text.len().min(at + BLOCK_BYTES);
+        if let Some((mut brackets, ends_in_string)) = text[at..].first_chunk().and_then(scan) {
+            while brackets != 0 {
+                let place = at + brackets.trailing_zeros() as usize;
+                if is_last(text[place]) {
+                    return place + 1;
+                }
+                brackets &= brackets - 1;
+            }
+            at = if ends_in_string { string_end(text, end - 1) } else { end };
         }
-        at += 1;
+        while at < end {
+            match text[at] {
+                b'"' => at = string_end(text, at),
+                byte if is_bracket(byte) && is_last(byte) => return at + 1,
+                _ => at += 1,
+            }
+        }
     }
     at
+}
+
+#[inline(always)]
+fn is_bracket(byte: u8) -> bool {
+    (byte | 0x20 == b'{') | (byte | 0x20 == b'}')
+}
+
+/// Scans a block that starts outside a string, unless it has escapes. Returns a bit for each
+/// bracket outside the strings, and whether it ends in one. The compiler vectorizes the
+/// comparisons.
+#[inline(always)]
+fn scan(block: &[u8; BLOCK_BYTES]) -> Option<(u64, bool)> {
+    if block.iter().fold(false, |any, byte| any | (*byte == b'\\') | (*byte < 0x20)) {
+        return None;
+    }
+    let quotes = bits(block, |byte| byte == b'"');
+    // Each bit becomes the parity of the quotes up to it.
+    let strings = (0..6).fold(quotes, |parity, step| parity ^ parity << (1 << step));
+    Some((bits(block, is_bracket) & !strings, strings >> 63 == 1))
+}
+
+/// Returns a bit for each byte that passes a test.
+#[inline(always)]
+fn bits(block: &[u8; BLOCK_BYTES], test: impl Fn(u8) -> bool) -> u64 {
+    /// Moves the lowest bit of each byte into the highest byte of a product.
+    const GATHER: u64 = 0x0102_0408_1020_4080;
+    let flags = block.map(|byte| u8::from(test(byte)));
+    let words = flags.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
+    words.rfold(0, |bits, word| bits << 8 | word.wrapping_mul(GATHER) >> 56)
 }
 
 /// Returns the offset after the string whose opening quote is at `at`.

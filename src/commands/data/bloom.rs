@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use kvorum_collections::bloom::{Bloom, Header, Layer};
-use kvorum_collections::{Collection, CollectionRef, Kind};
+use kvorum_collections::{Collection, CollectionRef, Kind, prefetch};
 use kvorum_protocol::cluster_version::RELEASE_0_1_4;
 use kvorum_protocol::limits::{BLOOM_LAYERS_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
@@ -234,13 +234,13 @@ fn reserve(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
 fn add_one(keys: &mut dyn KeyspaceMut, key: &[u8], item: &[u8], reply: &mut Reply<'_>) -> Checked {
     let found = keys.find(key).ok_or(NOT_FOUND)?;
     let (filter, deadline) = (Bloom(found.value.get().bytes()), found.deadline);
-    let hashes = hash(item);
+    let (hashes, mut header) = (hash(item), filter.header());
+    let (mut layer, mut bits) = filter.layers().last().ok_or(NOT_FOUND)?;
+    layer.places(hashes).for_each(|(at, _)| prefetch(bits.as_ptr().wrapping_add(at)));
     if filter.contains(hashes) {
         put_boolean(reply, false);
         return Ok(());
     }
-    let (mut header, (mut layer, mut bits)) =
-        (filter.header(), filter.layers().last().ok_or(NOT_FOUND)?);
     let (mut start, mut bytes) = (filter.0.len() - bits.len(), Vec::with_capacity(16));
     if layer.items >= layer.capacity {
         header.scales().then_some(()).ok_or(Words("ERR non scaling filter is full"))?;
