@@ -80,10 +80,10 @@ impl Pattern {
 
     /// Estimates the work of `matches`, in units of a simple test.
     pub fn cost(&self, word: &[u8]) -> usize {
+        let pairs = self.text.len() * word.len().min(WORD_BYTES_MAX);
         match self.form {
-            Form::Wildcard | Form::Fuzzy(_) => {
-                2 + self.text.len() * word.len().min(WORD_BYTES_MAX) / 16
-            }
+            Form::Wildcard => 2 + pairs / 16,
+            Form::Fuzzy(_) => 24 + pairs / 4,
             _ => 1 + word.len() / 64,
         }
     }
