@@ -5,6 +5,7 @@ mod collections;
 use std::ops::Range;
 use std::sync::Arc;
 
+use kvorum::core::state::store::ColdItems;
 use kvorum::core::state::store::tier::{self, Pressure, STEP_BYTES, Tier, Waiter};
 use kvorum_protocol::{Op, Read, Request, cluster_version};
 use kvorum_values::{Sizes, ValueFiles};
@@ -185,6 +186,21 @@ fn an_unchanged_value_is_written_once() {
     let mut node = Node::loaded();
     assert!(node.get(0..KEYS) > 0 && node.get(0..KEYS) > 0);
     assert!(node.files.statistics().written_bytes < (KEYS * (VALUE_BYTES + 8)) as u64);
+}
+
+#[test]
+fn a_snapshot_writes_a_value_back_without_reallocating_it() {
+    let mut node = Node::loaded();
+    node.replica.apply(Op::Set { key: b"short", value: &[7; 1000] });
+    let store = &mut node.replica.state.store;
+    let address = store.item(0, b"short").unwrap().value().as_ptr();
+    store.begin_walk(store.applied());
+    ColdItems::write_back(store);
+    while !store.walk(usize::MAX, usize::MAX, &mut Vec::new()).is_last {
+        while ColdItems::take(store).is_some() {}
+    }
+    let item = store.item(0, b"short").unwrap();
+    assert_eq!((item.is_cold(), item.value().as_ptr()), (true, address));
 }
 
 #[test]

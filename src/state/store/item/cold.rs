@@ -21,7 +21,7 @@ pub(super) struct Cold {
     record: Record,
     /// See [`ValueFacts::print`].
     print: u64,
-    /// The value as an item without a key, which takes only one word here.
+    /// The value as an item, which takes only one word here. Its key and metadata are not used.
     loaded: OnceCell<Item>,
 }
 
@@ -253,28 +253,25 @@ impl Item {
 
     /// Makes the value absent. A large collection must be small, and have no pages.
     pub(crate) fn spill(&mut self, files: &ValueFiles) {
-        if let Some(cold) = self.cold_mut() {
-            return cold.unload();
+        match self.cold_mut() {
+            Some(cold) => cold.unload(),
+            None => *self = self.absent_copy(files),
         }
+    }
+
+    /// Appends a resident value to the files, and returns the item that refers to it.
+    fn absent_copy(&self, files: &ValueFiles) -> Item {
         let mut piece = Vec::new();
         let is_large =
             self.resident_large().is_some_and(|it| it.pieces().next(usize::MAX, &mut piece));
         let record = files.append(if is_large { &piece } else { self.value() });
-        let value = (record, self.value_facts());
-        *self = Item::of_record(self.version(), &self.fields(), self.key(), value);
+        Item::of_record(self.version(), &self.fields(), self.key(), (record, self.value_facts()))
     }
 
-    /// Makes a resident value cold, and keeps it loaded.
+    /// Makes a resident value cold, and keeps it loaded. It keeps its allocation: copies without
+    /// the key could have another size class, and a snapshot would then double the heap.
     pub(crate) fn write_back(&mut self, files: &ValueFiles) {
-        let (version, fields) = (LogIndex(0), &Fields::plain(LogIndex(0)));
-        let loaded = match (self.resident_large(), self.buffer()) {
-            (Some(large), _) => {
-                Item::of_collection(version, fields, &[], CollectionRef::Large(large))
-            }
-            (_, Some(buffer)) => Item::of_buffer(version, fields, &[], buffer.clone()),
-            _ => Item::new(version, fields, &[], self.value()),
-        };
-        self.spill(files);
+        let loaded = std::mem::replace(self, self.absent_copy(files));
         let cold = self.cold_mut().expect("it was spilled");
         cold.record.account(0, loaded.bytes().cast_signed());
         cold.loaded = loaded.into();
