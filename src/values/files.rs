@@ -441,14 +441,20 @@ impl ValueFiles {
     ///
     /// A pass frees its segments only at its end, so it takes the sparsest ones whose values fit
     /// beside them. On a full disk, these values wait in up to `memory_bytes` of blocks.
+    ///
+    /// Linked segments stay until a later snapshot has ended. To keep the same peak, passes then
+    /// start at two thirds, and move only a quarter of the values unless they lag.
     #[must_use]
     pub fn mark_sparse(&self, memory_bytes: usize) -> bool {
         let (total, quota, has_failed) = (self.statistics(), self.quota(), self.has_failed());
         let is_scarce = has_failed || total.file_bytes > quota / 4 * 3;
         let has_unlinkable = self.0.shared.has_unlinkable.swap(false, Relaxed);
-        if !is_scarce
-            && !has_unlinkable
-            && total.file_bytes <= 2 * (total.live_bytes + self.0.sizes.segment_bytes_min)
+        let has_links = self.0.shared.has_links.load(Relaxed);
+        let live_sixths = if has_links { 4 } else { 3 };
+        let is_routine = !is_scarce && !has_unlinkable;
+        if is_routine
+            && total.file_bytes * live_sixths / 6
+                <= total.live_bytes + self.0.sizes.segment_bytes_min
         {
             return false;
         }
@@ -456,6 +462,9 @@ impl ValueFiles {
             true => memory_bytes.saturating_sub(self.unwritten_bytes()),
             false => (quota.saturating_sub(total.file_bytes) / 2).max(quota / 16),
         };
+        if is_routine && has_links {
+            space = space.min(total.file_bytes - total.live_bytes / 4 * 5);
+        }
         let (mut tail, mut garbage_bytes) = (lock(&self.0.tail), 0);
         let segments = tail.segments.iter().filter_map(Weak::upgrade);
         let mut segments = Vec::from_iter(
@@ -463,7 +472,7 @@ impl ValueFiles {
         );
         segments.sort_by_key(|(live_bytes, len, _)| live_bytes * 100 / len);
         for (live_bytes, len, segment) in segments {
-            let live_min = if is_scarce { len / 4 * 3 } else { len / 2 };
+            let live_min = if is_scarce { len / 4 * 3 } else { len * live_sixths / 6 };
             let is_sparse = (live_bytes < live_min || segment.is_unlinkable.load(Relaxed))
                 && (live_bytes <= space || garbage_bytes == 0 && !has_failed);
             segment.is_sparse.store(is_sparse, Relaxed);
@@ -476,8 +485,7 @@ impl ValueFiles {
             self.0.end_block(&mut tail);
             tail.open = None;
         }
-        garbage_bytes
-            > if is_scarce || has_unlinkable { 0 } else { total.live_bytes / SEGMENT_PART }
+        garbage_bytes > if is_routine { total.live_bytes / SEGMENT_PART } else { 0 }
     }
 
     /// Returns the size of the blocks that wait for the disk.

@@ -54,6 +54,7 @@ impl Linker {
                 return Ok(None);
             }
             segment.is_linked.store(true, Relaxed);
+            segment.shared.has_links.store(true, Relaxed);
             entry.insert(Arc::clone(segment));
         }
         Ok(Some(place))

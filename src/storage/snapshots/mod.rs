@@ -48,6 +48,10 @@ const CHUNKS_MAX: usize = 4;
 /// Under load, the pause after a slice is this multiple of the slice's duration.
 const PAUSE_FACTOR: u32 = 5;
 
+/// An incremental snapshot that lags takes slices of this many times the size, and half of the
+/// time. The log and the retired segments would otherwise grow to the size of the data meanwhile.
+const URGENT_FACTOR: usize = 8;
+
 /// Delay before retrying a failed snapshot.
 const RETRY_PAUSE: Duration = Duration::from_secs(20);
 
@@ -556,6 +560,8 @@ impl Snapshots {
         node: &mut Node,
         replies: &mut Vec<Reply>,
     ) {
+        let is_urgent =
+            self.is_taking() && self.incremental.tier(node).is_some() && self.lags_behind_log(node);
         let Phase::Walking(walking) = &mut self.phase else { return };
         if self.chunks >= CHUNKS_MAX {
             if node.store().stray_bytes() > STRAY_BYTES_MAX {
@@ -576,12 +582,13 @@ impl Snapshots {
             return;
         }
         let begun = clock();
-        if let Some(job) = walking.slice(&self.sizes, node) {
+        let (factor, pause_factor) = if is_urgent { (URGENT_FACTOR, 1) } else { (1, PAUSE_FACTOR) };
+        if let Some(job) = walking.slice(&self.sizes, factor, node) {
             self.chunks += 1;
             self.jobs.push(job);
         }
         let ended = clock();
-        walking.slice_at = ended.after(ended.since(begun) * PAUSE_FACTOR);
+        walking.slice_at = ended.after(ended.since(begun) * pause_factor);
         if walking.is_complete() {
             self.chunks += send_strays(&mut self.jobs, node);
             while let Some(items) = node.machine_mut().snapshot_walk().take_cold_items() {

@@ -40,15 +40,20 @@ impl Throttle {
 }
 
 impl Snapshots {
+    /// Whether the log has grown much during the current snapshot.
+    pub(super) fn lags_behind_log(&self, node: &Node) -> bool {
+        self.appended_bytes - self.begun_at_bytes
+            > self.log_bytes_max(node) / THROTTLED_GROWTH_ONE_IN
+    }
+
     /// Whether the disk jobs should leave most of the disk's time to the log: clients are writing,
     /// but not so fast that a slow snapshot would cost much disk space or memory. Call it in every
     /// turn.
     pub fn should_throttle(&mut self, now: &Now, node: &Node) -> bool {
         let is_log_busy = self.throttle.is_log_busy(now.monotonic, self.appended_bytes);
         let lags = || {
-            let growth = self.appended_bytes - self.begun_at_bytes;
             let queued = node.store().stray_bytes() + self.chunks * self.sizes.chunk_bytes;
-            growth > self.log_bytes_max(node) / THROTTLED_GROWTH_ONE_IN
+            self.lags_behind_log(node)
                 || self.pauses_log(now.monotonic)
                 || queued > THROTTLED_STRAY_BYTES_MAX
                 || Tier::of(node.store()).is_some() && queued > STEP_BYTES

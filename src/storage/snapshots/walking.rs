@@ -37,8 +37,14 @@ impl Walking {
         matches!(self.part, Part::Nothing)
     }
 
-    /// Copies the next slice. Returns a write job when a chunk is full or a part ends.
-    pub fn slice(&mut self, sizes: &SnapshotSizes, node: &mut Node) -> Option<SnapshotJob> {
+    /// Copies the next slice, or `factor` slices of the table. Returns a write job when a chunk is
+    /// full or a part ends.
+    pub fn slice(
+        &mut self,
+        sizes: &SnapshotSizes,
+        factor: usize,
+        node: &mut Node,
+    ) -> Option<SnapshotJob> {
         let body = &mut self.body;
         match self.part {
             Part::Sessions(before) => {
@@ -57,8 +63,8 @@ impl Walking {
             }
             Part::Table(before) => {
                 let slice = node.machine_mut().snapshot_walk().next_items(
-                    sizes.slice_buckets,
-                    sizes.slice_bytes,
+                    sizes.slice_buckets * factor,
+                    sizes.slice_bytes * factor,
                     body,
                 );
                 let count = before + slice.items;

@@ -37,6 +37,8 @@ pub struct Shared {
     pub files: OnceLock<Weak<dyn Append>>,
     /// Whether a segment has become unlinkable since the last compaction began.
     pub has_unlinkable: AtomicBool,
+    /// Whether a snapshot has linked a segment since the start.
+    pub has_links: AtomicBool,
 }
 
 /// The files, as a running command uses them.
@@ -76,6 +78,7 @@ impl Shared {
             counters,
             files,
             has_unlinkable,
+            has_links: AtomicBool::new(false),
         })
     }
 

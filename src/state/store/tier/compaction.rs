@@ -1,5 +1,4 @@
-//! Moves the values out of sparse segments, once the files have twice the size of their live
-//! values, or approach their quota.
+//! Moves the values out of sparse segments, once [`ValueFiles::mark_sparse`] finds enough.
 //!
 //! A segment has no keys, so a pass over the table finds the values. That also keeps them in the
 //! order in which snapshots read them. The segments know their pages, which follow last.
