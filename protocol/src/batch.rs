@@ -441,7 +441,7 @@ impl MemoryLimit {
     }
 
     /// Returns the action and the limit in bytes, or `None` without a limit.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn get(self) -> Option<(WhenFull, u64)> {
         let (action, bytes) = match self.0 & 15 {

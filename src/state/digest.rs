@@ -107,7 +107,7 @@ pub fn item(key: KeyPrint, version: LogIndex, bytes: &[u8]) -> u64 {
 }
 
 /// The part of an item's term that depends only on its value.
-#[inline]
+#[inline(always)]
 pub fn value(value: &[u8]) -> u64 {
     print(&value[..value.len().min(SAMPLE_BYTES)]) ^ (value.len() as u64).wrapping_mul(PI[3])
 }

@@ -55,7 +55,7 @@ pub fn may_begin_import(op: &Op<'_>) -> bool {
 }
 
 /// Returns the name of the position if a call is `IMPORT ADVANCE`.
-#[inline]
+#[inline(always)]
 fn advanced_name(call: Call<'_>) -> Option<&[u8]> {
     let mut words = call.iter();
     let mut is_next = |name| words.next().is_some_and(|word| is(word, name));

@@ -65,7 +65,7 @@ impl<'a> Value<'a> {
 
 /// Returns the part of a large collection's size that can be cold; see
 /// [`LazyValue::spillable_len`].
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn spillable_len_of(large: &Large) -> u64 {
     match large.size() {

@@ -136,7 +136,7 @@ impl Machine {
     }
 
     /// Returns the answer to the entry that was applied last. Its reply is appended to `values`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn answer(&mut self, outcome: Outcome, values: &mut Vec<u8>) -> Answer {
         let (version, end) = (outcome.version, self.state.reply.len());
         if end >= MOVED_REPLY_BYTES_MIN && values.is_empty() && outcome.applied == Applied::Replied

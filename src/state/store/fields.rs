@@ -49,7 +49,7 @@ impl Form {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn from_code(code: u8) -> Option<Form> {
         if code == 0 {
             return Some(Form::String);

@@ -112,7 +112,10 @@ impl Item {
     /// Returns [`LazyValue::spillable_len`], or 0 if the item cannot be cold.
     #[inline(always)]
     pub(crate) fn spillable_len(&self) -> u64 {
-        let len = self.resident_large().map_or_else(|| self.size(), spillable_len_of);
+        let len = match self.resident_large() {
+            Some(large) => spillable_len_of(large),
+            None => self.size(),
+        };
         if len >= COLD_VALUE_BYTES_MIN as u64 && self.can_be_cold() { len } else { 0 }
     }
 
