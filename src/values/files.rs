@@ -391,6 +391,7 @@ impl ValueFiles {
         }
         lock(&self.0.tail).segments.push(Arc::downgrade(&segment));
         segments.0.insert(number, segment);
+        self.0.shared.has_links.store(true, Relaxed);
         Ok(())
     }
 

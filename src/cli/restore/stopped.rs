@@ -139,9 +139,17 @@ fn load_newest(
             Ok((head, state)) => {
                 notes.extend(damaged.iter().flatten().map(|(at, key)| {
                     format!(
-                        "missing: the value of \"{}\" in database {} as of index {}, which is damaged",
+                        "missing: the value of \"{}\" in database {} as of index {}, which is \
+                         damaged",
                         key.escape_ascii(),
                         head.metadata.database_at(*at).unwrap_or(*at),
+                        info.index
+                    )
+                }));
+                notes.extend(damaged.map(|_| {
+                    format!(
+                        "any entries after index {} are applied without these values; check the \
+                         same keys, and those that were computed from them",
                         info.index
                     )
                 }));

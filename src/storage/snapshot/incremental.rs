@@ -20,7 +20,7 @@ use super::layout::{
 use super::reader::{read_chunk, read_head};
 use super::sequence::{ChunkLocation, Sequence};
 use super::{DAMAGED_SUFFIX, io_error, read_unaligned};
-use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, ReadFile};
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, PRESERVED_NAME, ReadFile};
 
 /// The contents of the LINKS chunk.
 #[derive(Debug, PartialEq, Eq)]
@@ -226,11 +226,22 @@ pub fn has_links(disk: &dyn Disk) -> bool {
     disk.list().is_ok_and(|names| names.iter().any(|it| linked_segment(it).is_some()))
 }
 
-/// Returns the segments that a readable key file lists, and whose links cannot be opened.
-#[must_use]
-pub fn missing_links(disk: &dyn Disk, name: &str) -> Vec<u32> {
-    let listed = Links::of(disk, name).into_iter().flat_map(|links| links.segments);
-    listed.filter(|number| disk.open_to_read(&link_name(*number)).is_err()).collect()
+/// Returns the segments that an intact key file lists, and that have no link.
+///
+/// # Errors
+/// An I/O operation failed.
+pub fn missing_links(disk: &dyn Disk) -> Result<BTreeSet<u32>, SnapshotError> {
+    let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
+    let mut missing = BTreeSet::new();
+    for name in names.iter().filter(|name| keys_index(name).is_some()) {
+        match Links::of(disk, name) {
+            Ok(links) => missing.extend(links.segments),
+            Err(error) if error.is_damage() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    names.iter().filter_map(|it| linked_segment(it)).for_each(|it| _ = missing.remove(&it));
+    Ok(missing)
 }
 
 fn damaged_index(name: &str) -> Option<LogIndex> {
@@ -267,10 +278,10 @@ pub fn remove_unused_links(
     let newest = names.iter().filter_map(|it| snapshot_index(it).or(keys_index(it))).max();
     let has_links = |name: &&String| keys_index(name).is_some() || damaged_index(name) > newest;
     let damaged = names.iter().filter(|name| damaged_index(name).is_some());
-    if !damaged.clone().any(|name| has_links(&name)) {
+    if newest.is_some() && !damaged.clone().any(|name| has_links(&name)) {
+        disk.discard_preserved().map_err(|it| io_error(disk, "remove", PRESERVED_NAME, it))?;
         for name in damaged {
-            let removed = disk.discard_preserved().and_then(|()| disk.remove(name));
-            removed.map_err(|source| io_error(disk, "remove", name, source))?;
+            disk.remove(name).map_err(|source| io_error(disk, "remove", name, source))?;
         }
     }
     for name in names.iter().filter(has_links) {

@@ -231,7 +231,7 @@ fn unwrap_error(disk: &dyn Disk, error: SnapshotError) -> SnapshotError {
 
 /// Removes the incremental snapshots and the links that a valid full snapshot has replaced. A start
 /// may need their space for the values of that one. Call it after [`remove_temporary_files`]. Other
-/// links must stay until the log has opened, because their key file may only be missing.
+/// links stay, because their key file may only be missing.
 ///
 /// # Errors
 /// An I/O operation failed.

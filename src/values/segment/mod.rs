@@ -37,7 +37,7 @@ pub struct Shared {
     pub files: OnceLock<Weak<dyn Append>>,
     /// Whether a segment has become unlinkable since the last compaction began.
     pub has_unlinkable: AtomicBool,
-    /// Whether a snapshot has linked a segment since the start.
+    /// Whether a segment has been linked or adopted since the start.
     pub has_links: AtomicBool,
 }
 

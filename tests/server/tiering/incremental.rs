@@ -253,6 +253,10 @@ fn grown() -> Cluster {
         cluster.start_node(id);
         succeeds(kvorum().args(["member", "add", &place, "-u", &first]));
     }
+    with_compacted_logs(cluster)
+}
+
+fn with_compacted_logs(cluster: Cluster) -> Cluster {
     store_cold(cluster.node(1), 8 * KEYS);
     cluster.wait_until_applied(&[1, 2, 3]);
     for id in 1..=3 {
@@ -367,4 +371,30 @@ fn jobs_backlogs_and_large_hashes_are_not_mixed_up_in_backups_and_exports() {
             assert_eq!(run(&target, DIGEST), run(&source, DIGEST), "{flags:?} {save}");
         }
     }
+}
+
+#[test]
+fn a_member_keeps_its_values_while_other_files_are_missing() {
+    let mut cluster = grown();
+    cluster.kill(3);
+    let data = cluster.data(3);
+    let links = files(&data, "cold");
+    links.iter().for_each(|link| fs::remove_file(link).unwrap());
+    fs::remove_file(files(&data.join("values"), "values").into_iter().min().unwrap()).unwrap();
+    assert!(cluster.start_and_fail(3).error_line().contains("put a missing file back"));
+    assert_eq!(files(&data, "cold").len(), links.len() - 1);
+}
+
+#[test]
+fn a_repair_without_the_key_file_keeps_the_values_until_it_ends() {
+    let flags = [SPILL, "--snapshot-log-bytes-min=1mb", "--repair-from-peers"];
+    let mut cluster = with_compacted_logs(Cluster::start_with(3, 0, &flags));
+    (1..=3).for_each(|id| cluster.kill(id));
+    let (data, preserved) = (cluster.data(3), cluster.data(3).join(PRESERVED_NAME));
+    let links = files(&data, "cold").len();
+    files(&data, "keys").iter().for_each(|keys| fs::remove_file(keys).unwrap());
+    cluster.start_node(3);
+    assert_eq!(files(&preserved, "cold").len(), links);
+    (1..=2).for_each(|id| cluster.start_node(id));
+    until("the former files are gone", || (!preserved.exists()).then_some(()));
 }

@@ -52,7 +52,10 @@ pub fn open(
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
     let error = match read(config, disk, cluster, tiering, manager) {
-        Err(error @ ServeError::Snapshot(SnapshotError::Values { .. })) if is_suspect(&**disk) => {
+        Err(error @ ServeError::Snapshot(SnapshotError::Values { .. }))
+            if is_suspect(&**disk)
+                && snapshot::missing_links(&**disk).is_ok_and(|it| it.is_empty()) =>
+        {
             error
         }
         Err(error) if config.repair_from_peers && is_damage(&error) => error,
@@ -128,7 +131,7 @@ fn read(
         {
             if damaged.is_none() && snapshots.is_empty() && snapshot::has_links(&**disk) {
                 log::error!(
-                    "{} has snapshot-*.cold files without their snapshot-*.keys file; put that back",
+                    "{} has snapshot-*.cold files without their snapshot-*.keys file; put it back",
                     config.data.display()
                 );
             }
@@ -152,9 +155,7 @@ fn read(
         }
         snapshot::set_aside(&**disk, &info).map_err(ServeError::Snapshot)?;
     }
-    if let Err(error) = snapshot::remove_unused_links(&**disk, []) {
-        log::warn!("obsolete value files may remain: {error}");
-    }
+    remove_unused_links(&**disk);
     // The file rarely exists.
     _ = disk.remove(VERIFY_NAME);
     let Replay { recovery, log_bytes, .. } = replay;
@@ -212,6 +213,8 @@ fn load_newest(
                     let seconds = took.as_secs_f64();
                     log::info!("snapshot loaded: {keys} keys at index {index} in {seconds:.1} s");
                 }
+                // The replay may need their space.
+                damaged.is_none().then(|| remove_unused_links(disk));
                 return Ok(Loaded { snapshots, newest: Some(loaded), damaged });
             }
             Err(error) => {
@@ -224,7 +227,14 @@ fn load_newest(
     Ok(Loaded { snapshots, newest: None, damaged })
 }
 
-/// Whether the last run has found a damaged value.
+/// Call it only once a snapshot or the log has shown that no key file is missing.
+fn remove_unused_links(disk: &dyn Disk) {
+    if let Err(error) = snapshot::remove_unused_links(disk, []) {
+        log::warn!("obsolete value files may remain: {error}");
+    }
+}
+
+/// Whether the last run has found a damaged value, or a link has been restored.
 fn is_suspect(disk: &dyn Disk) -> bool {
     disk.open_to_read(VERIFY_NAME).is_ok()
 }
@@ -236,7 +246,7 @@ fn verify_if_suspect(
     manager: &ServiceManager,
 ) -> Result<(), SnapshotError> {
     if info.is_incremental() && is_suspect(disk) {
-        log::info!("checking all values of {}, because one was damaged", info.path.display());
+        log::info!("checking all values of {}, because one may be damaged", info.path.display());
         let name = info.name();
         let mut reader = snapshot::Reader::open(disk, &name, None)?;
         while reader.next_chunk()?.is_some() {

@@ -75,7 +75,7 @@ pub fn open(
     let invited = invitation.as_ref().map(|invitation: &Invitation| invitation.cluster);
     let cluster = invited.or(configured.map(MemberList::cluster_id));
     let values = ValueHost::new(settings);
-    values::restore_links(&*disk);
+    values::restore_links(&*disk)?;
     let tiering = values::open(settings, values.clone())?;
     let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
     tiering.inspect(|it| _ = file_disk.value_files.set(Arc::downgrade(&it.files)));

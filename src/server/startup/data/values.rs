@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::Disk;
-use kvorum_storage::snapshot::{self, SnapshotError};
+use kvorum_storage::snapshot;
 use kvorum_values::{Directory, Host, Sizes, ValueFiles, Volume as _, link_name};
 use rustix::fs::{Access, access};
 
@@ -22,27 +22,25 @@ const TEST_SIZES: Sizes = Sizes { block_bytes: 4 << 10, segment_bytes_min: 1 << 
 const TEST_RESIDENT_MAX: usize = 1 << 30;
 
 /// Recreates the deleted links of a snapshot from the files of the last run, which may be the only
-/// copies. They must match the snapshot's state hash, because the numbers of files can repeat.
-pub fn restore_links(disk: &dyn Disk) {
-    let values = disk.path(VALUES_DIRECTORY);
-    for info in snapshot::list(disk).iter().flatten().filter(|it| it.is_incremental()) {
-        let mut restored = snapshot::missing_links(disk, &info.name());
-        restored.retain(|it| {
-            hard_link(Directory::path_of(&values, *it), disk.path(&link_name(*it))).is_ok()
-        });
-        if restored.is_empty() {
-            continue;
+/// copies. The start then checks all values, because the numbers of files can repeat.
+pub fn restore_links(disk: &dyn Disk) -> Result<(), ServeError> {
+    for number in snapshot::missing_links(disk).map_err(ServeError::Snapshot)? {
+        let file = Directory::path_of(&disk.path(VALUES_DIRECTORY), number);
+        let link = disk.path(&link_name(number));
+        let restore = || {
+            file.metadata()?;
+            disk.write_file(VERIFY_NAME, b"")?;
+            disk.sync_dir()?;
+            hard_link(&file, &link)?;
+            disk.sync_dir()
+        };
+        match restore() {
+            Ok(()) => log::warn!("restored the missing {} from {}", link.display(), file.display()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(source) => return Err(ServeError::File { path: link, source }),
         }
-        log::warn!("{}: restored missing .cold files; checking all values", info.path.display());
-        match snapshot::verify(disk, &info.name(), None) {
-            Ok(_) => {}
-            // The start finds this damage again, and the other values can still be saved.
-            Err(SnapshotError::Values { .. }) if disk.write_file(VERIFY_NAME, b"").is_ok() => {}
-            Err(_) => restored.into_iter().for_each(|it| _ = disk.remove(&link_name(it))),
-        }
-        // A failure also fails the next sync of the start.
-        _ = disk.sync_dir();
     }
+    Ok(())
 }
 
 /// Deletes the files of the last run, and starts new ones if the settings ask for them. The data

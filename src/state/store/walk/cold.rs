@@ -146,10 +146,17 @@ pub(super) struct ColdQueue {
     ready: VecDeque<ColdItem>,
     /// The encoded length of `ready`.
     ready_bytes: usize,
-    pub memory_bytes: usize,
+    /// The memory of `waiting` and of `held`.
+    waiting_bytes: usize,
+    held_bytes: usize,
 }
 
 impl ColdQueue {
+    #[inline]
+    pub fn memory_bytes(&self) -> usize {
+        self.waiting_bytes + self.held_bytes
+    }
+
     /// Queues a piece of a collection after its earlier ones. Returns its length.
     pub fn push_piece(&mut self, piece: &EncodedItem<'_>, page: Option<Page>) -> usize {
         let record = page.map(|it| (PageRecord::of(&it).extent(), Facts::Page(it.contents)));
@@ -162,6 +169,7 @@ impl ColdQueue {
 
     /// Notes that a collection has no further piece.
     pub fn end_collection(&mut self) {
+        self.held_bytes = 0;
         self.held.take().into_iter().flatten().for_each(|item| self.push(item));
     }
 
@@ -182,7 +190,7 @@ impl ColdQueue {
         let (version, fields, key) = (item.version(), item.fields(), item.key());
         let record = (extent.clone(), Facts::Value(item.value_facts()));
         let item = ColdItem::new(&EncodedItem { version, fields, key, value: &[] }, Some(record));
-        self.memory_bytes += item.memory_bytes();
+        self.waiting_bytes += item.memory_bytes();
         self.waiting.entry(bucket).or_default().push(item);
         true
     }
@@ -195,7 +203,7 @@ impl ColdQueue {
                 true => self.waiting.first_entry(),
                 // These items would wait the longest.
                 false => {
-                    self.waiting.last_entry().filter(|_| self.memory_bytes > WAITING_BYTES_MAX)
+                    self.waiting.last_entry().filter(|_| self.waiting_bytes > WAITING_BYTES_MAX)
                 }
             };
             let Some(mut entry) = entry else { break };
@@ -203,9 +211,12 @@ impl ColdQueue {
             if entry.get().is_empty() {
                 entry.remove();
             }
-            self.memory_bytes -= item.memory_bytes();
+            self.waiting_bytes -= item.memory_bytes();
             match &mut self.held {
-                Some(held) if item.is_large => held.push(item),
+                Some(held) if item.is_large => {
+                    self.held_bytes += item.memory_bytes();
+                    held.push(item);
+                }
                 _ => self.push(item),
             }
         }

@@ -154,7 +154,7 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn stray_bytes(&self) -> usize {
-        self.walk.as_ref().map_or(0, |walk| walk.stray_bytes + walk.cold.memory_bytes)
+        self.walk.as_ref().map_or(0, |walk| walk.stray_bytes + walk.cold.memory_bytes())
     }
 
     /// Takes one buffer of strays, in no particular order, and returns its item count and encoding,
@@ -191,7 +191,7 @@ impl ColdItems {
     /// Returns the part of [`Store::stray_bytes`] that cold items take.
     #[must_use]
     pub fn memory_bytes(store: &Store) -> usize {
-        store.walk.as_ref().map_or(0, |walk| walk.cold.memory_bytes)
+        store.walk.as_ref().map_or(0, |walk| walk.cold.memory_bytes())
     }
 
     /// Takes a batch of the cold items that the store's walk has skipped. Call it after each
