@@ -360,6 +360,13 @@ impl World {
         self.send_request(client, Operation::Key(call), quorum, history, None, None);
     }
 
+    /// The first client turns to a node, and reads or writes the first key.
+    pub fn probe(&mut self, place: Place, is_read: bool) {
+        self.test.clients.clients[0].place = place;
+        let action = if is_read { Action::Get } else { Action::Set(self.test.clients.new_value()) };
+        self.call(0, Call { key: 0, action }, None);
+    }
+
     /// Asks for a session with this window.
     pub fn open_session(&mut self, client: u32, window: u32) {
         self.test.clients.clients[client as usize].in_flight += 1;

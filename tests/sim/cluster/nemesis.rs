@@ -323,7 +323,7 @@ impl World {
     fn some_old_block(&mut self, place: Place) -> Option<(String, usize)> {
         let disk = &self.machines[place].disk;
         let mut names = disk.list().expect("the disk works");
-        names.retain(|name| name.starts_with("segment-"));
+        names.retain(|name| name.ends_with(".log"));
         names.sort();
         let is_used = |block: &[u8]| block.iter().any(|byte| *byte != 0);
         names.retain(|name| is_used(&disk.contents(name)[..BLOCK_BYTES]));

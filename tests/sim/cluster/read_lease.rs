@@ -16,10 +16,15 @@ pub const LEASE_SEEDS: u64 = 1 << 38;
 /// The drift of a clock that the lease tolerates, in thousandths.
 const DRIFT_MAX: u64 = 50;
 
+/// The messages to a suspended leader are delayed from this long before until this long after.
+const MARGIN: Time = 30 * MILLISECOND;
+
 /// A step of a fault.
 pub enum LeaseEvent {
     /// The next fault begins.
     Fault,
+    /// The machine of this process is cut off and suspended for so long.
+    Suspend(Life, Time),
     /// The machine of this process was suspended for so long.
     Resume(Life, Time),
 }
@@ -46,11 +51,19 @@ impl World {
 
     pub fn handle_lease_event(&mut self, event: &LeaseEvent) {
         match *event {
-            LeaseEvent::Resume(life, _) if !self.is_alive(life) => {}
+            LeaseEvent::Suspend(life, _) | LeaseEvent::Resume(life, _) if !self.is_alive(life) => {}
+            LeaseEvent::Suspend(life @ (place, _), time) => {
+                self.note_node(place, || format!("is suspended for {time} ns"));
+                self.network.isolated_until[place] = self.now + time + 100 * MILLISECOND;
+                let machine = &mut self.machines[place];
+                machine.paused_until = machine.paused_until.max(self.now + time + 1);
+                self.after(time, Event::Lease(LeaseEvent::Resume(life, time)));
+            }
             LeaseEvent::Resume((place, _), time) => {
                 let machine = &mut self.machines[place];
                 machine.clock.suspended += time;
                 machine.requests.waiting.values_mut().for_each(|deadline| *deadline += time);
+                self.probe(place, true);
             }
             LeaseEvent::Fault if self.now + 5 * SECOND > self.options.fault_duration => {}
             LeaseEvent::Fault => {
@@ -64,14 +77,16 @@ impl World {
     /// Cuts the leader off in a way that lets the other members elect a successor early.
     fn threaten_lease(&mut self, leader: Place) {
         let duration = self.chance.between(500 * MILLISECOND, 1900 * MILLISECOND);
-        self.network.isolated_until[leader] = self.now + duration + 100 * MILLISECOND;
         if self.chance.happens(0.3) {
-            self.note_node(leader, || format!("is suspended for {duration} ns"));
-            let machine = &mut self.machines[leader];
-            machine.paused_until = machine.paused_until.max(self.now + duration + 1);
+            // The acknowledgements of this write arrive after a read that must see the successor.
+            self.probe(leader, false);
+            for peer in self.places(GROUP) {
+                self.network.clog(peer, leader, self.now + duration + 2 * MARGIN);
+            }
             return self
-                .after(duration, Event::Lease(LeaseEvent::Resume(self.life(leader), duration)));
+                .after(MARGIN, Event::Lease(LeaseEvent::Suspend(self.life(leader), duration)));
         }
+        self.network.isolated_until[leader] = self.now + duration + 100 * MILLISECOND;
         self.note_node(leader, || "is behind a firewall that refuses connections".to_owned());
         for peer in self.places(GROUP).filter(|peer| *peer != leader) {
             if self.machines[peer].is_up() && self.chance.happens(0.3) {
