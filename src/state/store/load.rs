@@ -128,7 +128,7 @@ impl Loaded {
             && (is_whole && !item.is_cold() || tiering.backlog_of(item).is_some())
             && tiering.files.await_capacity(tiering.must_spill(bytes))
         {
-            if is_whole { item.spill(&tiering.files) } else { page_out_rest(tiering, item) }
+            if is_whole { _ = item.spill(&tiering.files) } else { page_out_rest(tiering, item) }
         }
         self.tier.count(tiering, 1, item);
     }

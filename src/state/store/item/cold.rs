@@ -254,27 +254,26 @@ impl Item {
         })
     }
 
-    /// Makes the value absent. A large collection must be small, and have no pages.
-    pub(crate) fn spill(&mut self, files: &ValueFiles) {
-        match self.cold_mut() {
-            Some(cold) => cold.unload(),
-            None => *self = self.absent_copy(files),
+    /// Makes the value absent, and returns the former item unless that was cold. A large collection
+    /// must be small, and have no pages.
+    pub(crate) fn spill(&mut self, files: &ValueFiles) -> Option<Item> {
+        if let Some(cold) = self.cold_mut() {
+            cold.unload();
+            return None;
         }
-    }
-
-    /// Appends a resident value to the files, and returns the item that refers to it.
-    fn absent_copy(&self, files: &ValueFiles) -> Item {
         let mut piece = Vec::new();
         let is_large =
             self.resident_large().is_some_and(|it| it.pieces().next(usize::MAX, &mut piece));
         let record = files.append(if is_large { &piece } else { self.value() });
-        Item::of_record(self.version(), &self.fields(), self.key(), (record, self.value_facts()))
+        let value = (record, self.value_facts());
+        let absent = Item::of_record(self.version(), &self.fields(), self.key(), value);
+        Some(std::mem::replace(self, absent))
     }
 
     /// Makes a resident value cold, and keeps it loaded. It keeps its allocation: copies without
     /// the key could have another size class, and a snapshot would then double the heap.
     pub(crate) fn write_back(&mut self, files: &ValueFiles) {
-        let loaded = std::mem::replace(self, self.absent_copy(files));
+        let loaded = self.spill(files).expect("the value is resident");
         let cold = self.cold_mut().expect("it was spilled");
         cold.record.account(0, loaded.bytes().cast_signed());
         cold.loaded = loaded.into();
