@@ -99,5 +99,6 @@ fn sidekiq_drains_a_cold_backlog() {
 
 #[test]
 fn bullmq_drains_a_cold_backlog() {
-    a_cold_backlog_drains("node bullmq_jobs.js", "node bullmq_jobs.js");
+    let program = "env CONCURRENCY=16 node bullmq_jobs.js";
+    a_cold_backlog_drains(program, program);
 }

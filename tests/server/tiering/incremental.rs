@@ -393,8 +393,8 @@ fn a_repair_without_the_key_file_keeps_the_values_until_it_ends() {
     let (data, preserved) = (cluster.data(3), cluster.data(3).join(PRESERVED_NAME));
     let links = files(&data, "cold").len();
     files(&data, "keys").iter().for_each(|keys| fs::remove_file(keys).unwrap());
-    cluster.start_node(3);
+    cluster.start_node_and_kill(3, || files(&data, "cold").is_empty());
     assert_eq!(files(&preserved, "cold").len(), links);
-    (1..=2).for_each(|id| cluster.start_node(id));
+    (1..=3).for_each(|id| cluster.start_node(id));
     until("the former files are gone", || (!preserved.exists()).then_some(()));
 }
