@@ -157,7 +157,11 @@ fn eviction_counts_the_index_memory_of_its_victims() {
 fn cold_documents_are_fetched_for_the_index_and_for_replies() {
     let server = Server::start(&["--spill-everything=true"]);
     let client = &mut expect(&server, "HSET k t cold,words -> :1");
-    load(client, 0..100);
+    for key in 0..100 {
+        let before = info(client, "cold_bytes");
+        load(client, key..key + 1);
+        until("it is cold", || (info(client, "cold_bytes") > before + 1000).then_some(()));
+    }
     let phrase = r#"FT.SEARCH i "cold,words" -> *3 :1 $1 k *2 $1 t $10 cold,words"#;
     expect(&server, &format!("{CREATE}\n{phrase}\nDEL 0 -> :1\n{COUNT} -> *1 :100"));
     assert!(info(client, "cold_reads") >= 100);

@@ -31,8 +31,15 @@ fn value(key: u64) -> String {
     format!("{key:_>10000}")
 }
 
+/// Waits until the value is cold, which a busy disk delays.
+fn set_cold(client: &mut Resp, key: &str, value: &str) {
+    let before = info(client, "cold_bytes");
+    assert_eq!(ask(client, &format!("SET {key} {value}")), "+OK");
+    until("it is cold", || (info(client, "cold_bytes") > before + 1000).then_some(()));
+}
+
 fn fill(client: &mut Resp) {
-    (0..KEYS).for_each(|key| assert_eq!(ask(client, &format!("SET k{key} {}", value(key))), "+OK"));
+    (0..KEYS).for_each(|key| set_cold(client, &format!("k{key}"), &value(key)));
 }
 
 fn has_all_values(text: &str) -> bool {
@@ -304,7 +311,7 @@ fn a_slot_move_fetches_its_values() {
     let mut source = store.root().cluster_client();
     let values: Vec<_> = (0..KEYS).map(value).chain([numbered('a', 300_000)]).collect();
     for (key, value) in values.iter().enumerate() {
-        assert_eq!(ask(&mut source, &format!("SET {{k}}{key} {value}")), "+OK");
+        set_cold(&mut source, &format!("{{k}}{key}"), value);
     }
     store.move_key("k", 2);
     assert_fetched(&mut store.root().cluster_client(), KEYS);
