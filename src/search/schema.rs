@@ -256,7 +256,7 @@ fn vector_kind(words: &mut Words<'_>) -> Result<FieldKind> {
     if algorithm != "FLAT" && algorithm != "HNSW" {
         return unsupported(&format!("the vector algorithm {algorithm}"));
     }
-    let (mut element, mut dimensions, mut metric, mut graph) = (None, 0, None, [16, 200]);
+    let (mut element, mut dimensions, mut metric, mut graph) = (None, None, None, [16, 200]);
     let mut words = words.list("vector similarity number of parameters")?;
     while let Some(option) = words.keyword() {
         match &*option {
@@ -277,17 +277,20 @@ fn vector_kind(words: &mut Words<'_>) -> Result<FieldKind> {
                     other => fail!("Bad arguments for DISTANCE_METRIC: {other}"),
                 })
             }
-            "DIM" => dimensions = words.count(&option)?,
+            "DIM" => dimensions = Some(words.count(&option)?),
             "M" => graph[0] = words.count(&option)?,
             "EF_CONSTRUCTION" => graph[1] = words.count(&option)?,
             "EF_RUNTIME" | "EPSILON" | "INITIAL_CAP" | "BLOCK_SIZE" => _ = words.number(&option)?,
             _ => fail!("Bad arguments for algorithm {algorithm}: {option}"),
         }
     }
-    check_limit("dimensions", dimensions, VECTOR_DIMENSIONS_MAX)?;
-    let (Some(element), 1.., Some(metric)) = (element, dimensions, metric) else {
+    let (Some(element), Some(dimensions), Some(metric)) = (element, dimensions, metric) else {
         fail!("Missing mandatory parameter: a vector needs TYPE, DIM and DISTANCE_METRIC");
     };
+    if dimensions == 0 {
+        fail!("Bad arguments for DIM: expected at least 1");
+    }
+    check_limit("dimensions", dimensions, VECTOR_DIMENSIONS_MAX)?;
     let graph = (algorithm == "HNSW").then_some(graph);
     Ok(FieldKind::Vector { space: Space { element, dimensions, metric }, graph })
 }

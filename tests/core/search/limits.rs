@@ -37,7 +37,7 @@ fn an_invalid_definition_changes_nothing() {
         ("CREATE j TEMPORARY 1 SCHEMA a TAG", "TEMPORARY in FT.CREATE is not supported"),
         ("CREATE j SCHEMA a TAG SEPARATOR ``", "single character"),
         ("CREATE j SCHEMA a TAG b", "does not have a type"),
-        (&format!("CREATE j SCHEMA a {VECTOR} 0"), "DIM"),
+        (&format!("CREATE j SCHEMA a {VECTOR} 0"), "Bad arguments for DIM"),
         (&format!("CREATE j SCHEMA a {VECTOR} 32769"), "32768 dimensions"),
         (&format!("CREATE j SCHEMA {}", numbered("f# TAG ", 0..1025)), "1024 fields"),
         (&format!("CREATE j STOPWORDS 20000 {} SCHEMA a TAG", "a ".repeat(20_000)), "arguments"),
