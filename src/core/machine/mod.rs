@@ -19,7 +19,7 @@ use kvorum_state::State;
 use kvorum_state::outcome::{Applied, Outcome};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
-use kvorum_state::store::search::{Caller, Progress, Search};
+use kvorum_state::store::search::{Caller, Progress, Search, maintain_indexes};
 use kvorum_state::store::tier::{self, Pressure, Tier};
 
 use crate::config::{MemoryPool, NodeConfig};
@@ -296,7 +296,7 @@ impl Machine {
             it.resource != limits::Resource::Disk
                 && it.used > it.max.saturating_add((it.max / 4).max(2 * it.margin()))
         });
-        self.state.store.maintain_indexes(self.state.metadata.db_index(0), is_full);
+        maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), is_full);
     }
 
     /// Records whether this node has its own password for `default`.

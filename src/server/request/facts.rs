@@ -11,6 +11,7 @@ use kvorum_protocol::facts::{
 };
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::peer::NamedClient;
+use kvorum_state::store::search::Indexing;
 use log::LevelFilter;
 
 use crate::admission::READ_BUFFER_BYTES;
@@ -279,7 +280,7 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
 
 /// Returns the figures of the search indexes.
 pub fn index_facts(turn: &Turn<'_>) -> Vec<IndexFacts> {
-    let indexes = turn.node.store().indexes().map(|it| IndexFacts {
+    let indexes = Indexing::of(turn.node.store()).statuses().map(|it| IndexFacts {
         label: IndexFacts::label_of(it.name),
         documents: it.documents,
         bytes: it.bytes as u64,

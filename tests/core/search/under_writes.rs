@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use kvorum::core::state::store::search::Search;
+use kvorum::core::state::store::search::{Indexing, Search, maintain_indexes};
 use kvorum::core::state::store::tier::{self, Tiering};
 use kvorum::core::state::store::{ColdItems, HashSecret};
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
@@ -234,7 +234,7 @@ impl World {
             self.set_clock();
             let state = &mut self.node.replica.state;
             if self.rng.random_bool(0.3) {
-                state.store.maintain_indexes(state.metadata.db_index(0), false);
+                maintain_indexes(&mut state.store, state.metadata.db_index(0), false);
             }
             self.node.step(&mut search)
         });
@@ -259,7 +259,7 @@ fn run(kind: Kind) {
 
         (0..KEYS).for_each(|key| world.write(format!("DEL d:{key}")));
         assert_eq!(world.node.ask("FT.SEARCH i *"), "*1 :0");
-        let bytes = world.node.replica.state.store.indexes().map(|it| it.bytes);
+        let bytes = Indexing::of(&world.node.replica.state.store).statuses().map(|it| it.bytes);
         assert_eq!(Vec::from_iter(bytes), [0], "seed {seed}");
     }
 }

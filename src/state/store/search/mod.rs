@@ -59,6 +59,15 @@ pub struct IndexStatus<'a> {
 }
 
 impl Indexes {
+    /// Refreshes stale definitions, and passes the store's indexes to `work`.
+    fn with<T>(store: &mut Store, database: u8, work: impl FnOnce(&mut Indexes, &Store) -> T) -> T {
+        let mut indexes = store.search.take().unwrap_or_default();
+        indexes.names.is_none().then(|| indexes.refresh(store, database));
+        let result = work(&mut indexes, store);
+        store.search = Some(indexes).filter(|it| !(it.all.is_empty() && it.dropped.is_empty()));
+        result
+    }
+
     /// Notes that a key is about to change.
     pub(super) fn mark(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
         if database == self.database {
@@ -151,29 +160,15 @@ impl Store {
             self.reload_indexes();
         }
     }
+}
 
-    /// Returns the figures of the search indexes.
-    pub fn indexes(&self) -> impl Iterator<Item = IndexStatus<'_>> {
-        Indexing::of(self).maintained().map(Maintained::status)
-    }
-
-    /// Does a bounded amount of work on the search indexes. `database` is the store index of
-    /// database 0. Builds pause while the memory `is_full`.
-    pub fn maintain_indexes(&mut self, database: u8, is_full: bool) {
-        self.with_indexes(database, |indexes, store| {
-            indexes.is_full = is_full;
-            indexes.maintain(store);
-        });
-    }
-
-    /// Refreshes stale definitions, and passes the indexes to `with`.
-    fn with_indexes<T>(&mut self, database: u8, with: impl FnOnce(&mut Indexes, &Store) -> T) -> T {
-        let mut indexes = self.search.take().unwrap_or_default();
-        indexes.names.is_none().then(|| indexes.refresh(self, database));
-        let result = with(&mut indexes, self);
-        self.search = Some(indexes).filter(|it| !(it.all.is_empty() && it.dropped.is_empty()));
-        result
-    }
+/// Does a bounded amount of work on the search indexes. `database` is the store index of
+/// database 0. Builds pause while the memory `is_full`.
+pub fn maintain_indexes(store: &mut Store, database: u8, is_full: bool) {
+    Indexes::with(store, database, |indexes, store| {
+        indexes.is_full = is_full;
+        indexes.maintain(store);
+    });
 }
 
 /// A view of the pending work and the memory of a store's indexes.
@@ -190,6 +185,11 @@ impl<'a> Indexing<'a> {
 
     fn maintained(self) -> impl Iterator<Item = &'a Maintained> {
         self.0.into_iter().flat_map(|it| &it.all)
+    }
+
+    /// Returns the figures of each index.
+    pub fn statuses(self) -> impl Iterator<Item = IndexStatus<'a>> {
+        self.maintained().map(Maintained::status)
     }
 
     /// Whether the memory of a search index has yet to follow a write or a deletion.
@@ -211,7 +211,7 @@ impl<'a> Indexing<'a> {
         all.map(|it| it.index.bytes() as u64 / it.index.count()).sum()
     }
 
-    /// Whether [`maintain_indexes`](Store::maintain_indexes) has work that waits for nothing.
+    /// Whether [`maintain_indexes`] has work that waits for nothing.
     #[inline]
     #[must_use]
     pub fn has_work(self) -> bool {
@@ -220,7 +220,7 @@ impl<'a> Indexing<'a> {
         })
     }
 
-    /// Whether [`maintain_indexes`](Store::maintain_indexes) must be called in each turn.
+    /// Whether [`maintain_indexes`] must be called in each turn.
     #[inline]
     #[must_use]
     pub fn is_active(self) -> bool {

@@ -129,7 +129,8 @@ impl Search {
     pub fn step(&mut self, state: &mut State, caller: Caller<'_>) -> Progress {
         if self.frame.is_none() {
             let database = state.metadata.db_index(0);
-            match state.store.with_indexes(database, |all, store| self.find(all, store, caller)) {
+            let find = |all: &mut Indexes, store: &Store| self.find(all, store, caller);
+            match Indexes::with(&mut state.store, database, find) {
                 Progress::Ready => self.read_state(state, caller),
                 progress => return progress,
             }
