@@ -1,8 +1,13 @@
-//! Codes for the failures that share an [`ErrorCode`](crate::ErrorCode) or an error prefix.
+//! Codes for the failures that share an [`ErrorCode`] or an error prefix.
 //!
-//! The released protocols have no field for these codes, so the message carries them, and the texts
-//! here are part of the protocols. `tests/cluster/details.rs` checks them against a server. Outside
-//! this module, code may only compare a whole message with the constant that its sender uses.
+//! No code decides by the text of one of kvorum's own messages. This module is the one exception,
+//! because the released protocols and the released client's errors carry only a code and a message.
+//! So the texts here are part of the protocols, and `tests/cluster/details.rs` checks them against
+//! a server. The exception extends to two checks that a change of wording cannot break: a receiver
+//! may compare a whole message with the constant that its sender uses, and may read an error prefix
+//! such as `CLUSTERDOWN`, which is RESP's error code.
+
+use crate::ErrorCode;
 
 /// The reason for a failure, where the error code is not specific enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +40,10 @@ pub enum Detail {
     NeedsAllKeys,
     /// A cluster port has no leader, or a read or a slot's handover has timed out.
     ClusterDown,
+    /// The command exists, but not its subcommand.
+    UnknownSubcommand,
+    /// A search has exceeded its `TIMEOUT`.
+    SearchTimeout,
 }
 
 /// The text of [`Detail::UnknownStep`].
@@ -46,6 +55,9 @@ pub const NEEDS_ALL_KEYS: &str = "SHARDED this request needs all keys, which are
 
 /// The text of [`Detail::ClusterDown`].
 pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
+
+/// The text of [`Detail::SearchTimeout`].
+pub const SEARCH_TIMEOUT: &str = "Timeout limit was reached";
 
 /// A part of the message of each failure. The first match counts.
 const TEXTS: [(&str, Option<Detail>); 17] = [
@@ -73,9 +85,16 @@ impl Detail {
     /// Returns the code in an error message, which may still have its prefix `ERR`.
     #[must_use]
     pub fn of(message: &str) -> Option<Detail> {
-        // This message quotes the client's arguments, which could match any other text.
-        if message.trim_start_matches("ERR ").starts_with("unknown command") {
+        let message = message.trim_start_matches("ERR ");
+        // These two messages quote the client's arguments, which could match any other text.
+        if message.starts_with("unknown command") {
             return Some(Detail::UnknownCommand);
+        }
+        if message.starts_with("unknown subcommand '") {
+            return Some(Detail::UnknownSubcommand);
+        }
+        if message == SEARCH_TIMEOUT {
+            return Some(Detail::SearchTimeout);
         }
         if message.ends_with(" already exists") {
             return Some(Detail::NameInUse);
@@ -94,4 +113,18 @@ pub fn denied_command(message: &str) -> Option<&str> {
 #[must_use]
 pub fn states_not_applied(message: &str) -> bool {
     message.contains("not applied")
+}
+
+/// Whether a read has failed because its key or consumer group is absent, or the key has another
+/// type. Unlike [`Detail::MissingData`], this cannot match a key that the message quotes.
+#[must_use]
+pub fn states_changed_key(message: &str) -> bool {
+    ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|start| message.starts_with(start))
+}
+
+/// Splits the text with which a server has rejected a connection into its code and its message.
+#[must_use]
+pub fn split_code(text: &str) -> Option<(ErrorCode, &str)> {
+    let (word, message) = text.split_once(' ')?;
+    Some((ErrorCode::ALL.into_iter().find(|code| code.word() == word)?, message))
 }

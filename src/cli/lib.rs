@@ -25,6 +25,7 @@ mod prompt;
 mod repair;
 mod restore;
 mod serve;
+mod server_error;
 mod servers;
 mod shard;
 mod snapshot;

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
-use kvorum_client::{
-    CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Options,
-};
+use kvorum_client::{CallOptions, Calls, Cause, Client, Connection, Error, ErrorKind, Options};
 use kvorum_config::LISTEN_DEFAULT;
 use kvorum_machine::Seeds;
 use kvorum_machine::polling::{PAUSE, ask_all, pause};
@@ -17,6 +15,7 @@ use kvorum_machine::replies::{describe_error, describe_with_remedy};
 
 use crate::access::{AccessFlags, PasswordError};
 use crate::address::{UrlSettings, parse_servers};
+use crate::server_error::ServerError;
 
 /// The same as `--servers`.
 const SERVERS: &str = "KVORUM_SERVERS";
@@ -237,10 +236,9 @@ impl ClientFlags {
     }
 
     /// Connects to one server, without checking which cluster it belongs to.
-    pub(super) fn open(&self, server: &str) -> Result<Connection, String> {
-        let options = self.options().map_err(|error| error.to_string())?;
-        let open = Connection::open_with(server, &options, self.deadline());
-        open.map_err(|error: ConnectionError| error.to_string())
+    pub(super) fn open(&self, server: &str) -> Result<Connection, ServerError> {
+        let options = self.options().map_err(ServerError::other)?;
+        Ok(Connection::open_with(server, &options, self.deadline())?)
     }
 
     /// Passes the servers, TLS settings and credentials to a child process in `KVORUM_*` variables.

@@ -55,8 +55,7 @@ fn take(flags: &ClientFlags, json: &JsonFlag) -> Result<(), Error> {
             )?,
             Err(error) => {
                 has_failed = true;
-                let error = error.strip_prefix(&format!("{server}: ")).unwrap_or(&error);
-                warn(format_args!("{server}: {error}"));
+                warn(error.at(server));
             }
         }
     }

@@ -35,6 +35,7 @@ fn refused_commands_have_their_details() {
     for (words, detail) in [
         (&["SHARD", "STEP", ""][..], Some(Detail::UnknownStep)),
         (&["NOSUCHCOMMAND", "no such key"], Some(Detail::UnknownCommand)),
+        (&["XGROUP", "no such key"], Some(Detail::UnknownSubcommand)),
         (&["FUNCTION", "DELETE", "absent"], Some(Detail::UnknownLibrary)),
         (&["FUNCTION", "LOAD", LIBRARY], Some(Detail::NameInUse)),
         (&["EVAL", "while true do end", "0"], Some(Detail::ScriptSteps)),
@@ -63,6 +64,7 @@ fn the_messages_of_limits_and_permissions_have_their_details() {
     ] {
         assert_eq!(Detail::of(refusal.message()), Some(detail));
     }
+    assert_eq!(Detail::of("Timeout limit was reached"), Some(Detail::SearchTimeout));
     let server = Server::start(&[]);
     assert_eq!(ask(&mut Resp::connect(server.address()), "ACL SETUSER default -incr"), "+OK");
     let denial = error_of(server.address(), &["INCR", "n"]);

@@ -19,6 +19,7 @@ use super::{ATTEMPTS_MAX, BackupError, Source, first_of_servers, refusal, verify
 use crate::Error;
 use crate::backup::partial::PartialFile;
 use crate::output::warn;
+use crate::server_error::ServerError;
 use crate::servers::{ClientError, ClientFlags};
 
 /// Downloads and verifies a snapshot of each group.
@@ -87,7 +88,7 @@ pub(crate) fn first_of_group<T>(
     flags: &ClientFlags,
     store: u64,
     group: &Group,
-    begin: impl Fn(Connection, Map) -> Result<T, String>,
+    begin: impl Fn(Connection, Map) -> Result<T, ServerError>,
 ) -> Result<T, BackupError> {
     let mut members: Vec<_> = group.members.iter().collect();
     members.sort_by_key(|member| !member.is_reachable);
@@ -95,7 +96,9 @@ pub(crate) fn first_of_group<T>(
     let begun = first_of_servers(flags, &servers, |mut connection| {
         let map = decode_map(ask(&mut connection, flags, "MAP")?)?;
         let map = map.filter(|map| (map.store, map.own) == (store, group.number));
-        let map = map.ok_or("another cluster responds at this address; check the node's --data")?;
+        let map = map.ok_or_else(|| {
+            ServerError::other("another cluster responds at this address; check the node's --data")
+        })?;
         let reply = ask(&mut connection, flags, "AWARE")?;
         refusal(reply, |reply| matches!(reply, Reply::Value { .. } | Reply::Ok).then_some(()))?;
         begin(connection, map)
@@ -110,7 +113,7 @@ pub(crate) fn first_of_group<T>(
 pub(crate) fn map_of_groups(
     connection: &mut Connection,
     flags: &ClientFlags,
-) -> Result<Option<Map>, String> {
+) -> Result<Option<Map>, ServerError> {
     use ErrorCode::{BadRequest, Denied, UnknownCommand};
     let map = match ask(connection, flags, "MAP")? {
         // Older servers refuse the command.
@@ -121,19 +124,23 @@ pub(crate) fn map_of_groups(
 }
 
 /// Decodes the reply to `SHARD MAP`. A cluster that is not sharded has no map.
-fn decode_map(reply: Reply) -> Result<Option<Map>, String> {
+fn decode_map(reply: Reply) -> Result<Option<Map>, ServerError> {
     let value = refusal(reply, |reply| match reply {
         Reply::Value { value, .. } => Value::decode(value),
         _ => None,
     })?;
     let Value::Bytes(map) = value else { return Ok(None) };
-    Ok(Some(Map::decode(&map[..]).ok().filter(Map::is_valid).ok_or("the slot map is invalid")?))
+    let map = Map::decode(&map[..]).ok().filter(Map::is_valid);
+    map.map(Some).ok_or_else(|| ServerError::other("the slot map is invalid"))
 }
 
-fn ask(connection: &mut Connection, flags: &ClientFlags, command: &str) -> Result<Reply, String> {
+fn ask(
+    connection: &mut Connection,
+    flags: &ClientFlags,
+    command: &str,
+) -> Result<Reply, ServerError> {
     let mut call = Vec::new();
     Call::encode(0, [&b"SHARD"[..], command.as_bytes()].into_iter(), &mut call);
     let request = Request::Read(Read::Call(Call::written(&call)));
-    let reply = connection.call(RequestHead::default(), &request, flags.deadline());
-    reply.map_err(|error| error.to_string())
+    Ok(connection.call(RequestHead::default(), &request, flags.deadline())?)
 }

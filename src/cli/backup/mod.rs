@@ -22,6 +22,7 @@ use kvorum_storage::snapshot::Verified;
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
 use crate::output::{JsonFlag, Progress, note};
+use crate::server_error::ServerError;
 use crate::servers::{ClientError, ClientFlags};
 use crate::snapshot_file::{print_summary, verify_file};
 use crate::status::{RESTORE_ADVICE, has_lost_quorum};
@@ -34,9 +35,6 @@ const PARTS_IN_FLIGHT: usize = 4;
 
 /// The maximum number of download attempts.
 const ATTEMPTS_MAX: u32 = 5;
-
-/// The start of a server's error if the store has been split since its map was read.
-const SPLIT: &str = "BAD_REQUEST SHARDED";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupFlags {
@@ -100,7 +98,7 @@ pub(super) enum BackupError {
     )]
     Replaced { server: String },
     #[error("{server}: {what}; the copy is incomplete; retry, or use another server")]
-    Lost { server: String, what: String },
+    Lost { server: String, what: ServerError },
 }
 
 impl From<BackupError> for Error {
@@ -139,7 +137,7 @@ pub(super) fn fetch(
             first_of_servers(flags, &servers, |it| Source::new(it, flags))
         };
         match source.append_to(file, what, reopen) {
-            Err(BackupError::Lost { what: cause, .. }) if cause.starts_with(SPLIT) => {
+            Err(BackupError::Lost { what: cause, .. }) if cause.is_split() => {
                 return groups::fetch(flags, file, what);
             }
             appended => appended?,
@@ -156,7 +154,7 @@ pub(super) fn fetch(
 /// Like [`first_of_servers`], for those in `--servers`.
 pub(super) fn first_of_flags<T>(
     flags: &ClientFlags,
-    begin: impl Fn(Connection) -> Result<T, String>,
+    begin: impl Fn(Connection) -> Result<T, ServerError>,
 ) -> Result<T, BackupError> {
     first_of_servers(flags, &flags.servers(), begin).map_err(|error| match error {
         BackupError::Servers(errors) if has_lost_quorum(flags) => BackupError::NoQuorum(errors),
@@ -170,35 +168,35 @@ pub(super) fn first_of_flags<T>(
 fn first_of_servers<T>(
     flags: &ClientFlags,
     servers: &[String],
-    begin: impl Fn(Connection) -> Result<T, String>,
+    begin: impl Fn(Connection) -> Result<T, ServerError>,
 ) -> Result<T, BackupError> {
     use ErrorCode::{Busy, Denied, LeaderChanged, NoLeader, QuorumTimeout};
-    let temporary =
-        [NoLeader.word(), LeaderChanged.word(), QuorumTimeout.word(), Busy.word(), SPLIT];
     let deadline = flags.deadline();
     loop {
         let mut failures = Vec::new();
         for server in servers {
             match connect_caught_up(server, flags).and_then(&begin) {
                 Ok(begun) => return Ok(begun),
-                Err(what) if what.starts_with(&format!("{server}: ")) => failures.push(what),
-                Err(what) => failures.push(format!("{server}: {what}")),
+                Err(error) => failures.push(error.at(server)),
             }
         }
-        let find = |code: &str| failures.iter().find_map(|it| it.split_once(&format!(": {code} ")));
-        if let Some((_, message)) = find(Denied.word()) {
-            return Err(BackupError::Denied(message.to_owned()));
+        let find = |code| failures.iter().find(|it| it.code == Some(code));
+        if let Some(denial) = find(Denied) {
+            return Err(BackupError::Denied(denial.message.clone()));
         }
         // A suspended group uses one of these codes, but usually needs the operator.
-        let mut messages = temporary.into_iter().filter_map(find).map(|it| it.1);
-        if Instant::now() >= deadline || messages.all(|it| it.starts_with("CLUSTERDOWN ")) {
-            return Err(BackupError::Servers(failures));
+        let mut temporary =
+            [NoLeader, LeaderChanged, QuorumTimeout, Busy].into_iter().filter_map(find);
+        let may_succeed =
+            temporary.any(|it| !it.is_suspended()) || failures.iter().any(ServerError::is_split);
+        if Instant::now() >= deadline || !may_succeed {
+            return Err(BackupError::Servers(failures.iter().map(ToString::to_string).collect()));
         }
         pause();
     }
 }
 
-fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, String> {
+fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, ServerError> {
     let mut connection = flags.open(server)?;
     // The announcement is a linearizable read that needs no permission. It also moves the log time
     // past every key that has expired.
@@ -214,7 +212,7 @@ fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, St
             Reply::Value { version, .. } => Some(*version),
             _ => None,
         };
-        head.min_version = refusal(reply.map_err(|error| error.to_string())?, version)?;
+        head.min_version = refusal(reply?, version)?;
     }
     Ok(connection)
 }
@@ -229,7 +227,7 @@ struct Source {
 
 impl Source {
     /// Takes a snapshot.
-    fn new(mut connection: Connection, flags: &ClientFlags) -> Result<Source, String> {
+    fn new(mut connection: Connection, flags: &ClientFlags) -> Result<Source, ServerError> {
         let index = take_snapshot(&mut connection)?;
         Ok(Source { connection, index, timeout: Duration::from_millis(flags.timeout_ms) })
     }
@@ -254,7 +252,7 @@ impl Source {
                     self = reopen()?;
                 }
                 Err(BackupError::Lost { server, what: cause })
-                    if attempts < ATTEMPTS_MAX && !cause.starts_with(SPLIT) =>
+                    if attempts < ATTEMPTS_MAX && !cause.is_split() =>
                 {
                     let Ok(next) = reopen() else {
                         return Err(BackupError::Lost { server, what: cause });
@@ -276,7 +274,7 @@ impl Source {
         mut write: impl FnMut(&[u8]) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
         let server = self.connection.address().to_owned();
-        let lost = |what: String| BackupError::Lost { server: server.clone(), what };
+        let lost = |what| BackupError::Lost { server: server.clone(), what };
         let (mut total_bytes, mut written) = (None, 0);
         let mut progress = Progress::new(what, "MiB");
         let mut in_flight: VecDeque<RequestId> = VecDeque::new();
@@ -294,13 +292,13 @@ impl Source {
             let Some(id) = in_flight.pop_front() else { break };
             let deadline = Instant::now() + self.timeout;
             let reply = self.connection.receive_for(id, deadline);
-            let reply = reply.map_err(|error| lost(error.to_string()))?;
+            let reply = reply.map_err(|error| lost(error.into()))?;
             let Some((total, bytes)) = part(reply, self.index).map_err(lost)? else {
                 return Err(BackupError::Replaced { server });
             };
             let expected = (total - written.min(total)).min(SNAPSHOT_CHUNK_BYTES_MAX as u64);
             if total_bytes.is_some_and(|before| before != total) || bytes.len() as u64 != expected {
-                return Err(lost("the snapshot parts have inconsistent sizes".to_owned()));
+                return Err(lost(ServerError::other("the snapshot parts have inconsistent sizes")));
             }
             total_bytes = Some(total);
             write(&bytes)?;
@@ -311,21 +309,18 @@ impl Source {
         Ok(())
     }
 
-    fn ask(&mut self, offset: u64) -> Result<RequestId, String> {
+    fn ask(&mut self, offset: u64) -> Result<RequestId, ServerError> {
         let bytes_max = u32::try_from(SNAPSHOT_CHUNK_BYTES_MAX).expect("a part is small");
         let read = SnapshotRead { index: self.index, offset, bytes_max };
         let deadline = Instant::now() + self.timeout;
-        let sent =
-            self.connection.send(RequestHead::default(), &Request::SnapshotRead(read), deadline);
-        sent.map_err(|error| error.to_string())
+        Ok(self.connection.send(RequestHead::default(), &Request::SnapshotRead(read), deadline)?)
     }
 }
 
 /// Makes a node take a snapshot, and returns its index.
-pub(super) fn take_snapshot(connection: &mut Connection) -> Result<LogIndex, String> {
+pub(super) fn take_snapshot(connection: &mut Connection) -> Result<LogIndex, ServerError> {
     let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
-    let reply = connection.call(RequestHead::default(), &Request::Snapshot, deadline);
-    let reply = reply.map_err(|error| error.to_string())?;
+    let reply = connection.call(RequestHead::default(), &Request::Snapshot, deadline)?;
     let index = |reply: &Reply| match reply {
         Reply::Number(index) => Some(LogIndex(*index)),
         _ => None,
@@ -334,23 +329,26 @@ pub(super) fn take_snapshot(connection: &mut Connection) -> Result<LogIndex, Str
 }
 
 /// Returns the file's total length and one part; `None` if the server no longer has the snapshot.
-fn part(reply: Reply, expected: LogIndex) -> Result<Option<(u64, Vec<u8>)>, String> {
+fn part(reply: Reply, expected: LogIndex) -> Result<Option<(u64, Vec<u8>)>, ServerError> {
     match reply {
         Reply::SnapshotPart { index, total_bytes, bytes } if index == expected => {
             Ok(Some((total_bytes, bytes)))
         }
         Reply::NotFound => Ok(None),
-        other => Err(refusal(other, |_| None::<()>).err().unwrap_or_default()),
+        other => refusal(other, |_| None),
     }
 }
 
 /// Extracts the expected value from a reply, or describes the error.
-pub(super) fn refusal<T>(reply: Reply, wanted: impl Fn(&Reply) -> Option<T>) -> Result<T, String> {
+pub(super) fn refusal<T>(
+    reply: Reply,
+    wanted: impl Fn(&Reply) -> Option<T>,
+) -> Result<T, ServerError> {
     match wanted(&reply) {
         Some(found) => Ok(found),
         None => Err(match reply {
-            Reply::Error { code, message } => format!("{} {message}", code.word()),
-            other => format!("unexpected reply: {other:?}"),
+            Reply::Error { code, message } => ServerError::refused(code, message),
+            other => ServerError::other(format_args!("unexpected reply: {other:?}")),
         }),
     }
 }

@@ -19,6 +19,7 @@ use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
 use crate::migrate::live::export::{self as following, FollowFlags};
 use crate::migrate::live::{self, remote::RemoteFlags};
 use crate::output::{Progress, warn};
+use crate::server_error::ServerError;
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 
@@ -178,12 +179,12 @@ enum Source {
     Snapshot { refusal: Option<String> },
 }
 
-fn begin(mut connection: Connection, options: ExportOptions) -> Result<Source, String> {
+fn begin(mut connection: Connection, options: ExportOptions) -> Result<Source, ServerError> {
     let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
     let mut scratch = Vec::new();
     let request = ExportCommand::Begin(options).request(&mut scratch);
     let reply = connection.call(RequestHead::default(), &request, deadline);
-    match reply.map_err(|error| error.to_string())? {
+    match reply? {
         Reply::Value { value, .. }
             if code_of_refusal(&value) == Some(ErrorCode::UnknownCommand) =>
         {
@@ -208,19 +209,19 @@ fn download(
     output: &mut Output,
 ) -> Result<(), Error> {
     let server = connection.address().to_owned();
-    let lost = |what: String| BackupError::Lost { server: server.clone(), what };
+    let lost = |what| BackupError::Lost { server: server.clone(), what };
     let mut scratch = Vec::new();
     let next = ExportCommand::Next.request(&mut scratch);
     let send = |connection: &mut Connection| -> Result<RequestId, BackupError> {
         let sent = connection.send(RequestHead::default(), &next, flags.deadline());
-        sent.map_err(|error| lost(error.to_string()))
+        sent.map_err(|error| lost(error.into()))
     };
     let mut pending = send(&mut connection)?;
     loop {
         // The server converts the following part while this one is transferred and written.
         let id = std::mem::replace(&mut pending, send(&mut connection)?);
         let reply = connection.receive_for(id, flags.deadline());
-        let part = refusal(reply.map_err(|error| lost(error.to_string()))?, |reply| {
+        let part = refusal(reply.map_err(|error| lost(error.into()))?, |reply| {
             let Reply::Value { value, .. } = reply else { return None };
             Value::decode(value).filter(|part| matches!(part, Value::Bytes(_) | Value::Null))
         });

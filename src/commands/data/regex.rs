@@ -11,8 +11,6 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{OutOfSteps, Words};
 
-const INVALID: &str = "ERR invalid regular expression";
-
 /// The limit of Redis.
 const REGEX_BYTES_MAX: usize = 2048;
 
@@ -52,13 +50,14 @@ pub(super) struct Compiler {
 }
 
 impl Compiler {
-    /// Returns the expression and its weight, which is the work of searching one byte.
+    /// Returns the expression and its weight, which is the work of searching one byte. Returns
+    /// `None` if the pattern is invalid.
     pub(super) fn compile(
         &mut self,
         pattern: &[u8],
         cache_bytes: usize,
         charge: &mut dyn FnMut(usize) -> Checked,
-    ) -> Checked<(Regex, usize)> {
+    ) -> Checked<Option<(Regex, usize)>> {
         match pattern.len() {
             0 => return Err(Words("ERR regular expression is empty")),
             1..=REGEX_BYTES_MAX => charge(pattern.len() * COMPILE_WORK)?,
@@ -72,7 +71,7 @@ impl Compiler {
         parser.unicode(false).utf8(false).dot_matches_new_line(true).nest_limit(64);
         let mut parser = parser.case_insensitive(self.ignores_case).build();
         let pattern: String = pattern.iter().map(escape).collect();
-        let expression = parser.parse(&pattern).map_err(|_| Words(INVALID))?;
+        let Ok(expression) = parser.parse(&pattern) else { return Ok(None) };
         let weight = weight(&expression);
         self.weight = self.weight.saturating_add(weight);
         if self.weight > REGEX_WEIGHT_MAX {
@@ -85,7 +84,7 @@ impl Compiler {
         let config = Regex::config().which_captures(WhichCaptures::Implicit).utf8_empty(false);
         let config = config.nfa_size_limit(None).hybrid_cache_capacity(cache_bytes);
         let regex = Regex::builder().configure(config).build_from_hir(&expression);
-        Ok((regex.map_err(|_| Words(INVALID))?, weight))
+        Ok(regex.ok().map(|regex| (regex, weight)))
     }
 }
 
@@ -110,10 +109,10 @@ impl Cache {
             let charge = &mut |bytes| work.spend(bytes / 2).map_err(|_| OutOfSteps);
             let compiled =
                 match Compiler::default().compile(pattern, CACHE_BYTES / Self::LEN_MAX, charge) {
-                    Ok(compiled) => compiled,
-                    Err(Words(text)) if text != INVALID => return Err(Error::Pattern(text)),
+                    Ok(Some(compiled)) => compiled,
+                    Err(Words(text)) => return Err(Error::Pattern(text)),
                     // As in Redis, an invalid expression matches nothing.
-                    Err(_) => return work.spend(0).map(|()| false),
+                    Ok(None) | Err(_) => return work.spend(0).map(|()| false),
                 };
             (self.0.len() == Self::LEN_MAX).then(|| self.0.pop_last());
             self.0.insert(pattern.to_vec(), compiled);

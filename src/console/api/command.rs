@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kvorum_commands::Observed;
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::{CROSS_SLOT, parse_moved};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -93,10 +94,12 @@ impl Session {
             }
             None => self.run_alone(group, &words, &mut budget)?,
         };
+        let detail = if let Reply::Error(message) = &reply { Detail::of(message) } else { None };
         Ok(json!({
             "reply": encode_reply(&reply),
             "cut": budget.is_cut,
             "secret": command.arguments().ne(words.iter().copied()),
+            "unknown": matches!(detail, Some(Detail::UnknownCommand | Detail::UnknownSubcommand)),
             "in_group": self.store.map.as_ref().map(|map| group.unwrap_or(map.own)),
         }))
     }

@@ -1,5 +1,6 @@
 //! The search indexes, and queries on them.
 
+use kvorum_protocol::detail::Detail;
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -102,10 +103,12 @@ impl Session {
         search.extend(options.split(' ').map(str::as_bytes));
         let mut budget = Budget { string_bytes: KEY_BYTES_MAX, ..Budget::default() };
         let reply = match self.store.with_node(|node| node.call_within(&search, &mut budget)) {
-            Err(Error::Reply(cause)) if cause.starts_with("Timeout") => Err(Error::Reply(format!(
-                "the query was cancelled after {TIMEOUT_MS} ms; narrow it, or wait until the \
-                 index is built"
-            ))),
+            Err(Error::Reply(cause)) if Detail::of(&cause) == Some(Detail::SearchTimeout) => {
+                Err(Error::Reply(format!(
+                    "the query was cancelled after {TIMEOUT_MS} ms; narrow it, or wait until the \
+                     index is built"
+                )))
+            }
             reply => reply,
         }?;
         let rows = reply.elements().get(1..).unwrap_or_default().chunks_exact(2).map(|row| {

@@ -68,6 +68,9 @@ fn passwords_are_marked_and_not_logged() {
         assert_eq!(session.call("command", line(command))["secret"], true, "{command}");
     }
     assert_eq!(session.call("command", line("SET last v"))["secret"], false);
+    for (command, is_unknown) in [("AUHT word", true), ("ACL STEUSER ada", true), ("GET", false)] {
+        assert_eq!(session.call("command", line(command))["unknown"], is_unknown, "{command}");
+    }
     let audit = until("the audit log is written", || {
         std::fs::read_to_string(&file).ok().filter(|text| text.contains("last"))
     });

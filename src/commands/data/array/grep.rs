@@ -67,7 +67,9 @@ impl<'a> Search<'a> {
                 _ => {
                     let compiled =
                         compiler.compile(text, cache_bytes, &mut |work| charge(reply, 0, work));
-                    compiled.map(|(regex, weight)| (Test::Regex(regex), weight))?
+                    let (regex, weight) =
+                        compiled?.ok_or(Words("ERR invalid regular expression"))?;
+                    (Test::Regex(regex), weight)
                 }
             };
             search.tests.push(test);

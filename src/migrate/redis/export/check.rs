@@ -17,8 +17,6 @@ use kvorum_formats::Bytes;
 pub(super) const LIFT_FENCE: &str = "if kvorum import --switch has fenced it, run the command \
     that it printed, which is CONFIG SET min-replicas-to-write 0 only if the setting was 0 before";
 
-const IS_REPLICA: &str = "is a replica; export to its primary, or run REPLICAOF NO ONE there";
-
 /// The memory that Redis is assumed to need for each byte of a command.
 const GROWTH: u64 = 2;
 
@@ -36,7 +34,7 @@ pub(in crate::redis) fn destination(
     for (at, node) in nodes.connections.iter_mut().enumerate() {
         if let Some(cause) = unsuitable(node, &own, &imported, usage.last_database)? {
             // The other nodes of a cluster learn of a failover a moment later.
-            let is_demoted = cause == IS_REPLICA && nodes.topology.is_cluster();
+            let is_demoted = cause == Unsuitable::Replica && nodes.topology.is_cluster();
             let error = if is_demoted { Error::transient } else { Error::fatal };
             return Err(error(format!("{} {cause}", node.address)));
         }
@@ -71,20 +69,43 @@ fn imported(source: Option<&Groups>) -> Vec<String> {
     words
 }
 
-/// Returns the reason that a node must not be written, with the remedy.
+/// The reason that a node must not be written, with the remedy.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum Unsuitable {
+    #[error("is the exported cluster itself; check --to and --servers")]
+    Itself,
+    #[error("is a replica; export to its primary, or run REPLICAOF NO ONE there")]
+    Replica,
+    #[error(
+        "is the source of an import into this cluster, and may have newer data; end the import \
+         with kvorum import --switch or --finish first"
+    )]
+    ImportSource,
+    #[error(
+        "refuses all writes; if kvorum import --switch has fenced it, run CONFIG SET \
+         min-replicas-to-write {0} there"
+    )]
+    Fenced(u64),
+    #[error(
+        "has no database {0}, in which kvorum has keys; raise its databases setting, or MOVE the \
+         keys (Redis Cluster has only database 0)"
+    )]
+    NoDatabase(u8),
+}
+
 fn unsuitable(
     node: &mut Connection,
     own: &[String],
     imported: &[String],
     last_database: u8,
-) -> Result<Option<String>, Error> {
+) -> Result<Option<Unsuitable>, Error> {
     let id = node.info_text("kvorum", "cluster_id")?;
     if own.contains(id.as_ref().unwrap_or(&node.address)) {
-        return Ok(Some("is the exported cluster itself; check --to and --servers".into()));
+        return Ok(Some(Unsuitable::Itself));
     }
     // Only kvorum has LEASE, and its followers forward writes.
     if node.hello("role")?.is_some_and(|role| role == b"replica") && !node.has_command("LEASE")? {
-        return Ok(Some(IS_REPLICA.into()));
+        return Ok(Some(Unsuitable::Replica));
     }
     let names = [
         Some(node.address.clone()),
@@ -92,24 +113,12 @@ fn unsuitable(
         node.info_text("replication", "master_replid2")?,
     ];
     if names.iter().flatten().any(|name| imported.contains(name)) {
-        return Ok(Some(
-            "is the source of an import into this cluster, and may have newer data; end the import \
-             with kvorum import --switch or --finish first"
-                .into(),
-        ));
+        return Ok(Some(Unsuitable::ImportSource));
     }
     if let Some(value) = fenced_setting(node)? {
-        return Ok(Some(format!(
-            "refuses all writes; if kvorum import --switch has fenced it, run CONFIG SET \
-             min-replicas-to-write {value} there"
-        )));
+        return Ok(Some(Unsuitable::Fenced(value)));
     }
-    Ok((!node.select(last_database.into())?).then(|| {
-        format!(
-            "has no database {last_database}, in which kvorum has keys; raise its databases \
-             setting, or MOVE the keys (Redis Cluster has only database 0)"
-        )
-    }))
+    Ok((!node.select(last_database.into())?).then_some(Unsuitable::NoDatabase(last_database)))
 }
 
 /// Fails if `CLIENT PAUSE` holds the writes of a shard.

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::{CallOptions, Client, Value};
 use kvorum_protocol::command::TransactionBuilder;
+use kvorum_protocol::detail::states_changed_key;
 use kvorum_protocol::limits::DATABASES;
 
 use super::connection::{Connection, SCAN_COUNT, libraries, page};
@@ -43,9 +44,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The errors with which a key that has changed since the previous step is reported.
-const CHANGE_ERRORS: [&str; 3] = ["WRONGTYPE", "NOGROUP", "ERR no such key"];
 
 /// The keys of one database that differ.
 type Differences = BTreeMap<Vec<u8>, Difference>;
@@ -457,7 +455,7 @@ fn ask_group(client: &Client, database: u8, commands: &[Words]) -> Result<Vec<Va
 fn check_replies(side: &str, replies: Vec<Value>) -> Result<Vec<Value>, Error> {
     for reply in &replies {
         if let Value::Error(text) = reply
-            && !CHANGE_ERRORS.iter().any(|start| text.starts_with(start))
+            && !states_changed_key(text)
         {
             return Err(Error::fatal(format!("{side} refused a read: {text}")));
         }

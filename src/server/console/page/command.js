@@ -147,11 +147,11 @@ async function run(words, target, isListed) {
   if (log.children.length > RESULTS_MAX) log.firstElementChild?.remove();
   result.scrollIntoView();
   const request = { ...target, words: words.map(btoa) };
-  const { reply, cut, secret, in_group } = await call("command", request).catch(error => ({
+  const response = await call("command", request).catch(error => ({
     reply: { error: sentence(writeFailure(error)) },
   }));
+  const { reply, cut, secret, in_group, unknown: isUnknown = false } = response;
   // An unknown command may be a mistyped AUTH, and its error repeats the arguments.
-  const isUnknown = /^ERR unknown (sub)?command '/.test(reply?.error ?? "");
   if (isUnknown) [reply.error] = reply.error.split(", with args");
   const isSecret = (secret ?? !isListed) || isUnknown || looksSecret(words);
   const where = make("span.detail", place(target.database, in_group));

@@ -8,6 +8,7 @@ use kvorum_commands::acl::User;
 use kvorum_commands::{reads_index, run_around_searches};
 use kvorum_protocol::Read;
 use kvorum_protocol::command::{Call, Transaction};
+use kvorum_protocol::detail::SEARCH_TIMEOUT;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
 use kvorum_search::{Error, Job, Output, Progress, Result, put_info, shown};
@@ -200,7 +201,7 @@ impl Part {
 
     fn check_timeout(&self, caller: Caller<'_>) -> Result {
         match self.timeout_ms {
-            Some(limit) if caller.elapsed_ms > limit => Err("Timeout limit was reached".into()),
+            Some(limit) if caller.elapsed_ms > limit => Err(SEARCH_TIMEOUT.into()),
             _ => Ok(()),
         }
     }
