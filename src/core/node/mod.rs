@@ -141,7 +141,7 @@ impl Node {
         self.machine.update_read_time(now);
         inject_bug!(self.machine, OwnClockEndsKeys, self.machine.expire_keys_by(now.wall_ms));
         self.expiry.remove_expired(&mut self.machine, now);
-        if Tier::of(self.store()).is_some() {
+        if Tier::is_enabled(self.store()) {
             self.maintain_values();
         }
         if Indexing::of(self.store()).is_active() {

@@ -218,9 +218,7 @@ fn fetch_values<'a>(
     let (state, mut args) = (turn.node.state(), Args::new());
     for request in frames.filter_map(|it| it.frame.request.as_ref().ok()) {
         if let Spelled::Command(args, database) = Spelled::of(request, &mut args)
-            && !client.fetch_ahead(turn, args, database, |tier| {
-                state.needed_items(request, &mut |item| _ = tier.fetch_ahead(item))
-            })
+            && !client.fetch_ahead(turn, args, database, &|each| state.needed_items(request, each))
         {
             return;
         }

@@ -112,7 +112,7 @@ impl Reactor {
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         server.sync_times = group.log.times();
         if let Some(tier) = Tier::of(group.replica.node.store())
-            && let Err(error) = tier.files().open_ring()
+            && let Err(error) = tier.open_ring()
         {
             log::info!("cannot use io_uring: {error}; threads read the cold values");
         }
@@ -229,17 +229,17 @@ impl Reactor {
     }
 
     fn damage(&self) -> Option<&kvorum_values::Damage> {
-        self.value_files()?.damage()
+        self.tier()?.damage()
     }
 
-    fn value_files(&self) -> Option<&kvorum_values::ValueFiles> {
-        Some(Tier::of(self.group.replica.node.store())?.files())
+    fn tier(&self) -> Option<Tier<'_>> {
+        Tier::of(self.group.replica.node.store())
     }
 
     /// Waits for an event or a timer, and runs one turn.
     fn turn(&mut self) -> Result<(), Fatal> {
-        if let Some(files) = self.value_files() {
-            files.flush();
+        if let Some(tier) = self.tier() {
+            tier.submit_reads();
         }
         if self.sleeps_through_sync {
             let timeout = self.timeout().unwrap_or(Duration::MAX);

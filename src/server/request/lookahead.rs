@@ -80,12 +80,12 @@ impl Lookahead {
                 continue;
             };
             let args = next.args.of(bytes);
-            let fetch = |tier: Tier<'_>| {
+            let continues = client.fetch_ahead(turn, args, database, &|each| {
                 for needed in command.needed_values(args) {
-                    turn.node.state().wanted(database, needed, &mut |it| _ = tier.fetch_ahead(it));
+                    turn.node.state().wanted(database, needed, each);
                 }
-            };
-            if !client.fetch_ahead(turn, args, database, fetch) {
+            });
+            if !continues {
                 return;
             }
         }

@@ -14,7 +14,7 @@ impl Turn<'_> {
     /// Whether any value can be cold.
     #[inline]
     pub fn has_tiering(&self) -> bool {
-        Tier::of(self.node.store()).is_some()
+        Tier::is_enabled(self.node.store())
     }
 }
 
@@ -50,21 +50,22 @@ impl ClientState {
         tier::fetch(turn.node.store(), Waiter::Connection(self.id), demand)
     }
 
-    /// Calls `fetch` for the values of a pipelined command, unless the client may not run it.
+    /// Starts to fetch the values of a pipelined command, unless the client may not run it.
     /// Returns false if no further command should be fetched for now.
     pub fn fetch_ahead(
         &self,
         turn: &Turn<'_>,
         command: Arguments<'_>,
         database: u8,
-        fetch: impl FnOnce(Tier<'_>),
+        demand: Demand<'_, '_>,
     ) -> bool {
         let Some(tier) = Tier::of(turn.node.store()).filter(|it| it.can_fetch_ahead()) else {
             return false;
         };
+        let mut has_capacity = true;
         if self.refusal_of(command, database).is_none() {
-            fetch(tier);
+            demand(&mut |wanted| has_capacity = has_capacity && tier.fetch_ahead(wanted));
         }
-        true
+        has_capacity
     }
 }

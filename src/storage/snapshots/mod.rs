@@ -489,11 +489,8 @@ impl Snapshots {
         let grown = live.saturating_mul(self.trigger.log_percent) / 100;
         // With a fixed limit, the bytes written would grow with the square of data that only the
         // disk limits.
-        let max = if Tier::of(node.store()).is_some() {
-            u64::MAX
-        } else {
-            LOG_BYTES_BETWEEN_SNAPSHOTS_MAX
-        };
+        let max =
+            if Tier::is_enabled(node.store()) { u64::MAX } else { LOG_BYTES_BETWEEN_SNAPSHOTS_MAX };
         grown.min(max).max(self.trigger.log_bytes_min).min(self.log_allowance() / 2)
     }
 

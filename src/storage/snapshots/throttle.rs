@@ -56,7 +56,7 @@ impl Snapshots {
             self.lags_behind_log(node)
                 || self.pauses_log(now.monotonic)
                 || queued > THROTTLED_STRAY_BYTES_MAX
-                || Tier::of(node.store()).is_some() && queued > STEP_BYTES
+                || Tier::is_enabled(node.store()) && queued > STEP_BYTES
                 || now.monotonic.since(self.begun_at) > THROTTLED_TIME_MAX
         };
         is_log_busy && !(self.is_taking() && lags())

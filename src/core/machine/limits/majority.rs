@@ -79,7 +79,7 @@ pub(crate) fn update(machine: &mut Machine) {
     let (limits, store) = (&mut machine.limits, &machine.state.store);
     let used = store.databases.data_bytes();
     (limits.disk, limits.floor) = (disk, floor);
-    limits.is_near = Tier::of(store).is_some()
+    limits.is_near = Tier::is_enabled(store)
         || floor.is_some()
         || disk.is_some_and(|max| max < used + NEAR_BYTES);
     // From the quorum's limit on, the leader admits only deletions, and may need this member.

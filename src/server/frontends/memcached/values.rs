@@ -49,10 +49,8 @@ impl MemcachedFrontend {
                 && is_read(operation)
             {
                 let args = args.load(operation.call(database, &mut call));
-                let mut items = state.items(database, operation.keys).map(Wanted::Value);
-                if !client.fetch_ahead(turn, args, database, |tier| {
-                    _ = items.all(|it| tier.fetch_ahead(it))
-                }) {
+                let items = || state.items(database, operation.keys).map(Wanted::Value);
+                if !client.fetch_ahead(turn, args, database, &|each| items().for_each(each)) {
                     return;
                 }
             }

@@ -1,8 +1,9 @@
 //! The figures of a store's tier, and the decisions that follow from them.
 
+use std::error::Error;
 use std::sync::Arc;
 
-use kvorum_values::{Statistics, ValueFiles};
+use kvorum_values::{Damage, Statistics, ValueFiles};
 
 use super::{OVERFLOW_BYTES, Pressure, STEP_BYTES, TierState, Tiering};
 use crate::store::{KeyHash, Store, bucket_of};
@@ -39,6 +40,13 @@ impl<'a> Tier<'a> {
         Some(store.tier.as_ref()?.view(store))
     }
 
+    /// Whether any value of a store can be cold.
+    #[inline]
+    #[must_use]
+    pub fn is_enabled(store: &Store) -> bool {
+        store.tier.is_some()
+    }
+
     /// Returns the settings, for a store that replaces this one.
     #[must_use]
     pub fn settings(self) -> Tiering {
@@ -50,6 +58,28 @@ impl<'a> Tier<'a> {
     #[must_use]
     pub fn files(self) -> &'a Arc<ValueFiles> {
         &self.state.settings.files
+    }
+
+    /// Starts to fetch through io_uring. The host must [submit the reads](Self::submit_reads)
+    /// before it sleeps.
+    ///
+    /// # Errors
+    /// The kernel does not provide io_uring.
+    pub fn open_ring(self) -> Result<(), impl Error + use<>> {
+        self.files().open_ring()
+    }
+
+    /// Submits the reads that are queued for io_uring.
+    #[inline]
+    pub fn submit_reads(self) {
+        self.files().flush();
+    }
+
+    /// Returns the first damage that a read has found.
+    #[inline]
+    #[must_use]
+    pub fn damage(self) -> Option<&'a Damage> {
+        self.files().damage()
     }
 
     /// Returns the pressure at the last call of [`maintain`](super::maintain).
