@@ -3,12 +3,13 @@
 //! Internal crate, no stable API.
 //!
 //! [`kvorum_formats`] reads and writes their formats, and [`target`] writes to the [`groups`] of a
-//! store. [`redis`], [`file_import`], [`etcd`], [`memcached`] and [`consul`] each connect one kind
-//! of source.
+//! store. [`redis`], [`file_import`], [`json`], [`etcd`], [`memcached`] and [`consul`] each connect
+//! one kind of source.
 
 pub mod consul;
 pub mod etcd;
 pub mod file_import;
+pub mod json;
 pub mod memcached;
 pub mod ports;
 pub mod redis;

@@ -1,7 +1,6 @@
 //! `kvorum export`, `import` and `recover`: keys and values, as JSON or in Redis's formats.
 //! `live` works with a running server of another kind, and `config` converts a `redis.conf`.
 
-mod collections;
 pub(super) mod config;
 mod destination;
 mod export;

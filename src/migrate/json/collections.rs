@@ -2,11 +2,11 @@
 
 use kvorum_client::Client;
 use kvorum_collections::Kind;
-use kvorum_migrate::target::{self, Staging};
+use kvorum_formats::json::{Content, DeferredMetadata, Expiry, Pair, Part};
 
-use super::json::{Import, ImportError};
-use kvorum_formats::json::{Content, Expiry, Pair};
-use kvorum_formats::json::{DeferredMetadata, Part};
+use super::{Import, ImportError};
+use crate::Notify;
+use crate::target::{self, Staging};
 
 /// A collection whose last line may be yet to come.
 pub(super) struct Open<'a> {
@@ -91,7 +91,7 @@ impl<'a> Import<'a> {
             }
         };
         if !self.is_dry_run {
-            upload.write(&part, is_last).map_err(|what| self.stop_at(line, what))?;
+            upload.write(&part, is_last, self.notify).map_err(|what| self.stop_at(line, what))?;
         }
         Ok(upload)
     }
@@ -140,7 +140,12 @@ impl<'a> Upload<'a> {
     }
 
     /// Stores the next part. Returns an error message on failure.
-    pub(super) fn write(&mut self, part: &Part, is_last: bool) -> Result<(), String> {
+    pub(super) fn write(
+        &mut self,
+        part: &Part,
+        is_last: bool,
+        notify: Notify<'_>,
+    ) -> Result<(), String> {
         let (is_first, before) = (self.upload.is_new(), self.metadata.clone());
         let written = self.upload.write(part.is_lasting(), &mut |key, mut add| {
             // A part that is refused may be built again, for another key.
@@ -154,7 +159,7 @@ impl<'a> Upload<'a> {
             }
         });
         if let Some(warning) = written.map_err(|error| error.to_string())? {
-            crate::output::warn(warning);
+            notify(&warning);
         }
         Ok(())
     }
