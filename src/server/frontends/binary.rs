@@ -78,7 +78,7 @@ impl Protocol for BinaryFrontend {
                 None => {}
                 Some(Ok(pause)) => return Served { consumed, pause },
                 Some(Err(error)) => {
-                    turn.server.latencies.refuse_with(error.code());
+                    turn.count_refusal(error.code());
                     self.fatal_error = Some(error);
                     self.send_fatal_error(out);
                     return Served { consumed: input.len(), pause: Pause::Close };
@@ -150,7 +150,7 @@ impl BinaryFrontend {
                 let message = error.to_string();
                 let response = Response::Error { code: error.code(), message: &message };
                 encode_response(out, head.id, &response);
-                turn.server.latencies.refuse_with(error.code());
+                turn.count_refusal(error.code());
                 turn.count_without_command();
                 return Ok(());
             }
@@ -186,7 +186,7 @@ impl BinaryFrontend {
                 }
                 // Refuse instead of pausing: sorting millions of keys takes seconds, and other
                 // client threads may share this connection.
-                turn.server.latencies.refuse_with(ErrorCode::Busy);
+                turn.count_refusal(ErrorCode::Busy);
                 let message = "the ordered key index is being built; try again shortly";
                 let response = Response::Error { code: ErrorCode::Busy, message };
                 encode_response(out, head.id, &response);

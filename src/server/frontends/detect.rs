@@ -56,7 +56,7 @@ impl Frontend {
             match detect(rest, pinged, &limits) {
                 Detected::NeedMore => return need(rest.len() + 1),
                 Detected::Ping => {
-                    turn.server.counters.requests += 1;
+                    turn.count_without_command();
                     out.extend_from_slice(b"+PONG\r\n");
                     consumed += b"PING\r\n".len();
                     *self = Frontend::Undetected { pinged: true, mode, lines: None };

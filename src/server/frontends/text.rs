@@ -122,7 +122,7 @@ impl TextFrontend {
                 }
                 Err(StreamError::Http) => return Served { consumed, pause: Pause::Abort },
                 Err(error) => {
-                    turn.server.latencies.refuse_with(ErrorCode::TooLarge);
+                    turn.count_refusal(ErrorCode::TooLarge);
                     self.replies.reply(out, |out| text::encode_stream_error(out, &error));
                     return Served { consumed: input.len(), pause: Pause::Close };
                 }
@@ -159,13 +159,13 @@ impl TextFrontend {
                     continue;
                 }
                 Err(None) if client.access.needs_login() => {
-                    turn.server.latencies.refuse_with(ErrorCode::LoginRequired);
+                    turn.count_refusal(ErrorCode::LoginRequired);
                     let response = refusal_response(&Refusal::LoginRequired, &mut message);
                     self.replies.reply(out, |out| text::encode(out, Shape::Done, &response));
                 }
                 Err(None) => self.replies.reply(out, text::encode_help),
                 Err(Some(error)) => {
-                    turn.server.latencies.refuse_with(error.code());
+                    turn.count_refusal(error.code());
                     self.replies.reply(out, |out| text::encode_line_error(out, &error));
                 }
             }
@@ -234,7 +234,7 @@ impl TextFrontend {
         let lifecycle = Lifecycle::begin_request(turn, client, command_of(request), request);
         options.is_timed = lifecycle.is_timed;
         if self.watches && matches!(request, Request::Watch(_)) {
-            turn.server.latencies.refuse_with(ErrorCode::BadRequest);
+            turn.count_refusal(ErrorCode::BadRequest);
             let message = "this connection already has a watch; open one connection per watch";
             let response = Response::Error { code: ErrorCode::BadRequest, message };
             self.replies.reply(out, |out| text::encode(out, shape, &response));

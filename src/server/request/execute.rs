@@ -97,11 +97,27 @@ impl ClientState {
         if turn.has_tiering() && !self.has_values(turn, request, options.command) {
             return Outcome::Later;
         }
-        let response = match request {
-            Request::Read(Read::Call(call)) if options.is_node_command => {
+        match request {
+            Request::Read(read) => self.execute_read(turn, tag, read, options, emit),
+            Request::Write(command) => self.execute_write(turn, tag, command, options, emit),
+            _ => self.execute_control(turn, tag, request, options, emit),
+        }
+    }
+
+    #[inline(always)]
+    fn execute_read(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        read: &Read<'_>,
+        options: &RequestOptions,
+        emit: impl FnOnce(&Response<'_>, Option<&Item>),
+    ) -> Outcome {
+        let response = match read {
+            Read::Call(call) if options.is_node_command => {
                 self.answer_node_command(turn, options.command, *call)
             }
-            Request::Read(Read::Call(call)) if ExportCommand::is_named_by(*call) => {
+            Read::Call(call) if ExportCommand::is_named_by(*call) => {
                 match self.await_own_writes(turn, options.timeout) {
                     Ok(false) => return Outcome::Later,
                     Ok(true) => match self.export(turn, tag, *call) {
@@ -111,16 +127,16 @@ impl ClientState {
                     Err(refusal) => refusal.response(turn.node.members()),
                 }
             }
-            Request::Read(Read::Call(call)) if options.command.blocks() && may_wait(*call) => {
+            Read::Call(call) if options.command.blocks() && may_wait(*call) => {
                 match self.block(turn, tag, (&Command::new(Op::Call(*call)), *call), options) {
                     Ok(outcome) => return outcome,
                     Err(response) => response,
                 }
             }
-            Request::Read(read) if Search::is_needed_for(read) => {
+            _ if Search::is_needed_for(read) => {
                 return self.search(turn, tag, read, options, Box::new(|it| emit(it, None)));
             }
-            Request::Read(read) => match self.read(turn, tag, read, options) {
+            _ => match self.read(turn, tag, read, options) {
                 Ok(ReadOutcome::Ready(response, item)) => {
                     // Most requests end here: the response goes straight to the frontend.
                     emit(&response, item);
@@ -129,7 +145,7 @@ impl ClientState {
                 }
                 Ok(ReadOutcome::Waiting { .. }) => {
                     if matches!(read, Read::Call(_) | Read::Transaction(_)) {
-                        self.note_deferred(turn, tag, request);
+                        self.note_deferred(turn, tag, &Request::Read(*read));
                     }
                     return waits(turn);
                 }
@@ -145,25 +161,37 @@ impl ClientState {
                 }
                 Err(refusal) => self.refused(turn, refusal),
             },
-            Request::Write(command) => {
-                let outcome = match command.op {
-                    Op::Call(call) if options.command.blocks() => {
-                        self.block(turn, tag, (command, call), options)
-                    }
-                    _ if ClientState::may_have_passwords(command) => {
-                        match self.change_users(turn, tag, command, options) {
-                            Ok(Outcome::Waiting) => return self.await_users(turn, tag, command),
-                            outcome => outcome,
-                        }
-                    }
-                    _ => self.write(turn, tag, command, options),
-                };
-                match outcome {
-                    Ok(outcome) => return outcome,
-                    Err(response) => response,
+        };
+        let reason = self.note_refusal(&response);
+        emit(&response, None);
+        turn.server.latencies.refuse(reason);
+        Outcome::Answered
+    }
+
+    #[inline(always)]
+    fn execute_write(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        command: &Command<'_>,
+        options: &RequestOptions,
+        emit: impl FnOnce(&Response<'_>, Option<&Item>),
+    ) -> Outcome {
+        let outcome = match command.op {
+            Op::Call(call) if options.command.blocks() => {
+                self.block(turn, tag, (command, call), options)
+            }
+            _ if ClientState::may_have_passwords(command) => {
+                match self.change_users(turn, tag, command, options) {
+                    Ok(Outcome::Waiting) => return self.await_users(turn, tag, command),
+                    outcome => outcome,
                 }
             }
-            _ => return self.execute_control(turn, tag, request, options, emit),
+            _ => self.write(turn, tag, command, options),
+        };
+        let response = match outcome {
+            Ok(outcome) => return outcome,
+            Err(response) => response,
         };
         let reason = self.note_refusal(&response);
         emit(&response, None);

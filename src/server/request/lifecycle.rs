@@ -6,7 +6,7 @@
 
 use kvorum_commands::{CommandNumber, SlowCommand, Work};
 use kvorum_core::Instant;
-use kvorum_protocol::{Command, LogIndex, Op, Read, Request};
+use kvorum_protocol::{Command, ErrorCode, LogIndex, Op, Read, Request};
 
 use crate::clock;
 use crate::request::{ClientState, Turn, observe_request};
@@ -164,6 +164,20 @@ impl Turn<'_> {
     /// Counts a request that stands for no command, such as an invalid one.
     pub fn count_without_command(&mut self) {
         self.server.counters.requests += 1;
+    }
+
+    /// Counts the refusal of a request that has not reached the core.
+    #[cold]
+    pub fn count_refusal(&mut self, code: ErrorCode) {
+        self.server.latencies.refuse_with(code);
+    }
+
+    /// Reports queued commands that an `EXEC` has run. They have no [`Lifecycle`] of their own.
+    #[inline]
+    pub fn report_queued(&mut self, client: &mut ClientState, commands: &impl Description) {
+        if self.server.observers.sees_all() {
+            commands.observe(self, client);
+        }
     }
 }
 

@@ -206,7 +206,7 @@ impl<'a> Host<'a> {
 
     /// Counts a request for the metrics and the rate limits.
     pub fn count_request(&mut self) {
-        self.turn.server.counters.requests += 1;
+        self.turn.count_without_command();
     }
 
     /// Starts to time a request, and returns the stamp for [`end_timing`](Host::end_timing).

@@ -270,9 +270,9 @@ impl MemcachedFrontend {
     /// Answers a request that needs no call.
     fn reply(&mut self, exchange: &mut Exchange<'_, '_>, outcome: Outcome<'_>) {
         exchange.turn.count_without_command();
-        let (server, style, echo) = (&mut *exchange.turn.server, exchange.style, exchange.echo);
+        let (style, echo) = (exchange.style, exchange.echo);
         if let Outcome::Failed(failure) = outcome {
-            server.latencies.refuse_with(match failure {
+            exchange.turn.count_refusal(match failure {
                 Failure::Refused(code, _) => code,
                 Failure::UnknownCommand => ErrorCode::UnknownCommand,
                 Failure::Unauthenticated => ErrorCode::LoginRequired,

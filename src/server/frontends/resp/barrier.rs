@@ -64,7 +64,7 @@ impl RespFrontend {
             None => None,
         };
         if login == Some(Login::TooMany) {
-            turn.server.latencies.refuse_with(ErrorCode::Busy);
+            turn.count_refusal(ErrorCode::Busy);
             if self.state.wants_reply() {
                 out.extend_from_slice(
                     rejection(true, ErrorCode::Busy, TOO_MANY_OF_USER).as_bytes(),
@@ -106,7 +106,7 @@ impl RespFrontend {
         let after =
             with_facts(client, mode, ([peer, local], socket), turn, login, wants_process, run);
         if let Some(code) = code_of_refusal(&out[start..]) {
-            turn.server.latencies.refuse_with(code);
+            turn.count_refusal(code);
         }
         if role_of(args.get(0)) == Role::Reset {
             client.access = turn.server.users.anonymous_access();

@@ -137,13 +137,13 @@ impl Protocol for RespFrontend {
                 }
                 Err(ProtocolError::Http) => break Pause::Abort,
                 Err(error @ ProtocolError::RequestTooLarge { .. }) => {
-                    turn.server.latencies.refuse_with(ErrorCode::TooLarge);
+                    turn.count_refusal(ErrorCode::TooLarge);
                     let message =
                         format!("-ERR {error}; nothing was applied; send smaller requests\r\n");
                     self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
                 }
                 Err(error) => {
-                    turn.server.latencies.refuse_with(ErrorCode::BadRequest);
+                    turn.count_refusal(ErrorCode::BadRequest);
                     self.replies.reply(out, |out| error.encode(out));
                     consumed = input.len();
                     break Pause::Close;
@@ -444,7 +444,7 @@ impl RespFrontend {
     fn reply_at_once(&mut self, turn: &mut Turn<'_>, reply: &[u8], out: &mut Vec<u8>) {
         if let Some(code) = code_of_refusal(reply) {
             self.errors.note_reply(self.state.command(), reply);
-            turn.server.latencies.refuse_with(code);
+            turn.count_refusal(code);
         }
         if self.state.wants_reply() {
             if self.state.is_in_transaction() && self.replies.is_empty() {

@@ -9,10 +9,10 @@ use crate::request::{ClientState, Description, Lifecycle, Turn, observe};
 use crate::stats::observers::{ACCEPTED, DONE, Executed};
 
 /// The current command of a connection, as its client has sent it.
-struct CurrentCommand<'a> {
-    frontend: &'a RespFrontend,
-    args: Arguments<'a>,
-    encoded: &'a [u8],
+pub(super) struct CurrentCommand<'a> {
+    pub frontend: &'a RespFrontend,
+    pub args: Arguments<'a>,
+    pub encoded: &'a [u8],
 }
 
 impl Description for CurrentCommand<'_> {

@@ -13,9 +13,8 @@ use kvorum_protocol::{Command, LogIndex, Op, Request, Response};
 use super::RespFrontend;
 use super::barrier::lists_clients;
 use super::errors::may_have_errors;
-use crate::request::{
-    ClientState, Lifecycle, Outcome, Pause, RequestOptions, Turn, observe_request,
-};
+use super::observation::CurrentCommand;
+use crate::request::{ClientState, Lifecycle, Outcome, Pause, RequestOptions, Submitted, Turn};
 
 /// A transaction gets one more quorum timeout for each of this many bytes.
 const BYTES_PER_TIMEOUT: usize = 16 << 20;
@@ -110,10 +109,9 @@ impl RespFrontend {
                         client.pause_until_answered();
                     }
                 }
-                if turn.server.observers.sees_all() {
-                    // Report its commands, and then the `EXEC` itself, as Redis does.
-                    observe_request(turn, client, "resp", request, outcome == Outcome::Waiting);
-                }
+                // Report its commands, and then the `EXEC` itself, as Redis does.
+                let waits = outcome == Outcome::Waiting;
+                turn.report_queued(client, &Submitted { protocol: "resp", request, waits });
             }
             _ => self.exec = None,
         }
@@ -182,9 +180,10 @@ impl RespFrontend {
             done = self.execute_here(client, turn, args, None, out);
         }
         self.errors.note_reply(number, &out[start..]);
-        if turn.server.observers.sees_all() {
-            self.observe(client, turn, args, &out[start..]);
-        }
+        turn.report_queued(
+            client,
+            &CurrentCommand { frontend: self, args, encoded: &out[start..] },
+        );
         done
     }
 }
