@@ -299,14 +299,66 @@ struct Lookups {
     missing_bytes: u64,
 }
 
-/// Lists the changes of a dry run, and collects the first names that are kept.
+/// Finds the keys and libraries that exist, lists the changes of a dry run, and collects the first
+/// names that are kept.
 struct Changes<'a> {
     flags: &'a RecoverFlags,
+    groups: Groups,
+    /// The lookups of each group.
+    lookups: Vec<Lookups>,
+    counts: Counts,
     listing: Listing,
     kept_names: Vec<String>,
 }
 
 impl Changes<'_> {
+    fn new(flags: &RecoverFlags, groups: Groups) -> Changes<'_> {
+        let lookups = groups.clients().iter().map(|_| Lookups::default()).collect();
+        let (counts, listing) = (Counts::default(), Listing::new());
+        Changes { flags, groups, lookups, counts, listing, kept_names: Vec::new() }
+    }
+
+    fn add_key(&mut self, database: u8, name: &[u8], value: Value<'_>) -> Result<(), Error> {
+        let group = self.groups.position(name);
+        let lookups = &mut self.lookups[group];
+        lookups.reads.call(database, [&b"EXISTS"[..], name].into_iter());
+        lookups.keys.push((database, name.to_vec(), memory_bytes(name, value)));
+        if lookups.reads.bytes() >= LOOKUP_BYTES { self.look_up(group) } else { Ok(()) }
+    }
+
+    /// Sends the pending lookups of a group.
+    fn look_up(&mut self, group: usize) -> Result<(), Error> {
+        let lookups = &mut self.lookups[group];
+        if lookups.keys.is_empty() {
+            return Ok(());
+        }
+        let calls = self.groups.clients()[group].with(CallOptions::default());
+        let replies = calls.read_each(&std::mem::take(&mut lookups.reads));
+        let replies = replies.map_err(|error| {
+            let is_denied = matches!(error.cause(), client::Cause::Denied);
+            let remedy = if is_denied { ", or select the permitted keys with --key" } else { "" };
+            Error::Command(format!("{}{remedy}", TargetError::Call(error)).into())
+        })?;
+        let keys = std::mem::take(&mut lookups.keys);
+        for ((database, name, bytes), reply) in keys.into_iter().zip(replies) {
+            let exists = reply == client::Value::Integer(1);
+            self.lookups[group].missing_bytes += if exists { 0 } else { bytes };
+            let is_kept = self.list(format_args!("db{database} {}", Name(&name)), exists)?;
+            self.counts.keys += 1;
+            self.counts.kept_keys += u64::from(is_kept);
+        }
+        Ok(())
+    }
+
+    fn add_library(&mut self, name: &str) -> Result<(), Error> {
+        let found = self.groups.clients()[0].command(&["FUNCTION", "LIST", "LIBRARYNAME", name]);
+        let found = found.map_err(|error| failed(TargetError::Call(error)))?;
+        let exists = found != client::Value::Array(Vec::new());
+        let is_kept = self.list(format_args!("library {name:?}"), exists)?;
+        self.counts.kept_libraries += u64::from(is_kept);
+        Ok(())
+    }
+
     /// Returns whether the key or the library is kept.
     fn list(&mut self, what: std::fmt::Arguments<'_>, exists: bool) -> Result<bool, Error> {
         let is_kept = exists && !self.flags.overwrite;
@@ -320,17 +372,17 @@ impl Changes<'_> {
     }
 
     /// Ends the listing, and warns of the kept names.
-    fn finish(mut self, kept_keys: u64) -> Result<(), Error> {
+    fn finish(mut self) -> Result<(Counts, Vec<Lookups>), Error> {
         self.listing.flush()?;
         if !self.kept_names.is_empty() {
-            let more = if kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
+            let more = if self.counts.kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
             warn(format_args!(
                 "these exist, so their old contents are not recovered: {}{more}; to replace one, \
                  use --overwrite --key PATTERN",
                 self.kept_names.join(", ")
             ));
         }
-        Ok(())
+        Ok((self.counts, self.lookups))
     }
 }
 
@@ -341,30 +393,7 @@ fn plan(
     source: &mut Source,
     mut target: Target,
 ) -> Result<(Counts, u64, Indexes), Error> {
-    let groups = target.groups().clone();
-    let mut lookups: Vec<_> = groups.clients().iter().map(|_| Lookups::default()).collect();
-    let (mut counts, mut libraries) = (Counts::default(), Vec::new());
-    let mut changes = Changes { flags, listing: Listing::new(), kept_names: Vec::new() };
-    let mut look_up = |group: usize, lookups: &mut Lookups| {
-        if lookups.keys.is_empty() {
-            return Ok(());
-        }
-        let calls = groups.clients()[group].with(CallOptions::default());
-        let replies = calls.read_each(&std::mem::take(&mut lookups.reads));
-        let replies = replies.map_err(|error| {
-            let is_denied = matches!(error.cause(), client::Cause::Denied);
-            let remedy = if is_denied { ", or select the permitted keys with --key" } else { "" };
-            Error::Command(format!("{}{remedy}", TargetError::Call(error)).into())
-        })?;
-        for ((database, name, bytes), reply) in lookups.keys.drain(..).zip(replies) {
-            let exists = reply == client::Value::Integer(1);
-            lookups.missing_bytes += if exists { 0 } else { bytes };
-            counts.keys += 1;
-            counts.kept_keys +=
-                u64::from(changes.list(format_args!("db{database} {}", Name(&name)), exists)?);
-        }
-        Ok::<(), Error>(())
-    };
+    let (mut changes, mut libraries) = (Changes::new(flags, target.groups().clone()), Vec::new());
     let (mut has_match, mut has_other_libraries) = (false, false);
     let mut unmatched: Vec<_> = flags.patterns.iter().map(|it| it.as_bytes()).collect();
     let mut omitted = source.each_value(flags, &mut |exported| {
@@ -384,31 +413,23 @@ fn plan(
             warn(format_args!("skipped: {error}"));
             return Ok(());
         }
-        let (database, name, value) = match exported {
-            Exported::Key { database, name, value, .. } => (database, name, value),
-            Exported::Function(code) => {
-                libraries.push(library_name(code));
-                return Ok(());
+        match exported {
+            Exported::Key { database, name, value, .. } => {
+                changes.add_key(database, name, value)?
             }
-        };
-        let group = groups.position(name);
-        let lookups = &mut lookups[group];
-        lookups.reads.call(database, [&b"EXISTS"[..], name].into_iter());
-        lookups.keys.push((database, name.to_vec(), memory_bytes(name, value)));
-        if lookups.reads.bytes() >= LOOKUP_BYTES { look_up(group, lookups) } else { Ok(()) }
+            Exported::Function(code) => libraries.push(library_name(code)),
+        }
+        Ok(())
     })?;
     target.flush().map_err(failed)?;
-    lookups.iter_mut().enumerate().try_for_each(|(group, lookups)| look_up(group, lookups))?;
+    (0..changes.lookups.len()).try_for_each(|group| changes.look_up(group))?;
     if has_other_libraries {
         warn("the source also has function libraries; select them with --functions");
     }
-    for name in libraries.iter().filter(|_| flags.dry_run) {
-        let found = groups.clients()[0].command(&["FUNCTION", "LIST", "LIBRARYNAME", name]);
-        let found = found.map_err(|error| failed(TargetError::Call(error)))?;
-        let exists = found != client::Value::Array(Vec::new());
-        counts.kept_libraries += u64::from(changes.list(format_args!("library {name:?}"), exists)?);
+    if flags.dry_run {
+        libraries.iter().try_for_each(|name| changes.add_library(name))?;
     }
-    changes.finish(counts.kept_keys)?;
+    let (counts, lookups) = changes.finish()?;
     warn_of(flags, &omitted);
     if (flags.has_filter() || flags.functions) && !std::mem::take(&mut omitted.indexes).is_empty() {
         warn("skipped the search indexes; recover without a selection includes them");

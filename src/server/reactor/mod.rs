@@ -7,6 +7,7 @@
 //! Events are edge-triggered: a connection that is not drained stays in the ready queue, and the
 //! next turn does not sleep.
 
+mod admin;
 mod clients;
 mod evidence_file;
 mod group;
@@ -20,18 +21,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_core::{Answer, Disagreement, Instant, Node, Now, Reply, ReplyTo};
+use kvorum_core::{Disagreement, Instant, Now};
 use kvorum_protocol::peer::Rejection;
 use kvorum_protocol::{LogIndex, Member};
-use kvorum_replica::{Host, LogJob, Origin};
+use kvorum_replica::{Host, LogJob};
 use kvorum_state::store::tier::Tier;
 use kvorum_storage::wal::WalError;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 
-use crate::admin::{READ_MAX, Report, ShutdownReason, StatusResponder};
+use crate::admin::StatusResponder;
 use crate::auth::{Access, sha256};
-use crate::logging::log_cluster_event;
 use crate::request::ServerContext;
 use crate::signals::{Control, ControlReceiver};
 use crate::stats::latencies::Group;
@@ -41,6 +41,7 @@ pub use clients::SURPLUS_MAX;
 pub use group::GroupParts;
 pub use health::has_formed;
 
+use admin::Admin;
 use clients::Clients;
 pub use clients::Endpoints;
 pub use evidence_file::EVIDENCE_NAME;
@@ -528,74 +529,4 @@ pub enum Fatal {
     Poll(io::Error),
     /// During shutdown, the disk did not complete the last writes within this time.
     LogStuck(Duration),
-}
-
-/// The reply address of the health check's read.
-const HEALTH_CHECK: ReplyTo = Origin::HealthCheck.reply_to(0);
-
-/// The reactor's side of the monitoring endpoints.
-struct Admin {
-    /// `None` without `--http-listen`.
-    responder: Option<StatusResponder>,
-    /// Whether a stop signal has arrived, which fails the readiness check.
-    pub is_stopping: bool,
-}
-
-impl Admin {
-    /// Wraps the channel to the HTTP thread, if there is one.
-    pub fn new(responder: Option<StatusResponder>) -> Admin {
-        Admin { responder, is_stopping: false }
-    }
-
-    /// Whether the node has an HTTP port.
-    pub fn is_enabled(&self) -> bool {
-        self.responder.is_some()
-    }
-
-    /// Logs the core's new cluster events, and keeps them for the status page.
-    #[inline]
-    pub fn report_events(&mut self, now: &Now, node: &mut Node) {
-        if let Some(jump) = node.take_clock_jump() {
-            log::warn!("{jump}");
-        }
-        while let Some(event) = node.raft_mut().take_event() {
-            log_cluster_event(&event);
-            if let Some(responder) = &mut self.responder {
-                responder.note_event(now.wall_ms, event);
-            }
-        }
-    }
-
-    /// Answers pending status queries.
-    pub fn answer_queries(&mut self, now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
-        let Some(responder) = &mut self.responder else { return };
-        responder.note_leader(group.replica.node.leader());
-        if !responder.has_query() {
-            return;
-        }
-        let [wants_report, wants_read] = responder.take();
-        if wants_read && let Some(result) = group.read_barrier(now, HEALTH_CHECK, Some(READ_MAX)) {
-            responder.send_read(result);
-        }
-        if wants_report {
-            let services = clients.report_services(&group.replica.node);
-            let report = Report::new(&clients.turn(now, group), services);
-            let ending = match group.removal.is_removed() {
-                true => Some(ShutdownReason::Removed),
-                false => self.is_stopping.then_some(ShutdownReason::Stopping),
-            };
-            responder.send_status(report, group.replica.snapshots.counts(), ending);
-        }
-    }
-
-    /// Takes the reply to the health check's read.
-    #[cold]
-    pub fn on_reply(&self, reply: &Reply) {
-        if let Some(responder) = &self.responder {
-            responder.send_read(match reply.answer {
-                Answer::Refused(refusal) => Err(refusal),
-                _ => Ok(()),
-            });
-        }
-    }
 }

@@ -71,18 +71,8 @@ impl Prepared {
     pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
         let disks = Disks::open(&settings).map_err(ServeError::system("measure the disk"))?;
         let config = settings.base.clone();
-        // memcached's `-m 64` means megabytes.
-        if let Some(bytes @ ..65_536) = config.memory_bytes_max {
-            log::warn!("--memory-max is only {bytes} bytes; for megabytes, write {bytes}mb");
-        }
-        // A single node reports its listen address, and a member its advertised address.
-        let address = match &config.advertise {
-            None if !self.addresses.has_peer_address() => self
-                .ports
-                .single_node_address()
-                .map_err(ServeError::system("read the client port"))?,
-            _ => self.addresses.advertised.client.clone(),
-        };
+        warn_of_tiny_memory(&config);
+        let address = self.client_address(&config)?;
         let advertised = self.ports.advertised(&config, &address);
         let advertised = advertised.map_err(ServeError::system("read the additional ports"))?;
         let guesses = settings.supervised.as_ref().map(|it| it.peers.clone()).unwrap_or_default();
@@ -92,13 +82,7 @@ impl Prepared {
         let is_reachable = ports.are_exposed();
         let awaited = data.recovery.open_change_of_users();
         warn_of_shared_eviction(&settings);
-        let node_config = NodeConfig {
-            held_version: settings.hold_cluster_version,
-            database_limits: settings.database_limits.clone(),
-            read_lease: settings.read_lease,
-            ..node_config(&config, start)
-        };
-        let mut node = Node::new(node_config, data.recovery, data.writer.room());
+        let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
         configure(&mut node, &settings, &credentials);
         let snapshots = snapshots_config(
             (&config, settings.incremental_snapshots),
@@ -124,12 +108,7 @@ impl Prepared {
         server.redis = settings.redis;
         server.values = values;
         server.control.settings.resident_max = settings.resident_max;
-        let pool = settings
-            .supervised
-            .as_ref()
-            .map(|it| PoolMember::join(it, settings.resident_max, &node).map(Box::new));
-        server.memory_pool =
-            pool.transpose().map_err(ServeError::system("open the machine's memory table"))?;
+        server.memory_pool = join_memory_pool(&settings, &node)?;
         server.shards.logins.machine_password = credentials.machine_password;
         let (responder, console) =
             ports.http.take().map(|http| (http.responder, http.console)).unzip();
@@ -148,6 +127,14 @@ impl Prepared {
             GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, disks, archive };
         Reactor::new(Parts { endpoints, server, group, signals: shared.controls, responder })
             .map_err(ServeError::system("set up the event loop"))
+    }
+
+    /// Returns the listen address of a single node, or the advertised address of a member.
+    fn client_address(&self, config: &Config) -> Result<String, ServeError> {
+        if config.advertise.is_some() || self.addresses.has_peer_address() {
+            return Ok(self.addresses.advertised.client.clone());
+        }
+        self.ports.single_node_address().map_err(ServeError::system("read the client port"))
     }
 
     /// Builds the peer configuration, or `None` without a peer port. `address` is this node's
@@ -204,6 +191,23 @@ fn configure(node: &mut Node, settings: &Settings, credentials: &Credentials) {
     node.machine_mut().time_writes(clock::monotonic);
 }
 
+/// Joins the memory pool of the node's machine, if it has one.
+fn join_memory_pool(
+    settings: &Settings,
+    node: &Node,
+) -> Result<Option<Box<PoolMember>>, ServeError> {
+    let Some(member) = &settings.supervised else { return Ok(None) };
+    let pool = PoolMember::join(member, settings.resident_max, node);
+    Ok(Some(Box::new(pool.map_err(ServeError::system("open the machine's memory table"))?)))
+}
+
+fn warn_of_tiny_memory(config: &Config) {
+    // memcached's `-m 64` means megabytes.
+    if let Some(bytes @ ..65_536) = config.memory_bytes_max {
+        log::warn!("--memory-max is only {bytes} bytes; for megabytes, write {bytes}mb");
+    }
+}
+
 /// Warns if eviction can delete data that is unlikely to be a cache.
 fn warn_of_shared_eviction(settings: &Settings) {
     let Settings { base: config, database_limits: limits, consul, .. } = settings;
@@ -227,8 +231,12 @@ fn warn_of_shared_eviction(settings: &Settings) {
 }
 
 /// Builds the core's configuration.
-fn node_config(config: &Config, start: Start) -> NodeConfig {
+fn node_config(settings: &Settings, start: Start) -> NodeConfig {
+    let config = &settings.base;
     NodeConfig {
+        held_version: settings.hold_cluster_version,
+        database_limits: settings.database_limits.clone(),
+        read_lease: settings.read_lease,
         joins: start.joins,
         write_quorum: config.write_quorum,
         read_quorum: config.read_quorum,

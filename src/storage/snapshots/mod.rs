@@ -9,6 +9,7 @@
 
 mod compaction;
 mod config;
+mod disk_budget;
 mod incremental;
 mod loading;
 mod space;
@@ -19,8 +20,8 @@ mod walking;
 use std::fmt::Display;
 use std::time::Duration;
 
+use kvorum_core::state::store::ColdItems;
 use kvorum_core::state::store::tier::Tier;
-use kvorum_core::state::store::{ColdItems, Size};
 use kvorum_core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, STRAY_BYTES_MAX};
@@ -28,18 +29,19 @@ use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 
 use super::{SnapshotDone, SnapshotJob};
-use crate::budget::{Budget, scale};
 use crate::snapshot::{SnapshotError, SnapshotInfo};
-use crate::wal::{LogBudget, is_out_of_space};
+use crate::wal::is_out_of_space;
 use compaction::Compaction;
+use disk_budget::estimated_bytes;
 use incremental::Incremental;
 use loading::Loading;
-use space::{Figures, Space};
+use space::Space;
 use stopped::StoppedMembers;
 use throttle::Throttle;
 use walking::Walking;
 
 pub use config::{SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
+pub use disk_budget::session_bytes;
 pub use incremental::IncrementalConfig;
 
 /// The most chunks in flight to the disk.
@@ -57,14 +59,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(20);
 
 /// The delay if it has not fitted on the disk. That check is cheap.
 const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(250);
-
-/// A snapshot's head and end take less than this, and the headers and the padding of its chunks
-/// less than this fraction of it.
-const FRAME_BYTES: u64 = 64 << 10;
-const FRAME_PART: u64 = 128;
-
-/// The size of the entry that deletes a key with a fairly long name.
-const DELETION_BYTES_MAX: u64 = 96;
 
 /// The progress of the current snapshot.
 enum Phase {
@@ -186,110 +180,6 @@ impl Snapshots {
     /// Returns the size of the log that the newest snapshot does not cover.
     fn uncovered_bytes(&self) -> u64 {
         self.recovered_bytes + self.appended_bytes - self.covered_bytes
-    }
-
-    fn file_bytes(&self) -> u64 {
-        self.log_bytes + self.kept.iter().map(SnapshotInfo::file_bytes).sum::<u64>()
-    }
-
-    fn log_allowance(&self) -> u64 {
-        self.space.allowance(self.kept.first().map_or(0, SnapshotInfo::file_bytes))
-    }
-
-    /// Returns the most that a key file takes, if the next snapshot is incremental. `is_disk_small`
-    /// is whether the data exceeds the budget for full ones.
-    pub fn keys_bytes_max(&mut self, node: &Node, is_disk_small: bool) -> Option<u64> {
-        self.incremental.is_disk_small = is_disk_small;
-        let status = self.incremental.tier(node)?.status();
-        Some(status.resident_max.max(status.floor_bytes) as u64)
-    }
-
-    /// Returns the size of the value files that only the newest snapshot keeps.
-    #[must_use]
-    pub fn retired_bytes(&self, node: &Node) -> u64 {
-        self.incremental.retired_bytes(node)
-    }
-
-    /// Returns an upper estimate for the file of the next snapshot.
-    fn next_file_bytes(&self, node: &Node) -> u64 {
-        let resident = self.incremental.tier(node).map_or(u64::MAX, |tier| {
-            (tier.resident_bytes() + tier.files().unwritten_bytes()) as u64
-        });
-        framed(node.store().databases.data_bytes().min(resident) + session_bytes(node))
-    }
-
-    /// Takes the budget of the disk, and the present length of a `segment`. Returns the log's part.
-    pub fn set_budget(
-        &mut self,
-        now: Instant,
-        node: &mut Node,
-        budget: &Budget,
-        segment: u64,
-    ) -> LogBudget {
-        let (share, store) = (budget.history, node.store());
-        let deletions =
-            store.databases.size(Size::Floor).min(store.len() as u64 * DELETION_BYTES_MAX);
-        let is_over_limit =
-            store.databases.data_bytes() > budget.data_max.min(self.data_bytes_max(node));
-        let (snapshot, files) = (estimated_bytes(node), self.file_bytes());
-        let (is_log_full, has_archive) =
-            (node.raft().log().capacity().is_last(), self.compaction.archived.is_some());
-        let values = Tier::of(node.store()).map_or(u64::MAX, |it| it.files().quota() as u64);
-        self.incremental.scrub(now, node);
-        let figures = Figures {
-            share,
-            segment,
-            snapshot,
-            deletions,
-            files,
-            retired: self.retired_bytes(node),
-            values,
-            is_log_full,
-            has_archive,
-        };
-        self.space.update(now, figures);
-        if self.space.is_exceeded_by(files) {
-            self.keep_newest(1);
-            self.compaction.at = now;
-        }
-        if !self.is_taking() {
-            self.is_wanted |= self.stopped.resume(now, node, self.kept.first());
-            self.jobs.extend(self.space.next_reserve(now).map(SnapshotJob::Reserve));
-        }
-        let reserve_bytes_min = match node.raft().log().capacity().last_bytes() {
-            _ if !is_over_limit => None,
-            // Not even a flush would fit, as after an earlier release has filled the disk.
-            Some(..FRAME_BYTES) => Some(2 * FRAME_BYTES),
-            _ => self.space.reserve_bytes_min(now),
-        };
-        LogBudget {
-            segment_bytes_max: if is_log_full { 0 } else { budget.segment },
-            recycle_bytes_max: self.space.recycled_bytes_max(),
-            reserve_bytes_min,
-        }
-    }
-
-    /// Returns the size to which the data must shrink, while its snapshot does not fit.
-    #[must_use]
-    pub fn data_bytes_max(&self, node: &Node) -> u64 {
-        let Some(bytes) = self.space.snapshot_bytes_max() else { return u64::MAX };
-        let bytes = scale(bytes, estimated_bytes(node), self.next_file_bytes(node));
-        // Eviction lets the data exceed its limit a little.
-        (bytes - bytes / 32).saturating_sub(FRAME_BYTES + session_bytes(node))
-    }
-
-    /// Whether the log must not grow now, because it would take the space of a snapshot.
-    #[inline]
-    #[must_use]
-    pub fn pauses_log(&self, now: Instant) -> bool {
-        if !self.is_taking() {
-            return (self.is_delayed || self.space.awaits_space(now))
-                && self.uncovered_bytes() > self.log_allowance() / 2;
-        }
-        let growth = self.appended_bytes - self.begun_at_bytes;
-        let left = self.log_allowance().saturating_sub(self.uncovered_bytes() - growth);
-        growth > self.space.growth_max(left, self.written_bytes, self.expected_bytes)
-            || self.log_bytes > self.log_allowance()
     }
 
     /// Returns the snapshot status for clients.
@@ -654,21 +544,6 @@ impl Snapshots {
         let waiting = self.waiting.drain(..).chain(self.wanted.drain(..));
         replies.extend(waiting.map(|to| Reply { to, answer }));
     }
-}
-
-/// Returns the size of the sessions and their replies.
-#[must_use]
-pub fn session_bytes(node: &Node) -> u64 {
-    (node.state().bytes() - node.store().bytes()) as u64
-}
-
-/// Returns an upper estimate for the size of a full snapshot.
-fn estimated_bytes(node: &Node) -> u64 {
-    framed(node.store().databases.data_bytes() + session_bytes(node))
-}
-
-fn framed(bytes: u64) -> u64 {
-    bytes + bytes / FRAME_PART + FRAME_BYTES
 }
 
 /// Submits the items that changed before the walk reached them. Returns the number of chunks.

@@ -38,7 +38,7 @@ pub fn copy(
     let groups = if is_dry_run { Groups::of(client) } else { Groups::hold(client, notify) }?;
     let topology = survey(source, &groups, options)?;
     let mut target = prepare_target(source, &topology, &groups, options)?;
-    let (mut keys, mut has_scanned, mut evicted) = (0, false, 0);
+    let mut keys = 0;
     let mut copied = || {
         keys += 1;
         progress(keys);
@@ -57,57 +57,21 @@ pub fn copy(
         true => groups.clients().iter().try_for_each(flush),
         false => Ok(()),
     };
-    for shard in &topology.shards {
-        let connect = || source.connect(&shard.address, &Arc::default());
-        let mut connection = connect()?;
-        if !options.scans {
-            // The source need not buffer the stream for this replica.
-            connection.try_call(&["REPLCONF", "rdb-only", "1"])?;
-            match psync::attach(&mut connection, None)? {
-                Sync::Full(_) | Sync::Partial(_) => {
-                    let mut input = Input::new(connection);
-                    let snapshot = Snapshot::begin(&mut input, shard)?;
-                    begin()?;
-                    let loaded =
-                        snapshot.load(&mut input, shard, &mut target, &mut copied, &skips)?;
-                    loaded.indexes(connect, &groups, notify, &skips)?.store(
-                        client,
-                        options.mode,
-                        notify,
-                    )?;
-                    continue;
-                }
-                Sync::Forbidden(error) => notify(&error.to_string()),
-            }
-        }
-        if !std::mem::replace(&mut has_scanned, true) {
-            notify(
-                "copying with SCAN and DUMP: this is not a point-in-time snapshot, and misses \
-                 writes made meanwhile; stop the source's writers first, and run kvorum verify",
-            );
-        }
-        let before = connection.info_number("stats", "evicted_keys")?;
-        let ignores = options.ignores_memory_max;
-        scan::scan_and_dump(
-            &mut connection,
-            &mut target,
-            ignores,
-            &mut begin,
-            &mut copied,
-            &skips,
-        )?;
-        begin()?;
-        copy_functions(&mut connection, shard, &mut target, notify, &skips)?;
-        scan_indexes(&mut connection, shard, notify)?.supported(&groups, &skips)?.store(
-            client,
-            options.mode,
-            notify,
-        )?;
-        match before.zip(connection.info_number("stats", "evicted_keys")?) {
-            Some((before, after)) => evicted = after.saturating_sub(before).saturating_add(evicted),
-            None => notify(&format!("cannot check whether {shard} has evicted keys; grant +info")),
-        }
-    }
+    let mut copier = Copier {
+        source,
+        client,
+        groups: &groups,
+        options,
+        notify,
+        target: &mut target,
+        begin: &mut begin,
+        copied: &mut copied,
+        skips: &skips,
+        has_scanned: false,
+        evicted: 0,
+    };
+    topology.shards.iter().try_for_each(|shard| copier.copy(shard))?;
+    let evicted = copier.evicted;
     target.flush()?;
     let checked = target.check_evictions(options.ignores_memory_max);
     target.take_warnings().iter().for_each(|warning| notify(warning));
@@ -119,6 +83,80 @@ pub fn copy(
         return Err(Error::unsupported(&"the source has data that cannot be imported"));
     }
     Ok(target.counts())
+}
+
+/// Copies the shards of a source, one at a time.
+struct Copier<'a> {
+    source: &'a Endpoint,
+    client: &'a Client,
+    groups: &'a Groups,
+    options: Options,
+    notify: Notify<'a>,
+    target: &'a mut Target,
+    /// Called before a shard's first write.
+    begin: &'a mut dyn FnMut() -> Result<(), Error>,
+    /// Called after each key.
+    copied: &'a mut dyn FnMut(),
+    /// Decides whether unsupported data is skipped.
+    skips: &'a dyn Fn(&dyn Display) -> bool,
+    has_scanned: bool,
+    /// The keys that the source has evicted during the scans.
+    evicted: u64,
+}
+
+impl Copier<'_> {
+    /// Copies a shard from a snapshot if that is permitted, and otherwise by a scan.
+    fn copy(&mut self, shard: &Shard) -> Result<(), Error> {
+        let mut connection = self.connect(shard)?;
+        if !self.options.scans {
+            // The source need not buffer the stream for this replica.
+            connection.try_call(&["REPLCONF", "rdb-only", "1"])?;
+            match psync::attach(&mut connection, None)? {
+                Sync::Full(_) | Sync::Partial(_) => return self.load_snapshot(shard, connection),
+                Sync::Forbidden(error) => (self.notify)(&error.to_string()),
+            }
+        }
+        self.scan(shard, &mut connection)
+    }
+
+    fn connect(&self, shard: &Shard) -> Result<Connection, Error> {
+        self.source.connect(&shard.address, &Arc::default())
+    }
+
+    fn load_snapshot(&mut self, shard: &Shard, connection: Connection) -> Result<(), Error> {
+        let Copier { client, groups, options, notify, skips, .. } = *self;
+        let mut input = Input::new(connection);
+        let snapshot = Snapshot::begin(&mut input, shard)?;
+        (self.begin)()?;
+        let loaded = snapshot.load(&mut input, shard, self.target, self.copied, skips)?;
+        let indexes = loaded.indexes(|| self.connect(shard), groups, notify, skips)?;
+        indexes.store(client, options.mode, notify)?;
+        Ok(())
+    }
+
+    fn scan(&mut self, shard: &Shard, connection: &mut Connection) -> Result<(), Error> {
+        let Copier { client, groups, options, notify, skips, .. } = *self;
+        if !std::mem::replace(&mut self.has_scanned, true) {
+            notify(
+                "copying with SCAN and DUMP: this is not a point-in-time snapshot, and misses \
+                 writes made meanwhile; stop the source's writers first, and run kvorum verify",
+            );
+        }
+        let before = connection.info_number("stats", "evicted_keys")?;
+        let ignores = options.ignores_memory_max;
+        scan::scan_and_dump(connection, self.target, ignores, self.begin, self.copied, skips)?;
+        (self.begin)()?;
+        copy_functions(connection, shard, self.target, notify, skips)?;
+        let indexes = scan_indexes(connection, shard, notify)?.supported(groups, skips)?;
+        indexes.store(client, options.mode, notify)?;
+        match before.zip(connection.info_number("stats", "evicted_keys")?) {
+            Some((before, after)) => {
+                self.evicted = after.saturating_sub(before).saturating_add(self.evicted);
+            }
+            None => notify(&format!("cannot check whether {shard} has evicted keys; grant +info")),
+        }
+        Ok(())
+    }
 }
 
 /// Connects to the target, and checks that the copy may write to it.

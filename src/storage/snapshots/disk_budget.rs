@@ -1,0 +1,142 @@
+//! Estimates the size of snapshots, and applies the decisions of [`Space`](super::space::Space) to
+//! the snapshots and the log.
+
+use kvorum_core::state::store::Size;
+use kvorum_core::state::store::tier::Tier;
+use kvorum_core::{Instant, Node};
+
+use super::Snapshots;
+use super::space::Figures;
+use crate::SnapshotJob;
+use crate::budget::{Budget, scale};
+use crate::snapshot::SnapshotInfo;
+use crate::wal::LogBudget;
+
+/// A snapshot's head and end take less than this, and the headers and the padding of its chunks
+/// less than this fraction of it.
+const FRAME_BYTES: u64 = 64 << 10;
+const FRAME_PART: u64 = 128;
+
+/// The size of the entry that deletes a key with a fairly long name.
+const DELETION_BYTES_MAX: u64 = 96;
+
+impl Snapshots {
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.log_bytes + self.kept.iter().map(SnapshotInfo::file_bytes).sum::<u64>()
+    }
+
+    pub(super) fn log_allowance(&self) -> u64 {
+        self.space.allowance(self.kept.first().map_or(0, SnapshotInfo::file_bytes))
+    }
+
+    /// Returns the most that a key file takes, if the next snapshot is incremental. `is_disk_small`
+    /// is whether the data exceeds the budget for full ones.
+    pub fn keys_bytes_max(&mut self, node: &Node, is_disk_small: bool) -> Option<u64> {
+        self.incremental.is_disk_small = is_disk_small;
+        let status = self.incremental.tier(node)?.status();
+        Some(status.resident_max.max(status.floor_bytes) as u64)
+    }
+
+    /// Returns the size of the value files that only the newest snapshot keeps.
+    #[must_use]
+    pub fn retired_bytes(&self, node: &Node) -> u64 {
+        self.incremental.retired_bytes(node)
+    }
+
+    /// Returns an upper estimate for the file of the next snapshot.
+    pub(super) fn next_file_bytes(&self, node: &Node) -> u64 {
+        let resident = self.incremental.tier(node).map_or(u64::MAX, |tier| {
+            (tier.resident_bytes() + tier.files().unwritten_bytes()) as u64
+        });
+        framed(node.store().databases.data_bytes().min(resident) + session_bytes(node))
+    }
+
+    /// Takes the budget of the disk, and the present length of a `segment`. Returns the log's part.
+    pub fn set_budget(
+        &mut self,
+        now: Instant,
+        node: &mut Node,
+        budget: &Budget,
+        segment: u64,
+    ) -> LogBudget {
+        let (share, store) = (budget.history, node.store());
+        let deletions =
+            store.databases.size(Size::Floor).min(store.len() as u64 * DELETION_BYTES_MAX);
+        let is_over_limit =
+            store.databases.data_bytes() > budget.data_max.min(self.data_bytes_max(node));
+        let (snapshot, files) = (estimated_bytes(node), self.file_bytes());
+        let (is_log_full, has_archive) =
+            (node.raft().log().capacity().is_last(), self.compaction.archived.is_some());
+        let values = Tier::of(node.store()).map_or(u64::MAX, |it| it.files().quota() as u64);
+        self.incremental.scrub(now, node);
+        let figures = Figures {
+            share,
+            segment,
+            snapshot,
+            deletions,
+            files,
+            retired: self.retired_bytes(node),
+            values,
+            is_log_full,
+            has_archive,
+        };
+        self.space.update(now, figures);
+        if self.space.is_exceeded_by(files) {
+            self.keep_newest(1);
+            self.compaction.at = now;
+        }
+        if !self.is_taking() {
+            self.is_wanted |= self.stopped.resume(now, node, self.kept.first());
+            self.jobs.extend(self.space.next_reserve(now).map(SnapshotJob::Reserve));
+        }
+        let reserve_bytes_min = match node.raft().log().capacity().last_bytes() {
+            _ if !is_over_limit => None,
+            // Not even a flush would fit, as after an earlier release has filled the disk.
+            Some(..FRAME_BYTES) => Some(2 * FRAME_BYTES),
+            _ => self.space.reserve_bytes_min(now),
+        };
+        LogBudget {
+            segment_bytes_max: if is_log_full { 0 } else { budget.segment },
+            recycle_bytes_max: self.space.recycled_bytes_max(),
+            reserve_bytes_min,
+        }
+    }
+
+    /// Returns the size to which the data must shrink, while its snapshot does not fit.
+    #[must_use]
+    pub fn data_bytes_max(&self, node: &Node) -> u64 {
+        let Some(bytes) = self.space.snapshot_bytes_max() else { return u64::MAX };
+        let bytes = scale(bytes, estimated_bytes(node), self.next_file_bytes(node));
+        // Eviction lets the data exceed its limit a little.
+        (bytes - bytes / 32).saturating_sub(FRAME_BYTES + session_bytes(node))
+    }
+
+    /// Whether the log must not grow now, because it would take the space of a snapshot.
+    #[inline]
+    #[must_use]
+    pub fn pauses_log(&self, now: Instant) -> bool {
+        if !self.is_taking() {
+            return (self.is_delayed || self.space.awaits_space(now))
+                && self.uncovered_bytes() > self.log_allowance() / 2;
+        }
+        let growth = self.appended_bytes - self.begun_at_bytes;
+        let left = self.log_allowance().saturating_sub(self.uncovered_bytes() - growth);
+        growth > self.space.growth_max(left, self.written_bytes, self.expected_bytes)
+            || self.log_bytes > self.log_allowance()
+    }
+}
+
+/// Returns the size of the sessions and their replies.
+#[must_use]
+pub fn session_bytes(node: &Node) -> u64 {
+    (node.state().bytes() - node.store().bytes()) as u64
+}
+
+/// Returns an upper estimate for the size of a full snapshot.
+pub(super) fn estimated_bytes(node: &Node) -> u64 {
+    framed(node.store().databases.data_bytes() + session_bytes(node))
+}
+
+fn framed(bytes: u64) -> u64 {
+    bytes + bytes / FRAME_PART + FRAME_BYTES
+}
