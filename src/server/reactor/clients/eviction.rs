@@ -11,6 +11,10 @@ const EVICTED_BYTES_MAX: usize = 4 << 20;
 
 impl Clients {
     /// Evicts stalled clients, largest output first, while the total exceeds the limit.
+    ///
+    /// `OutputMemory` chooses its evictions in advance, for a response that waits. These cannot be
+    /// chosen in advance: an evicted client may keep a part of its output, so the total is measured
+    /// again after each one.
     pub(super) fn evict_stalled(&mut self, now: Instant, replica: &mut Replica) {
         if !self.server.buffers.is_over_output_max() {
             return;
