@@ -372,6 +372,12 @@ impl Machine {
     pub fn is_in_service(&self) -> bool {
         self.directory.is_some() && !self.is_vacating()
     }
+
+    /// Whether it is in service, and not only for learners.
+    #[must_use]
+    pub fn can_host_voters(&self) -> bool {
+        self.is_in_service() && !self.is_learner
+    }
 }
 
 impl fmt::Display for State {

@@ -61,9 +61,8 @@ impl Request {
         }
         if let Request::Remove(ids) = self {
             // After a rebuild, a lost machine has no voter whose move could fail.
-            let count = |it: &Placement| {
-                it.machines.iter().filter(|it| it.is_in_service() && !it.is_learner).count()
-            };
+            let count =
+                |it: &Placement| it.machines.iter().filter(|it| it.can_host_voters()).count();
             if before.policy.is_some()
                 && count(&forecast.placement) < before.voters()
                 && count(&after) < count(before)

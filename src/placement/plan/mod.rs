@@ -158,8 +158,7 @@ impl Planner<'_> {
             group.members.retain(stays);
         }
         if group.cluster.is_none() && !is_changing(group, report) {
-            let machines = self.placement.machines.iter().filter(|it| !it.is_learner);
-            let machines = machines.filter(|it| it.is_in_service()).count();
+            let machines = self.placement.machines.iter().filter(|it| it.can_host_voters()).count();
             let has_voters =
                 group.voters().count() >= self.placement.voters_of(group).min(machines);
             group.cluster = has_voters.then_some(report.cluster);
@@ -176,8 +175,7 @@ impl Planner<'_> {
         }
         let placement = &self.placement;
         let is_needed = |it: &&Machine| {
-            it.is_in_service() && !it.is_learner
-                || placement.members_on(it.id).any(|it| it.1.goal() == Goal::Voter)
+            it.can_host_voters() || placement.members_on(it.id).any(|it| it.1.goal() == Goal::Voter)
         };
         let (up, down): (Vec<_>, Vec<_>) =
             placement.machines.iter().filter(is_needed).partition(|it| self.is_up(it));

@@ -102,17 +102,16 @@ struct ValueProbe {
     files: Arc<ValueFiles>,
     stall_max: Duration,
     /// The completed reads and writes, and since when the reactor has waited without more of them.
-    progress: ((u64, u64), Instant),
+    progress: ([u64; 2], Instant),
 }
 
 impl ValueProbe {
     fn new(files: Arc<ValueFiles>, stall_max: Duration) -> ValueProbe {
-        ValueProbe { files, stall_max, progress: ((0, 0), Instant::now()) }
+        ValueProbe { files, stall_max, progress: ([0; 2], Instant::now()) }
     }
 
     fn awaits_working_disk(&mut self, now: Instant) -> bool {
-        let (is_blocked, totals) = (self.files.is_blocked(), self.files.statistics());
-        let completed = (totals.reads, totals.written_bytes);
+        let (is_blocked, completed) = (self.files.is_blocked(), self.files.progress());
         if !is_blocked || completed != self.progress.0 {
             self.progress = (completed, now);
         }

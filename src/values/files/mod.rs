@@ -225,6 +225,13 @@ impl ValueFiles {
         self.counters().is_blocked.load(Relaxed)
     }
 
+    /// Returns counters of the completed reads and writes. Neither advances on a stalled disk.
+    #[inline]
+    #[must_use]
+    pub fn progress(&self) -> [u64; 2] {
+        [self.counters().reads.load(Relaxed), self.counters().written_bytes.load(Relaxed)]
+    }
+
     /// Returns the first damage that a read has found. That read never completes.
     #[must_use]
     pub fn damage(&self) -> Option<&Damage> {

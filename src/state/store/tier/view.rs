@@ -196,8 +196,8 @@ impl<'a> Tier<'a> {
     #[must_use]
     pub fn pending_progress(self) -> [Option<u64>; 2] {
         let (files, is_reading) = (self.files(), self.state.fetches.borrow().is_reading());
-        let totals = files.statistics();
-        [is_reading.then_some(totals.reads), files.is_writing().then_some(totals.written_bytes)]
+        let [reads, writes] = files.progress();
+        [is_reading.then_some(reads), files.is_writing().then_some(writes)]
     }
 
     /// Whether [`maintain`](super::maintain) has work that waits for no job.
