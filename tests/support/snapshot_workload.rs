@@ -18,6 +18,21 @@ pub const CLUSTER: ClusterId = ClusterId(0xc1);
 
 const HASH_SEED: u64 = 77;
 
+/// Returns the head of a snapshot that a single node takes of `state` in its first term.
+pub fn head_of(state: &State) -> SnapshotHead {
+    let (index, time) = (state.store.applied(), state.store.time());
+    SnapshotHead {
+        end: LogEnd { index, time, term: Term(1), crc: 0 },
+        members: MemberList::lone(NodeId(1), "127.0.0.1:1").unwrap(),
+        members_index: LogIndex(1),
+        terms: vec![(LogIndex(1), Term(1))],
+        hash_seed: 0,
+        state_hash: state.hash(),
+        keys: state.store.len() as u64,
+        metadata: state.metadata,
+    }
+}
+
 /// All keys and all sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {

@@ -226,22 +226,31 @@ pub fn has_links(disk: &dyn Disk) -> bool {
     disk.list().is_ok_and(|names| names.iter().any(|it| linked_segment(it).is_some()))
 }
 
+/// Whether a directory has a link that no intact key file lists.
+#[must_use]
+pub fn has_unlisted_links(disk: &dyn Disk) -> bool {
+    listed_and_linked(disk).is_ok_and(|[listed, linked]| !linked.is_subset(&listed))
+}
+
 /// Returns the segments that an intact key file lists, and that have no link.
 ///
 /// # Errors
 /// An I/O operation failed.
 pub fn missing_links(disk: &dyn Disk) -> Result<BTreeSet<u32>, SnapshotError> {
+    listed_and_linked(disk).map(|[listed, linked]| &listed - &linked)
+}
+
+fn listed_and_linked(disk: &dyn Disk) -> Result<[BTreeSet<u32>; 2], SnapshotError> {
     let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
-    let mut missing = BTreeSet::new();
+    let mut listed = BTreeSet::new();
     for name in names.iter().filter(|name| keys_index(name).is_some()) {
         match Links::of(disk, name) {
-            Ok(links) => missing.extend(links.segments),
+            Ok(links) => listed.extend(links.segments),
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
         }
     }
-    names.iter().filter_map(|it| linked_segment(it)).for_each(|it| _ = missing.remove(&it));
-    Ok(missing)
+    Ok([listed, names.iter().filter_map(|it| linked_segment(it)).collect()])
 }
 
 fn damaged_index(name: &str) -> Option<LogIndex> {

@@ -43,8 +43,8 @@ pub use copy::copy;
 pub use error::SnapshotError;
 pub use export::{Export, Line, items};
 pub use incremental::{
-    DamagedKeys, damaged_keys, has_links, key_file_head, missing_links, remove_unused_links,
-    skip_linked_numbers,
+    DamagedKeys, damaged_keys, has_links, has_unlisted_links, key_file_head, missing_links,
+    remove_unused_links, skip_linked_numbers,
 };
 pub use layout::{Fault, keys_name, snapshot_name};
 pub use legacy::Downgrade;
@@ -230,15 +230,20 @@ fn unwrap_error(disk: &dyn Disk, error: SnapshotError) -> SnapshotError {
 }
 
 /// Removes the incremental snapshots and the links that a valid full snapshot has replaced. A start
-/// may need their space for the values of that one. Call it after [`remove_temporary_files`]. Other
-/// links stay, because their key file may only be missing.
+/// may need their space for the values of that one. Call it after [`remove_temporary_files`].
+/// Unless the log `continues_from` its index, all stay, because a newer key file may be missing.
 ///
 /// # Errors
 /// An I/O operation failed.
-pub fn remove_replaced(disk: &dyn Disk, cluster: ClusterId) -> Result<(), SnapshotError> {
+pub fn remove_replaced(
+    disk: &dyn Disk,
+    cluster: ClusterId,
+    continues_from: fn(&dyn Disk, LogIndex) -> bool,
+) -> Result<(), SnapshotError> {
     if let [newest, older @ ..] = &*list(disk)?
         && !newest.is_incremental()
         && (older.iter().any(SnapshotInfo::is_incremental) || has_links(disk))
+        && continues_from(disk, newest.index)
         && verify(disk, &newest.name(), Some(cluster)).is_ok_and(|it| it.index == newest.index)
     {
         older.iter().try_for_each(|info| remove(disk, info))?;

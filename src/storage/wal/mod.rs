@@ -49,7 +49,7 @@ pub use reader::read_identity;
 pub use record::RecordView;
 pub use recovery::{Cut, Recovered, RecoverySink, open};
 pub use repair::{Repair, diagnose};
-pub use salvage::{Remainder, Salvaged, owner, read_committed, salvage};
+pub use salvage::{Remainder, Salvaged, continues_from, owner, read_committed, salvage};
 pub use state::{Discontinuity, LogState};
 pub use writer::Writer;
 pub(crate) use writer::is_out_of_space;

@@ -1,11 +1,11 @@
-//! Reads the intact part of a log that will not be resumed. Writes nothing.
+//! Reads the intact part of a log without resuming it. Writes nothing.
 
 use std::collections::VecDeque;
 use std::io;
 use std::ops::ControlFlow;
 
-use kvorum_core::LogEnd;
-use kvorum_protocol::{Batch, LogIndex};
+use kvorum_core::{LogEnd, ReplayError};
+use kvorum_protocol::{Batch, LogIndex, Lsn};
 
 use super::error::WalError;
 use super::identity::{IDENTITY_NAME, Identity};
@@ -66,6 +66,30 @@ pub fn salvage(
         Ok(log) => Ok(Salvaged { damage: gap, torn: torn_tail(disk, &log.last), last }),
         Err(damage) => Ok(Salvaged { damage: Some(damage), torn: None, last }),
     }
+}
+
+/// Returns whether the log is intact, and needs no snapshot after `index`. Reads all of it.
+#[must_use]
+pub fn continues_from(disk: &dyn Disk, index: LogIndex) -> bool {
+    let (Some(identity), Ok(files)) = (owner(disk), list(disk)) else { return false };
+    let mut sink = InstallsUpTo(index);
+    read_segments(disk, &identity, &files.sequences, index, &mut Replay::new(&mut sink)).is_ok()
+}
+
+/// Rejects the installation of a later snapshot.
+struct InstallsUpTo(LogIndex);
+
+impl RecoverySink for InstallsUpTo {
+    fn record(&mut self, _: Lsn, _: LogIndex, record: &RecordView<'_>) -> Result<(), ReplayError> {
+        match record {
+            RecordView::Install { end } if end.index > self.0 => {
+                Err(ReplayError::SnapshotMissing(end.index))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn progress(&mut self, _: u64, _: u64) {}
 }
 
 fn header(disk: &dyn Disk, sequence: u64) -> Option<SegmentHeader> {

@@ -2,15 +2,15 @@
 
 use std::net::Ipv4Addr;
 
+use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::store::tier::Waiter;
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_consul::target::Networks;
 use kvorum_consul::{Action, Context, Rendering, Route, Settings, Slice, Subject};
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::LEASES;
-use kvorum_protocol::{ClusterId, Limits, LogIndex, MemberList, NodeId, Op, Term};
+use kvorum_protocol::{ClusterId, Limits, MemberList, NodeId, Op};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -18,6 +18,7 @@ use crate::support::consul::{KEYS, Writes};
 use crate::support::is_exhaustive;
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::replica::Replica;
+use crate::support::snapshot_workload::head_of;
 
 pub const RESPONSE_BYTES_MAX: usize = 2 << 20;
 
@@ -173,16 +174,7 @@ pub fn read_slice(
 /// Replaces a state with its own snapshot, under another hash secret.
 pub fn install_snapshot(state: &mut State) {
     let (index, disk, mut items) = (state.store.applied(), MemoryDisk::new(), Vec::new());
-    let head = SnapshotHead {
-        end: LogEnd { index, term: Term(1), crc: 0, time: state.store.time() },
-        members: members(),
-        members_index: LogIndex(1),
-        terms: vec![(LogIndex(1), Term(1))],
-        hash_seed: 0,
-        state_hash: state.hash(),
-        keys: state.store.len() as u64,
-        metadata: state.metadata,
-    };
+    let head = head_of(state);
     while !state.store.table.is_settled() {
         state.store.do_maintenance();
     }

@@ -2,24 +2,25 @@
 
 use std::collections::BTreeMap;
 
+use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::leases::look;
 use kvorum::core::state::store::Item;
 use kvorum::core::state::store::leases::id_of;
 use kvorum::core::state::store::tier::Tier;
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, Export, LoadOptions};
 use kvorum_collections::bloom::Bloom;
 use kvorum_collections::stream::{self, StreamId};
 use kvorum_collections::{CollectionRef, Kind};
 use kvorum_commands::ExportOptions;
 use kvorum_protocol::limits::LEASES;
-use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Term};
+use kvorum_protocol::{ClusterId, LogIndex};
 
 use super::DATABASES;
 use super::model::{Group, Key, Model, Name, Stream, Value};
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::memory_volume::MemoryVolume;
+use crate::support::snapshot_workload::head_of;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("the test writes text")
@@ -117,17 +118,7 @@ pub fn memory_and_hash_are_counted_right(state: &State, loaded: &State) {
 /// Writes a snapshot and checks its export. Returns the state that the snapshot loads as.
 pub fn the_export_is_the_state(state: &mut State, model: &Model) -> State {
     let (disk, cluster) = (MemoryDisk::new().handle(), ClusterId(1));
-    let (index, time) = (state.store.applied(), state.store.time());
-    let head = SnapshotHead {
-        end: LogEnd { index, time, term: Term(1), crc: 0 },
-        members: MemberList::lone(NodeId(1), "a:1").unwrap(),
-        members_index: LogIndex(1),
-        terms: vec![(LogIndex(1), Term(1))],
-        hash_seed: 0,
-        state_hash: state.hash(),
-        keys: state.store.len() as u64,
-        metadata: state.metadata,
-    };
+    let head = head_of(state);
     let info = snapshot::write(disk.clone(), cluster, &head, state, |_| {}).unwrap();
     drop((state.sessions.end_walk(), state.store.end_walk()));
     let (name, mut lines) = (info.path.file_name().unwrap().to_str().unwrap(), Vec::new());
@@ -140,7 +131,7 @@ pub fn the_export_is_the_state(state: &mut State, model: &Model) -> State {
     assert_eq!(exported, expected.collect());
     let (secret, bounds) = (state.store.secret(), SessionBounds::default());
     let tiering =
-        Tier::of(&state.store).is_some().then(|| MemoryVolume::default().spilling_everything());
+        Tier::is_enabled(&state.store).then(|| MemoryVolume::default().spilling_everything());
     let options = LoadOptions { tiering, ..LoadOptions::default() };
     snapshot::load_with(&*disk, &info, Some(cluster), 1, secret, bounds, options).unwrap().1
 }

@@ -19,15 +19,14 @@ use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
-use kvorum_protocol::{
-    Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, MemberList, NodeId, Op, Term,
-};
+use kvorum_protocol::{Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Op, Term};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::memory_volume::{MemoryVolume, spill};
 use crate::support::replica::contents;
+use crate::support::snapshot_workload::head_of;
 
 /// The number of logs.
 const SEEDS: u64 = 8;
@@ -132,16 +131,7 @@ struct Walk {
 impl Walk {
     fn begin(state: &mut State, batch: &Batch, next: usize, disk: &MemoryDisk) -> Walk {
         let end = LogEnd::of(batch.header());
-        let head = SnapshotHead {
-            end,
-            members: MemberList::lone(NodeId(1), "a:1").unwrap(),
-            members_index: LogIndex(1),
-            terms: vec![(LogIndex(1), Term(1))],
-            hash_seed: 0,
-            state_hash: state.hash(),
-            keys: state.store.len() as u64,
-            metadata: state.metadata,
-        };
+        let head = SnapshotHead { end, ..head_of(state) };
         state.sessions.begin_walk(end.index);
         state.store.begin_walk(end.index);
         let writer = SnapshotWriter::create(disk.handle(), CLUSTER, &head).unwrap();

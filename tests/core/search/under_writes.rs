@@ -5,14 +5,14 @@
 
 use std::collections::VecDeque;
 
+use kvorum::core::SessionBounds;
 use kvorum::core::state::store::search::{Indexing, Search, maintain_indexes};
 use kvorum::core::state::store::tier::{self, Tiering};
 use kvorum::core::state::store::{ColdItems, HashSecret};
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
 use kvorum_collections::Kind;
 use kvorum_protocol::command::{Reason, Removal, Removed, Transaction, TransactionBuilder};
-use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Op, Read, Term};
+use kvorum_protocol::{ClusterId, LogIndex, Op, Read};
 use kvorum_values::Sizes;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -22,6 +22,7 @@ use super::model::{self, FIELDS, Request, flat, pick, value};
 use super::{Node, seeds, words};
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::memory_volume::{MemoryVolume, spill};
+use crate::support::snapshot_workload::head_of;
 
 /// Enough for most searches to take several steps.
 const KEYS: usize = 700;
@@ -165,17 +166,8 @@ impl World {
         while !state.store.table.is_settled() {
             state.store.do_maintenance();
         }
-        let (index, time) = (state.store.applied(), state.store.time());
-        let head = SnapshotHead {
-            end: LogEnd { index, term: Term(1), time, ..LogEnd::default() },
-            members: MemberList::lone(NodeId(1), "a:1").unwrap(),
-            members_index: LogIndex(1),
-            terms: vec![(LogIndex(1), Term(1))],
-            hash_seed: 0,
-            state_hash: state.hash(),
-            keys: state.store.len() as u64,
-            metadata: state.metadata,
-        };
+        let index = state.store.applied();
+        let head = head_of(state);
         let mut writer = SnapshotWriter::create(disk.handle(), ClusterId(1), &head).unwrap();
         state.store.begin_walk(index);
         loop {

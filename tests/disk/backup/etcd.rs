@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use kvorum::client::Reply;
+use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::disk::FileDisk;
 use kvorum::snapshot;
 use kvorum_etcd::messages::{PutRequest, RangeRequest};
@@ -12,12 +12,11 @@ use kvorum_etcd::{Error, Write};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::cluster_version::{ETCD, NEWEST, STREAMS};
 use kvorum_protocol::command::{Transaction, TransactionBuilder};
-use kvorum_protocol::{
-    ClusterId, ErrorCode, LogIndex, MemberList, NodeId, Quorum, Read, Request, SnapshotRead, Term,
-};
+use kvorum_protocol::{ClusterId, ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
 
 use super::*;
 use crate::support::replica::Replica;
+use crate::support::snapshot_workload::head_of;
 
 /// Writes a backup in which the key `k` was last written at revision 3.
 fn write_backup(directory: &Path) -> PathBuf {
@@ -28,17 +27,8 @@ fn write_backup(directory: &Path) -> PathBuf {
         replica.apply(Write::Put(put).command(&mut Vec::new()).op);
     }
     let state = &mut replica.state;
-    let (index, time) = (state.store.applied(), state.store.time());
-    let head = SnapshotHead {
-        end: LogEnd { index, term: Term(1), crc: 0, time },
-        members: MemberList::lone(NodeId(1), "127.0.0.1:1").unwrap(),
-        members_index: LogIndex(0),
-        terms: vec![(LogIndex(1), Term(1))],
-        hash_seed: 0,
-        state_hash: state.hash(),
-        keys: state.store.len() as u64,
-        metadata: state.metadata,
-    };
+    let index = state.store.applied();
+    let head = head_of(state);
     let disk = Arc::new(FileDisk::open(directory, false).unwrap());
     snapshot::write(disk, ClusterId(1), &head, state, drop).unwrap();
     directory.join(snapshot::snapshot_name(index))

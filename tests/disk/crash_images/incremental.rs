@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::store::tier::{self, Tier, Tiering};
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::disk::Disk as _;
 use kvorum::snapshot::{
     self, Fault, LoadOptions, PartReader, SnapshotError, SnapshotInfo, SnapshotWriter,
 };
-use kvorum_protocol::{LogIndex, MemberList, NodeId, Term, cluster_version};
+use kvorum_protocol::{LogIndex, cluster_version};
 use kvorum_values::linked_segment;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk};
 use crate::support::memory_volume::{MemoryVolume, spill};
 use crate::support::replica::{Replica, contents};
-use crate::support::snapshot_workload::CLUSTER;
+use crate::support::snapshot_workload::{CLUSTER, head_of};
 
 type Contents = BTreeMap<&'static str, Option<Vec<u8>>>;
 
@@ -70,17 +70,8 @@ impl Node {
 
     fn save(&mut self) -> Result<SnapshotInfo, SnapshotError> {
         let state = &mut self.replica.state;
-        let (index, time) = (state.store.applied(), state.store.time());
-        let head = SnapshotHead {
-            end: LogEnd { index, time, term: Term(1), crc: 0 },
-            members: MemberList::lone(NodeId(1), "a:1").unwrap(),
-            members_index: LogIndex(1),
-            terms: vec![(LogIndex(1), Term(1))],
-            hash_seed: 0,
-            state_hash: state.hash(),
-            keys: state.store.len() as u64,
-            metadata: state.metadata,
-        };
+        let index = state.store.applied();
+        let head = head_of(state);
         self.begun.insert(index, contents_of(state));
         let writer = SnapshotWriter::create(self.disk.handle(), CLUSTER, &head)?.incremental();
         let written = snapshot::write_with(writer, state, drop);
@@ -115,7 +106,7 @@ fn links(disk: &MemoryDisk) -> Vec<String> {
 /// Loads the newest snapshot, as a start does.
 fn start(disk: &MemoryDisk, tiering: Option<Tiering>) -> Result<Option<State>, SnapshotError> {
     snapshot::remove_temporary_files(disk)?;
-    snapshot::remove_replaced(disk, CLUSTER)?;
+    snapshot::remove_replaced(disk, CLUSTER, |_, _| true)?;
     snapshot::remove_unused_links(disk, [])?;
     tiering.iter().try_for_each(|it| snapshot::skip_linked_numbers(disk, &it.files))?;
     let Some(info) = snapshot::list(disk)?.into_iter().next() else { return Ok(None) };

@@ -18,11 +18,16 @@ use crate::support::until;
 const SPILL: &str = "--spill-everything=true";
 const LIMIT: &str = "--resident-max=16mb";
 const INCREMENTAL: &str = "--incremental-snapshots=true";
+const SHORT_LOG: &str = "--snapshot-log-bytes-min=1mb";
 const KEYS: usize = 40;
 
 fn files(data: &Path, extension: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+}
+
+fn rename(data: &Path, from: &str, to: &str) {
+    files(data, from).iter().for_each(|it| fs::rename(it, it.with_extension(to)).unwrap());
 }
 
 fn counts(data: &Path) -> [usize; 2] {
@@ -197,12 +202,16 @@ fn a_member_finds_a_damaged_value_and_repairs_itself() {
 
 /// Like `saved`, without the log of the values.
 fn compacted() -> Server {
-    let server = Server::start(&[SPILL, INCREMENTAL, "--snapshot-log-bytes-min=1mb"]);
-    store_cold(&server, 8 * KEYS);
-    save(&server);
+    let server = Server::start(&[SPILL, INCREMENTAL, SHORT_LOG]);
+    compact(&server);
+    server
+}
+
+fn compact(server: &Server) {
+    store_cold(server, 8 * KEYS);
+    save(server);
     let first_segment = server.data().join("segment-0000000000000001.log");
     until("the log is compacted", || (!first_segment.exists()).then_some(()));
-    server
 }
 
 #[test]
@@ -309,15 +318,35 @@ fn a_start_with_missing_files_destroys_no_last_copy() {
     server.start_again();
     server.kill();
 
-    let rename = |data: &Path, from, to| {
-        files(data, from).iter().for_each(|it| fs::rename(it, it.with_extension(to)).unwrap());
-    };
     rename(server.data(), "keys", "aside");
     let Err(exit) = Server::try_start(server.data(), &[SPILL, INCREMENTAL]) else { panic!() };
     assert!(exit.stderr.contains("snapshot-*.keys"), "{}", exit.stderr);
     rename(server.data(), "aside", "keys");
     server.start_again();
     check(&server, 0..8 * KEYS);
+}
+
+#[test]
+fn an_older_snapshot_in_place_of_the_key_file_destroys_no_value() {
+    for (flags, kind) in [(&[SPILL][..], "kv"), (&[SPILL, INCREMENTAL], "keys")] {
+        let mut first = Server::start(flags);
+        assert_eq!(ask(&mut connect(&first), "DEL absent"), ":0");
+        save(&first);
+        first.kill();
+        let (data, flags) = (first.data(), [SPILL, INCREMENTAL, SHORT_LOG]);
+        let older = files(data, kind).remove(0);
+        let contents = fs::read(&older).unwrap();
+        let mut server = Server::start_in(data, &flags);
+        compact(&server);
+        server.kill();
+
+        rename(data, "keys", "aside");
+        fs::write(older, contents).unwrap();
+        let Err(exit) = Server::try_start(data, &flags) else { panic!() };
+        rename(data, "aside", "keys");
+        check(&Server::start_in(data, &flags), 0..8 * KEYS);
+        assert!(exit.stderr.contains("snapshot-*.keys"), "{}", exit.stderr);
+    }
 }
 
 #[test]

@@ -6,16 +6,15 @@
 
 use std::ops::ControlFlow;
 
+use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Envelope, Message as _, Step};
-use kvorum_protocol::{
-    Batch, BatchBuilder, Command, LogIndex, LogTimeMs, MemberList, NodeId, Op, Term,
-};
+use kvorum_protocol::{Batch, BatchBuilder, Command, LogIndex, LogTimeMs, Op, Term};
+use kvorum_test_support::snapshot_workload::head_of;
 
 use super::workload::encode_call;
 use super::{RANDOM_SEEDS, Store};
@@ -85,18 +84,9 @@ fn mutate(mut words: Words, chance: &mut Chance) -> Words {
 }
 
 fn check_snapshot(state: &mut State) {
-    let (index, time, term) = (state.store.applied(), state.store.time(), Term(1));
+    let index = state.store.applied();
     assert_eq!(state.hash(), state.hash_from_scratch());
-    let head = SnapshotHead {
-        end: LogEnd { index, term, crc: 0, time },
-        members: MemberList::lone(NodeId(1), "g:1").expect("the address is valid"),
-        members_index: LogIndex(0),
-        terms: vec![(LogIndex(1), term)],
-        hash_seed: 0,
-        state_hash: state.hash(),
-        keys: state.store.len() as u64,
-        metadata: state.metadata,
-    };
+    let head = head_of(state);
     let disk = MemoryDisk::new();
     let mut writer = SnapshotWriter::create(disk.handle(), CLUSTER, &head).unwrap();
     state.store.begin_walk(index);

@@ -129,7 +129,7 @@ fn read(
         Err(error @ (WalError::Missing { .. } | WalError::InvalidRecord { .. }))
             if error.is_damage() =>
         {
-            if damaged.is_none() && snapshots.is_empty() && snapshot::has_links(&**disk) {
+            if damaged.is_none() && snapshot::has_unlisted_links(&**disk) {
                 log::error!(
                     "{} has snapshot-*.cold files without their snapshot-*.keys file; put it back",
                     config.data.display()
@@ -183,7 +183,8 @@ fn load_newest(
     let disk = &**disk;
     let identity = wal::read_identity(disk).map_err(ServeError::Log)?;
     if let Some(identity) = &identity {
-        snapshot::remove_replaced(disk, identity.cluster).map_err(ServeError::Snapshot)?;
+        snapshot::remove_replaced(disk, identity.cluster, wal::continues_from)
+            .map_err(ServeError::Snapshot)?;
     }
     if let Some(tiering) = tiering {
         snapshot::skip_linked_numbers(disk, &tiering.files).map_err(ServeError::Snapshot)?;
@@ -214,7 +215,12 @@ fn load_newest(
                     log::info!("snapshot loaded: {keys} keys at index {index} in {seconds:.1} s");
                 }
                 // The replay may need their space.
-                damaged.is_none().then(|| remove_unused_links(disk));
+                if damaged.is_none()
+                    && snapshot::has_unlisted_links(disk)
+                    && wal::continues_from(disk, index)
+                {
+                    remove_unused_links(disk);
+                }
                 return Ok(Loaded { snapshots, newest: Some(loaded), damaged });
             }
             Err(error) => {
@@ -227,7 +233,7 @@ fn load_newest(
     Ok(Loaded { snapshots, newest: None, damaged })
 }
 
-/// Call it only once a snapshot or the log has shown that no key file is missing.
+/// Call it only once the log has shown that no key file is missing.
 fn remove_unused_links(disk: &dyn Disk) {
     if let Err(error) = snapshot::remove_unused_links(disk, []) {
         log::warn!("obsolete value files may remain: {error}");
