@@ -96,6 +96,30 @@ fn pipelined_transactions_on_other_keys_reach_the_log_without_a_round() {
 }
 
 #[test]
+fn a_blocking_pop_follows_its_connections_writes_into_the_log_and_sees_them() {
+    let flags = ["--election-timeout-ms", "4000", "--quorum-timeout-ms", "60000"];
+    let cluster = Cluster::start_with(3, 0, &flags);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let [mut client, mut other] = [(); 2].map(|()| Resp::connect(cluster.address(leader)));
+    assert_eq!(ask(&mut client, "RPUSH jobs a b"), ":2");
+    let last = || cluster.node(leader).status_number("last");
+    for (write, reply, job) in [("INCR done", ":1 ", "a"), ("LPOP jobs", "$1 b ", "c")] {
+        let before = last();
+        followers.iter().for_each(|id| cluster.pause(*id));
+        for line in [write, "BLPOP jobs 0", "ECHO end"] {
+            client.send(&Vec::from_iter(line.split(' ')));
+        }
+        until("the write and the pop are in the log", || (last() == before + 2).then_some(()));
+        followers.iter().for_each(|id| cluster.resume(*id));
+        assert_eq!(client.next(), reply);
+        if job == "c" {
+            assert_eq!(ask(&mut other, "RPUSH jobs c"), ":1");
+        }
+        assert_eq!(client.next() + &client.next(), format!("*2 $4 jobs $1 {job} $3 end "));
+    }
+}
+
+#[test]
 fn pipelined_watches_of_a_missing_and_an_existing_key_keep_their_versions() {
     let cluster = Cluster::start(3);
     let mut client = Resp::connect(cluster.address(cluster.leader()));

@@ -53,6 +53,9 @@ pub struct BlockRequest<'a, C = ()> {
     pub read_quorum: Option<Quorum>,
     /// The last entry that the command must see, such as the client's last write.
     pub after: LogIndex,
+    /// Whether the client's earlier writes are unapplied. They decide whether the command waits, so
+    /// it is admitted only if it can follow them into the log at once, and share their sync.
+    pub follows_writes: bool,
     /// Whether the slow log needs the duration of its entry.
     pub is_timed: bool,
 }
@@ -153,6 +156,10 @@ impl<C: Credentials> Waiters<C> {
                 };
             }
         }
+        if request.follows_writes && self.queues.is_waiting(slot) {
+            self.queues.remove(slot);
+            return Admission::Later;
+        }
         Admission::Waiting
     }
 
@@ -192,7 +199,7 @@ impl<C: Credentials> Waiters<C> {
 
     /// Records that a waiter's streams have nothing for it, while they are still in memory.
     fn note_empty(&mut self, slot: usize, node: &Node) {
-        if Tier::of(node.store()).is_some()
+        if Tier::is_enabled(node.store())
             && self.queues.sources(slot).all(|it| it.supply(node) == 0)
         {
             self.queues.request_mut(slot).empty_at = node.applied();

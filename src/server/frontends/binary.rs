@@ -165,6 +165,7 @@ impl BinaryFrontend {
             hash: next.hash,
             is_authorized: false,
             passes_writes: false,
+            follows_writes: false,
             is_concurrent: true,
             is_node_command: is_node_command(command),
             command,

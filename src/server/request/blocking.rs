@@ -58,6 +58,7 @@ impl ClientState {
             options: self.write_options(options),
             read_quorum: level.or(self.read_quorum),
             after: self.last_write.max(options.min_version),
+            follows_writes: options.follows_writes,
             is_timed: turn.server.control.slow_log.times(options.command, call.len()),
         };
         match turn.waiters.block(turn.now, turn.node, request) {
@@ -66,6 +67,7 @@ impl ClientState {
                 Ok(waits(turn))
             }
             Admission::Write => self.write(turn, tag, command, options),
+            Admission::Later if options.follows_writes => Ok(Outcome::Later),
             Admission::Later => match self.await_admission(turn, options.timeout) {
                 Ok(()) => Ok(Outcome::Later),
                 Err(refusal) => Err(self.refused(turn, refusal)),

@@ -51,6 +51,8 @@ pub struct RequestOptions {
     pub min_version: LogIndex,
     /// A read need not wait for the connection's earlier writes, which cannot change its result.
     pub passes_writes: bool,
+    /// A blocking pop is executed only if it can follow the connection's unapplied writes at once.
+    pub follows_writes: bool,
     /// A search may see the connection's later writes, so they need not wait for it.
     pub is_concurrent: bool,
     /// The hash of a read's key, if it is already known.

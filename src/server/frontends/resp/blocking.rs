@@ -27,23 +27,40 @@ impl RespFrontend {
             return self.request(client, turn, request, (None, true), shape, out);
         }
         turn.server.has_python_workers |= self.state.uses_library(REDIS_PY);
-        // The earlier commands decide whether this one waits.
-        if !self.replies.is_empty() {
+        // The earlier commands decide whether this one waits. Only the leader's log can order a pop
+        // after them, and it cannot order the invalidations of a tracking client.
+        let follows_writes = !self.replies.is_empty();
+        let may_follow = shape == Shape::Written
+            && turn.node.leads()
+            && client.last_write > turn.node.applied()
+            && self.state.tracking().is_none();
+        if follows_writes && !may_follow {
             return Err(Pause::Replies);
         }
-        if client.awaits_own_writes(turn) {
+        if !follows_writes && client.awaits_own_writes(turn) {
             return Err(Pause::Backlog);
         }
         let (version, tag, command) =
             (self.reply_version(), self.replies.next_tag(), self.state.command());
         let level = (shape == Shape::Read && self.state.is_read_only()).then_some(Quorum::Count(1));
-        let options =
-            RequestOptions { level, command, is_authorized: true, ..RequestOptions::default() };
+        let options = RequestOptions {
+            level,
+            command,
+            follows_writes,
+            is_authorized: true,
+            ..RequestOptions::default()
+        };
         let mut closes = false;
         let outcome = client.execute(turn, tag, request, &options, |refusal, _| {
             closes = is_outage(refusal);
-            version.filter(|_| !closes).inspect(|version| encode(out, *version, shape, refusal));
+            if let Some(version) = version.filter(|_| !closes) {
+                self.errors.note_response(version, command, shape, refusal);
+                self.replies.reply(out, |out| encode(out, version, shape, refusal));
+            }
         });
+        if follows_writes && outcome == Outcome::Later {
+            return Err(Pause::Replies);
+        }
         if closes {
             return Err(Pause::Close);
         }
@@ -54,6 +71,6 @@ impl RespFrontend {
                 turn.waiters.track(client.id);
             }
         }
-        self.replies.settle(outcome, (version, shape))
+        self.replies.settle_command(outcome, (version, shape), command)
     }
 }

@@ -70,7 +70,7 @@ pub struct RespFrontend {
     /// outbox.
     queued_bytes: usize,
     catch_up: CatchUp,
-    /// Whether the only pending reply, if there is one, is that of a blocking command.
+    /// Whether the last pending reply, if there is one, is that of a blocking command.
     is_blocked: bool,
     /// Whether the current `CLIENT LIST` has asked the other members for their clients.
     has_asked_members: bool,
@@ -185,17 +185,12 @@ impl Protocol for RespFrontend {
             let response = Response::Reply { version: applied, reply: &reply };
             return self.complete(tag, &response, item, applied, out);
         }
-        let RespFrontend { replies, state, catch_up, exec, errors, is_blocked, .. } = self;
+        let RespFrontend { replies, state, catch_up, exec, errors, .. } = self;
         catch_up.on_response(response);
         if may_have_errors(response) {
             let ((version, shape), command) = replies.waiting(tag);
             response = error_in_mode(state.mode(), shape, response);
-            errors.note_response(
-                version.unwrap_or(state.version()),
-                if *is_blocked { state.command() } else { command },
-                shape,
-                response,
-            );
+            errors.note_response(version.unwrap_or(state.version()), command, shape, response);
         }
         out.is_last = replies.len() == 1;
         if let Some(item) = item.filter(|item| out.sends(item.value().len()))
@@ -392,9 +387,7 @@ impl RespFrontend {
             Action::Request { request, shape: Shape::Written | Shape::Read }
                 if self.state.command().blocks() =>
             {
-                let done = self.block(client, turn, &request, out);
-                self.errors.note_reply(command, &out[start..]);
-                done
+                self.block(client, turn, &request, out)
             }
             Action::Request { request, shape } => {
                 self.request(client, turn, &request, (hash, is_timed), shape, out)
