@@ -252,7 +252,7 @@ impl Settings {
         let lease = |word: &str| match word.parse().map(Duration::from_millis) {
             Ok(Duration::ZERO) => Ok(None),
             Ok(lease) if (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&lease) => Ok(Some(lease)),
-            _ => Err("0, or milliseconds from 30 to 2000".into()),
+            _ => Err("0 or a plain number of milliseconds from 30 to 2000".into()),
         };
         let incremental = |word: &str| match word {
             "auto" => Ok(None),

@@ -29,6 +29,8 @@ pub struct Report {
     pub node: NodeStatus,
     /// Its conditions.
     pub conditions: Conditions,
+    /// Whether it holds the read lease, if it is a leader with that setting.
+    pub holds_read_lease: Option<bool>,
     /// All members, including this node.
     pub members: Vec<MemberReport>,
     /// The cluster version.
@@ -143,6 +145,7 @@ impl Report {
             id: node.config().id,
             node: node.status(),
             conditions: node.raft().health().conditions(),
+            holds_read_lease: turn.holds_read_lease(),
             members: members(turn),
             versions: node.machine().versions().facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),

@@ -138,8 +138,7 @@ fn line(turn: &Turn<'_>) -> String {
     if turn.has_tiering() {
         line.extend([" tiering=", tiering::state(turn.node)]);
     }
-    if turn.node.leads() && turn.node.config().read_lease.is_some() {
-        let is_held = turn.node.raft().leadership().holds_lease(turn.now);
+    if let Some(is_held) = turn.holds_read_lease() {
         line += if is_held { " read_lease=yes" } else { " read_lease=no" };
     }
     if turn.node.suspension().is_some() {

@@ -100,6 +100,12 @@ pub struct Turn<'a> {
 }
 
 impl Turn<'_> {
+    /// Returns whether this node holds the read lease, if it is a leader with that setting.
+    pub fn holds_read_lease(&self) -> Option<bool> {
+        (self.node.leads() && self.node.config().read_lease.is_some())
+            .then(|| self.node.raft().leadership().holds_lease(self.now))
+    }
+
     pub fn reborrow(&mut self) -> Turn<'_> {
         Turn {
             node: self.node,

@@ -124,7 +124,7 @@ const MEMCACHED: [Metric; 2] = [
     ),
 ];
 
-const CLUSTER: [Metric; 21] = [
+const CLUSTER: [Metric; 22] = [
     gauge(
         "kvorum_condition",
         "Whether this node has the condition in the label.",
@@ -164,6 +164,9 @@ const CLUSTER: [Metric; 21] = [
     }),
     gauge("kvorum_is_leader", "Whether this node is the leader.", |source, out| {
         source.report().for_each(|report| out.one(u8::from(report.node.leader == Some(report.id))));
+    }),
+    gauge("kvorum_has_read_lease", "Whether this node holds the read lease.", |source, out| {
+        source.report().for_each(|it| out.one(u8::from(it.holds_read_lease == Some(true))));
     }),
     gauge("kvorum_term", "Current Raft term.", |source, out| {
         source.report().for_each(|report| out.one(report.node.term.0));
