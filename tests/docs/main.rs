@@ -210,7 +210,9 @@ fn the_commands_run_as_written() {
     if let Err(reason) = support::try_tool("unshare", &[&ISOLATED[..], &["true"]].concat()) {
         return support::skipped("the commands of the manual", &reason);
     }
-    let scripts: Vec<_> = pages().into_iter().filter_map(|page| page.script()).collect();
+    let mut scripts: Vec<_> = pages().into_iter().filter_map(|page| page.script()).collect();
+    // The manual only links to this example.
+    scripts.push(format!("{PRELUDE}{NODE}nightly\nkvorum get result | grep 'under token'\n"));
     let next = AtomicUsize::new(0);
     let work = || {
         let taken = std::iter::from_fn(|| scripts.get(next.fetch_add(1, Ordering::Relaxed)));
