@@ -131,6 +131,7 @@ impl<'a> CollectionRef<'a> {
     }
 
     /// Returns the number of elements, or of a stream's entries. The cursor of an array counts.
+    #[inline]
     pub fn len(self) -> usize {
         match self {
             Self::Packed(kind, bytes) if kind.is_opaque() => bytes.len().min(1),
@@ -140,6 +141,7 @@ impl<'a> CollectionRef<'a> {
     }
 
     /// Returns whether there is nothing to store. A stream without entries still has its metadata.
+    #[inline]
     pub fn is_empty(self) -> bool {
         self.len() == 0 && self.stream().is_none()
     }
@@ -172,7 +174,7 @@ impl<'a> CollectionRef<'a> {
     }
 
     /// Returns the earliest deadline of a field. Only a packed hash that has one is searched.
-    #[inline]
+    #[inline(always)]
     pub fn first_deadline(self) -> Option<u64> {
         match self {
             Self::Packed(Kind::Hash, bytes) if packed::flag(bytes) => {

@@ -78,6 +78,7 @@ impl Large {
     }
 
     /// Returns the totals over all elements, in constant time.
+    #[inline]
     pub fn summary(&self) -> Summary {
         self.stream().map_or(self.0.summary, Stream::summary)
     }
@@ -90,6 +91,7 @@ impl Large {
 
     /// Estimates the allocated bytes in constant time. The estimate assumes typically filled
     /// leaves, so that it is the same on every node of a cluster.
+    #[inline]
     pub fn heap_bytes(&self) -> usize {
         const FIXED: u64 = 256;
         let Summary { len, bytes, .. } = self.0.summary;
@@ -397,6 +399,7 @@ impl Large {
         self.0.index.search(compare, |_| Ordering::Greater).0
     }
 
+    #[inline]
     pub(crate) fn first_deadline(&self) -> Option<u64> {
         self.0.index.first_prefix().filter(|_| self.kind() == Kind::Hash)
     }

@@ -95,13 +95,13 @@ pub fn state(items: Sum, sessions: Sum) -> u64 {
 pub struct KeyPrint(pub(crate) u64);
 
 /// The part of an item's term that only depends on its key.
-#[inline]
+#[inline(always)]
 pub fn key(key: &[u8]) -> KeyPrint {
     KeyPrint(print(key))
 }
 
 /// The term of an item.
-#[inline]
+#[inline(always)]
 pub fn item(key: KeyPrint, version: LogIndex, bytes: &[u8]) -> u64 {
     of_prints(key, version, value(bytes))
 }
@@ -126,7 +126,7 @@ pub fn elements(key: KeyPrint, sum: u64) -> u64 {
 }
 
 /// Hashes the first 8 bytes, the last 8 bytes and the length.
-#[inline]
+#[inline(always)]
 fn print(bytes: &[u8]) -> u64 {
     let (first, last) = match (bytes.first_chunk::<8>(), bytes.last_chunk::<8>()) {
         (Some(first), Some(last)) => (u64::from_le_bytes(*first), u64::from_le_bytes(*last)),

@@ -60,6 +60,7 @@ enum Node {
 }
 
 impl Tree {
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.root.as_ref().map_or(0, |root| root.len)
     }

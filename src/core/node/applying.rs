@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 
 use kvorum_crash as crash;
 use kvorum_crash::{Suspect, inject_bug};
-use kvorum_protocol::Request;
+use kvorum_protocol::{LogTimeMs, Request, Term};
 use kvorum_state::apply::{Entry, apply, for_each_entry};
 use kvorum_state::store::tier::Tier;
 
@@ -68,73 +68,7 @@ impl Node {
                 index,
                 self,
                 |this| &this.machine.state.store,
-                |this, entry| {
-                    if Tier::of(this.store()).is_some() && this.awaits_values(entry, time) {
-                        return ControlFlow::Break(());
-                    }
-                    let role = match this.requests.forwarding.has_sent() {
-                        true => this.requests.forwarding.match_entry(
-                            &mut this.machine,
-                            term,
-                            entry,
-                            out,
-                        ),
-                        false => Match::Other,
-                    };
-                    if role == Match::OutputFull {
-                        return ControlFlow::Break(());
-                    }
-                    // A forwarded write has no index to mark in advance, so each one is timed.
-                    let number = if role == Match::Own { u64::MAX } else { entry.index.0 };
-                    let began = this.machine.applying.stopwatch.begin(number);
-                    let suspect = || Suspect {
-                        index: entry.index,
-                        command: entry.command,
-                        connection: this
-                            .requests
-                            .writes
-                            .sender_of(entry.index)
-                            .map(|to| to.connection),
-                    };
-                    let outcome =
-                        crash::applying(&suspect, || apply(&mut this.machine.state, time, entry));
-                    if this.machine.is_midway() {
-                        return ControlFlow::Break(());
-                    }
-                    if let Some(began) = began {
-                        out.timed.push(this.end_timing(entry, role, began));
-                    }
-                    if this.machine.script_trace().has_open_calls() {
-                        let connection =
-                            this.requests.sender_of(entry.index, role).map(|to| to.connection);
-                        this.machine.script_trace().end_request(connection);
-                    }
-                    inject_bug!(
-                        this.machine,
-                        SessionsOnlyAtLeader,
-                        this.machine.forget_outcome(&entry.command)
-                    );
-                    this.machine.raft.log_mut().mark_applied(entry.index, entry.end);
-                    this.hashes.on_applied(entry.index, || this.machine.state.hash());
-                    match role {
-                        Match::Own => this.requests.forwarding.answer_own_entry(
-                            &mut this.machine,
-                            outcome,
-                            out,
-                        ),
-                        _ => {
-                            this.requests.answer_write(&mut this.machine, entry.index, outcome, out)
-                        }
-                    }
-                    let read_waits = this.requests.reads.first_index() == Some(entry.index);
-                    if (read_waits && this.requests.answer_reads(&this.machine, steps_end, out))
-                        || this.machine.steps() >= steps_end
-                        || entry.index == this.machine.raft.log().committed()
-                    {
-                        return ControlFlow::Break(());
-                    }
-                    ControlFlow::Continue(())
-                },
+                |this, entry| this.apply_entry(entry, (term, time), steps_end, out),
             );
             if flow.is_break()
                 && self.machine.raft.log().applied() < self.machine.raft.log().committed()
@@ -142,5 +76,67 @@ impl Node {
                 return true;
             }
         }
+    }
+
+    /// Applies an entry and answers the requests that wait for it. Breaks if the slice ends before
+    /// the entry, within it or after it.
+    #[inline(always)]
+    fn apply_entry(
+        &mut self,
+        entry: &Entry<'_>,
+        (term, time): (Term, LogTimeMs),
+        steps_end: u64,
+        out: &mut Output,
+    ) -> ControlFlow<()> {
+        if Tier::is_enabled(self.store()) && self.awaits_values(entry, time) {
+            return ControlFlow::Break(());
+        }
+        let role = match self.requests.forwarding.has_sent() {
+            true => self.requests.forwarding.match_entry(&mut self.machine, term, entry, out),
+            false => Match::Other,
+        };
+        if role == Match::OutputFull {
+            return ControlFlow::Break(());
+        }
+        // A forwarded write has no index to mark in advance, so each one is timed.
+        let number = if role == Match::Own { u64::MAX } else { entry.index.0 };
+        let began = self.machine.applying.stopwatch.begin(number);
+        let suspect = || Suspect {
+            index: entry.index,
+            command: entry.command,
+            connection: self.requests.writes.sender_of(entry.index).map(|to| to.connection),
+        };
+        let outcome = crash::applying(&suspect, || apply(&mut self.machine.state, time, entry));
+        if self.machine.is_midway() {
+            return ControlFlow::Break(());
+        }
+        if let Some(began) = began {
+            out.timed.push(self.end_timing(entry, role, began));
+        }
+        if self.machine.script_trace().has_open_calls() {
+            let connection = self.requests.sender_of(entry.index, role).map(|to| to.connection);
+            self.machine.script_trace().end_request(connection);
+        }
+        inject_bug!(
+            self.machine,
+            SessionsOnlyAtLeader,
+            self.machine.forget_outcome(&entry.command)
+        );
+        self.machine.raft.log_mut().mark_applied(entry.index, entry.end);
+        self.hashes.on_applied(entry.index, || self.machine.state.hash());
+        match role {
+            Match::Own => {
+                self.requests.forwarding.answer_own_entry(&mut self.machine, outcome, out)
+            }
+            _ => self.requests.answer_write(&mut self.machine, entry.index, outcome, out),
+        }
+        let read_waits = self.requests.reads.first_index() == Some(entry.index);
+        if (read_waits && self.requests.answer_reads(&self.machine, steps_end, out))
+            || self.machine.steps() >= steps_end
+            || entry.index == self.machine.raft.log().committed()
+        {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
     }
 }

@@ -93,6 +93,7 @@ impl Node {
 
     /// The members in force: the last list in the log, committed or not.
     #[must_use]
+    #[inline]
     pub fn members(&self) -> &MemberList {
         self.machine.raft.membership().list()
     }

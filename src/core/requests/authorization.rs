@@ -90,7 +90,7 @@ impl<'a> Principal<'a> {
 
 /// Whether a command is an `ACL` write other than `ACL RUN`, or brings the root's users to a group
 /// of a sharded store.
-#[inline]
+#[inline(always)]
 pub(crate) fn changes_users(command: &Command<'_>) -> bool {
     let Op::Call(call) = command.op else { return false };
     let mut words = call.iter();
@@ -98,12 +98,15 @@ pub(crate) fn changes_users(command: &Command<'_>) -> bool {
         Some(name) if name.eq_ignore_ascii_case(b"acl") => {
             words.next().is_some_and(|name| !name.eq_ignore_ascii_case(b"run"))
         }
-        Some(name) if name.eq_ignore_ascii_case(b"shard") => {
-            let step = envelope_of::<Envelope>(command).and_then(|envelope| envelope.step);
-            matches!(step, Some(Step::Announce(announcement)) if announcement.users.is_some())
-        }
+        Some(name) if name.eq_ignore_ascii_case(b"shard") => announces_users(command),
         _ => false,
     }
+}
+
+#[cold]
+fn announces_users(command: &Command<'_>) -> bool {
+    let step = envelope_of::<Envelope>(command).and_then(|envelope| envelope.step);
+    matches!(step, Some(Step::Announce(announcement)) if announcement.users.is_some())
 }
 
 /// Returns the last entry of a batch that may change users.

@@ -37,13 +37,17 @@ impl Requests {
         out: &mut Output,
     ) {
         let (values, kept) = (&mut out.values.bytes, &mut self.kept_replies);
-        let answer = |is_due: bool| match machine.answer(outcome, values) {
-            Answer::Reply { version, start, .. } if !is_due => {
-                kept.keep(index, version, values.split_off(start))
-            }
-            answer => answer,
-        };
-        if let Some((to, answer)) = self.writes.applied(index, answer) {
+        let due = self.writes.applied(
+            index,
+            #[inline(always)]
+            |is_due| match machine.answer(outcome, values) {
+                Answer::Reply { version, start, .. } if !is_due => {
+                    kept.keep(index, version, values.split_off(start))
+                }
+                answer => answer,
+            },
+        );
+        if let Some((to, answer)) = due {
             out.replies.push(Reply { to, answer });
         }
     }

@@ -83,7 +83,7 @@ impl Prefetcher {
     }
 
     /// Queues the keys of an entry. Returns the value for [`Entry::announced`].
-    #[inline]
+    #[inline(always)]
     fn announce_op<'a>(&mut self, store: &Store, op: &Op<'a>) -> Option<(&'a [u8], KeyHash)> {
         match op {
             Op::SetMany(pairs) => self.announce_many(store, pairs.iter().map(|(key, _)| (0, key))),
@@ -107,6 +107,7 @@ impl Prefetcher {
         None
     }
 
+    #[inline(never)]
     fn announce_many<'a>(&mut self, store: &Store, keys: impl Iterator<Item = (u8, &'a [u8])>) {
         for key in keys.take(LOOKAHEAD) {
             self.announce(store, Some(key));

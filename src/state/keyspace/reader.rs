@@ -91,7 +91,7 @@ impl<'a> KeyspaceReader<'a> {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn found(item: &Item) -> Found<'_> {
     let (version, created, deadline) = (item.version(), item.created(), item.deadline());
     Found { value: item.lazy_value(), version, created, deadline }

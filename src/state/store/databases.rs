@@ -125,31 +125,46 @@ impl Database {
 
 /// The counters of all databases, by store index.
 #[derive(Default)]
-pub struct Databases(pub(super) [Database; DB_SLOTS]);
+pub struct Databases {
+    all: [Database; DB_SLOTS],
+    /// The database that was changed last.
+    current: u8,
+    /// The data bytes of the other ones, because each command compares the sum with a limit.
+    other_bytes: u64,
+}
 
 impl Index<u8> for Databases {
     type Output = Database;
 
     #[inline]
     fn index(&self, database: u8) -> &Database {
-        &self.0[usize::from(database)]
+        &self.all[usize::from(database)]
     }
 }
 
 impl IndexMut<u8> for Databases {
-    #[inline]
+    #[inline(always)]
     fn index_mut(&mut self, database: u8) -> &mut Database {
-        &mut self.0[usize::from(database)]
+        if database != self.current {
+            self.other_bytes = self.data_bytes() - self[database].data_bytes;
+            self.current = database;
+        }
+        &mut self.all[usize::from(database)]
     }
 }
 
 impl Databases {
+    #[inline]
+    pub(super) fn all(&self) -> &[Database; DB_SLOTS] {
+        &self.all
+    }
+
     /// Returns the size of the data. Unlike [`bytes`](Store::bytes), it follows from the applied
     /// entries alone, so it is the same on every node.
     #[inline]
     #[must_use]
     pub fn data_bytes(&self) -> u64 {
-        self.0.iter().map(|database| database.data_bytes).sum()
+        self.other_bytes + self[self.current].data_bytes
     }
 
     /// Returns a size of the data.
@@ -158,13 +173,13 @@ impl Databases {
     pub fn size(&self, size: Size) -> u64 {
         match size {
             Size::Data => self.data_bytes(),
-            Size::Floor => self.0.iter().map(|it| it.data_bytes - it.spillable_bytes).sum(),
+            Size::Floor => self.all.iter().map(|it| it.data_bytes - it.spillable_bytes).sum(),
         }
     }
 
     /// Returns the part of [`data_bytes`](Databases::data_bytes) that the keys of clients take.
     pub fn key_bytes(&self) -> u64 {
-        self.0[..DATABASES.into()].iter().map(|database| database.data_bytes).sum()
+        self.all[..DATABASES.into()].iter().map(|database| database.data_bytes).sum()
     }
 
     /// Returns a fingerprint of a database that changes with its keys and values.
@@ -184,7 +199,7 @@ impl Databases {
     /// The part of all items in the state hash.
     #[must_use]
     pub fn digest(&self) -> Sum {
-        self.0.iter().fold(Sum::default(), |sum, database| sum.and(database.digest))
+        self.all.iter().fold(Sum::default(), |sum, database| sum.and(database.digest))
     }
 
     /// Whether an item was flushed with its database and awaits sweeping.

@@ -65,8 +65,8 @@ impl Store {
 
     /// Merges a loader's result into the store.
     pub fn take_in(&mut self, loaded: Loaded) {
-        for (database, part) in self.databases.0.iter_mut().zip(&loaded.databases) {
-            database.take_in(part);
+        for (database, part) in (0..).zip(&loaded.databases) {
+            self.databases[database].take_in(part);
         }
         self.item_bytes += loaded.item_bytes;
         self.tier.iter_mut().for_each(|tier| tier.totals.take_in(loaded.tier));

@@ -222,7 +222,7 @@ impl Store {
     /// Returns the number of items, including those of internal databases.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.databases.0.iter().map(|database| database.keys).sum()
+        self.databases.all().iter().map(|database| database.keys).sum()
     }
 
     /// Whether there are none.

@@ -58,7 +58,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Whether a string may have these bytes. It reads no value.
+/// Whether a string may have these bytes, judged by its length and start. It reads no value.
 pub(crate) fn may_equal(item: &Item, value: &[u8]) -> bool {
     item.value_print() == crate::digest::value(value)
 }

@@ -7,6 +7,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::census::Count;
 use super::hasher::KeyHash;
+use super::item::Footprint;
 use super::{Buffer, Fields, Item, PackedAttributes, Store};
 use crate::digest;
 
@@ -211,9 +212,7 @@ impl Store {
             return None;
         }
         let print = digest::key(key);
-        let (term, count, bytes) = (item.value_term(print), Count::of(item), item.bytes());
-        totals.spillable_bytes -= item.spillable_len();
-        let field_deadline = item.first_deadline();
+        let before = Footprint::of(item, print);
         let created = if self.keeps_creation { former.created } else { version };
         let mut fields = Fields { created, ..former };
         self.has_lapsed = false;
@@ -228,13 +227,14 @@ impl Store {
         item.set_fields(version, &fields);
         self.tier.iter_mut().for_each(|tier| tier.count(1, item));
 
-        let after = (item.value_term(print), Count::of(item), item.bytes());
-        totals.spillable_bytes += item.spillable_len();
-        totals.digest.add(after.0.wrapping_sub(term));
+        let after = Footprint::of(item, print);
+        totals.spillable_bytes += after.spillable_bytes;
+        totals.spillable_bytes -= before.spillable_bytes;
+        totals.digest.add(after.term.wrapping_sub(before.term));
         totals.replace_fields(print, (former_version, &former), (version, &fields));
-        totals.resize(count, after.1);
-        self.item_bytes = self.item_bytes + after.2 - bytes;
-        self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, count));
+        totals.resize(before.count, after.count);
+        self.item_bytes = self.item_bytes + after.bytes - before.bytes;
+        self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, before.count));
         if database != LEASES {
             self.deadlines.replace(hash, former.deadline, fields.deadline);
         }
@@ -242,8 +242,8 @@ impl Store {
             self.leases.insert(hash, item);
         }
         // An expired hash, which exists while expiry is suspended, may have left the index.
-        if item.first_deadline() != field_deadline || self.clock.suspended_at().is_some() {
-            self.field_expiry.replace(item, field_deadline);
+        if after.field_deadline != before.field_deadline || self.clock.suspended_at().is_some() {
+            self.field_expiry.replace(item, before.field_deadline);
         }
         Some(result)
     }

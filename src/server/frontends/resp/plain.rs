@@ -43,12 +43,18 @@ impl RespFrontend {
         }
         let (number, start) = (command.begin(&mut self.state), out.len());
         let lifecycle = Lifecycle::begin(turn, client, number, args.len(), command.reads());
-        let is_answered = hash.is_some_and(|hash| {
-            let level = self.state.is_read_only().then_some(Quorum::Count(1));
-            self.replies.is_empty()
-                && client.may_read_now(turn, level, slot)
-                && client.read_now(turn, |turn| self.answer(turn, (command, args), hash, out))
-        });
+        let is_answered = match hash {
+            Some(hash) if self.replies.is_empty() => {
+                let level = self.state.is_read_only().then_some(Quorum::Count(1));
+                client.may_read_now(turn, level, slot)
+                    && client.read_now(
+                        turn,
+                        #[inline(always)]
+                        |turn| self.answer(turn, (command, args), hash, out),
+                    )
+            }
+            _ => false,
+        };
         if !is_answered {
             let mut lists = std::mem::take(&mut turn.server.scratch.lists);
             let action = command.action(&self.state, args, &turn.server.limits(), &mut lists);

@@ -24,6 +24,7 @@
 //! MB more at ten million keys.
 
 mod cold;
+mod footprint;
 mod shape;
 mod vacated;
 
@@ -44,6 +45,7 @@ use crate::zero_copy::Lent;
 
 use cold::{Cold, ColdCollection};
 pub(crate) use cold::{CollectionFacts, ValueFacts};
+pub(super) use footprint::Footprint;
 use shape::{
     DEADLINE, INDIRECT, LEASE, LONG_VALUE_BYTES, LOW_VERSION_BITS, Shape, Storage, TYPED, WIDE,
 };

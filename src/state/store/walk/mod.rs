@@ -87,7 +87,7 @@ impl Store {
     pub fn begin_walk(&mut self, cut: LogIndex) {
         assert!(self.walk.is_none(), "one walk at a time");
         assert!(self.table.is_settled(), "items stand in two tables");
-        let flushed = self.databases.0.map(|database| database.flushed);
+        let flushed = self.databases.all().map(|database| database.flushed);
         let (strays, large) = (VecDeque::new(), VecDeque::new());
         self.walk = Some(Walk {
             cut,
