@@ -171,6 +171,16 @@ groups:
             Keys, small values and large collections stay in memory. Writes are rejected at the limit: delete keys,
             or raise --resident-max. With --evict this is expected, and you can remove the alert.
 
+      - alert: KvorumDatabaseAlmostFull
+        expr: kvorum_database_bytes / kvorum_database_limit_bytes > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Database {{ $labels.database }} uses {{ $value | humanizePercentage }} of its limit on {{ $labels.instance }}"
+          description: >-
+            Writes are rejected at the limit: delete keys, or raise --database-limits. For a database with an eviction
+            policy this is expected, and you can exclude its number from the rule.
+
       - alert: KvorumDiskLimitAlmostReached
         expr: max without (group, resource) (kvorum_limit_used_bytes{resource="disk"} / kvorum_limit_bytes{resource="disk"}) > 0.9
         for: 5m

@@ -230,3 +230,15 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvorumConsulChecksCritical"}', value: 1 }
           - { labels: '{alertname="KvorumDnsFailing"}', value: 1 }
+
+  - name: a database near its limit
+    interval: 15s
+    input_series:
+      - { series: 'kvorum_database_bytes{job="kvorum", instance="a", database="0"}', values: 98x80 }
+      - { series: 'kvorum_database_bytes{job="kvorum", instance="a", database="1"}', values: 98x80 }
+      - { series: 'kvorum_database_limit_bytes{job="kvorum", instance="a", database="1"}', values: 100x80 }
+    promql_expr_test:
+      - expr: count by (database) (ALERTS{alertstate="firing", alertname="KvorumDatabaseAlmostFull"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{database="1"}', value: 1 }
