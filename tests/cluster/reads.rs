@@ -117,6 +117,16 @@ fn a_blocking_pop_follows_its_connections_writes_into_the_log_and_sees_them() {
         }
         assert_eq!(client.next() + &client.next(), format!("*2 $4 jobs $1 {job} $3 end "));
     }
+
+    // The element stays available while a `WAIT` holds back the connection's replies.
+    assert_eq!(ask(&mut other, "RPUSH jobs d"), ":1");
+    cluster.pause(followers[0]);
+    for line in ["INCR done", "WAIT 2 0", "BLPOP jobs 0"] {
+        client.send(&Vec::from_iter(line.split(' ')));
+    }
+    assert_eq!(client.next(), ":2 ");
+    assert_eq!(ask(&mut other, "LPOP jobs"), "$1 d");
+    cluster.resume(followers[0]);
 }
 
 #[test]

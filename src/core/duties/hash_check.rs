@@ -237,8 +237,8 @@ impl std::fmt::Display for Disagreement {
             Disagreement::Forked { leader, committed } => write!(
                 f,
                 "leader {leader} lacks writes that this node has committed, up to index \
-                 {committed}, because a voter has started with an old copy of its data; to read \
-                 those writes, pass this directory to kvorum restore"
+                 {committed}, because a voter has started with an old copy of its data; first \
+                 copy this directory, from which kvorum restore can read those writes"
             ),
             Disagreement::Split { index, own, other } => write!(
                 f,

@@ -100,6 +100,9 @@ impl<C: Credentials> Waiters<C> {
                 _ => Admission::Write,
             };
         }
+        if request.follows_writes && must_run(call.database(), &blocking, node) {
+            return Admission::Later;
+        }
         let group_bytes = blocking.consumer.map_or(0, |(group, _)| group.len());
         let bytes = 3 * call.as_bytes().len()
             + (1 + blocking.keys().len()) * (OVERHEAD_BYTES + group_bytes);

@@ -238,12 +238,12 @@ fn unwrap_error(disk: &dyn Disk, error: SnapshotError) -> SnapshotError {
 pub fn remove_replaced(
     disk: &dyn Disk,
     cluster: ClusterId,
-    continues_from: fn(&dyn Disk, LogIndex) -> bool,
+    continues_from: &dyn Fn(LogIndex) -> bool,
 ) -> Result<(), SnapshotError> {
     if let [newest, older @ ..] = &*list(disk)?
         && !newest.is_incremental()
         && (older.iter().any(SnapshotInfo::is_incremental) || has_links(disk))
-        && continues_from(disk, newest.index)
+        && continues_from(newest.index)
         && verify(disk, &newest.name(), Some(cluster)).is_ok_and(|it| it.index == newest.index)
     {
         older.iter().try_for_each(|info| remove(disk, info))?;

@@ -70,26 +70,31 @@ pub fn salvage(
 
 /// Returns whether the log is intact, and needs no snapshot after `index`. Reads all of it.
 #[must_use]
-pub fn continues_from(disk: &dyn Disk, index: LogIndex) -> bool {
+pub fn continues_from(disk: &dyn Disk, index: LogIndex, on_progress: &dyn Fn()) -> bool {
     let (Some(identity), Ok(files)) = (owner(disk), list(disk)) else { return false };
-    let mut sink = InstallsUpTo(index);
+    let mut sink = InstallsUpTo { index, on_progress };
     read_segments(disk, &identity, &files.sequences, index, &mut Replay::new(&mut sink)).is_ok()
 }
 
 /// Rejects the installation of a later snapshot.
-struct InstallsUpTo(LogIndex);
+struct InstallsUpTo<'a> {
+    index: LogIndex,
+    on_progress: &'a dyn Fn(),
+}
 
-impl RecoverySink for InstallsUpTo {
+impl RecoverySink for InstallsUpTo<'_> {
     fn record(&mut self, _: Lsn, _: LogIndex, record: &RecordView<'_>) -> Result<(), ReplayError> {
         match record {
-            RecordView::Install { end } if end.index > self.0 => {
+            RecordView::Install { end } if end.index > self.index => {
                 Err(ReplayError::SnapshotMissing(end.index))
             }
             _ => Ok(()),
         }
     }
 
-    fn progress(&mut self, _: u64, _: u64) {}
+    fn progress(&mut self, _: u64, _: u64) {
+        (self.on_progress)();
+    }
 }
 
 fn header(disk: &dyn Disk, sequence: u64) -> Option<SegmentHeader> {

@@ -106,7 +106,7 @@ fn links(disk: &MemoryDisk) -> Vec<String> {
 /// Loads the newest snapshot, as a start does.
 fn start(disk: &MemoryDisk, tiering: Option<Tiering>) -> Result<Option<State>, SnapshotError> {
     snapshot::remove_temporary_files(disk)?;
-    snapshot::remove_replaced(disk, CLUSTER, |_, _| true)?;
+    snapshot::remove_replaced(disk, CLUSTER, &|_| true)?;
     snapshot::remove_unused_links(disk, [])?;
     tiering.iter().try_for_each(|it| snapshot::skip_linked_numbers(disk, &it.files))?;
     let Some(info) = snapshot::list(disk)?.into_iter().next() else { return Ok(None) };

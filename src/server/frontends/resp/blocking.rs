@@ -28,12 +28,14 @@ impl RespFrontend {
         }
         turn.server.has_python_workers |= self.state.uses_library(REDIS_PY);
         // The earlier commands decide whether this one waits. Only the leader's log can order a pop
-        // after them, and it cannot order the invalidations of a tracking client.
+        // after them, and it cannot order the invalidations of a tracking client. A `WAIT` could
+        // hold back a popped element without limit.
         let follows_writes = !self.replies.is_empty();
         let may_follow = shape == Shape::Written
             && turn.node.leads()
             && client.last_write > turn.node.applied()
-            && self.state.tracking().is_none();
+            && self.state.tracking().is_none()
+            && !self.replies.has_waiting(|it| matches!(it.1, Shape::Wait | Shape::Waitaof));
         if follows_writes && !may_follow {
             return Err(Pause::Replies);
         }

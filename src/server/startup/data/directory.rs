@@ -182,8 +182,9 @@ fn load_newest(
 ) -> Result<Loaded, ServeError> {
     let disk = &**disk;
     let identity = wal::read_identity(disk).map_err(ServeError::Log)?;
+    let continues_from = |index| wal::continues_from(disk, index, &|| manager.progress());
     if let Some(identity) = &identity {
-        snapshot::remove_replaced(disk, identity.cluster, wal::continues_from)
+        snapshot::remove_replaced(disk, identity.cluster, &continues_from)
             .map_err(ServeError::Snapshot)?;
     }
     if let Some(tiering) = tiering {
@@ -215,9 +216,7 @@ fn load_newest(
                     log::info!("snapshot loaded: {keys} keys at index {index} in {seconds:.1} s");
                 }
                 // The replay may need their space.
-                if damaged.is_none()
-                    && snapshot::has_unlisted_links(disk)
-                    && wal::continues_from(disk, index)
+                if damaged.is_none() && snapshot::has_unlisted_links(disk) && continues_from(index)
                 {
                     remove_unused_links(disk);
                 }
