@@ -20,13 +20,6 @@ use crate::requests::forwarding::Match;
 use crate::time::Instant;
 
 impl Node {
-    #[inline(never)]
-    fn end_timing(&mut self, entry: &Entry<'_>, role: Match, began: Instant) -> TimedRequest {
-        let took = self.machine.applying.stopwatch.end(entry.index.0, began);
-        let sender = self.requests.sender_of(entry.index, role);
-        self.machine.applying.describe(&Request::Write(entry.command), sender, took)
-    }
-
     /// Applies one slice of committed entries. Returns true if `out` must be delivered before the
     /// slice continues.
     pub(super) fn apply_committed(&mut self, out: &mut Output) -> bool {
@@ -111,7 +104,7 @@ impl Node {
             return ControlFlow::Break(());
         }
         if let Some(began) = began {
-            out.timed.push(self.end_timing(entry, role, began));
+            out.timed.push(end_timing(self, entry, role, began));
         }
         if self.machine.script_trace().has_open_calls() {
             let connection = self.requests.sender_of(entry.index, role).map(|to| to.connection);
@@ -139,4 +132,11 @@ impl Node {
         }
         ControlFlow::Continue(())
     }
+}
+
+#[inline(never)]
+fn end_timing(node: &mut Node, entry: &Entry<'_>, role: Match, began: Instant) -> TimedRequest {
+    let took = node.machine.applying.stopwatch.end(entry.index.0, began);
+    let sender = node.requests.sender_of(entry.index, role);
+    node.machine.applying.describe(&Request::Write(entry.command), sender, took)
 }

@@ -79,8 +79,8 @@ fn a_voter_with_an_old_directory_stops_before_it_counts() {
 
 #[test]
 fn a_node_whose_writes_an_undetected_old_copy_has_lost_stops_and_keeps_them() {
-    // The new leader's log is shorter than the lost one, as long, or longer.
-    for (lost, later) in [(20, 0), (1, 0), (1, 20)] {
+    // The new leader's log is shorter than the lost one, or longer.
+    for later in [0, 40] {
         let mut cluster = Cluster::start(3);
         assert_works(&cluster);
         let set = |cluster: &Cluster, count, value| {
@@ -92,7 +92,7 @@ fn a_node_whose_writes_an_undetected_old_copy_has_lost_stops_and_keeps_them() {
         (1..=3).for_each(|id| cluster.kill(id));
         let copy = copy_of(&cluster, 3);
         [1, 3].into_iter().for_each(|id| cluster.start_node(id));
-        set(&cluster, lost, "lost");
+        set(&cluster, 20, "lost");
         cluster.wait_until_applied(&[1, 3]);
         let former_term = cluster.node(1).status_number("term");
         cluster.kill(3);

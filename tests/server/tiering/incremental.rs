@@ -330,18 +330,21 @@ fn a_start_with_missing_files_destroys_no_last_copy() {
 fn an_older_snapshot_in_place_of_the_key_file_destroys_no_value() {
     for (flags, kind) in [(&[SPILL][..], "kv"), (&[SPILL, INCREMENTAL], "keys")] {
         let mut first = Server::start(flags);
-        assert_eq!(ask(&mut connect(&first), "DEL absent"), ":0");
+        store_cold(&first, 4);
         save(&first);
         first.kill();
         let (data, flags) = (first.data(), [SPILL, INCREMENTAL, SHORT_LOG]);
-        let older = files(data, kind).remove(0);
-        let contents = fs::read(&older).unwrap();
+        assert_eq!(files(data, kind).len(), 1);
+        let older = [kind, "cold"].into_iter().flat_map(|it| files(data, it));
+        let older = Vec::from_iter(older.map(|path| (fs::read(&path).unwrap(), path)));
         let mut server = Server::start_in(data, &flags);
         compact(&server);
         server.kill();
 
         rename(data, "keys", "aside");
-        fs::write(older, contents).unwrap();
+        for (contents, path) in older.iter().filter(|it| !it.1.exists()) {
+            fs::write(path, contents).unwrap();
+        }
         let Err(exit) = Server::try_start(data, &flags) else { panic!() };
         rename(data, "aside", "keys");
         check(&Server::start_in(data, &flags), 0..8 * KEYS);
