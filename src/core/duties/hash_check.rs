@@ -196,7 +196,7 @@ impl HashCheck {
     }
 }
 
-/// Two nodes have different states at the same index.
+/// Two nodes have applied the same entries and have different states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disagreement {
     /// This node's hash differs from that of a majority of the voters. It must stop immediately.
@@ -207,13 +207,6 @@ pub enum Disagreement {
         own: u64,
         /// The majority's hash.
         majority: u64,
-    },
-    /// The leader lacks entries that this node has committed. This node must stop immediately.
-    Forked {
-        /// The leader.
-        leader: NodeId,
-        /// This node's commit index.
-        committed: LogIndex,
     },
     /// No hash has a majority, so the correct state is unknown.
     Split {
@@ -233,12 +226,6 @@ impl std::fmt::Display for Disagreement {
                 f,
                 "the state of this node differs from that of the majority: at index {index} its \
                  hash is {own:016x}, theirs {majority:016x}"
-            ),
-            Disagreement::Forked { leader, committed } => write!(
-                f,
-                "leader {leader} lacks writes that this node has committed, up to index \
-                 {committed}, because a voter has started with an old copy of its data; first \
-                 copy this directory, from which kvorum restore can read those writes"
             ),
             Disagreement::Split { index, own, other } => write!(
                 f,
@@ -305,11 +292,6 @@ impl StateHashes {
     /// Forgets the checks of this node's leadership.
     pub(crate) fn end_leadership(&mut self) {
         self.checks = HashCheck::default();
-    }
-
-    /// Records that the leader's log has replaced entries up to `committed`.
-    pub(crate) fn on_fork(&mut self, leader: NodeId, committed: LogIndex) {
-        self.disagreement = Some(Disagreement::Forked { leader, committed });
     }
 
     /// Takes the unreported state mismatch, if any.

@@ -152,7 +152,6 @@ impl Leading {
     ) -> Result<(), Violation> {
         let (now, last) = (local.now, local.log.end().index);
         if matched > last || durable > matched || round > self.rounds.last {
-            self.member_mut(from).into_iter().for_each(|it| it.is_ahead |= matched > last);
             return Err(Violation("it acknowledges entries that this leader never sent"));
         }
         let Some(member) = self.member_mut(from) else { return Ok(()) };
@@ -325,10 +324,6 @@ impl Raft {
         let Some(progress) = leading.member_mut(member) else { return };
         progress.is_disconnected = false;
         progress.probe(self.local.now);
-        if std::mem::take(&mut progress.is_ahead) {
-            // The term of the last entry lets it detect that its committed entries were replaced.
-            self.local.send_append(member, self.local.log.end().index, Vec::new());
-        }
         self.local.send(member, leading.rounds.heartbeat(&self.local));
     }
 

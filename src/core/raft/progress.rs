@@ -92,8 +92,6 @@ pub struct Progress {
     pub round_at: Instant,
     /// Its newest promise for the read lease.
     pub(super) promise: Option<Promise>,
-    /// Whether it has acknowledged entries beyond the end of the log on its last connection.
-    pub(super) is_ahead: bool,
     /// When its last message of this term arrived.
     pub last_contact: Option<Instant>,
     /// When it last acknowledged new entries or a part of a snapshot.
@@ -132,7 +130,6 @@ impl Progress {
             round: 0,
             round_at: now,
             promise: None,
-            is_ahead: false,
             last_contact: None,
             acked_at: None,
             acked_bytes: 0,

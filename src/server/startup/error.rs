@@ -108,9 +108,9 @@ pub enum ServeError {
         /// The other member's rejection.
         refusal: Rejection,
     },
-    /// The state or the committed entries differ from those of most voters.
+    /// The same entries produced a different state here than on most voters.
     #[error(
-        "{directory}: {words}; this data directory must not serve again: {}",
+        "{directory}: {words}; this data directory must not be used again: {}",
         replacement(Some(*.id))
     )]
     Outvoted {
@@ -118,7 +118,7 @@ pub enum ServeError {
         directory: PathBuf,
         /// This node.
         id: NodeId,
-        /// The description of the mismatch.
+        /// The index, and both hashes.
         words: String,
     },
     /// This node was removed from its cluster.

@@ -8,8 +8,7 @@ use super::caller::term;
 use super::{assert_works, lines};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Process, Run as _, succeeds};
-use crate::support::resp::{Resp, ask};
-use crate::support::server::{Exit, Server, kvorum};
+use crate::support::server::{Exit, kvorum};
 use crate::support::until;
 
 /// Asserts that the node has logged the cause, the remedy and the directory once.
@@ -75,49 +74,6 @@ fn a_voter_with_an_old_directory_stops_before_it_counts() {
     let exit = cluster.start_and_fail(id);
     assert_forgot(&cluster, id, &exit);
     assert_works(&cluster);
-}
-
-#[test]
-fn a_node_whose_writes_an_undetected_old_copy_has_lost_stops_and_keeps_them() {
-    // The new leader's log is shorter than the lost one, or longer.
-    for later in [0, 40] {
-        let mut cluster = Cluster::start(3);
-        assert_works(&cluster);
-        let set = |cluster: &Cluster, count, value| {
-            let servers = cluster.servers();
-            (0..count)
-                .for_each(|_| _ = succeeds(kvorum().args(["set", "k", value, "-u", &servers])));
-        };
-        cluster.wait_until_applied(&[1, 2, 3]);
-        (1..=3).for_each(|id| cluster.kill(id));
-        let copy = copy_of(&cluster, 3);
-        [1, 3].into_iter().for_each(|id| cluster.start_node(id));
-        set(&cluster, 20, "lost");
-        cluster.wait_until_applied(&[1, 3]);
-        let former_term = cluster.node(1).status_number("term");
-        cluster.kill(3);
-        cluster.terminate(1);
-
-        bring_back(&cluster, 3, &copy);
-        [2, 3].into_iter().for_each(|id| cluster.start_node(id));
-        while cluster.node(cluster.leader()).status_number("term") <= former_term {
-            let leader = cluster.leader();
-            cluster.kill(leader);
-            cluster.start_node(leader);
-        }
-        set(&cluster, later, "later");
-        // Node 3 would otherwise be rejected, if node 1 has had the time to record its progress.
-        fs::remove_file(cluster.data(1).join("peers")).unwrap();
-        for _ in 0..2 {
-            let exit = cluster.start_and_fail(1);
-            assert!(exit.error_line().contains("lacks writes that this node"), "{exit:?}");
-        }
-        assert_works(&cluster);
-        let restored = tempfile::tempdir().unwrap();
-        succeeds(kvorum().args(["restore", "--data"]).args([restored.path(), &cluster.data(1)]));
-        let server = Server::start_in(restored.path(), &[]);
-        assert_eq!(ask(&mut Resp::connect(server.address()), "GET k"), "$4 lost");
-    }
 }
 
 /// Copies the directory of node `id`. A running node may rename its next segment meanwhile.

@@ -232,11 +232,11 @@ impl RaftGroup {
             None => {}
         }
         match self.replica.node.take_disagreement() {
-            Some(split @ Disagreement::Split { .. }) => {
+            Some(outvoted @ Disagreement::Outvoted { .. }) => Err(Fatal::Outvoted(outvoted)),
+            Some(split) => {
                 log::error!("{split}");
                 Ok(())
             }
-            Some(outvoted) => Err(Fatal::Outvoted(outvoted)),
             None => Ok(()),
         }
     }
