@@ -78,6 +78,8 @@ pub struct Health {
     pub(crate) space: SpaceCheck,
     probation_end: Instant,
     is_evacuating: bool,
+    /// When a majority was last known to be down, unless a leader has been elected since.
+    outage_at: Option<Instant>,
     /// The last durable record at the last check.
     durable: Lsn,
     /// The commit index that the member has to reach next, and when that was the leader's.
@@ -312,18 +314,26 @@ impl Raft {
         if local.election.is_leader() && stalls.into_iter().any(|it| health.conditions.has(it)) {
             health.probation_end = local.now.after(PROBATION);
         }
-        local.health.is_evacuating = local.must_evacuate();
+        local.update_evacuation();
     }
 }
 
 impl Local {
-    fn must_evacuate(&self) -> bool {
-        let Local { health, election, config, .. } = self;
+    /// Decides whether the clients should leave. During an outage, no other node would serve them.
+    fn update_evacuation(&mut self) {
+        let Local { health, election, config, now, .. } = self;
         let running = election.voters().iter().filter(|it| !election.is_lost(**it)).count();
-        let is_outage = running <= election.voters().len() / 2
+        if running <= election.voters().len() / 2 {
+            health.outage_at = Some(*now);
+        } else if election.leader().is_some() {
+            health.outage_at = None;
+        }
+        // A majority that has returned still needs an election.
+        let election_max = delay(Condition::NoLeader, config);
+        let is_outage = health.outage_at.is_some_and(|at| now.since(at) < election_max)
             && health.duration(Condition::NoLeader) < config.request_timeout * OUTAGE_TIMEOUTS;
         // No node of a store that has not formed would serve them.
         let mut conditions = health.conditions.iter().filter(|it| *it != Condition::NotFormed);
-        !is_outage && conditions.any(|it| it.row().serves < Serves::Reads)
+        health.is_evacuating = !is_outage && conditions.any(|it| it.row().serves < Serves::Reads);
     }
 }

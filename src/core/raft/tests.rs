@@ -56,7 +56,11 @@ impl Cluster {
 
     /// Runs for five seconds.
     fn run(&mut self) {
-        for _ in 0..500 {
+        self.run_for(Duration::from_secs(5));
+    }
+
+    fn run_for(&mut self, duration: Duration) {
+        for _ in 0..duration.as_millis() / 10 {
             self.now.monotonic = self.now.monotonic.after(Duration::from_millis(10));
             IDS.into_iter().for_each(|id| self.turn(id));
         }
@@ -267,4 +271,21 @@ fn only_the_stall_of_a_leader_starts_a_probation() {
     for id in IDS {
         assert_eq!(cluster.member(id).health().is_on_probation(), id == leader);
     }
+}
+
+#[test]
+fn clients_stay_during_the_election_that_ends_an_outage() {
+    let (mut cluster, [survivor, others @ ..]) = (Cluster::elected(), IDS);
+    cluster.isolated = Some(survivor);
+    let now = cluster.now;
+    others.into_iter().for_each(|id| cluster.member(survivor).member_lost(&now, id));
+    cluster.run();
+    assert!(cluster.member(survivor).health().conditions().has(Condition::NoLeader));
+
+    let now = cluster.now;
+    cluster.member(survivor).member_connected(&now, others[0]);
+    cluster.run_for(Duration::from_secs(1));
+    assert!(!cluster.member(survivor).health().is_evacuating());
+    cluster.run();
+    assert!(cluster.member(survivor).health().is_evacuating());
 }
