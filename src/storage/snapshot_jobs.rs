@@ -110,7 +110,7 @@ pub struct SnapshotWork {
     writer: Option<(LogIndex, SnapshotWriter)>,
     receiver: SnapshotReceiver,
     throttle: Arc<Throttle>,
-    /// Whether it has met an incremental snapshot.
+    /// Whether it has met an incremental snapshot, or the files from before a repair.
     has_links: bool,
 }
 
@@ -119,6 +119,7 @@ impl SnapshotWork {
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, cluster: ClusterId, sessions: SessionBounds) -> SnapshotWork {
         let receiver = SnapshotReceiver::new(Arc::clone(&disk));
+        let has_links = snapshot::may_be_preserved(&*disk, crate::wal::IDENTITY_NAME);
         SnapshotWork {
             disk,
             cluster,
@@ -126,7 +127,7 @@ impl SnapshotWork {
             writer: None,
             receiver,
             throttle: Arc::default(),
-            has_links: false,
+            has_links,
         }
     }
 

@@ -222,7 +222,7 @@ pub fn damaged_keys(disk: &dyn Disk, name: &str) -> Result<DamagedKeys, Snapshot
 
 /// Whether a directory has any link.
 #[must_use]
-pub fn has_links(disk: &dyn Disk) -> bool {
+pub(super) fn has_links(disk: &dyn Disk) -> bool {
     disk.list().is_ok_and(|names| names.iter().any(|it| linked_segment(it).is_some()))
 }
 
@@ -272,6 +272,12 @@ pub fn key_file_head(disk: &dyn Disk, cluster: ClusterId) -> Option<SnapshotHead
     })
 }
 
+/// Returns false if a file is certainly not among those from before a repair.
+pub(crate) fn may_be_preserved(disk: &dyn Disk, name: &str) -> bool {
+    let opened = disk.open_to_read(&format!("{PRESERVED_NAME}/{name}"));
+    !opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
 /// Removes the links that are neither `in_use` nor listed by a key file. Those of a damaged key
 /// file stay until a snapshot replaces it, because the other members may be damaged too.
 ///
@@ -284,10 +290,15 @@ pub fn remove_unused_links(
     let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
     let mut unused: BTreeSet<u32> = names.iter().filter_map(|it| linked_segment(it)).collect();
     in_use.into_iter().for_each(|number| _ = unused.remove(&number));
-    let newest = names.iter().filter_map(|it| snapshot_index(it).or(keys_index(it))).max();
+    let snapshots =
+        names.iter().filter_map(|it| Some((snapshot_index(it).or(keys_index(it))?, it)));
+    let (newest, newest_name) = snapshots.max().unzip();
     let has_links = |name: &&String| keys_index(name).is_some() || damaged_index(name) > newest;
     let damaged = names.iter().filter(|name| damaged_index(name).is_some());
-    if newest.is_some() && !damaged.clone().any(|name| has_links(&name)) {
+    // A snapshot from before a repair does not replace the preserved files.
+    if newest_name.is_some_and(|name| !may_be_preserved(disk, name))
+        && !damaged.clone().any(|name| has_links(&name))
+    {
         disk.discard_preserved().map_err(|it| io_error(disk, "remove", PRESERVED_NAME, it))?;
         for name in damaged {
             disk.remove(name).map_err(|source| io_error(disk, "remove", name, source))?;

@@ -42,8 +42,9 @@ pub use backup::{GROUPS_MAGIC, Section, Verified, encode_table, sections, verify
 pub use copy::copy;
 pub use error::SnapshotError;
 pub use export::{Export, Line, items};
+pub(crate) use incremental::may_be_preserved;
 pub use incremental::{
-    DamagedKeys, damaged_keys, has_links, has_unlisted_links, key_file_head, missing_links,
+    DamagedKeys, damaged_keys, has_unlisted_links, key_file_head, missing_links,
     remove_unused_links, skip_linked_numbers,
 };
 pub use layout::{Fault, keys_name, snapshot_name};
@@ -242,7 +243,7 @@ pub fn remove_replaced(
 ) -> Result<(), SnapshotError> {
     if let [newest, older @ ..] = &*list(disk)?
         && !newest.is_incremental()
-        && (older.iter().any(SnapshotInfo::is_incremental) || has_links(disk))
+        && (older.iter().any(SnapshotInfo::is_incremental) || incremental::has_links(disk))
         && continues_from(newest.index)
         && verify(disk, &newest.name(), Some(cluster)).is_ok_and(|it| it.index == newest.index)
     {

@@ -430,3 +430,26 @@ fn a_repair_without_the_key_file_keeps_the_values_until_it_ends() {
     (1..=3).for_each(|id| cluster.start_node(id));
     until("the former files are gone", || (!preserved.exists()).then_some(()));
 }
+
+#[test]
+fn a_repair_from_an_older_snapshot_keeps_the_values_until_it_ends() {
+    let mut cluster = Cluster::start_with(3, 0, &[SPILL, SHORT_LOG, "--repair-from-peers"]);
+    let (data, preserved) = (cluster.data(3), cluster.data(3).join(PRESERVED_NAME));
+    store_cold(cluster.node(3), 4);
+    save(cluster.node(3));
+    cluster.kill(3);
+    let older = ["kv", "keys", "cold"].into_iter().flat_map(|it| files(&data, it));
+    let older = Vec::from_iter(older.map(|path| (fs::read(&path).unwrap(), path)));
+    cluster.start_node(3);
+    let mut cluster = with_compacted_logs(cluster);
+    (1..=3).for_each(|id| cluster.kill(id));
+    files(&data, "keys").iter().for_each(|keys| fs::remove_file(keys).unwrap());
+    for (contents, path) in older.iter().filter(|it| !it.1.exists()) {
+        fs::write(path, contents).unwrap();
+    }
+    let links = files(&data, "cold").len();
+    cluster.start_node_and_kill(3, || files(&data, "cold").len() < links);
+    assert_eq!(files(&preserved, "cold").len(), links);
+    (1..=3).for_each(|id| cluster.start_node(id));
+    until("the former files are gone", || (!preserved.exists()).then_some(()));
+}

@@ -1,5 +1,6 @@
 //! Recovers a data directory: the newest valid snapshot, and the log after it.
 
+use std::cell::OnceCell;
 use std::num::NonZero;
 use std::path::{self, Path};
 use std::sync::Arc;
@@ -182,7 +183,10 @@ fn load_newest(
 ) -> Result<Loaded, ServeError> {
     let disk = &**disk;
     let identity = wal::read_identity(disk).map_err(ServeError::Log)?;
-    let continues_from = |index| wal::continues_from(disk, index, &|| manager.progress());
+    // It reads the whole log, and is asked only about the newest snapshot.
+    let continues = OnceCell::new();
+    let continues_from =
+        |index| *continues.get_or_init(|| wal::continues_from(disk, index, &|| manager.progress()));
     if let Some(identity) = &identity {
         snapshot::remove_replaced(disk, identity.cluster, &continues_from)
             .map_err(ServeError::Snapshot)?;

@@ -74,9 +74,7 @@ pub fn repair(
     if members.is_none_or(is_alone) || found.dropped_members.as_ref().is_some_and(is_alone) {
         return Err(ServeError::NoOtherVoter { directory: directory.to_owned() });
     }
-    if damaged.iter().any(SnapshotInfo::is_incremental)
-        || valid.is_none() && snapshot::has_links(files)
-    {
+    if damaged.iter().any(SnapshotInfo::is_incremental) || snapshot::has_unlisted_links(files) {
         // One damaged value costs the whole log, and the other members may be damaged too.
         let preserved = files.list().and_then(|mut names| {
             names.retain(|name| name == wal::IDENTITY_NAME || is_budgeted(name));
