@@ -83,6 +83,24 @@ fn a_confirmed_subscription_counts_on_every_node() {
 }
 
 #[test]
+fn a_large_reply_does_not_confirm_a_subscription_early() {
+    let cluster = start(&PATIENT);
+    let leader = cluster.node(cluster.leader());
+    let [mut client, mut second] = [leader.address(); 2].map(Resp::connect);
+    client.ask(&["SET", "k", &"x".repeat(100_000)]);
+    ask(&mut second, "HELLO 3");
+    cluster.pause(cluster.followers()[0]);
+    let mut first = leader.raw();
+    first.send(encode_text(&["SUBSCRIBE", "a"]).as_bytes());
+    await_reply(&mut client, "PUBSUB NUMSUB a", "*2 $1 a :1");
+    second.send(&["SUBSCRIBE", "b"]);
+    second.send(&["GET", "k"]);
+    assert!(second.next().contains("subscribe"));
+    ask(&mut client, "PING");
+    assert!(first.has_reply(), "both subscriptions wait for the paused node");
+}
+
+#[test]
 fn the_subscribers_of_a_failed_node_do_not_count() {
     let mut cluster = start(&[]);
     let [silent, asked] = cluster.followers().try_into().unwrap();

@@ -78,6 +78,18 @@ fn the_rest_of_a_partial_send_reaches_only_its_own_client() {
 }
 
 #[test]
+fn large_replies_to_writes_stay_in_order_when_the_socket_is_full() {
+    let (server, value) = (Server::start(&[]), numbered('a', 1_000_000));
+    let mut client = store_and_read_often(&server, &value);
+    let commands = encode_text(&["GETEX", "k", "EX", "1000"]) + &encode_text(&["ECHO", "next"]);
+    client.send(commands.repeat(30).as_bytes());
+    for _ in 0..30 {
+        expect(&mut client, &value);
+        expect(&mut client, "next");
+    }
+}
+
+#[test]
 fn zero_copy_is_used_only_for_hot_values_and_where_it_is_permitted() {
     if !strace::is_allowed() {
         return;

@@ -334,8 +334,8 @@ impl Connection {
         turn.outbox_end = self.outbox.end(self.outbox_bytes_max());
         turn.server.serve_at(self.stream.socket());
         turn.server.observers.begin(turn.now.monotonic);
-        let out =
-            &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| self.writable));
+        let may_send = self.writable && self.client.round.is_none();
+        let out = &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| may_send));
         let mut served = self.frontend.serve(&mut self.client, turn, input, out);
         served.consumed += skipped;
         self.usage.sent += out.sent_bytes();
@@ -410,8 +410,8 @@ impl Connection {
         applied: LogIndex,
         pool: &mut OutboxPool,
     ) {
-        let out =
-            &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| self.writable));
+        let may_send = self.writable && self.client.round.is_none();
+        let out = &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| may_send));
         self.frontend.complete(tag, response, item, applied, out);
         self.usage.sent += out.sent_bytes();
         if let Response::Error { code: ErrorCode::LeaderChanged, .. } = response {

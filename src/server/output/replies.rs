@@ -52,6 +52,11 @@ impl<'a> Replies<'a> {
         self.sent_bytes
     }
 
+    /// Ends the direct sends, because the output must wait.
+    pub fn hold(&mut self) {
+        self.socket = None;
+    }
+
     /// Whether a value of this length should be [sent](Replies::send) directly from the store.
     #[inline]
     pub fn sends(&self, value_bytes: usize) -> bool {
@@ -71,6 +76,11 @@ impl<'a> Replies<'a> {
             rest = &rest[lent.head.len() + taken..];
         }
         self.send_copy(rest, end, SendFlags::empty());
+    }
+
+    /// Like [`send`](Replies::send), for an encoded reply.
+    pub fn send_encoded(&mut self, reply: &[u8]) {
+        self.send_copy(reply, &[], SendFlags::empty());
     }
 
     /// Splices the pages into the socket. Returns the bytes sent.

@@ -121,7 +121,12 @@ impl Protocol for RespFrontend {
                     self.input_bytes = rest.len();
                     let args = args.of(rest);
                     let done = plain.and_then(|it| self.plain(client, turn, (it, args), hash, out));
-                    match done.unwrap_or_else(|| self.command(client, turn, args, hash, out)) {
+                    let done = done.unwrap_or_else(|| {
+                        let done = self.command(client, turn, args, hash, out);
+                        client.round.inspect(|_| out.hold());
+                        done
+                    });
+                    match done {
                         Ok(()) => consumed += length,
                         Err(Pause::Close) => {
                             consumed = input.len();
@@ -198,6 +203,15 @@ impl Protocol for RespFrontend {
             && matches!(replies.oldest(), Some((Some(_), Shape::Value)))
         {
             send_bulk(out, item);
+            return replies.complete(tag, out, |_, _| {});
+        }
+        // A bulk string needs no conversion, in either version of RESP.
+        if let Response::Reply { reply: bulk @ [b'$', ..], .. } = response
+            && out.sends(bulk.len())
+            && replies.is_oldest(tag)
+            && matches!(replies.oldest(), Some((Some(_), Shape::Read | Shape::Written)))
+        {
+            out.send_encoded(bulk);
             return replies.complete(tag, out, |_, _| {});
         }
         replies.complete(tag, out, |(version, shape), out| match (version, shape) {
