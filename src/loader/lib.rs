@@ -6,6 +6,7 @@
 //! because it runs for every key, and so is optimized in every build.
 
 pub mod groups;
+pub mod json;
 pub mod stop;
 pub mod target;
 

@@ -9,10 +9,9 @@
 pub mod consul;
 pub mod etcd;
 pub mod file_import;
-pub mod json;
 pub mod memcached;
 pub mod ports;
 pub mod redis;
 
-pub use kvorum_loader::{Notify, groups, target};
+pub use kvorum_loader::{Notify, groups, json, target};
 use kvorum_loader::{stop, unix_time_ms};

@@ -18,7 +18,11 @@ impl From<ImportError> for Error {
     }
 }
 
-pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> Result<(), Error> {
+pub(super) fn import(
+    flags: &ImportFlags,
+    path: &Path,
+    mut input: impl BufRead,
+) -> Result<(), Error> {
     let is_dry_run = flags.dry_run;
     let client = if is_dry_run { flags.client.client_of_any() } else { flags.client.client() }?;
     let options = Options { is_dry_run, keeps_existing: flags.keep_existing };
@@ -26,7 +30,7 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     let (notify, mut advance) = (|line: &str| warn(line), |pairs| progress.at(pairs, None));
     let imported = Import::new(&client, path, options, &notify, &mut advance)
         .map_err(ClientError::Call)?
-        .run(input)?;
+        .run(&mut input)?;
     progress.end();
     imported.report_evictions(&notify);
     if imported.stored + imported.kept == 0 {

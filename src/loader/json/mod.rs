@@ -241,13 +241,13 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     /// The input is unreadable, or a pair is invalid or rejected. Earlier pairs may be stored.
-    pub fn run(mut self, input: impl BufRead) -> Result<Imported, ImportError> {
+    pub fn run(mut self, input: &mut dyn BufRead) -> Result<Imported, ImportError> {
         self.run_lines(input)?;
         let Import { stored, expired, kept, groups, capacity, .. } = self;
         Ok(Imported { stored, expired, kept, groups, capacity })
     }
 
-    fn run_lines(&mut self, input: impl BufRead) -> Result<(), ImportError> {
+    fn run_lines(&mut self, input: &mut dyn BufRead) -> Result<(), ImportError> {
         let mut input = utf8(input).map_err(|error| self.unreadable(None, error))?;
         let (first_line, first) =
             skip_space(&mut input).map_err(|error| self.unreadable(None, error))?;
