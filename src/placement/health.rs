@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_core::conditions::Condition;
+use kvorum_core::conditions::{Condition, Conditions};
 use kvorum_core::limits::Resource;
 use kvorum_protocol::Role;
 use kvorum_protocol::shards::ROOT;
@@ -105,6 +105,15 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
     }
     lines.extend(placement.problem.clone());
     lines
+}
+
+/// Returns the conditions that the [`warnings`] name.
+#[must_use]
+pub fn warned_conditions(placement: &Placement, survey: &Survey) -> Conditions {
+    let machines = survey.reachable(placement).into_iter();
+    let mut all = Conditions(machines.fold(0, |all, id| all | survey.conditions(placement, id).0));
+    all.set(Condition::NotFormed, false);
+    all
 }
 
 fn of_unreachable(machine: &Machine) -> Option<String> {

@@ -37,7 +37,7 @@ mod survey;
 mod waits;
 
 pub use forecast::Forecast;
-pub use health::{listed, needs_machine, warnings};
+pub use health::{listed, needs_machine, warned_conditions, warnings};
 pub use limits::Limits;
 pub use plan::{Plan, SPARE_IDS_START, Step, plan};
 pub use record::{

@@ -98,7 +98,7 @@ impl Tour {
         let deadline = Instant::now() + FORMING_MAX;
         while !machine::is_formed(seeds.clone()) {
             if Instant::now() >= deadline {
-                let cause = machine::warnings(seeds).into_iter().next();
+                let cause = machine::warnings(seeds).0.into_iter().next();
                 let cause = cause.unwrap_or_else(|| "check that the host is not overloaded".into());
                 return Err(Error::Shard(format!("the groups have not formed: {cause}")));
             }

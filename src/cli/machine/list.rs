@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kvorum_core::conditions::Conditions;
 use kvorum_machine::Seeds;
 use kvorum_machine::connection::{Connection, GROUP_TIMEOUT};
 use kvorum_machine::text::{printable, size};
 use kvorum_placement::{
     Forecast, Limits, Placement, Reason, Survey, Wait, listed, needs_machine, waits,
+    warned_conditions,
 };
 use serde_json::{Value as Json, json};
 
@@ -46,12 +48,14 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the problems of the machines for `kvorum status`.
-pub(crate) fn warnings(mut seeds: Seeds) -> Vec<String> {
+/// Returns the problems of the machines for `kvorum status`, and the conditions that they name.
+pub(crate) fn warnings(mut seeds: Seeds) -> (Vec<String>, Conditions) {
     seeds.options.timeout = seeds.options.timeout.min(GROUP_TIMEOUT);
     match observe(seeds) {
-        Ok((placement, survey)) => findings(&placement, &survey),
-        Err(error) => vec![format!("cannot check the machines: {error}")],
+        Ok((placement, survey)) => {
+            (findings(&placement, &survey), warned_conditions(&placement, &survey))
+        }
+        Err(error) => (vec![format!("cannot check the machines: {error}")], Conditions::default()),
     }
 }
 

@@ -8,23 +8,19 @@ use super::{Row, has_no_leader};
 const COMMON: [&str; 4] =
     ["memcached_database", "consul_database", "consul_datacenter", "consul_check_networks"];
 
-/// Returns the warnings that `of_machines` does not have.
-pub(super) fn warnings(rows: &[Row], of_machines: &[String]) -> Vec<String> {
+/// Returns the warnings, except for the conditions that those `of_machines` name.
+pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
     let mut lines =
         Vec::from_iter(COMMON.into_iter().filter_map(|name| difference(rows, name, None)));
     let has_difference = !lines.is_empty();
     lines.extend(difference(rows, "database_limits", Some("none")));
     for row in rows {
-        // The machines' warnings have only the conditions that reach a leader.
-        let is_listed = |condition: Condition| {
-            !of(row).has(Condition::NoLeader)
-                && of_machines.iter().any(|line| line.ends_with(&condition.to_string()))
-        };
         let is_covered = |condition: &Condition| match condition {
             Condition::NoLeader if has_no_leader(rows) => true,
             Condition::Outdated | Condition::NotFormed if is_suspended(rows) => true,
             Condition::SettingsDiffer if has_difference => true,
-            _ => is_listed(*condition),
+            // The machines' warnings have only the conditions that reach a leader.
+            _ => !of(row).has(Condition::NoLeader) && of_machines.has(*condition),
         };
         let conditions = of(row).iter().filter(|it| !is_covered(it));
         lines.extend(conditions.map(|it| format!("{}: {it}", row.server)));

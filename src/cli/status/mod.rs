@@ -276,19 +276,22 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let has_unfit = conditions::has_unfit(&rows[..named], &rows);
     let groups = query_groups(&rows, &client, &options);
     let has_machines = rows.iter().any(|row| row.field("machine").is_some());
-    let of_machines =
-        if has_machines { crate::machine::warnings(flags.client.seeds()?) } else { Vec::new() };
+    let (of_machines, warned) = if has_machines {
+        crate::machine::warnings(flags.client.seeds()?)
+    } else {
+        Default::default()
+    };
     let is_held = versions::is_held(&rows) || groups.iter().any(|it| versions::is_held(&it.1));
     let own = rows.iter().find_map(|row| row.field("group"));
     let prefix = own.map(|number| format!("group {number}: ")).unwrap_or_default();
     let notes = suspension(&rows, &client).into_iter().chain(versions::notes(&rows, is_held));
-    let notes = notes.chain(conditions::warnings(&rows, &of_machines));
+    let notes = notes.chain(conditions::warnings(&rows, warned));
     problems.extend(notes.map(|it| format!("{prefix}{it}")));
     for (number, group) in groups {
         let notes = leader_problem(&group, &client).into_iter().chain(suspension(&group, &client));
         let notes = notes
             .chain(versions::notes(&group, is_held))
-            .chain(conditions::warnings(&group, &of_machines));
+            .chain(conditions::warnings(&group, warned));
         problems.extend(notes.map(|it| format!("group {number}: {it}")));
         rows.extend(group);
     }

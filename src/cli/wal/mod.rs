@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kvorum_machine::directory::members;
 use kvorum_protocol::LogTimeMs;
 use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
-use kvorum_storage::wal::{Summary, WalError, dump, outline, verify};
+use kvorum_storage::wal::{Summary, Tail, WalError, dump, outline, verify};
 use serde_json::{Value, json};
 
 use crate::Error;
@@ -102,11 +102,14 @@ fn print_log(
     json: &JsonFlag,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
-    match json.is_set {
-        true => print(directory, &mut JsonLines { out, line: Vec::new() })?,
-        false => print(directory, out)?,
-    };
-    Ok(())
+    if !json.is_set {
+        return Ok(print(directory, out).map(drop)?);
+    }
+    let mut lines = JsonLines { out, line: Vec::new(), summary: Value::Null };
+    let Tail { path, offset, torn } = print(directory, &mut lines)?.tail;
+    lines.summary["end"] = format!("{}:{offset}", path.display()).into();
+    lines.summary["torn"] = torn.is_some().into();
+    Ok(writeln!(lines.out, "{}", lines.summary).map_err(|source| WalError::Output { source })?)
 }
 
 /// Reads the headers in archives and data directories, and warns about unreadable files.
@@ -173,6 +176,8 @@ struct JsonLines<'a> {
     out: &'a mut dyn Write,
     /// The incomplete line.
     line: Vec<u8>,
+    /// The last line, which the caller completes and prints.
+    summary: Value,
 }
 
 impl Write for JsonLines<'_> {
@@ -180,7 +185,10 @@ impl Write for JsonLines<'_> {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.line.extend_from_slice(part);
             if let Some(line) = self.line.strip_suffix(b"\n") {
-                writeln!(self.out, "{}", to_json(&String::from_utf8_lossy(line)))?;
+                match to_json(&String::from_utf8_lossy(line)) {
+                    summary if summary["type"] == "summary" => self.summary = summary,
+                    object => writeln!(self.out, "{object}")?,
+                }
                 self.line.clear();
             }
         }
@@ -198,10 +206,7 @@ fn to_json(line: &str) -> Value {
     }
     // Only the summary has `end`, whose path may contain spaces.
     let (line, mut object) = match line.split_once(" end=") {
-        Some((line, end)) => {
-            let (end, torn) = end.rsplit_once(" torn (").map_or((end, false), |it| (it.0, true));
-            (line, json!({ "type": "summary", "end": end, "torn": torn }))
-        }
+        Some((line, _)) => (line, json!({ "type": "summary", "end": null, "torn": null })),
         None if !line.contains('=') => return json!({ "type": "note", "note": line }),
         None => (line, json!({})),
     };
