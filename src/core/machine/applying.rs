@@ -8,7 +8,7 @@ use kvorum_commands::{ScriptTrace, SlowCommand, SlowLog, Work, command_of};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::{Batch, LogIndex, Read, Request};
-use kvorum_state::apply::for_each_entry;
+use kvorum_state::apply::{Entry, for_each_entry};
 
 use crate::machine::Machine;
 use crate::output::{ReplyTo, TimedRequest};
@@ -60,7 +60,7 @@ impl Applying {
     }
 
     /// Describes a request that has been timed.
-    pub(crate) fn describe(
+    fn describe(
         &self,
         request: &Request<'_>,
         sender: Option<ReplyTo>,
@@ -70,6 +70,18 @@ impl Applying {
         let slow = is_slow.then(|| SlowCommand::of_request(request)).flatten();
         let work = if let Request::Read(_) = request { Work::Serve } else { Work::Apply };
         TimedRequest { command: command_of(request), work, took, sender, slow }
+    }
+
+    /// Returns the duration of an entry.
+    #[inline(never)]
+    pub(crate) fn end_entry(
+        &mut self,
+        entry: &Entry<'_>,
+        sender: Option<ReplyTo>,
+        began: Instant,
+    ) -> TimedRequest {
+        let took = self.stopwatch.end(entry.index.0, began);
+        self.describe(&Request::Write(entry.command), sender, took)
     }
 
     /// Records the duration of a read.

@@ -9,15 +9,14 @@ use std::ops::ControlFlow;
 
 use kvorum_crash as crash;
 use kvorum_crash::{Suspect, inject_bug};
-use kvorum_protocol::{LogTimeMs, Request, Term};
+use kvorum_protocol::{LogTimeMs, Term};
 use kvorum_state::apply::{Entry, apply, for_each_entry};
 use kvorum_state::store::tier::Tier;
 
 use super::Node;
 use crate::machine::applying::KEY_STEPS;
-use crate::output::{Output, TimedRequest};
+use crate::output::Output;
 use crate::requests::forwarding::Match;
-use crate::time::Instant;
 
 impl Node {
     /// Applies one slice of committed entries. Returns true if `out` must be delivered before the
@@ -104,7 +103,8 @@ impl Node {
             return ControlFlow::Break(());
         }
         if let Some(began) = began {
-            out.timed.push(end_timing(self, entry, role, began));
+            let sender = self.requests.sender_of(entry.index, role);
+            out.timed.push(self.machine.applying.end_entry(entry, sender, began));
         }
         if self.machine.script_trace().has_open_calls() {
             let connection = self.requests.sender_of(entry.index, role).map(|to| to.connection);
@@ -132,11 +132,4 @@ impl Node {
         }
         ControlFlow::Continue(())
     }
-}
-
-#[inline(never)]
-fn end_timing(node: &mut Node, entry: &Entry<'_>, role: Match, began: Instant) -> TimedRequest {
-    let took = node.machine.applying.stopwatch.end(entry.index.0, began);
-    let sender = node.requests.sender_of(entry.index, role);
-    node.machine.applying.describe(&Request::Write(entry.command), sender, took)
 }

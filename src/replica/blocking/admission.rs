@@ -86,26 +86,20 @@ impl<C: Credentials> Waiters<C> {
         let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
             return Admission::Write;
         };
-        // The leader's applied state must include the entries of earlier terms.
-        if is_suspended(node) || !is_read && node.leads() && !node.is_ready() {
+        if is_suspended(node) {
             return Admission::Later;
         }
-        // On any other node, the read by which it catches up returns `MOVED`.
+        // On any other node, the read by which it catches up makes these checks.
         if !is_read
             && node.leads()
-            && let Some(slot) = foreign_slot(node, blocking.keys())
+            && let Some(admission) = check_at_leader(&blocking, node)
         {
-            return match place(node, slot) {
-                Place::Arriving => Admission::Later,
-                _ => Admission::Write,
-            };
+            return admission;
         }
         if request.follows_writes && must_run(call.database(), &blocking, node) {
             return Admission::Later;
         }
-        let group_bytes = blocking.consumer.map_or(0, |(group, _)| group.len());
-        let bytes = 3 * call.as_bytes().len()
-            + (1 + blocking.keys().len()) * (OVERHEAD_BYTES + group_bytes);
+        let bytes = waiter_bytes(call, &blocking);
         if self.queues.bytes() + bytes > BYTES_MAX {
             return Admission::OverLimit;
         }
@@ -240,6 +234,24 @@ impl<C: Credentials> Waiters<C> {
             self.queues.enqueue(slot, blocking.keys().zip(ids).map(source))
         }
     }
+}
+
+/// Returns the admission of a write that cannot wait at the leader now.
+fn check_at_leader(blocking: &Blocking<'_>, node: &Node) -> Option<Admission> {
+    // The applied state must include the entries of earlier terms.
+    if !node.is_ready() {
+        return Some(Admission::Later);
+    }
+    foreign_slot(node, blocking.keys()).map(|slot| match place(node, slot) {
+        Place::Arriving => Admission::Later,
+        _ => Admission::Write,
+    })
+}
+
+/// Estimates the memory of a waiter.
+fn waiter_bytes(call: Call<'_>, blocking: &Blocking<'_>) -> usize {
+    let group_bytes = blocking.consumer.map_or(0, |(group, _)| group.len());
+    3 * call.as_bytes().len() + (1 + blocking.keys().len()) * (OVERHEAD_BYTES + group_bytes)
 }
 
 /// Returns how long a write of a session may wait.
