@@ -160,6 +160,7 @@ impl Large {
         }
     }
 
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.stream().map_or(self.0.main.len(), Stream::len)
     }

@@ -187,6 +187,7 @@ impl Kind {
     }
 
     /// Returns the kind whose discriminant is `code`.
+    #[inline]
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|&kind| kind as u8 == code)
     }

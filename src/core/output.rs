@@ -212,7 +212,7 @@ impl Output {
     ///
     /// # Panics
     /// When `answer` belongs to another output, or is an [`Answer::LongReply`].
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn response<'a>(&'a self, answer: &Answer, members: &'a MemberList) -> Response<'a> {
         match *answer {

@@ -167,7 +167,7 @@ impl<'a> Arguments<'a> {
             .map(move |[key, value]| (this.slice(*key), this.slice(*value)))
     }
 
-    #[inline]
+    #[inline(always)]
     fn slice(&self, (start, length): (u32, u32)) -> &'a [u8] {
         &self.bytes[start as usize..][..length as usize]
     }

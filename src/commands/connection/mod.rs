@@ -146,7 +146,7 @@ impl ConnectionState {
 
     /// Advances the `CLIENT REPLY` and `CLIENT CACHING` state once the current command has been
     /// executed or submitted.
-    #[inline]
+    #[inline(always)]
     pub fn end_command(&mut self) {
         self.reply_mode = match self.reply_mode {
             ReplyMode::AllButNext => ReplyMode::AllButThis,

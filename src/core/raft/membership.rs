@@ -42,6 +42,7 @@ impl Membership {
     }
 
     /// The list in force.
+    #[inline]
     pub fn list(&self) -> &MemberList {
         &self.in_force().1
     }

@@ -302,6 +302,7 @@ impl Election {
     }
 
     /// Whether this node is the only voter.
+    #[inline]
     #[must_use]
     pub fn is_lone_voter(&self) -> bool {
         self.voters() == [self.id]

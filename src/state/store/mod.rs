@@ -354,7 +354,7 @@ impl Store {
     }
 
     /// Whether an item is visible: neither expired nor flushed.
-    #[inline]
+    #[inline(always)]
     fn exists(&self, item: &Item) -> bool {
         !self.databases.is_flushed(item) && !self.clock.is_due(item)
     }

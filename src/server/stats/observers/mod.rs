@@ -73,7 +73,7 @@ impl Observers {
     }
 
     /// Counts request number `requests`. Returns whether an observer needs to see it.
-    #[inline]
+    #[inline(always)]
     pub fn count(&mut self, requests: u64, command: CommandNumber) -> bool {
         self.commands.count(command);
         requests >= self.inspect_from && self.inspect(requests, command)
