@@ -7,6 +7,7 @@
 //! - [`cluster`]: the clients, faults and invariants of a store of one group.
 //! - [`shards`]: those of several groups that move slots.
 //! - [`limits`]: those of a group that fills its disks.
+//! - [`search`]: those of a group with a search index.
 //!
 //! # Running it
 //! `cargo test --test sim` runs a short version. Environment variables:
@@ -23,6 +24,7 @@
 mod cluster;
 mod limits;
 mod runner;
+mod search;
 mod seeded_bugs;
 mod shards;
 mod world;

@@ -1,4 +1,5 @@
-//! Search indexes. Another kvorum stands in for Redis, except where replication is needed.
+//! Search indexes, documents and filters. Another kvorum stands in for Redis, except where
+//! replication is needed.
 
 use kvorum::disk::FileDisk;
 use kvorum::snapshot::Downgrade;
@@ -171,4 +172,30 @@ fn redis_stack_follows_the_indexes_of_an_export() {
     }
     redis.run("FT.CREATE theirs SCHEMA o TAG");
     Importer::export(source, &redis.url).end().expect(1, "another client has written");
+}
+
+#[test]
+fn documents_and_filters_follow_redis_stack_and_return() {
+    const FIRST: &str =
+        r#"JSON.SET d $ {"n":1.5,"a":[1],"s":"x"}; BF.RESERVE f 0.01 2; BF.ADD f a"#;
+    const LATER: &str = r#"JSON.NUMINCRBY d $.n 2; JSON.ARRAPPEND d $.a null; BF.MADD f b c d e"#;
+    let Some(redis) = redis_stack() else { return };
+    let cluster = Cluster::start(3);
+    let (servers, follower) = (cluster.servers(), cluster.address(cluster.followers()[0]));
+    redis.run(FIRST);
+    let mut importer = Importer::start(&servers, &redis.url);
+    importer.wait_for("in sync");
+    redis.run(&format!("{LATER}; JSON.SET new $ []; BF.ADD other a"));
+    redis.wait_for_replica();
+    assert_equal(&servers, &redis);
+    drop(importer);
+    cli(&servers, &format!("import --from {} --follow --switch", redis.url)).expect(0, "");
+
+    run(follower, &format!("{LATER} g"));
+    let differing = cli(&servers, &format!("verify --against {}", redis.url));
+    differing.expect(1, "\"d\"").expect(1, "\"f\"");
+    let back = redis_stack().unwrap();
+    cli(&servers, &format!("export --to {}", back.url)).expect(0, "");
+    assert_equal(&servers, &back);
+    assert_eq!([back.run("JSON.GET d $.n"), back.run("BF.EXISTS f g")], ["$5 [5.5]", ":1"]);
 }

@@ -1,0 +1,185 @@
+//! Compares each node's search index with a scan of its keys. Documents are written at any node,
+//! while nodes crash, replay their logs and install snapshots.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use kvorum::core::state::store::search::{Caller, Progress, Search};
+use kvorum::core::{Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds};
+use kvorum::crash::injected_bugs::Bug;
+use kvorum::storage::{SnapshotSizes, Trigger};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{Command, MemberList, Op, Read, Role};
+use kvorum_replica::{Origin, Replica};
+
+use crate::memory_disk::Loss;
+use crate::world::chance::Chance;
+use crate::world::network::NetworkOptions;
+use crate::world::requests::OpNumber;
+use crate::world::snapshots::SnapshotOptions;
+use crate::world::time::{MICROSECOND, MILLISECOND, SECOND};
+use crate::world::{Checked, Death, DiskOptions, Observation, Place, Setup, Test, id_of, member};
+
+pub const SEEDS: Range<u64> = 2_500_000_000..3_000_000_000;
+
+const GROUP: u32 = 1;
+const KEYS: usize = 200;
+const NUMBERS: usize = 5;
+
+type World = crate::world::World<Searches>;
+
+#[test]
+fn every_index_agrees_with_a_scan() {
+    let count = if kvorum_test_support::is_exhaustive() { 60 } else { 6 };
+    crate::run(SEEDS.start..SEEDS.start + count, |_| {});
+}
+
+#[derive(Default)]
+pub struct Searches {
+    /// Whether each node gets requests in its next turn.
+    is_due: [bool; 3],
+    /// The documents that the searches at each node have found.
+    found: [usize; 3],
+}
+
+impl Test for Searches {
+    type Options = ();
+    type Event = ();
+
+    fn create(seed: u64, bug: Option<Bug>) -> World {
+        let members = (0..3).map(|place| member(GROUP, id_of(place), Role::Voter));
+        let setup = Setup {
+            groups: vec![MemberList::new(members.collect()).unwrap()],
+            spares: 0,
+            network: NetworkOptions { delay: 100 * MICROSECOND, ..NetworkOptions::default() },
+            disk: DiskOptions {
+                sync: MILLISECOND,
+                slow_share: 0.0,
+                slow_sync: 0,
+                segment_bytes: 256 << 10,
+                batch_bytes_max: 8 << 10,
+                group_bytes_max: 32 << 10,
+            },
+            snapshots: SnapshotOptions {
+                trigger: Trigger { log_percent: 0, log_bytes_min: 20 << 10 },
+                sizes: SnapshotSizes { older_bytes_max: 0, ..SnapshotSizes::default() },
+                pause: MILLISECOND,
+                part_bytes: 4 << 10,
+                every: None,
+            },
+            sessions: SessionBounds::default(),
+            retry_interval: 5 * MILLISECOND,
+            events_max: 1_000_000,
+        };
+        World::new(Searches::default(), (), setup, Chance::new(seed), bug)
+    }
+
+    fn run(world: &mut World) -> Checked {
+        for place in world.places(GROUP) {
+            world.start(place)?;
+        }
+        for round in 0..4000 {
+            let place = world.chance.below(3);
+            if round < 3000 {
+                // Each node must answer searches after its last crash.
+                world.test.found = [0; 3];
+                if world.nodes().count() == 3 && world.chance.happens(0.01) {
+                    let death = world.chance.one_of(&[Death::Process, Death::Power(Loss::Torn)]);
+                    let down = world.chance.between(0, 3 * SECOND);
+                    world.kill(place, death, down);
+                }
+            }
+            if world.machines[place].process.is_some() {
+                world.test.is_due[place] = true;
+                world.wake(place);
+            }
+            world.run_for(5 * MILLISECOND)?;
+        }
+        world.require(!world.test.found.contains(&0), "every node rebuilds its index")
+    }
+
+    fn handle(_: &mut World, (): ()) -> Checked {
+        Ok(())
+    }
+
+    fn observe(_: &mut World, _: Place, _: Observation<'_>) -> Checked {
+        Ok(())
+    }
+
+    fn describe(world: &World) -> String {
+        world.nodes().map(|node| format!("\n  {:?}", node.status())).collect()
+    }
+
+    fn configure(_: &mut World, _: Place, base: NodeConfig) -> NodeConfig {
+        NodeConfig { log_cache_bytes: 4 << 10, ..base }
+    }
+
+    fn on_exit(_: &mut World, _: Place, _: Vec<OpNumber>) {}
+
+    fn serve(world: &mut World, place: Place, replica: &mut Replica, now: &Now) -> Checked {
+        if !std::mem::take(&mut world.test.is_due[place]) {
+            return Ok(());
+        }
+        let (node, number) = (&mut replica.node, world.chance.below(NUMBERS));
+        let call = encode(&draw_write(&mut world.chance));
+        let to = ReplyTo { forwards: true, ..Origin::Client(1).reply_to(0) };
+        let command = Command::new(Op::Call(Call::trusted(&call)));
+        node.write_as(now, to, &command, &Default::default(), None);
+
+        let Some(found) = search(node, number) else { return Ok(()) };
+        world.test.found[place] += found.len();
+        let scanned = scan(node, number);
+        let what = format_args!("{found:?} instead of {scanned:?}");
+        world.machines[place].ensure(found == scanned, "a search agrees with a scan", what)
+    }
+
+    fn on_output(_: &mut World, _: Place, _: &Node, _: &mut Output) -> Checked {
+        Ok(())
+    }
+
+    fn reply(_: &mut World, _: Place, _: &mut Replica, _: &Reply) -> Checked {
+        Ok(())
+    }
+}
+
+fn encode(line: &str) -> Vec<u8> {
+    let mut call = Vec::new();
+    Call::encode(0, Vec::from_iter(line.split(' ').map(str::as_bytes)).into_iter(), &mut call);
+    call
+}
+
+fn draw_write(chance: &mut Chance) -> String {
+    let [key, other] = [(); 2].map(|()| format!("doc:{}", chance.below(KEYS)));
+    match chance.below(1000) {
+        0 => "FLUSHALL".into(),
+        1 => "SWAPDB 0 1".into(),
+        2 => "FT.DROPINDEX i".into(),
+        3..50 => "FT.CREATE i SCHEMA n NUMERIC".into(),
+        50..150 => format!("DEL {key}"),
+        150..250 => format!("RENAME {key} {other}"),
+        250..350 => format!("PEXPIRE {key} {}", chance.below(500)),
+        _ => format!("HSET {key} n {}", chance.below(NUMBERS)),
+    }
+}
+
+/// Returns the keys that a search finds, unless the index is missing or the search must wait.
+fn search(node: &mut Node, number: usize) -> Option<BTreeSet<String>> {
+    let call = encode(&format!("FT.SEARCH i @n=={number} NOCONTENT LIMIT 0 {KEYS} DIALECT 2"));
+    let mut search = Search::new(&Read::Call(Call::trusted(&call)));
+    let caller = || Caller { connection: 1, user: None, elapsed_ms: 0 };
+    (0..10).find(|_| node.machine_mut().search(&mut search, caller()) == Progress::Ready)?;
+    let reply = String::from_utf8_lossy(search.reply().unwrap());
+    let keys = reply.lines().filter(|line| line.starts_with("doc:"));
+    (!reply.starts_with('-')).then(|| keys.map(str::to_owned).collect())
+}
+
+fn scan(node: &Node, number: usize) -> BTreeSet<String> {
+    let (state, number, mut keys) = (node.state(), number.to_string(), BTreeSet::new());
+    state.store.database(state.metadata.db_index(0)).each(|item| {
+        let hash = item.collection().and_then(|it| it.hash()).unwrap();
+        if hash.iter().any(|field| field.value == number.as_bytes()) {
+            keys.insert(String::from_utf8_lossy(item.key()).into_owned());
+        }
+    });
+    keys
+}
