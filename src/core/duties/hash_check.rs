@@ -196,7 +196,7 @@ impl HashCheck {
     }
 }
 
-/// Two nodes have applied the same entries and have different states.
+/// Two nodes have different states at the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disagreement {
     /// This node's hash differs from that of a majority of the voters. It must stop immediately.
@@ -207,6 +207,13 @@ pub enum Disagreement {
         own: u64,
         /// The majority's hash.
         majority: u64,
+    },
+    /// The leader lacks entries that this node has committed. This node must stop immediately.
+    Forked {
+        /// The leader.
+        leader: NodeId,
+        /// This node's commit index.
+        committed: LogIndex,
     },
     /// No hash has a majority, so the correct state is unknown.
     Split {
@@ -226,6 +233,13 @@ impl std::fmt::Display for Disagreement {
                 f,
                 "the state of this node differs from that of the majority: at index {index} its \
                  hash is {own:016x}, theirs {majority:016x}"
+            ),
+            Disagreement::Forked { leader, committed } => write!(
+                f,
+                "leader {leader} lacks writes that this node has committed, up to index \
+                 {committed}, because a voter has lost data (an old copy, or a power loss with a \
+                 relaxed --fsync); first copy this directory, from which kvorum restore can read \
+                 those writes"
             ),
             Disagreement::Split { index, own, other } => write!(
                 f,
@@ -292,6 +306,11 @@ impl StateHashes {
     /// Forgets the checks of this node's leadership.
     pub(crate) fn end_leadership(&mut self) {
         self.checks = HashCheck::default();
+    }
+
+    /// Records that the leader's log has replaced entries up to `committed`.
+    pub(crate) fn on_fork(&mut self, leader: NodeId, committed: LogIndex) {
+        self.disagreement = Some(Disagreement::Forked { leader, committed });
     }
 
     /// Takes the unreported state mismatch, if any.

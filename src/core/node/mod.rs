@@ -277,8 +277,8 @@ impl Node {
         self.expiry.pause_expiry(until)
     }
 
-    /// Takes the unreported state mismatch, if any. An [outvoted](Disagreement::Outvoted) node must
-    /// not send any further reply or message.
+    /// Takes the unreported state mismatch, if any. Unless it is a [`Disagreement::Split`], the
+    /// node must not send any further reply or message.
     #[inline]
     pub fn take_disagreement(&mut self) -> Option<Disagreement> {
         self.hashes.take_disagreement()

@@ -2,13 +2,13 @@
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
-use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::{Append, Message};
 use kvorum_state::State;
 
 use crate::legacy::forwards::{NOBODY, on_publish_request};
 use crate::node::Node;
 use crate::options::Options;
-use crate::raft::{Transition, Violation};
+use crate::raft::{Raft, Transition, Violation};
 use crate::snapshot::SnapshotHead;
 use crate::time::Now;
 
@@ -106,6 +106,14 @@ impl Node {
             Message::ForwardReport(report) => {
                 self.requests.forwarding.on_forward_report(&mut self.machine, from, report)
             }
+            Message::Append(append) if replaces_committed(&self.machine.raft, &append) => {
+                self.machine.raft.follow(from)?;
+                // If the leader is the only voter, it is the old copy, and the shell rejects it.
+                if self.machine.raft.voters() != [from] {
+                    self.hashes.on_fork(from, self.machine.raft.log().committed());
+                }
+                return Err(Violation("it contradicts committed entries"));
+            }
             other => self.machine.raft.step(from, other)?,
         }
         Ok(())
@@ -147,4 +155,14 @@ impl Node {
             Transition::Members { majority } => self.requests.writes.set_majority(majority),
         }
     }
+}
+
+/// Whether the leader has another entry, or none, at a committed index. Leader completeness rules
+/// that out, unless one of its voters has lost entries while no member could notice it.
+fn replaces_committed(raft: &Raft, append: &Append) -> bool {
+    let log = raft.log();
+    let firsts = append.batches.iter().map(|it| (it.header().first_index, it.header().term));
+    firsts
+        .chain([(append.prev, append.prev_term)])
+        .any(|(index, term)| index <= log.committed() && log.terms().term_at(index) != Some(term))
 }

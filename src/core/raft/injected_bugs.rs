@@ -43,7 +43,7 @@ impl Raft {
         if let Message::Ack { round, matched, durable, .. } = *message
             && let Some(leading) = &mut self.leading
         {
-            let _ = leading.on_ack(&self.local, from, round, matched, durable);
+            let _ = leading.on_ack(&mut self.local, from, round, matched, durable);
         }
     }
 

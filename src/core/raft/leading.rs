@@ -144,13 +144,19 @@ impl Leading {
 
     pub(super) fn on_ack(
         &mut self,
-        local: &Local,
+        local: &mut Local,
         from: NodeId,
         round: u64,
         matched: LogIndex,
         durable: LogIndex,
     ) -> Result<(), Violation> {
         let (now, last) = (local.now, local.log.end().index);
+        // A member acknowledges its committed entries without comparing them. Only the next Append
+        // reveals a fork, so it gets one even if no entry follows, or a snapshot does.
+        let has_next_entry = (local.log.floor()..last).contains(&matched);
+        if !has_next_entry && self.member_mut(from).is_some_and(|it| it.next <= matched) {
+            local.send_append(from, matched, Vec::new());
+        }
         if matched > last || durable > matched || round > self.rounds.last {
             return Err(Violation("it acknowledges entries that this leader never sent"));
         }
@@ -437,9 +443,10 @@ impl Local {
         usize::from(self.election.is_voter())
     }
 
+    /// Sends the entries after `prev`, whose term is 0 if it is beyond the end of the log.
     fn send_append(&mut self, to: NodeId, prev: LogIndex, batches: Vec<Batch>) {
         let (term, commit) = (self.election.term(), self.log.committed());
-        let prev_term = self.log.terms().term_at(prev).expect("it is in the log");
+        let prev_term = self.log.terms().term_at(prev).unwrap_or(Term(0));
         self.send(to, Message::Append(Append { term, prev, prev_term, commit, batches }));
     }
 }

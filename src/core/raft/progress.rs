@@ -103,7 +103,7 @@ pub struct Progress {
     /// The commit index in the last Append sent to it.
     pub sent_commit: LogIndex,
     /// The next entry to send.
-    next: LogIndex,
+    pub(super) next: LogIndex,
     mode: Mode,
     /// The last snapshot of which a part was sent.
     begun: Option<LogIndex>,

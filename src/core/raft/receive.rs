@@ -98,7 +98,7 @@ impl Raft {
             }
             Message::Ack { round, matched, durable, .. } => {
                 let Some(leading) = &mut self.leading else { return Ok(()) };
-                leading.on_ack(&self.local, from, round, matched, durable)?;
+                leading.on_ack(&mut self.local, from, round, matched, durable)?;
             }
             Message::TimeoutNow { .. } => self.on_timeout_now(from),
             Message::DurableRequest { id, .. } => self.local.on_durable_request(from, id),

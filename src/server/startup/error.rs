@@ -108,9 +108,9 @@ pub enum ServeError {
         /// The other member's rejection.
         refusal: Rejection,
     },
-    /// The same entries produced a different state here than on most voters.
+    /// The state or the committed entries differ from those of most voters.
     #[error(
-        "{directory}: {words}; this data directory must not be used again: {}",
+        "{directory}: {words}; this data directory must not serve again: {}",
         replacement(Some(*.id))
     )]
     Outvoted {
@@ -118,7 +118,7 @@ pub enum ServeError {
         directory: PathBuf,
         /// This node.
         id: NodeId,
-        /// The index, and both hashes.
+        /// The description of the mismatch.
         words: String,
     },
     /// This node was removed from its cluster.

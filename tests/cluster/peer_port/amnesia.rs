@@ -8,7 +8,8 @@ use super::caller::term;
 use super::{assert_works, lines};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Process, Run as _, succeeds};
-use crate::support::server::{Exit, kvorum};
+use crate::support::resp::{Resp, ask};
+use crate::support::server::{Exit, Server, kvorum};
 use crate::support::until;
 
 /// Asserts that the node has logged the cause, the remedy and the directory once.
@@ -74,6 +75,59 @@ fn a_voter_with_an_old_directory_stops_before_it_counts() {
     let exit = cluster.start_and_fail(id);
     assert_forgot(&cluster, id, &exit);
     assert_works(&cluster);
+}
+
+#[test]
+fn a_node_whose_writes_an_undetected_old_copy_has_lost_stops_and_keeps_them() {
+    // The length of the new leader's log, relative to the lost one.
+    for (difference, is_compacted) in [(-5, false), (0, false), (5, false), (5, true)] {
+        let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min=1mb"]);
+        assert_works(&cluster);
+        let set_until = |cluster: &Cluster, index, value| {
+            let leader = cluster.node(cluster.leader());
+            while leader.status_number("last") < index {
+                ask(&mut Resp::connect(leader.address()), &format!("SET k {value}"));
+            }
+        };
+        cluster.wait_until_applied(&[1, 2, 3]);
+        (1..=3).for_each(|id| cluster.kill(id));
+        let copy = copy_of(&cluster, 3);
+        [1, 3].into_iter().for_each(|id| cluster.start_node(id));
+        set_until(&cluster, 100, "lost");
+        cluster.wait_until_applied(&[1, 3]);
+        let former_term = cluster.node(1).status_number("term");
+        cluster.kill(3);
+        cluster.terminate(1);
+
+        bring_back(&cluster, 3, &copy);
+        [2, 3].into_iter().for_each(|id| cluster.start_node(id));
+        while cluster.node(cluster.leader()).status_number("term") <= former_term {
+            let leader = cluster.leader();
+            cluster.kill(leader);
+            cluster.start_node(leader);
+        }
+        set_until(&cluster, 100_u64.saturating_add_signed(difference), "later");
+        let (leader, large) = (cluster.node(cluster.leader()), "x".repeat(1 << 20));
+        if is_compacted {
+            // This exceeds the log that the leader keeps in memory.
+            let mut client = Resp::connect(leader.address());
+            (0..40).for_each(|_| _ = client.ask(&["SET", "large", &large]));
+            until("the log is compacted", || {
+                (leader.status_number("log_from") > 110).then_some(())
+            });
+        }
+        // Node 3 would otherwise be rejected, if node 1 has had the time to record its progress.
+        fs::remove_file(cluster.data(1).join("peers")).unwrap();
+        for _ in 0..2 {
+            let exit = cluster.start_and_fail(1);
+            assert!(exit.error_line().contains("lacks writes that this node"), "{exit:?}");
+        }
+        assert_works(&cluster);
+        let restored = tempfile::tempdir().unwrap();
+        succeeds(kvorum().args(["restore", "--data"]).args([restored.path(), &cluster.data(1)]));
+        let server = Server::start_in(restored.path(), &[]);
+        assert_eq!(ask(&mut Resp::connect(server.address()), "GET k"), "$4 lost");
+    }
 }
 
 /// Copies the directory of node `id`. A running node may rename its next segment meanwhile.

@@ -90,7 +90,7 @@ impl Cluster {
     /// The node says all that it has to say; its messages go on their way.
     pub fn turn(&mut self, id: NodeId) -> String {
         let mut said = match self.machine(id).take_disagreement() {
-            Some(outvoted @ Disagreement::Outvoted { .. }) => {
+            Some(outvoted @ (Disagreement::Outvoted { .. } | Disagreement::Forked { .. })) => {
                 return format!("stops: {outvoted}\n{}", self.kill(id));
             }
             Some(split) => format!("{split}\n"),

@@ -232,11 +232,11 @@ impl RaftGroup {
             None => {}
         }
         match self.replica.node.take_disagreement() {
-            Some(outvoted @ Disagreement::Outvoted { .. }) => Err(Fatal::Outvoted(outvoted)),
-            Some(split) => {
+            Some(split @ Disagreement::Split { .. }) => {
                 log::error!("{split}");
                 Ok(())
             }
+            Some(outvoted) => Err(Fatal::Outvoted(outvoted)),
             None => Ok(()),
         }
     }
