@@ -139,7 +139,7 @@ impl Refusal {
             }
             Refusal::ResidentLimit => {
                 "the data that must stay in memory exceeds --resident-max, not applied; \
-                 delete keys, or restart with a higher limit"
+                 delete keys, drop a search index, or restart with a higher limit"
             }
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; delete keys or free space \

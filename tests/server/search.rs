@@ -140,6 +140,18 @@ fn dropping_an_oversized_index_or_deleting_its_keys_restores_service() {
 }
 
 #[test]
+fn the_refusal_at_the_resident_limit_suggests_dropping_an_index() {
+    let server = Server::start(&["--resident-max=16mb"]);
+    let client = &mut Resp::connect(server.address());
+    assert_eq!(load(client, 0..2000), 2000);
+    expect(&server, &format!("{CREATE}\n{COUNT} -> -OOM"));
+    let refusal = ask(client, "APPEND s x");
+    assert!(refusal.starts_with("-OOM") && refusal.contains("drop a search index"), "{refusal}");
+    expect(&server, "FT.DROPINDEX i -> +OK");
+    until("a write fits", || ask(client, "APPEND s x").starts_with(':').then_some(()));
+}
+
+#[test]
 fn eviction_counts_the_index_memory_of_its_victims() {
     let server = Server::start(&["--memory-max=1gb", "--evict=lru"]);
     let client = &mut expect(&server, CREATE);

@@ -159,8 +159,8 @@ fn warn_about_tiering(tiering: &TieringStats, warn: &mut impl FnMut(String, &str
     if floor > tiering.tier.resident_max as u64 / 100 * USAGE_PERCENT_MAX {
         warn(
             format!("--resident-max is nearly full: {} cannot move to the disk", size(floor)),
-            "Keys, small values and large collections stay in memory. Delete some, or raise \
-             --resident-max. At the limit, writes are rejected.",
+            "Keys, small values, large collections and search indexes stay in memory. Delete some, \
+             or raise --resident-max. At the limit, writes are rejected.",
         );
     }
 }
