@@ -57,12 +57,12 @@ impl Connection {
         }
     }
 
-    /// Returns the key if `input` begins with a short GET.
+    /// Returns the database and the key if `input` begins with a short GET.
     pub fn key_of_get<'a>(
         &self,
         input: &'a [u8],
         server: &'a mut ServerContext,
-    ) -> Option<&'a [u8]> {
+    ) -> Option<(u8, &'a [u8])> {
         self.frontend.key_of_get(&input[..input.len().min(PEEK_BYTES)], server)
     }
 

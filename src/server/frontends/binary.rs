@@ -113,9 +113,13 @@ impl Protocol for BinaryFrontend {
     }
 
     #[inline]
-    fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut ServerContext) -> Option<&'a [u8]> {
+    fn key_of_get<'a>(
+        &self,
+        input: &'a [u8],
+        server: &'a mut ServerContext,
+    ) -> Option<(u8, &'a [u8])> {
         match decode_request(input, &server.limits()).ok()??.0.request {
-            Ok(Request::Read(Read::Get(key))) => Some(key),
+            Ok(Request::Read(Read::Get(key))) => Some((0, key)),
             _ => None,
         }
     }

@@ -123,8 +123,8 @@ pub trait Protocol {
         false
     }
 
-    /// Returns the key to prefetch if `input` begins with a GET.
-    fn key_of_get<'a>(&self, _input: &'a [u8], _: &'a mut ServerContext) -> Option<&'a [u8]> {
+    /// Returns the database and the key to prefetch if `input` begins with a GET.
+    fn key_of_get<'a>(&self, _input: &'a [u8], _: &'a mut ServerContext) -> Option<(u8, &'a [u8])> {
         None
     }
 
@@ -225,7 +225,11 @@ impl Protocol for Frontend {
     }
 
     #[inline]
-    fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut ServerContext) -> Option<&'a [u8]> {
+    fn key_of_get<'a>(
+        &self,
+        input: &'a [u8],
+        server: &'a mut ServerContext,
+    ) -> Option<(u8, &'a [u8])> {
         dispatch!(self, it => it.key_of_get(input, server), None)
     }
 

@@ -60,9 +60,9 @@ impl Lookahead {
     /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys
     /// and elements of reads. Those of writes are prefetched when their entries are applied.
     #[inline]
-    pub fn prefetch(&mut self, turn: &Turn<'_>, input: &[u8]) {
+    pub fn prefetch(&mut self, turn: &Turn<'_>, database: u8, input: &[u8]) {
         if self.next == self.end && !input.is_empty() {
-            self.fill(turn, input);
+            self.fill(turn, turn.node.state().metadata.db_index(database), input);
         }
     }
 
@@ -92,7 +92,7 @@ impl Lookahead {
     }
 
     #[inline(never)]
-    fn fill(&mut self, turn: &Turn<'_>, input: &[u8]) {
+    fn fill(&mut self, turn: &Turn<'_>, db_index: u8, input: &[u8]) {
         self.clear();
         self.commands.resize_with(COMMANDS_MAX, DecodedCommand::default);
         let (limits, store) = (turn.server.limits(), turn.node.store());
@@ -108,7 +108,9 @@ impl Lookahead {
             next.plain = PlainCommand::of(args).filter(|_| consumed <= plain_bytes_max);
             (next.hash, next.element) = match next.plain.filter(|it| it.reads()) {
                 Some(read) => {
-                    (Some(store.table.announce(0, args.get(1))), read.element_position(args.len()))
+                    let hash = store.table.hash(args.get(1));
+                    store.table.prefetch_lines([hash.in_database(db_index)]);
+                    (Some(hash), read.element_position(args.len()))
                 }
                 None => (None, None),
             };
@@ -121,23 +123,22 @@ impl Lookahead {
         if self.end < 2 {
             return;
         }
-        store.table.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
+        let hashes = self.commands[..self.end].iter().filter_map(|next| next.hash);
+        let hashes = hashes.map(|hash| hash.in_database(db_index));
+        store.table.prefetch(hashes.clone());
         if let Some(tier) = Tier::of(store) {
-            self.commands[..self.end]
-                .iter()
-                .filter_map(|next| next.hash)
-                .for_each(|hash| tier.prefetch(hash));
+            hashes.for_each(|hash| tier.prefetch(hash));
         }
         if has_elements {
-            self.prefetch_elements(store, input);
+            self.prefetch_elements(store, db_index, input);
         }
     }
 
     #[inline(never)]
-    fn prefetch_elements(&self, store: &Store, mut input: &[u8]) {
+    fn prefetch_elements(&self, store: &Store, db_index: u8, mut input: &[u8]) {
         store.table.prefetch_elements(self.commands[..self.end].iter().filter_map(|next| {
             let args = next.args.of(input.split_off(..next.length)?);
-            Some((next.hash?, args.get(next.element?)))
+            Some((next.hash?.in_database(db_index), args.get(next.element?)))
         }));
     }
 }

@@ -30,7 +30,7 @@ pub struct Entry<'a> {
     pub end: usize,
     /// The memory limit of its batch.
     pub(super) memory_limit: MemoryLimit,
-    /// The key of database 0 that it touches first, if any, and its hash.
+    /// The key that it touches first, if any, and the hash that it would have in database 0.
     pub(super) announced: Option<(&'a [u8], KeyHash)>,
 }
 
@@ -39,7 +39,7 @@ impl<'a> Entry<'a> {
     #[inline]
     fn element(&self) -> Option<(KeyHash, &'a [u8])> {
         let Op::Call(call) = self.command.op else { return None };
-        Some((self.announced?.1, likely_element(call)?))
+        Some((self.announced?.1.in_database(call.database()), likely_element(call)?))
     }
 }
 
@@ -57,11 +57,11 @@ pub(super) struct Prefetcher {
 }
 
 impl Prefetcher {
-    /// Hashes a key in its database and queues it for prefetching.
+    /// Queues a key of a database for prefetching, and returns its hash in database 0.
     #[inline]
     pub(super) fn announce(&mut self, store: &Store, key: Option<(u8, &[u8])>) -> Option<KeyHash> {
-        let hash = key.map(|(database, key)| store.table.hash_in(database, key));
-        self.fresh[self.count] = hash;
+        let hash = key.map(|(_, key)| store.table.hash(key));
+        self.fresh[self.count] = key.zip(hash).map(|(key, hash)| hash.in_database(key.0));
         self.count += 1;
         if self.count == BURST {
             self.burst(store);
@@ -100,8 +100,11 @@ impl Prefetcher {
             }
             _ => {
                 self.has_elements |= matches!(op, Op::Call(call) if call.len() > 2);
-                let key = op.first_key();
-                return key.zip(self.announce(store, key.map(|key| (0, key))));
+                let (database, key) = match op {
+                    Op::Call(call) if !call.is_etcd() => (call.database(), call.likely_key()),
+                    _ => (0, op.first_key()),
+                };
+                return key.zip(self.announce(store, key.map(|key| (database, key))));
             }
         }
         None

@@ -27,7 +27,7 @@ use super::reply_queue::ReplyQueue;
 use super::{KEPT_LIST_BYTES, Protocol};
 use crate::output::Replies;
 use crate::request::{
-    self, ClientState, Lifecycle, Pause, RequestOptions, Served, Submitted, Turn,
+    self, ClientState, Lifecycle, Pause, RequestOptions, Served, ServerContext, Submitted, Turn,
 };
 use reads::Barrier;
 
@@ -197,6 +197,12 @@ impl Protocol for MemcachedFrontend {
         if let Response::Error { code, message } = error {
             self.decoder.encode_fatal(out, b"", *code, message);
         }
+    }
+
+    #[inline]
+    fn key_of_get<'a>(&self, input: &'a [u8], _: &'a mut ServerContext) -> Option<(u8, &'a [u8])> {
+        let rest = input.strip_prefix(b"get ").or_else(|| input.strip_prefix(b"mg "))?;
+        Some((self.port.database, &rest[..memchr::memchr2(b' ', b'\r', rest)?]))
     }
 
     fn encode_unauthenticated(&self, out: &mut Vec<u8>) {

@@ -15,6 +15,7 @@ use kvorum_protocol::request::Read;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request, Response};
 use kvorum_replica::slots::is_fenced;
+use kvorum_state::State;
 
 use super::{Exchange, MemcachedFrontend, PROTOCOL};
 use crate::request::{
@@ -22,6 +23,9 @@ use crate::request::{
 };
 
 const MCGET: CommandNumber = CommandNumber::of("mcget");
+
+/// The items of more keys could leave the CPU cache before they are read.
+const PREFETCHED_KEYS_MAX: usize = 1024;
 
 /// The last barrier of a connection. It is complete unless a reply is pending.
 #[derive(Debug, Default)]
@@ -180,7 +184,11 @@ impl MemcachedFrontend {
         let keys = read.keys.count();
         let lifecycle = Lifecycle::begin(turn, client, MCGET, 1 + keys, true);
         let is_answered = client.read_now(turn, |turn| {
-            let (view, start, mut hits) = (turn.node.state().view(database), out.len(), 0);
+            let state = turn.node.state();
+            if keys > 1 {
+                prefetch(state, database, read.keys);
+            }
+            let (view, start, mut hits) = (state.view(database), out.len(), 0);
             let mut encoder = Encoder { style: *style, echo, out };
             for found in read.keys.filter_map(|key| Stored::find(&view, key)) {
                 if encoder.out.len() - start + found.item.value.len() > REPLY_BYTES_MAX {
@@ -215,4 +223,12 @@ impl MemcachedFrontend {
         let sizes = items.filter(|item| item.is_string()).map(|item| item.value_len());
         sizes.sum::<usize>() + unapplied_bytes
     }
+}
+
+/// Loads the items of a `get` into the CPU cache, so that their cache misses overlap.
+#[inline(never)]
+fn prefetch(state: &State, database: u8, keys: Keys<'_>) {
+    let (table, db_index) = (&state.store.table, state.metadata.db_index(database));
+    let hashes = keys.take(PREFETCHED_KEYS_MAX).map(|key| ((), table.hash_in(db_index, key)));
+    table.prefetched(hashes).for_each(drop);
 }

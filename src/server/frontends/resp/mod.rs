@@ -105,7 +105,7 @@ impl Protocol for RespFrontend {
                 break pause;
             }
             if self.decoder.is_at_start() {
-                ahead.prefetch(turn, rest);
+                ahead.prefetch(turn, self.state.database(), rest);
             }
             let (decoded, args, hash, plain) = match ahead.take() {
                 Some(DecodedCommand { args, length, hash, plain, .. }) => {
@@ -243,13 +243,18 @@ impl Protocol for RespFrontend {
     }
 
     #[inline]
-    fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut ServerContext) -> Option<&'a [u8]> {
+    fn key_of_get<'a>(
+        &self,
+        input: &'a [u8],
+        server: &'a mut ServerContext,
+    ) -> Option<(u8, &'a [u8])> {
         if !input.get(..GET_PREFIX.len())?.eq_ignore_ascii_case(GET_PREFIX) {
             return None;
         }
         let (limits, args) = (server.limits(), &mut server.scratch.args);
         let decoded = Decoder::default().decode(input, &limits, args);
-        matches!(decoded, Ok(Decoded::Command { .. })).then(|| server.scratch.args.of(input).get(1))
+        matches!(decoded, Ok(Decoded::Command { .. }))
+            .then(|| (self.state.database(), server.scratch.args.of(input).get(1)))
     }
 
     fn shared_push<'f>(&self, push: &Push<'_>, fanout: &'f mut Fanout<'_>) -> Option<&'f Frames> {
