@@ -5,9 +5,10 @@
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use foldhash::HashMap;
 use kvorum_collections::Kind;
 use kvorum_core::{Instant, Refusal};
 use slab::Slab;
@@ -126,13 +127,13 @@ impl<T> Default for Queues<T> {
     fn default() -> Queues<T> {
         Queues {
             waiters: Slab::new(),
-            queues: HashMap::new(),
+            queues: HashMap::default(),
             by_key: BTreeMap::new(),
             ready: BTreeSet::new(),
             by_connection: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             ended: Vec::new(),
-            rivals: HashMap::new(),
+            rivals: HashMap::default(),
             deferred: BTreeSet::new(),
             changed: Vec::new(),
             arrivals: 0,
