@@ -493,10 +493,11 @@ fn every_listed_test_exists() {
         let directory = binary.trim_start_matches("kvorum_");
         let (modules, function) = name.rsplit_once("::").unwrap_or(("", name));
         let function = if function.is_empty() { String::new() } else { format!("fn {function}(") };
-        sources.iter().any(|Source { path, text }| {
-            let has =
-                |name| words(path).any(|it| it == name) || text.contains(&format!("mod {name} {{"));
-            has(directory) && words(modules).all(has) && text.contains(&function)
+        let is_in =
+            |path: &str, name: &str| path.contains(name) && words(path).any(|it| it == name);
+        sources.iter().filter(|it| is_in(&it.path, directory)).any(|Source { path, text }| {
+            let has = |name| is_in(path, name) || text.contains(&format!("mod {name} {{"));
+            words(modules).all(has) && text.contains(&function)
         })
     };
     let lines = include_str!("tiers.txt").lines().filter(|line| !line.starts_with('#'));

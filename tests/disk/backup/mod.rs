@@ -7,9 +7,9 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use kvorum::client::{Client, Options};
@@ -296,30 +296,34 @@ fn a_backup_is_complete_or_absent() {
 
 /// A server that the backups reach through a proxy, which calls `before_read` whenever one is about
 /// to read its snapshot.
-fn behind_proxy(server: &Server, mut before_read: impl FnMut() + Send + 'static) -> String {
+fn behind_proxy(server: &Server, before_read: impl FnMut() + Send + 'static) -> String {
     const SNAPSHOT_READ: u8 = 0x17;
     const OPCODE_AT: usize = 12;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, server) = (listener.local_addr().unwrap(), server.address().to_owned());
-    thread::spawn(move || {
-        for client in listener.incoming() {
-            let mut client = client.unwrap();
-            let mut to_server = TcpStream::connect(&server).unwrap();
-            let (mut from_server, mut to_client) =
-                (to_server.try_clone().unwrap(), client.try_clone().unwrap());
-            let back = thread::spawn(move || io::copy(&mut from_server, &mut to_client));
-            let (mut bytes, mut is_first) = (vec![0; 1 << 16], true);
-            // The client waits for each reply, so each read returns one request.
-            while let Ok(count @ 1..) = client.read(&mut bytes) {
-                if is_first && count > OPCODE_AT && bytes[OPCODE_AT] == SNAPSHOT_READ {
-                    before_read();
-                    is_first = false;
-                }
-                to_server.write_all(&bytes[..count]).unwrap();
+    let before_read = Mutex::new(before_read);
+    let relay = move |mut client: TcpStream| {
+        let mut to_server = TcpStream::connect(&server).unwrap();
+        let (mut from_server, mut to_client) =
+            (to_server.try_clone().unwrap(), client.try_clone().unwrap());
+        let back = thread::spawn(move || io::copy(&mut from_server, &mut to_client));
+        let (mut bytes, mut is_first) = (vec![0; 1 << 16], true);
+        // The client waits for each reply, so each read returns one request.
+        while let Ok(count @ 1..) = client.read(&mut bytes) {
+            if is_first && count > OPCODE_AT && bytes[OPCODE_AT] == SNAPSHOT_READ {
+                before_read.lock().unwrap()();
+                is_first = false;
             }
-            let _ = to_server.shutdown(Shutdown::Both);
-            let _ = back.join();
+            to_server.write_all(&bytes[..count]).unwrap();
         }
+        let _ = to_server.shutdown(Shutdown::Both);
+        let _ = back.join();
+    };
+    // A backup asks for the members on a second connection.
+    thread::spawn(move || {
+        thread::scope(|scope| {
+            listener.incoming().for_each(|client| _ = scope.spawn(|| relay(client.unwrap())));
+        });
     });
     address.to_string()
 }
