@@ -1,5 +1,4 @@
-//! Tests of the deterministic core: scripted, randomized and against another Raft implementation.
-//! Also the linearizability tests.
+//! Tests of the deterministic core, scripted and randomized, and the linearizability tests.
 
 mod collections;
 mod etcd;
@@ -12,7 +11,6 @@ mod long_strings;
 mod memory;
 mod model;
 mod one_state;
-mod raft_rs;
 mod scripts;
 mod search;
 mod tiering;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use kvorum::core::{Election, majority, reached_by};
 use kvorum_protocol::{NodeId, Term};
 
-use crate::support::package::package;
+use kvorum_test_support::package::package;
 
 /// `command name=(values) ...`, then `----` and what comes out.
 struct Case {
