@@ -5,10 +5,9 @@
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use foldhash::HashMap;
 use kvorum_collections::Kind;
 use kvorum_core::{Instant, Refusal};
 use slab::Slab;
@@ -127,13 +126,13 @@ impl<T> Default for Queues<T> {
     fn default() -> Queues<T> {
         Queues {
             waiters: Slab::new(),
-            queues: HashMap::default(),
+            queues: HashMap::new(),
             by_key: BTreeMap::new(),
             ready: BTreeSet::new(),
             by_connection: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             ended: Vec::new(),
-            rivals: HashMap::default(),
+            rivals: HashMap::new(),
             deferred: BTreeSet::new(),
             changed: Vec::new(),
             arrivals: 0,
