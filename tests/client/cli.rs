@@ -350,7 +350,8 @@ fn status_prints_a_table_and_marks_unreachable_nodes() {
     let rows: Vec<&str> = table.lines().collect();
     assert!(rows[1].starts_with(&dead) && rows[1].contains(" silent "), "{table}");
     assert!(rows[2].starts_with(server.address()) && rows[2].contains(" leader "), "{table}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains(&dead));
+    let refusal = format!("{dead}: cannot connect: connection refused");
+    assert!(String::from_utf8_lossy(&output.stderr).contains(&refusal));
     let output = run(&["status", "--json", "--servers", server.address()]);
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!((&json[0]["id"], &json[0]["role"]), (&9.into(), &"leader".into()));

@@ -145,6 +145,12 @@ fn explain(error: kvorum_client::Error) -> String {
         Cause::Denied => ("denies access", Some("check --user, --password-file and --tls")),
         Cause::LoginRequired => ("requires authentication", None),
         Cause::NoServer(Failure::Tls(_)) => ("the TLS handshake failed", remedy(&error)),
+        // The client's message speaks of all servers.
+        Cause::NoServer(failure @ (Failure::Io(_) | Failure::Unresolved | Failure::Closed))
+            if !has_message =>
+        {
+            return format!("cannot connect: {failure}");
+        }
         _ => return reason,
     };
     let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
