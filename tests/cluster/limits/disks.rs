@@ -12,7 +12,7 @@ use crate::support::until;
 
 const DISK_MIB: u64 = 128;
 const DISK_VALUES: usize = (128 << 20) / VALUE_BYTES;
-const TIERED: &str = "--resident-max=16mb";
+pub(super) const TIERED: &str = "--resident-max=16mb";
 
 fn start(mebibytes: u64, flags: &[&str]) -> Option<(SmallDisk, Server, Resp)> {
     let disk = disk::is_allowed().then(|| SmallDisk::new(mebibytes))?;
@@ -47,25 +47,22 @@ fn recover(client: &mut Resp, keys: usize) {
     assert_eq!(ask(client, "DBSIZE"), format!(":{}", keys.div_ceil(10)));
 }
 
-fn cycle_cache(flags: &[&str], keys_min: u64) {
+pub(super) fn cycle_cache(flags: &[&str], keys_min: u64, cycles: usize) {
     let Some((_disk, mut server, mut client)) = start(DISK_MIB, flags) else { return };
     assert_eq!(run_until_refused(&mut client, 20, (0..DISK_VALUES).map(set_large)), None);
     let backup = tempfile::tempdir().unwrap();
     succeeds(kvorum().args(["backup", "-u", server.address()]).arg(backup.path().join("b.kv")));
-    assert_eq!(run_until_refused(&mut client, 20, (0..19 * DISK_VALUES).map(set_large)), None);
+    let writes = (0..(cycles - 1) * DISK_VALUES).map(set_large);
+    assert_eq!(run_until_refused(&mut client, 20, writes), None);
     assert!(server.status_number("keys") > keys_min, "{}", server.status("keys"));
     let log = server.terminate().stderr;
     assert!(!log.contains("ERROR") && !log.contains("disk_full"), "{log}");
 }
 
 #[test]
-fn a_cache_writes_twenty_times_its_disk() {
-    cycle_cache(&["--evict=lru", "--memory-max=1gb"], 250);
-}
-
-#[test]
-fn a_tiered_cache_writes_twenty_times_its_disk() {
-    cycle_cache(&["--evict=lfu", TIERED], 125);
+fn a_cache_writes_twice_its_disk() {
+    cycle_cache(&["--evict=lru", "--memory-max=1gb"], 250, 2);
+    cycle_cache(&["--evict=lfu", TIERED], 125, 2);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! No limit is a dead end: stores at the limits of their disks and of their floor.
 
 mod disks;
+mod endurance;
 mod floor;
 mod seeded;
 
