@@ -4,6 +4,8 @@
 //! while earlier entries are applied. They are issued in small bursts, because even a prefetch
 //! stalls the CPU during a page table walk, and the CPU can do a few walks in parallel. The
 //! elements of large collections follow in a third stage, once their items are cached.
+//!
+//! A database's number stands for its store index here. After `SWAPDB`, that only costs speed.
 
 use std::ops::ControlFlow;
 

@@ -88,6 +88,7 @@ impl ReadAhead {
         for Input { connection, range, hash } in inputs.iter_mut() {
             let connection = connections.get_mut(*connection);
             let key = connection.and_then(|it| it.key_of_get(&buffer[range.clone()], server));
+            // The hash is only a hint, so it may ignore `SWAPDB`.
             *hash = key.map(|(database, key)| store.table.hash_in(database, key));
         }
         store.table.prefetch_all(inputs.iter().filter_map(|input| input.hash));
