@@ -106,8 +106,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting requests: {{ $labels.reason }}"
           description: >-
-            For memory_limit, delete keys or raise --memory-max. For disk_full, free disk space. For busy and
-            quorum_timeout, the disks or the network are too slow for the load.
+            For memory_limit, delete keys, drop search indexes or raise --memory-max. For disk_full, free disk space.
+            For busy and quorum_timeout, the disks or the network are too slow for the load.
 
       - alert: KvorumLoopBusy
         expr: rate(kvorum_turn_duration_seconds_sum[5m]) > 0.9
@@ -158,8 +158,8 @@ groups:
         annotations:
           summary: "The data on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of --memory-max"
           description: >-
-            Without --evict, writes are rejected at the limit: delete keys, set TTLs, or raise --memory-max. With
-            --evict this is expected, and you can remove the alert.
+            Without --evict, writes are rejected at the limit: delete keys, drop search indexes, set TTLs, or raise
+            --memory-max. With --evict this is expected, and you can remove the alert.
 
       - alert: KvorumResidentMemoryAlmostFull
         expr: max without (group) (kvorum_resident_floor_bytes / kvorum_resident_max_bytes) > 0.9
@@ -169,7 +169,7 @@ groups:
           summary: "Data that cannot be cold uses {{ $value | humanizePercentage }} of --resident-max on {{ $labels.instance }}"
           description: >-
             Keys, small values and large collections stay in memory. Writes are rejected at the limit: delete keys,
-            or raise --resident-max. With --evict this is expected, and you can remove the alert.
+            drop search indexes, or raise --resident-max. With --evict this is expected, and you can remove the alert.
 
       - alert: KvorumDatabaseAlmostFull
         expr: kvorum_database_bytes / kvorum_database_limit_bytes > 0.9

@@ -140,15 +140,16 @@ impl Condition {
             Condition::MemoryFull => Row {
                 name: "memory_full",
                 problem: "the data has reached --memory-max",
-                remedy: "delete keys, drop indexes, enable --evict, or raise the limit on all \
-                         nodes",
+                remedy: "delete keys, drop search indexes, enable --evict, or raise the limit on \
+                         all nodes",
                 is_fit: true,
                 serves: Serves::Deletions,
             },
             Condition::FloorFull => Row {
                 name: "floor_full",
                 problem: "the data that must stay in memory exceeds --resident-max",
-                remedy: "delete keys, indexes or scripts, enable --evict, or raise the limit",
+                remedy: "delete keys or scripts, drop search indexes, enable --evict, or raise \
+                         the limit",
                 is_fit: true,
                 serves: Serves::Deletions,
             },

@@ -165,8 +165,8 @@ fn remedy(code: ErrorCode) -> &'static str {
         }
         ErrorCode::Busy => "Too many requests are in flight. Back off and retry.",
         ErrorCode::MemoryLimit => {
-            "Delete keys, raise `--memory-max` or set `--evict`. If the message names \
-             another limit, raise that instead."
+            "Delete keys, drop search indexes, raise `--memory-max` or set `--evict`. If the \
+             message names another limit, raise that instead."
         }
         ErrorCode::DiskFull => "Free space on the disk of `--data`. Reads still work.",
         ErrorCode::SessionExpired => {

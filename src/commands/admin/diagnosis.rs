@@ -186,7 +186,7 @@ fn memory_doctor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked 
         None => format!("{used} bytes are used; there is no limit (--memory-max).\n"),
         Some(most) if used / 9 >= most / 10 => format!(
             "{used} of {most} bytes (--memory-max) are used: writes that need room will be refused \
-             soon. Delete keys, or start this node again with a larger limit.\n"
+             soon. Delete keys, drop search indexes, or restart this node with a larger limit.\n"
         ),
         Some(most) => format!("{used} of {most} bytes (--memory-max) are used.\n"),
     });

@@ -251,7 +251,7 @@ fn run(kind: Kind) {
 
         (0..KEYS).for_each(|key| world.write(format!("DEL d:{key}")));
         assert_eq!(world.node.ask("FT.SEARCH i *"), "*1 :0");
-        let bytes = Indexing::of(&world.node.replica.state.store).statuses().map(|it| it.bytes);
+        let bytes = Indexing::of(&world.node.replica.state.store).statuses().map(|it| it.0.bytes);
         assert_eq!(Vec::from_iter(bytes), [0], "seed {seed}");
     }
 }

@@ -42,7 +42,7 @@ fn each_index_has_its_own_series_and_info_line() {
     }
     let info = client.ask(&["INFO", "search"]).concat();
     assert!(info.contains("search_number_of_indexes:5"), "{info}");
-    assert_eq!(info.matches("progress=1,pending=0,failures=1").count(), 5, "{info}");
+    assert_eq!(info.matches("progress=1,pending=0,failures=1,paused=0").count(), 5, "{info}");
     let labels =
         BTreeSet::from_iter(info.split("name=").skip(1).flat_map(|it| it.split(',').next()));
     assert!(labels.len() == 5 && labels.contains("idx:a") && info.len() < 1000, "{info}");

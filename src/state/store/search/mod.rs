@@ -187,9 +187,10 @@ impl<'a> Indexing<'a> {
         self.0.into_iter().flat_map(|it| &it.all)
     }
 
-    /// Returns the figures of each index.
-    pub fn statuses(self) -> impl Iterator<Item = IndexStatus<'a>> {
-        self.maintained().map(Maintained::status)
+    /// Returns the figures of each index, and whether its build has paused for lack of memory.
+    pub fn statuses(self) -> impl Iterator<Item = (IndexStatus<'a>, bool)> {
+        let is_full = self.0.is_some_and(|it| it.is_full);
+        self.maintained().map(move |it| (it.status(), it.lacks_memory(is_full)))
     }
 
     /// Whether the memory of a search index has yet to follow a write or a deletion.

@@ -22,8 +22,9 @@ use crate::store::tier::Waiter;
 /// The work that a step spends on its index.
 const STEP_WORK: usize = 256;
 
-const NO_MEMORY: &str = "OOM the indexes exceed this node's --memory-max or --resident-max; delete \
-    keys, drop an index that INFO search shows as large, or raise the limit";
+const NO_MEMORY: &str = "OOM the data and the indexes exceed this node's memory limit, so the \
+    build has paused; delete keys, drop an index that INFO search shows as large, or raise \
+    --memory-max or --resident-max";
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
