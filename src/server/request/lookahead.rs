@@ -108,8 +108,7 @@ impl Lookahead {
             next.plain = PlainCommand::of(args).filter(|_| consumed <= plain_bytes_max);
             (next.hash, next.element) = match next.plain.filter(|it| it.reads()) {
                 Some(read) => {
-                    let hash = store.table.hash(args.get(1));
-                    store.table.prefetch_lines([hash.in_database(db_index)]);
+                    let hash = store.table.announce(db_index, args.get(1));
                     (Some(hash), read.element_position(args.len()))
                 }
                 None => (None, None),

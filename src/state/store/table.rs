@@ -134,18 +134,19 @@ impl Table {
         self.hasher.hash_of(item)
     }
 
-    /// Hashes a key that will be looked up soon, and prefetches its cache line of the table.
+    /// Prefetches the table's cache line for a key that will be looked up soon. Returns the key's
+    /// hash in database 0.
     #[inline]
     #[must_use]
     pub fn announce(&self, database: u8, key: &[u8]) -> KeyHash {
-        let hash = self.hasher.hash_in(database, key);
-        self.prefetch_lines([hash]);
+        let hash = self.hash(key);
+        self.prefetch_lines([hash.in_database(database)]);
         hash
     }
 
     /// Prefetches the table's cache lines for already hashed keys.
     #[inline]
-    pub fn prefetch_lines(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+    pub(crate) fn prefetch_lines(&self, hashes: impl IntoIterator<Item = KeyHash>) {
         hashes.into_iter().for_each(|hash| self.buckets[bucket_of(hash)].prefetch(hash));
     }
 
