@@ -33,6 +33,8 @@ pub enum Condition {
     Outdated,
     NotFormed,
     Leaving,
+    IndexesLarge,
+    IndexPaused,
 }
 
 /// The requests for keys that a member serves. Each level includes the ones before it.
@@ -68,7 +70,7 @@ pub struct Row {
 
 impl Condition {
     /// All conditions, in the order of their bits. A cause precedes its effects.
-    pub const ALL: [Condition; 18] = [
+    pub const ALL: [Condition; 20] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
         Condition::ValueDiskFull,
@@ -87,6 +89,8 @@ impl Condition {
         Condition::Outdated,
         Condition::NotFormed,
         Condition::Leaving,
+        Condition::IndexesLarge,
+        Condition::IndexPaused,
     ];
 
     /// Returns the condition's row of the table.
@@ -140,23 +144,24 @@ impl Condition {
             Condition::MemoryFull => Row {
                 name: "memory_full",
                 problem: "the data has reached --memory-max",
-                remedy: "delete keys, drop search indexes, enable --evict, or raise the limit on \
-                         all nodes",
+                remedy: "delete keys, raise the limit on all nodes, or enable --evict if the data \
+                         is a cache",
                 is_fit: true,
                 serves: Serves::Deletions,
             },
             Condition::FloorFull => Row {
                 name: "floor_full",
                 problem: "the data that must stay in memory exceeds --resident-max",
-                remedy: "delete keys or scripts, drop search indexes, enable --evict, or raise \
-                         the limit",
+                remedy: "delete keys or scripts, raise the limit, or enable --evict if the data is \
+                         a cache",
                 is_fit: true,
                 serves: Serves::Deletions,
             },
             Condition::DiskLimit => Row {
                 name: "disk_limit",
                 problem: "the disks are full, except for the space that the next snapshot needs",
-                remedy: "delete keys, enable --evict, or free space on the disks",
+                remedy: "delete keys, free space on the disks, or enable --evict if the data is a \
+                         cache",
                 is_fit: true,
                 serves: Serves::Deletions,
             },
@@ -225,6 +230,24 @@ impl Condition {
                 remedy: "use the other nodes",
                 is_fit: false,
                 serves: Serves::Nothing,
+            },
+            // Every member builds the same indexes, so another leader would not help.
+            Condition::IndexesLarge => Row {
+                name: "indexes_large",
+                problem: "the memory is full, and search indexes take over a tenth of its limit",
+                remedy: "drop an index that INFO search shows as large, or raise the limit; \
+                         --evict would delete documents instead",
+                is_fit: true,
+                serves: Serves::Deletions,
+            },
+            Condition::IndexPaused => Row {
+                name: "index_paused",
+                problem: "the build of a search index has paused for lack of memory, so its \
+                          searches fail",
+                remedy: "drop an index that INFO search shows as large or paused, delete keys, or \
+                         raise this node's memory limit",
+                is_fit: true,
+                serves: Serves::Deletions,
             },
         }
     }

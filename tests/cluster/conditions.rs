@@ -52,6 +52,8 @@ rows! {
     Outdated => outdated,
     NotFormed => not_formed,
     Leaving => leaving,
+    IndexesLarge => indexes_large,
+    IndexPaused => index_paused,
 }
 
 /// Three nodes with the ports of all protocols. Node 1 is the one that gets a condition.
@@ -416,6 +418,42 @@ fn fill_with_keys(flag: &str, condition: Condition) {
     });
     ward.check(condition);
     assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
+    ward.check_end(condition);
+}
+
+/// Starts nodes with an index of over 1 MiB, and returns a client of node 1.
+fn with_index() -> (Ward, Resp) {
+    let ward = Ward::prepare(&["--memory-max=1gb"], &[]).start();
+    let mut client = ward.resp(1);
+    for key in 0..80 {
+        let text = String::from_iter((0..300).map(|word| format!("k{key}w{word},")));
+        assert_eq!(ask(&mut client, &format!("HSET {key} t {text}")), ":1");
+    }
+    assert_eq!(ask(&mut client, "FT.CREATE i SCHEMA t TEXT"), "+OK");
+    assert_eq!(ask(&mut client, "FT.SEARCH i * LIMIT 0 0"), "*1 :80");
+    (ward, client)
+}
+
+fn indexes_large(condition: Condition) {
+    let (ward, mut client) = with_index();
+    assert_eq!(ask(&mut client, "CONFIG SET maxmemory 1mb"), "+OK");
+    ward.check(condition);
+    assert_eq!(ward.conditions(), Conditions::parse("memory_full,indexes_large"));
+    assert_eq!(ask(&mut client, "FT.DROPINDEX i"), "+OK");
+    assert_eq!(ask(&mut client, "DBSIZE"), ":80");
+    ward.check_end(condition);
+}
+
+fn index_paused(condition: Condition) {
+    let (ward, mut client) = with_index();
+    // The limit has space for one index, and the second has the same size.
+    let used = ward.cluster.node(1).status_number("memory_bytes");
+    assert_eq!(ask(&mut client, &format!("CONFIG SET maxmemory {}", used + used / 8)), "+OK");
+    assert_eq!(ask(&mut client, "FT.CREATE j SCHEMA t TEXT"), "+OK");
+    ward.check(condition);
+    let refusal = ask(&mut client, "FT.SEARCH j *");
+    assert!(refusal.starts_with("-OOM") && refusal.contains("node's --memory-max,"), "{refusal}");
+    assert_eq!(ask(&mut client, "FT.DROPINDEX i"), "+OK");
     ward.check_end(condition);
 }
 

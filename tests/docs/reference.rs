@@ -165,8 +165,8 @@ fn remedy(code: ErrorCode) -> &'static str {
         }
         ErrorCode::Busy => "Too many requests are in flight. Back off and retry.",
         ErrorCode::MemoryLimit => {
-            "Delete keys, drop search indexes, raise `--memory-max` or set `--evict`. If the \
-             message names another limit, raise that instead."
+            "Delete keys, drop search indexes, or raise the limit that the message names. For a \
+             cache, set `--evict`."
         }
         ErrorCode::DiskFull => "Free space on the disk of `--data`. Reads still work.",
         ErrorCode::SessionExpired => {

@@ -312,7 +312,7 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
         assert!(Instant::now() < deadline, "space came back, writes did not");
     }
     let log = server.kill().stderr;
-    assert!(log.contains("or free space on the disks"), "{log}");
+    assert!(log.contains("free space on the disks"), "{log}");
     server.start_again();
     let mut client = server.text();
     assert_eq!(client.ask("GET first"), "VALUE v");

@@ -9,8 +9,6 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::documents::expect;
-use crate::support::http::get;
-use crate::support::ports::free_address;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
 use crate::support::{deadline, until};
@@ -143,15 +141,18 @@ fn dropping_an_oversized_index_or_deleting_its_keys_restores_service() {
 
 #[test]
 fn an_index_that_exceeds_the_resident_limit_is_reported_with_its_remedy() {
-    let http = free_address();
-    let server = Server::start(&["--resident-max=16mb", "--http-listen", &http]);
+    let server = Server::start(&["--resident-max=16mb"]);
     let client = &mut Resp::connect(server.address());
     assert_eq!(load(client, 0..2000), 2000);
-    expect(&server, &format!("{CREATE}\n{COUNT} -> -OOM"));
+    expect(&server, CREATE);
+    let refusal = ask(client, COUNT);
+    assert!(refusal.starts_with("-OOM") && refusal.contains("node's --resident-max,"), "{refusal}");
     let refusal = ask(client, "APPEND s x");
     assert!(refusal.starts_with("-OOM") && refusal.contains("drop a search index"), "{refusal}");
     until("INFO shows the pause", || ask(client, "INFO search").find("paused=1"));
-    until("the page warns", || get(&http, "/status.json").body.find("index i has paused"));
+    until("STATUS shows the causes", || {
+        server.text().ask("STATUS").find("conditions=floor_full,indexes_large,index_paused ")
+    });
     expect(&server, "FT.DROPINDEX i -> +OK");
     until("a write fits", || ask(client, "APPEND s x").starts_with(':').then_some(()));
 }

@@ -292,11 +292,12 @@ impl Machine {
     /// lets an index that has fit before be rebuilt.
     #[inline(never)]
     pub(crate) fn maintain_indexes(&mut self) {
-        let is_full = self.gauges().own().any(|it| {
+        let exceeded = self.gauges().own().find(|it| {
             it.resource != limits::Resource::Disk
                 && it.used > it.max.saturating_add((it.max / 4).max(2 * it.margin()))
         });
-        maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), is_full);
+        let flag = exceeded.map(|it| it.resource.limit());
+        maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), flag);
     }
 
     /// Records whether this node has its own password for `default`.

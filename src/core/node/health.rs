@@ -6,10 +6,14 @@ use crate::conditions::Condition;
 use crate::machine::Machine;
 use crate::machine::limits::{self, Refused, Resource};
 use crate::shards::{Shards, is_joining};
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
 /// A limit counts as reached for this long after a refused write, unless there is space again.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(30);
+
+/// Search indexes count as a cause of full memory if they take over this fraction of its limit.
+const LARGE_INDEXES_PART: u64 = 10;
 
 /// The progress of the value files at the last check.
 #[derive(Default)]
@@ -40,11 +44,14 @@ impl Probe {
         let is_current = || {
             machine.raft.state_age().is_some_and(|age| age < 2 * machine.config.election_timeout)
         };
+        let is_paused = Indexing::of(&machine.state.store).statuses().any(|it| it.is_paused);
         let causes = [
             (Condition::ValueDiskFull, has_failed),
             (Condition::ValueDiskStalled, is_stalled),
             (Condition::Outdated, suspension.is_some() && !is_joining && is_current()),
             (Condition::NotFormed, is_joining || shards.awaits_machines()),
+            (Condition::IndexesLarge, is_full_of_indexes(machine)),
+            (Condition::IndexPaused, is_paused),
         ];
         let is_midway = machine.is_midway();
         let health = machine.raft.health_mut();
@@ -71,4 +78,11 @@ fn is_full(machine: &Machine, resource: Resource) -> bool {
             && gauge.max.saturating_sub(then.max) <= then.max / 64
     });
     is_refusing || machine.gauges().refuses(gauge)
+}
+
+/// Whether a memory limit is reached, and the search indexes take a large part of it.
+fn is_full_of_indexes(machine: &Machine) -> bool {
+    let bytes = Indexing::of(&machine.state.store).bytes();
+    let mut gauges = machine.gauges().own().filter(|it| it.resource != Resource::Disk);
+    gauges.any(|it| bytes > it.max / LARGE_INDEXES_PART && is_full(machine, it.resource))
 }

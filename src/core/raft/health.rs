@@ -44,7 +44,9 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
         LogDiskFull | ValueDiskFull | ArchiveFailing | ArchiveStalled => Duration::ZERO,
         DiskTooSmall | SettingsDiffer | Leaving => Duration::ZERO,
         // A store at its limit would otherwise log a line for each deletion.
-        LogDiskStalled | MemoryFull | FloorFull | DiskLimit => Duration::from_secs(1),
+        LogDiskStalled | MemoryFull | FloorFull | DiskLimit | IndexesLarge | IndexPaused => {
+            Duration::from_secs(1)
+        }
         // By then, the requests that wait for the member have failed anyway.
         ValueDiskStalled | Behind => config.request_timeout,
         // These also occur briefly at a start, or while a secret is rotated.

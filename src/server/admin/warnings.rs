@@ -77,14 +77,6 @@ pub fn warnings(view: &View) -> Vec<Warning> {
     if let Some(status) = view.status() {
         warn_about_node(status, &mut warn);
         warn_about_members(status, &mut warn);
-        for index in status.report.indexes.iter().filter(|index| index.is_paused) {
-            let (name, size) = (&index.label, size(index.bytes));
-            warn(
-                format!("The build of the search index {name} has paused at {size}"),
-                "Drop an index, delete keys, or raise this node's memory limit. Until then, its \
-                 searches fail.",
-            );
-        }
         status.report.tiering.iter().for_each(|tiering| warn_about_tiering(tiering, &mut warn));
     }
     warnings
@@ -117,8 +109,8 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     {
         warn(
             format!("Memory use is near the --memory-max limit of {}", size(max)),
-            "Delete keys, drop search indexes, set TTLs, enable --evict, or raise --memory-max on \
-             all nodes. At the limit, writes are rejected.",
+            "Delete keys, drop search indexes, set TTLs, or raise --memory-max on all nodes. For a \
+             cache, enable --evict. At the limit, writes are rejected.",
         );
     }
     for it in report.databases.iter().filter(|it| !it.limit.evicts()) {
@@ -142,7 +134,8 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     {
         warn(
             format!("The data is near the {} for which the disks have space", size(disk.max)),
-            "Delete keys, enable --evict, or enlarge the disks. At the limit, writes are rejected.",
+            "Delete keys, or enlarge the disks. For a cache, enable --evict. At the limit, writes \
+             are rejected.",
         );
     }
     if report.stats.connected_clients * 100 > report.connections_max * USAGE_PERCENT_MAX {

@@ -280,12 +280,12 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
 
 /// Returns the figures of the search indexes.
 pub fn index_facts(turn: &Turn<'_>) -> Vec<IndexFacts> {
-    let indexes = Indexing::of(turn.node.store()).statuses().map(|(it, is_paused)| IndexFacts {
+    let indexes = Indexing::of(turn.node.store()).statuses().map(|it| IndexFacts {
         label: IndexFacts::label_of(it.name),
         documents: it.documents,
         bytes: it.bytes as u64,
         built: it.built,
-        is_paused,
+        is_paused: it.is_paused,
         pending: it.pending as u64,
         failures: it.failures,
     });

@@ -171,7 +171,7 @@ fn a_search_starts_again_after_it_has_lost_its_best_matches_or_missed_changes() 
         node.write(&format!("DEL {}", numbered("# ", 0..500)));
         for key in (500..3000).cycle().take(changes) {
             node.write(&format!("HINCRBY {key} other 1"));
-            maintain_indexes(&mut node.replica.state.store, 0, false);
+            maintain_indexes(&mut node.replica.state.store, 0, None);
         }
         assert_eq!(node.finish(&mut running).0, "*2 :2500 500");
     }
@@ -215,8 +215,8 @@ fn groups_count_for_the_memory_of_a_search() {
 fn a_build_without_memory_fails_searches_and_continues_later() {
     let mut node = with_documents(3000);
     node.write("FT.ALTER i SCHEMA ADD a TAG");
-    maintain_indexes(&mut node.replica.state.store, 0, true);
+    maintain_indexes(&mut node.replica.state.store, 0, Some("--memory-max"));
     assert_error(&node.ask("FT.SEARCH i *"), "OOM");
-    maintain_indexes(&mut node.replica.state.store, 0, false);
+    maintain_indexes(&mut node.replica.state.store, 0, None);
     assert_eq!(node.ask("FT.SEARCH i * LIMIT 0 0"), "*1 :3000");
 }

@@ -226,7 +226,7 @@ impl World {
             self.set_clock();
             let state = &mut self.node.replica.state;
             if self.rng.random_bool(0.3) {
-                maintain_indexes(&mut state.store, state.metadata.db_index(0), false);
+                maintain_indexes(&mut state.store, state.metadata.db_index(0), None);
             }
             self.node.step(&mut search)
         });
@@ -251,7 +251,7 @@ fn run(kind: Kind) {
 
         (0..KEYS).for_each(|key| world.write(format!("DEL d:{key}")));
         assert_eq!(world.node.ask("FT.SEARCH i *"), "*1 :0");
-        let bytes = Indexing::of(&world.node.replica.state.store).statuses().map(|it| it.0.bytes);
+        let bytes = Indexing::of(&world.node.replica.state.store).statuses().map(|it| it.bytes);
         assert_eq!(Vec::from_iter(bytes), [0], "seed {seed}");
     }
 }

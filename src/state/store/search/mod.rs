@@ -36,8 +36,8 @@ pub(super) struct Indexes {
     dropped: Vec<Maintained>,
     /// The index that gets the next background work.
     cursor: usize,
-    /// Whether the memory is so far over a limit that builds pause.
-    is_full: bool,
+    /// The flag of a memory limit that is so far exceeded that builds pause.
+    exceeded_limit: Option<&'static str>,
     pub(super) bytes: usize,
 }
 
@@ -52,6 +52,8 @@ pub struct IndexStatus<'a> {
     pub bytes: usize,
     /// The progress of its build, from 0 to 1.
     pub built: f64,
+    /// Whether its build has paused for lack of memory.
+    pub is_paused: bool,
     /// The changed keys that it has yet to read.
     pub pending: usize,
     /// How often a document could not be indexed.
@@ -113,12 +115,20 @@ impl Indexes {
         self.all.iter().map(Maintained::bytes).sum()
     }
 
+    fn is_full(&self) -> bool {
+        self.exceeded_limit.is_some()
+    }
+
+    fn status(&self, at: usize) -> IndexStatus<'_> {
+        self.all[at].status(self.is_full())
+    }
+
     /// Works on one index: see [`Maintained::advance`].
     fn advance(&mut self, at: usize, store: &Store, forced: usize, work: &mut usize) -> Progress {
-        let index = &mut self.all[at];
+        let (is_full, index) = (self.is_full(), &mut self.all[at]);
         self.bytes -= index.bytes();
         let keys = upkeep::Documents::new(store, self.database, super::tier::Waiter::Index(at));
-        let progress = index.advance(&keys, self.is_full, forced, work);
+        let progress = index.advance(&keys, is_full, forced, work);
         self.bytes += index.bytes();
         progress
     }
@@ -163,10 +173,10 @@ impl Store {
 }
 
 /// Does a bounded amount of work on the search indexes. `database` is the store index of
-/// database 0. Builds pause while the memory `is_full`.
-pub fn maintain_indexes(store: &mut Store, database: u8, is_full: bool) {
+/// database 0. Builds pause while there is an `exceeded_limit`, which is the name of its flag.
+pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<&'static str>) {
     Indexes::with(store, database, |indexes, store| {
-        indexes.is_full = is_full;
+        indexes.exceeded_limit = exceeded_limit;
         indexes.maintain(store);
     });
 }
@@ -187,10 +197,15 @@ impl<'a> Indexing<'a> {
         self.0.into_iter().flat_map(|it| &it.all)
     }
 
-    /// Returns the figures of each index, and whether its build has paused for lack of memory.
-    pub fn statuses(self) -> impl Iterator<Item = (IndexStatus<'a>, bool)> {
-        let is_full = self.0.is_some_and(|it| it.is_full);
-        self.maintained().map(move |it| (it.status(), it.lacks_memory(is_full)))
+    /// Returns the figures of each index.
+    pub fn statuses(self) -> impl Iterator<Item = IndexStatus<'a>> {
+        self.0.into_iter().flat_map(|it| (0..it.all.len()).map(|at| it.status(at)))
+    }
+
+    /// Estimates the memory of all indexes.
+    #[must_use]
+    pub fn bytes(self) -> u64 {
+        self.0.map_or(0, |it| it.bytes as u64)
     }
 
     /// Whether the memory of a search index has yet to follow a write or a deletion.

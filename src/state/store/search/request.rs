@@ -22,10 +22,6 @@ use crate::store::tier::Waiter;
 /// The work that a step spends on its index.
 const STEP_WORK: usize = 256;
 
-const NO_MEMORY: &str = "OOM the data and the indexes exceed this node's memory limit, so the \
-    build has paused; delete keys, drop an index that INFO search shows as large, or raise \
-    --memory-max or --resident-max";
-
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
@@ -231,15 +227,18 @@ impl Part {
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
             (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
         }
-        let written =
-            self.pending.map_or(0, |it| indexes.all[at].status().pending.saturating_sub(it));
+        let written = self.pending.map_or(0, |it| indexes.status(at).pending.saturating_sub(it));
         let forced = written.min(2 * self.forced + 1);
         (written > 0).then(|| self.forced = forced);
         let progress = indexes.advance(at, store, forced, &mut { STEP_WORK });
-        let (index, status) = (&indexes.all[at], indexes.all[at].status());
+        let (index, status) = (&indexes.all[at], indexes.status(at));
         self.pending = index.is_built().then_some(status.pending);
         match &mut self.job {
-            Some(_) if index.lacks_memory(indexes.is_full) => Err(NO_MEMORY.into()),
+            Some(_) if status.is_paused => Err(Error(format!(
+                "OOM the data and the indexes exceed this node's {}, so the build has paused; drop \
+                 an index that INFO search shows as large, delete keys, or raise the limit",
+                indexes.exceeded_limit.unwrap_or_default()
+            ))),
             Some(job) if progress == Progress::Ready => {
                 let waiter = Waiter::Search(caller.connection);
                 job.step(&index.index, &Documents::new(store, indexes.database, waiter))

@@ -100,7 +100,7 @@ impl Maintained {
         self.next_bucket == BUCKETS
     }
 
-    pub(super) fn lacks_memory(&self, is_full: bool) -> bool {
+    fn lacks_memory(&self, is_full: bool) -> bool {
         is_full && !self.is_built() && self.bytes() > SMALL_INDEX_BYTES
     }
 
@@ -118,12 +118,13 @@ impl Maintained {
         self.dirty.len() - self.bucket_keys
     }
 
-    pub(super) fn status(&self) -> IndexStatus<'_> {
+    pub(super) fn status(&self, is_full: bool) -> IndexStatus<'_> {
         IndexStatus {
             name: &self.name,
             documents: self.index.count(),
             bytes: self.bytes(),
             built: self.next_bucket as f64 / BUCKETS as f64,
+            is_paused: self.lacks_memory(is_full),
             pending: self.dirty.len(),
             failures: self.index.failure_count(),
         }
