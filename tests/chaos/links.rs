@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use kvorum_protocol::peer::frame::kind;
+
 use crate::proxy::Fault;
+use crate::support::resp::{Resp, ask};
 use crate::support::until;
 use crate::trial::{Plan, Wires};
 
@@ -38,6 +41,37 @@ fn corrupted_bytes_are_never_accepted() {
         trial.proxies().set_all(Fault::Clean);
         let corrupted = trial.proxies().corrupted();
         trial.note(&format!("{corrupted} wrong bytes"));
+    });
+}
+
+/// A receiver that waited for the rest of such a frame would take all later frames for its body.
+#[test]
+fn a_corrupted_length_does_not_block_its_connection() {
+    plan("frames that claim 16 MiB more than they have").run(|trial| {
+        let (proxies, cluster) = (trial.proxies(), &trial.cluster);
+        let connect = |node| Resp::connect(cluster.address(node));
+        let recover = || {
+            proxies.set_all(Fault::Clean);
+            for node in cluster.running() {
+                let write = || ask(&mut connect(node), "SET other 1");
+                until("each node takes a write", || (write() == "+OK").then_some(()));
+            }
+        };
+
+        // A node sends its presence on each new connection.
+        let leader = cluster.leader();
+        proxies.set(leader, leader % 3 + 1, Fault::Lengthen { kind: kind::PRESENCE });
+        proxies.half_close_all();
+        until("a length is corrupted", || (proxies.corrupted() > 0).then_some(()));
+        recover();
+
+        let before = proxies.corrupted();
+        proxies.set_all(Fault::Lengthen { kind: kind::FORWARD });
+        until("a forwarded write is corrupted", || {
+            connect(cluster.followers()[0]).send(&["SET", "other", "2"]);
+            (proxies.corrupted() > before).then_some(())
+        });
+        recover();
     });
 }
 

@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use kvorum_protocol::peer::frame::{Phase, frame_bytes};
+
 use super::network::{PEER_PORT, node_host, proxy_host};
 use super::stop::Stop;
 
@@ -29,6 +31,8 @@ pub enum Fault {
     Delay { mean: Duration, spread: Duration },
     /// Corrupts one byte in this fraction of the chunks.
     Corrupt { share: f64 },
+    /// Adds 16 MiB to the length of each frame of this kind.
+    Lengthen { kind: u8 },
     /// Holds all data back until the fault is removed.
     BlackHole,
     /// Limits the bandwidth.
@@ -234,6 +238,12 @@ fn pass_on(
                 chunk[at] ^= rand::random_range(1..=255);
                 shared.state().corrupted += 1;
             }
+            Fault::Lengthen { kind } => {
+                if let Some(frame) = find_frame(&mut chunk, kind) {
+                    frame[7] ^= 1;
+                    shared.state().corrupted += 1;
+                }
+            }
             Fault::SlowDrain { bytes_per_second } => {
                 let time = Duration::from_secs_f64(chunk.len() as f64 / bytes_per_second as f64);
                 if !shared.stop.stays_unset_for(time) {
@@ -247,4 +257,15 @@ fn pass_on(
         }
     }
     let _ = output.shutdown(Shutdown::Both);
+}
+
+/// Returns the rest of a chunk from its first frame of a kind, if the chunk begins with a frame.
+fn find_frame(mut chunk: &mut [u8], kind: u8) -> Option<&mut [u8]> {
+    loop {
+        let length = frame_bytes(chunk, Phase::Open).ok()??;
+        if chunk[8] == kind {
+            return Some(chunk);
+        }
+        chunk = chunk.get_mut(length..)?;
+    }
 }

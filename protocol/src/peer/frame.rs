@@ -1,16 +1,19 @@
 //! Framing of the peer protocol.
 //!
 //! ```text
-//!  0     4        8      9       10   12
-//! +-----+--------+------+-------+----+------
-//! | crc | length | kind | flags | 0  | body
-//! +-----+--------+------+-------+----+------
+//!  0     4        8      9       10      12
+//! +-----+--------+------+-------+-------+------
+//! | crc | length | kind | flags | check | body
+//! +-----+--------+------+-------+-------+------
 //! ```
 //!
 //! Little-endian; `length` counts the whole frame. `crc` is the CRC-32 (IEEE 802.3) of everything
 //! after it, except in an Append, where it ends before the batches, which have their own checksums.
 //! Entries are thus checksummed only once, and the length of a large frame is verified before its
-//! buffer is allocated.
+//! buffer is allocated. The other large frames can have a [`check`](add_head_check) for that, which
+//! counts as 0 in `crc`.
+
+use std::ops::Range;
 
 use crate::error::DecodeError;
 use crate::limits::{
@@ -20,6 +23,9 @@ use crate::limits::{
 
 /// Bytes before the body.
 pub const FRAME_HEAD_BYTES: usize = 12;
+
+/// The bytes of the field `check`.
+const CHECK: Range<usize> = 10..FRAME_HEAD_BYTES;
 
 /// The most bytes needed to detect whether a connection starts with TLS.
 pub const TLS_MARK_BYTES: usize = 10;
@@ -103,11 +109,12 @@ pub enum Phase {
 }
 
 /// Returns the length of the frame at the start of `input`, or `None` if more bytes are needed. The
-/// length is within the limit for its kind, and is checksum-verified for a large Append.
+/// length is within the limit for its kind, and is verified for a large Append and for a head with
+/// a check.
 ///
 /// # Errors
-/// The kind is invalid in this phase, the length is invalid for the kind, or a large Append has a
-/// wrong checksum. The rest of the stream is unreadable.
+/// The kind is invalid in this phase, the length is invalid for the kind, or the verification has
+/// failed. The rest of the stream is unreadable.
 #[inline]
 pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeError> {
     let Some(head) = input.first_chunk::<FRAME_HEAD_BYTES>() else { return Ok(None) };
@@ -136,7 +143,42 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         let Some(covered) = input.get(..APPEND_HEAD_BYTES) else { return Ok(None) };
         check_crc(covered)?;
     }
+    verify_head(head)?;
     Ok(Some(length))
+}
+
+/// Adds the check of its head to the encoded frame at the start of `frame`, if the kind allows a
+/// large frame whose length nothing else verifies. Only for a receiver that accepts cluster
+/// version 10.
+///
+/// After a corrupted length, the receiver would take all later frames for the missing body. On an
+/// idle connection that lasts for days, and the heartbeats of the other lane hide it.
+#[inline]
+pub fn add_head_check(frame: &mut [u8]) {
+    use kind::{FORWARD, FORWARD_REPORT, KEYS_READ, PRESENCE, PUBLISH_REQUEST, SNAPSHOT_CHUNK};
+    if let Some(head) = frame.first_chunk_mut::<FRAME_HEAD_BYTES>()
+        && let SNAPSHOT_CHUNK | PUBLISH_REQUEST | KEYS_READ | FORWARD | FORWARD_REPORT | PRESENCE =
+            head[8]
+    {
+        let check = head_check(head);
+        head[CHECK].copy_from_slice(&check);
+    }
+}
+
+/// Returns the check of `length`, `kind` and `flags`. It is never 0, which means none.
+fn head_check(head: &[u8; FRAME_HEAD_BYTES]) -> [u8; 2] {
+    let [low, high, ..] = crc32fast::hash(&head[4..CHECK.start]).to_le_bytes();
+    [low | 1, high]
+}
+
+/// Verifies the check of a head, and returns whether it has one.
+#[inline]
+fn verify_head(head: &[u8; FRAME_HEAD_BYTES]) -> Result<bool, DecodeError> {
+    match head[CHECK] {
+        [0, 0] => Ok(false),
+        _ if head[CHECK] == head_check(head) => Ok(true),
+        _ => Err(DecodeError::Checksum),
+    }
 }
 
 /// Checks a whole frame: its length and its checksum. Answers kind, flags and body.
@@ -152,9 +194,9 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, u8, &[u8]), DecodeError> {
         kind::APPEND => frame.get(..APPEND_HEAD_BYTES).ok_or(DecodeError::Truncated)?,
         _ => frame,
     };
-    check_crc(covered)?;
-    if head[10..12] != [0, 0] {
-        return Err(DecodeError::Invalid("frame padding"));
+    match verify_head(head)? {
+        true => check_crc_around_check(covered)?,
+        false => check_crc(covered)?,
     }
     Ok((kind, head[9], body))
 }
@@ -189,4 +231,12 @@ fn check_crc(covered: &[u8]) -> Result<(), DecodeError> {
     } else {
         Err(DecodeError::Checksum)
     }
+}
+
+fn check_crc_around_check(covered: &[u8]) -> Result<(), DecodeError> {
+    let mut hasher = crc32fast::Hasher::new();
+    for part in [&covered[4..CHECK.start], &[0, 0], &covered[CHECK.end..]] {
+        hasher.update(part);
+    }
+    (covered[..4] == hasher.finalize().to_le_bytes()).then_some(()).ok_or(DecodeError::Checksum)
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
 
 use bytes::Bytes;
-use kvorum_protocol::peer::{Message, wire};
+use kvorum_protocol::peer::{Message, frame, wire};
 
 /// Batches of at least this size are sent by reference. Smaller ones are cheaper to copy.
 const SHARED_BYTES_MIN: usize = 8 << 10;
@@ -25,6 +25,8 @@ pub struct Outbox {
     bytes: usize,
     /// An empty buffer for the next frames.
     spare: Vec<u8>,
+    /// Whether the receiver accepts the [checks of heads](frame::add_head_check).
+    pub checks_heads: bool,
 }
 
 #[derive(Debug)]
@@ -48,7 +50,7 @@ impl Outbox {
     /// Adds the frame of a message.
     pub fn push(&mut self, message: &Message) {
         let mut batches = &[][..];
-        self.append(|out| batches = wire::encode(message, out));
+        self.push_frame(|out| batches = wire::encode(message, out));
         for batch in batches {
             let bytes = batch.bytes();
             if bytes.len() < SHARED_BYTES_MIN {
@@ -58,6 +60,16 @@ impl Outbox {
                 self.pieces.push_back(Piece::Shared(bytes.clone()));
             }
         }
+    }
+
+    /// Adds the frame that `encode` appends to the given buffer.
+    pub fn push_frame(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
+        let checks_head = self.checks_heads;
+        self.append(|out| {
+            let start = out.len();
+            encode(out);
+            checks_head.then(|| frame::add_head_check(&mut out[start..]));
+        });
     }
 
     /// Queues the bytes that `write` appends to the given buffer.

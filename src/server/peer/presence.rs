@@ -33,7 +33,7 @@ impl Peers {
     pub fn send_presence(&mut self, member: NodeId, frame: &Presence) {
         let [_, link] = self.presence_links(member);
         if let Some(link) = link.and_then(|id| self.links.get_mut(&id)) {
-            link.outbox.append(|out| frame.encode_frame(out));
+            link.outbox.push_frame(|out| frame.encode_frame(out));
             mark_dirty(link, &mut self.dirty);
         }
     }

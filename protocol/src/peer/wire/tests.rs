@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::batch::BatchBuilder;
 use crate::command::{Command, Op};
-use crate::peer::frame::{Phase, SMALL_FRAME_BYTES_MAX, frame_bytes};
+use crate::peer::frame::{Phase, SMALL_FRAME_BYTES_MAX, add_head_check, frame_bytes};
 use crate::types::LogTimeMs;
 
 /// The message as it travels.
@@ -277,10 +277,32 @@ fn a_length_is_checked_before_the_body_arrives() {
     assert_eq!(frame_bytes(&append, Phase::Handshake), Err(kind));
 }
 
+/// The message as it travels to a node that accepts cluster version 10.
+fn checked(message: &Message) -> Bytes {
+    let mut frame = encoded(message).to_vec();
+    add_head_check(&mut frame);
+    frame.into()
+}
+
+#[test]
+fn no_wrong_byte_makes_a_receiver_wait_for_a_large_frame() {
+    for message in one_of_each() {
+        let frame = checked(&message);
+        assert_eq!(decode(&frame), Ok(Frame::Message(message.clone())));
+        for (at, error) in (0..12).flat_map(|at| (1..=255).map(move |error| (at, error))) {
+            let mut bytes = frame.to_vec();
+            bytes[at] ^= error;
+            bytes.resize(bytes.len().max(SMALL_FRAME_BYTES_MAX), 0);
+            let length = frame_bytes(&bytes, Phase::Open).unwrap_or(Some(0));
+            assert!(length.is_some_and(|it| it <= bytes.len()), "byte {at} of {message:?}");
+        }
+    }
+}
+
 #[test]
 fn bit_flips_and_truncations_are_rejected() {
-    for message in one_of_each() {
-        let frame = encoded(&message);
+    let both = |message| [(encoded(&message), message.clone()), (checked(&message), message)];
+    for (frame, message) in one_of_each().into_iter().flat_map(both) {
         for bit in 0..frame.len() * 8 {
             let mut bytes = frame.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
