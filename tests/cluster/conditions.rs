@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
+use std::time::Duration;
 
 use kvorum::core::conditions::{Condition, Conditions, Serves};
 
@@ -16,7 +17,7 @@ use crate::support::ports::free_address;
 use crate::support::process::{Process, Run as _, succeeds};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
-use crate::support::{tool, until};
+use crate::support::{poll, tool, until};
 
 /// Makes one test for each row of the table, which calls the function of the same name. A row
 /// without a function does not compile.
@@ -387,7 +388,11 @@ fn archive_stalled(condition: Condition) {
     let frozen = disk.freeze();
     assert_eq!(ask(&mut ward.resp(1), "SET key 1"), "+OK");
     // The condition takes longer than one wait may.
-    until("it lags", || metric(&ward.http, "kvorum_archive_lag_seconds").filter(|it| *it > 30.0));
+    for seconds in [30.0, 59.0] {
+        poll(Duration::from_millis(500), "it lags", || {
+            metric(&ward.http, "kvorum_archive_lag_seconds").filter(|it| *it > seconds)
+        });
+    }
     ward.check(condition);
     drop(frozen);
     ward.check_end(condition);

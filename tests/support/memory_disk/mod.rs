@@ -133,9 +133,8 @@ impl File {
 
 fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
-    if file.len() < end {
-        file.resize(end, 0);
-    }
+    // Without optimization, `resize` writes one byte at a time.
+    file.extend_from_slice(&vec![0; end.saturating_sub(file.len())]);
     file[offset..end].copy_from_slice(bytes);
 }
 
