@@ -221,8 +221,8 @@ rules! {
         extends_consul,
         /// A member keeps the promise of a read lease across a restart.
         grants_read_leases,
-        /// The head of a peer frame can have a check.
-        checks_frame_heads,
+        /// A peer frame can have a checksum of its head.
+        has_head_crc,
         /// The data directory can have an incremental snapshot.
         has_incremental_snapshots,
         /// JSON documents and Bloom filters exist.

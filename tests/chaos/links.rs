@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_protocol::peer::frame::kind;
 
 use crate::proxy::Fault;
-use crate::support::resp::{Resp, ask};
+use crate::support::resp::Resp;
 use crate::support::until;
 use crate::trial::{Plan, Wires};
 
@@ -53,8 +53,11 @@ fn a_corrupted_length_does_not_block_its_connection() {
         let recover = || {
             proxies.set_all(Fault::Clean);
             for node in cluster.running() {
-                let write = || ask(&mut connect(node), "SET other 1");
-                until("each node takes a write", || (write() == "+OK").then_some(()));
+                until("each node takes a write", || {
+                    let mut client = connect(node);
+                    client.send(&["SET", "other", "1"]);
+                    client.try_next().filter(|reply| reply.starts_with("+OK"))
+                });
             }
         };
 

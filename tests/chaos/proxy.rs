@@ -31,7 +31,7 @@ pub enum Fault {
     Delay { mean: Duration, spread: Duration },
     /// Corrupts one byte in this fraction of the chunks.
     Corrupt { share: f64 },
-    /// Adds 16 MiB to the length of each frame of this kind.
+    /// Adds 16 MiB to the length of the first frame of this kind in each chunk.
     Lengthen { kind: u8 },
     /// Holds all data back until the fault is removed.
     BlackHole,

@@ -1,17 +1,17 @@
 //! Framing of the peer protocol.
 //!
 //! ```text
-//!  0     4        8      9       10      12
-//! +-----+--------+------+-------+-------+------
-//! | crc | length | kind | flags | check | body
-//! +-----+--------+------+-------+-------+------
+//!  0     4        8      9       10         12
+//! +-----+--------+------+-------+----------+------
+//! | crc | length | kind | flags | head_crc | body
+//! +-----+--------+------+-------+----------+------
 //! ```
 //!
 //! Little-endian; `length` counts the whole frame. `crc` is the CRC-32 (IEEE 802.3) of everything
 //! after it, except in an Append, where it ends before the batches, which have their own checksums.
 //! Entries are thus checksummed only once, and the length of a large frame is verified before its
-//! buffer is allocated. The other large frames can have a [`check`](add_head_check) for that, which
-//! counts as 0 in `crc`.
+//! buffer is allocated. The other large frames can have a [`head_crc`](add_head_crc) for that,
+//! which counts as 0 in `crc`.
 
 use std::ops::Range;
 
@@ -24,8 +24,8 @@ use crate::limits::{
 /// Bytes before the body.
 pub const FRAME_HEAD_BYTES: usize = 12;
 
-/// The bytes of the field `check`.
-const CHECK: Range<usize> = 10..FRAME_HEAD_BYTES;
+/// The bytes of the field `head_crc`.
+const HEAD_CRC: Range<usize> = 10..FRAME_HEAD_BYTES;
 
 /// The most bytes needed to detect whether a connection starts with TLS.
 pub const TLS_MARK_BYTES: usize = 10;
@@ -109,8 +109,8 @@ pub enum Phase {
 }
 
 /// Returns the length of the frame at the start of `input`, or `None` if more bytes are needed. The
-/// length is within the limit for its kind, and is verified for a large Append and for a head with
-/// a check.
+/// length is within the limit for its kind, and is verified for a large Append and for a frame with
+/// a `head_crc`.
 ///
 /// # Errors
 /// The kind is invalid in this phase, the length is invalid for the kind, or the verification has
@@ -147,36 +147,35 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
     Ok(Some(length))
 }
 
-/// Adds the check of its head to the encoded frame at the start of `frame`, if the kind allows a
-/// large frame whose length nothing else verifies. Only for a receiver that accepts cluster
-/// version 10.
+/// Sets `head_crc` in the encoded frame at the start of `frame`, if its kind allows a large frame
+/// whose length nothing else verifies. The receiver must accept cluster version 10.
 ///
 /// After a corrupted length, the receiver would take all later frames for the missing body. On an
-/// idle connection that lasts for days, and the heartbeats of the other lane hide it.
+/// idle connection, the wait can last for days, and the heartbeats of the other lane hide it.
 #[inline]
-pub fn add_head_check(frame: &mut [u8]) {
+pub fn add_head_crc(frame: &mut [u8]) {
     use kind::{FORWARD, FORWARD_REPORT, KEYS_READ, PRESENCE, PUBLISH_REQUEST, SNAPSHOT_CHUNK};
     if let Some(head) = frame.first_chunk_mut::<FRAME_HEAD_BYTES>()
         && let SNAPSHOT_CHUNK | PUBLISH_REQUEST | KEYS_READ | FORWARD | FORWARD_REPORT | PRESENCE =
             head[8]
     {
-        let check = head_check(head);
-        head[CHECK].copy_from_slice(&check);
+        let crc = head_crc(head);
+        head[HEAD_CRC].copy_from_slice(&crc);
     }
 }
 
-/// Returns the check of `length`, `kind` and `flags`. It is never 0, which means none.
-fn head_check(head: &[u8; FRAME_HEAD_BYTES]) -> [u8; 2] {
-    let [low, high, ..] = crc32fast::hash(&head[4..CHECK.start]).to_le_bytes();
+/// Returns the checksum of `length`, `kind` and `flags`. It is never 0, which means none.
+fn head_crc(head: &[u8; FRAME_HEAD_BYTES]) -> [u8; 2] {
+    let [low, high, ..] = crc32fast::hash(&head[4..HEAD_CRC.start]).to_le_bytes();
     [low | 1, high]
 }
 
-/// Verifies the check of a head, and returns whether it has one.
+/// Verifies `head_crc`, and returns whether it is set.
 #[inline]
 fn verify_head(head: &[u8; FRAME_HEAD_BYTES]) -> Result<bool, DecodeError> {
-    match head[CHECK] {
+    match head[HEAD_CRC] {
         [0, 0] => Ok(false),
-        _ if head[CHECK] == head_check(head) => Ok(true),
+        _ if head[HEAD_CRC] == head_crc(head) => Ok(true),
         _ => Err(DecodeError::Checksum),
     }
 }
@@ -195,7 +194,7 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, u8, &[u8]), DecodeError> {
         _ => frame,
     };
     match verify_head(head)? {
-        true => check_crc_around_check(covered)?,
+        true => check_crc_without_head_crc(covered)?,
         false => check_crc(covered)?,
     }
     Ok((kind, head[9], body))
@@ -233,9 +232,10 @@ fn check_crc(covered: &[u8]) -> Result<(), DecodeError> {
     }
 }
 
-fn check_crc_around_check(covered: &[u8]) -> Result<(), DecodeError> {
+/// Like `check_crc`, for a frame whose `head_crc` is set.
+fn check_crc_without_head_crc(covered: &[u8]) -> Result<(), DecodeError> {
     let mut hasher = crc32fast::Hasher::new();
-    for part in [&covered[4..CHECK.start], &[0, 0], &covered[CHECK.end..]] {
+    for part in [&covered[4..HEAD_CRC.start], &[0, 0], &covered[HEAD_CRC.end..]] {
         hasher.update(part);
     }
     (covered[..4] == hasher.finalize().to_le_bytes()).then_some(()).ok_or(DecodeError::Checksum)

@@ -472,7 +472,7 @@ impl Peers {
         }
         link.stage = Stage::Open;
         link.deadline = Instant::NEVER;
-        link.outbox.checks_heads = Rules::of(theirs.cluster_version).checks_frame_heads;
+        link.outbox.adds_head_crc = Rules::of(theirs.cluster_version).has_head_crc;
         if lane == Lane::Control {
             // The durable term may have grown since HELLO.
             let term = self.durable.term;

@@ -25,8 +25,8 @@ pub struct Outbox {
     bytes: usize,
     /// An empty buffer for the next frames.
     spare: Vec<u8>,
-    /// Whether the receiver accepts the [checks of heads](frame::add_head_check).
-    pub checks_heads: bool,
+    /// Whether the receiver accepts a [`head_crc`](frame::add_head_crc).
+    pub adds_head_crc: bool,
 }
 
 #[derive(Debug)]
@@ -64,11 +64,11 @@ impl Outbox {
 
     /// Adds the frame that `encode` appends to the given buffer.
     pub fn push_frame(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
-        let checks_head = self.checks_heads;
+        let adds_head_crc = self.adds_head_crc;
         self.append(|out| {
             let start = out.len();
             encode(out);
-            checks_head.then(|| frame::add_head_check(&mut out[start..]));
+            adds_head_crc.then(|| frame::add_head_crc(&mut out[start..]));
         });
     }
 

@@ -1,4 +1,4 @@
-//! A member on the previous release, which supports only version 3 of the peer protocol.
+//! A member on an earlier release. The first supports only version 3 of the peer protocol.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -55,16 +55,26 @@ impl OldMember {
             socket.write_all(&refusal()).expect("the caller reads");
             return None;
         }
+        Some(self.admit(cluster, socket, &hello))
+    }
+
+    /// Completes a handshake.
+    fn admit(
+        &self,
+        cluster: &Cluster,
+        mut socket: TcpStream,
+        hello: &[u8],
+    ) -> (Introduction, TcpStream) {
         let mut acceptor = Acceptor::new(self.own.clone(), None);
         let (mut out, members) = (Vec::new(), cluster.member_list());
-        assert_eq!(acceptor.receive(&hello, &members, &mut out), Ok(Step::Wait));
+        assert_eq!(acceptor.receive(hello, &members, &mut out), Ok(Step::Wait));
         socket.write_all(&std::mem::take(&mut out)).expect("the caller reads");
         let proof = next_frame(&mut socket, Phase::Handshake);
         match acceptor.receive(&proof, &members, &mut out) {
             Ok(Step::Judge(theirs)) => {
                 acceptor.accept(&mut out);
                 socket.write_all(&out).expect("the caller reads");
-                Some((theirs, socket))
+                (theirs, socket)
             }
             other => panic!("{other:?}"),
         }
@@ -140,6 +150,25 @@ fn an_old_member_is_contacted_in_its_protocol_version() {
     for id in 1..=3 {
         let exit = cluster.terminate(id);
         assert!(lines(&exit, "version").is_empty(), "{}", exit.stderr);
+    }
+}
+
+/// Release 0.1.3 closes the connection if that field is not 0.
+#[test]
+fn frames_have_a_head_crc_only_from_cluster_version_10_on() {
+    let mut cluster = Cluster::start_with(3, 0, &["--hold-cluster-version", "9"]);
+    cluster.kill(3);
+    for version in [9, 10] {
+        let mut member = OldMember::new(&cluster);
+        member.own.cluster_version = version;
+        let mut open = Vec::from_iter((0..4).map(|_| {
+            let (socket, hello) = member.hello();
+            member.admit(&cluster, socket, &hello)
+        }));
+        let (_, bulk) = open.iter_mut().find(|it| it.0.lane == Lane::Bulk).expect("a bulk lane");
+        let mut frames = std::iter::repeat_with(|| next_frame(bulk, Phase::Open));
+        let presence = frames.find(|frame| frame[8] == kind::PRESENCE).unwrap();
+        assert_eq!(presence[10..12] != [0, 0], version == 10);
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use kvorum_protocol::peer::frame::{Phase, add_head_check, frame_bytes};
+use kvorum_protocol::peer::frame::{Phase, add_head_crc, frame_bytes};
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer, Step};
 use kvorum_protocol::peer::wire::{self, Frame};
 use kvorum_protocol::peer::{Introduction, Lane, Secret, VERSION};
@@ -26,7 +26,7 @@ fn messages(mut stream: &[u8]) {
     while let Ok(Some(length)) = frame_bytes(stream, Phase::Open) {
         let Some((frame, rest)) = stream.split_at_checked(length) else { return };
         let decoded = wire::decode(&frame.to_vec().into());
-        // The encoders leave out the check of the head.
+        // The encoders leave out `head_crc`.
         let frame = [&frame[..10], &[0, 0], &frame[12..]].concat();
         match decoded {
             Ok(Frame::Message(message)) => {
@@ -111,7 +111,7 @@ fn mend(stream: &mut [u8]) {
         let length = claimed.clamp(12, rest);
         let frame = &mut stream[at..at + length];
         frame[4..8].copy_from_slice(&(length as u32).to_le_bytes());
-        let has_check = frame[10] != 0;
+        let has_head_crc = frame[10] != 0;
         frame[10..12].fill(0);
         let covered = match frame[8] {
             APPEND if length > APPEND_HEAD_BYTES => {
@@ -122,7 +122,7 @@ fn mend(stream: &mut [u8]) {
         };
         let crc = crc32fast::hash(&frame[4..covered]);
         frame[..4].copy_from_slice(&crc.to_le_bytes());
-        has_check.then(|| add_head_check(frame));
+        has_head_crc.then(|| add_head_crc(frame));
         at += length;
     }
 }

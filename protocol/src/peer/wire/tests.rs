@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::batch::BatchBuilder;
 use crate::command::{Command, Op};
-use crate::peer::frame::{Phase, SMALL_FRAME_BYTES_MAX, add_head_check, frame_bytes};
+use crate::peer::frame::{Phase, SMALL_FRAME_BYTES_MAX, add_head_crc, frame_bytes};
 use crate::types::LogTimeMs;
 
 /// The message as it travels.
@@ -158,6 +158,8 @@ fn the_bytes_are_those_of_the_specification() {
     );
     let vote = Message::VoteReply { term: Term(6), granted: true };
     assert_eq!(hex(&encoded(&vote)), "07d0caa214000000130100000600000000000000");
+    let reads = Message::KeysRead { term: Term(5), hashes: Bytes::from_static(&[7; 4]) };
+    assert_eq!(hex(&checked(&reads)), "cbae78e718000000260071a2050000000000000007070707");
     let mut durable = Vec::new();
     encode_durable(Term(7), LogIndex(12), &mut durable);
     assert_eq!(hex(&durable), "cdaa0bd71c0000002000000007000000000000000c00000000000000");
@@ -280,7 +282,7 @@ fn a_length_is_checked_before_the_body_arrives() {
 /// The message as it travels to a node that accepts cluster version 10.
 fn checked(message: &Message) -> Bytes {
     let mut frame = encoded(message).to_vec();
-    add_head_check(&mut frame);
+    add_head_crc(&mut frame);
     frame.into()
 }
 
