@@ -21,8 +21,10 @@ pub enum Condition {
     ValueDiskStalled,
     ArchiveFailing,
     ArchiveStalled,
+    IndexesLarge,
     MemoryFull,
     FloorFull,
+    IndexPaused,
     DiskLimit,
     DiskTooSmall,
     SecretDiffers,
@@ -33,8 +35,6 @@ pub enum Condition {
     Outdated,
     NotFormed,
     Leaving,
-    IndexesLarge,
-    IndexPaused,
 }
 
 /// The requests for keys that a member serves. Each level includes the ones before it.
@@ -77,8 +77,10 @@ impl Condition {
         Condition::ValueDiskStalled,
         Condition::ArchiveFailing,
         Condition::ArchiveStalled,
+        Condition::IndexesLarge,
         Condition::MemoryFull,
         Condition::FloorFull,
+        Condition::IndexPaused,
         Condition::DiskLimit,
         Condition::DiskTooSmall,
         Condition::SecretDiffers,
@@ -89,8 +91,6 @@ impl Condition {
         Condition::Outdated,
         Condition::NotFormed,
         Condition::Leaving,
-        Condition::IndexesLarge,
-        Condition::IndexPaused,
     ];
 
     /// Returns the condition's row of the table.
@@ -139,6 +139,14 @@ impl Condition {
                 is_fit: true,
                 serves: Serves::Everything,
             },
+            Condition::IndexesLarge => Row {
+                name: "indexes_large",
+                problem: "search indexes take a large part of a memory limit",
+                remedy: "drop an index that INFO search shows as large, or raise the limit; \
+                         eviction deletes documents, not indexes",
+                is_fit: true,
+                serves: Serves::Everything,
+            },
             // Only a leader enforces its memory limits. Another leader would let the data outgrow
             // this member's memory.
             Condition::MemoryFull => Row {
@@ -154,6 +162,16 @@ impl Condition {
                 problem: "the data that must stay in memory exceeds --resident-max",
                 remedy: "delete keys or scripts, raise the limit, or enable --evict if the data is \
                          a cache",
+                is_fit: true,
+                serves: Serves::Deletions,
+            },
+            // Each node searches its own indexes, so a search does not depend on the leader's.
+            Condition::IndexPaused => Row {
+                name: "index_paused",
+                problem: "the build of a search index has paused for lack of memory, so its \
+                          searches fail on this node",
+                remedy: "drop an index that INFO search shows as large or paused, delete keys, or \
+                         raise this node's memory limit",
                 is_fit: true,
                 serves: Serves::Deletions,
             },
@@ -230,24 +248,6 @@ impl Condition {
                 remedy: "use the other nodes",
                 is_fit: false,
                 serves: Serves::Nothing,
-            },
-            // Every member builds the same indexes, so another leader would not help.
-            Condition::IndexesLarge => Row {
-                name: "indexes_large",
-                problem: "the memory is full, and search indexes take over a tenth of its limit",
-                remedy: "drop an index that INFO search shows as large, or raise the limit; \
-                         --evict would delete documents instead",
-                is_fit: true,
-                serves: Serves::Deletions,
-            },
-            Condition::IndexPaused => Row {
-                name: "index_paused",
-                problem: "the build of a search index has paused for lack of memory, so its \
-                          searches fail",
-                remedy: "drop an index that INFO search shows as large or paused, delete keys, or \
-                         raise this node's memory limit",
-                is_fit: true,
-                serves: Serves::Deletions,
             },
         }
     }

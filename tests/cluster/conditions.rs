@@ -41,8 +41,10 @@ rows! {
     ValueDiskStalled => value_disk_stalled,
     ArchiveFailing => archive_failing,
     ArchiveStalled => archive_stalled,
+    IndexesLarge => indexes_large,
     MemoryFull => memory_full,
     FloorFull => floor_full,
+    IndexPaused => index_paused,
     DiskLimit => disk_limit,
     DiskTooSmall => disk_too_small,
     SecretDiffers => secret_differs,
@@ -53,8 +55,6 @@ rows! {
     Outdated => outdated,
     NotFormed => not_formed,
     Leaving => leaving,
-    IndexesLarge => indexes_large,
-    IndexPaused => index_paused,
 }
 
 /// Three nodes with the ports of all protocols. Node 1 is the one that gets a condition.
@@ -441,11 +441,13 @@ fn with_index() -> (Ward, Resp) {
 
 fn indexes_large(condition: Condition) {
     let (ward, mut client) = with_index();
-    assert_eq!(ask(&mut client, "CONFIG SET maxmemory 1mb"), "+OK");
+    // The index takes under half of the limit, so the condition needs the full memory.
+    let limit = 2 * ward.cluster.node(1).status_number("memory_bytes");
+    assert_eq!(ask(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
+    ward.write_until(Condition::MemoryFull);
     ward.check(condition);
-    assert_eq!(ward.conditions(), Conditions::parse("memory_full,indexes_large"));
     assert_eq!(ask(&mut client, "FT.DROPINDEX i"), "+OK");
-    assert_eq!(ask(&mut client, "DBSIZE"), ":80");
+    assert_eq!(ask(&mut client, "EXISTS 0 79"), ":2");
     ward.check_end(condition);
 }
 

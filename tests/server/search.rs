@@ -151,7 +151,7 @@ fn an_index_that_exceeds_the_resident_limit_is_reported_with_its_remedy() {
     assert!(refusal.starts_with("-OOM") && refusal.contains("drop a search index"), "{refusal}");
     until("INFO shows the pause", || ask(client, "INFO search").find("paused=1"));
     until("STATUS shows the causes", || {
-        server.text().ask("STATUS").find("conditions=floor_full,indexes_large,index_paused ")
+        server.text().ask("STATUS").find("conditions=indexes_large,floor_full,index_paused ")
     });
     expect(&server, "FT.DROPINDEX i -> +OK");
     until("a write fits", || ask(client, "APPEND s x").starts_with(':').then_some(()));
@@ -169,6 +169,7 @@ fn eviction_counts_the_index_memory_of_its_victims() {
     assert_eq!(ask(client, "SET after eviction"), "+OK");
     let left: usize = ask(client, COUNT)["*1 :".len()..].parse().unwrap();
     assert!((400..475).contains(&left), "{left} keys are left");
+    until("STATUS shows the cause", || server.text().ask("STATUS").find("=indexes_large "));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::conditions::Condition;
 use crate::machine::Machine;
-use crate::machine::limits::{self, Refused, Resource};
+use crate::machine::limits::{self, Gauge, Refused, Resource};
 use crate::shards::{Shards, is_joining};
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
@@ -12,8 +12,12 @@ use kvorum_state::store::tier::Tier;
 /// A limit counts as reached for this long after a refused write, unless there is space again.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(30);
 
-/// Search indexes count as a cause of full memory if they take over this fraction of its limit.
-const LARGE_INDEXES_PART: u64 = 10;
+/// Search indexes are large above this percentage of a memory limit that refuses writes.
+const INDEXES_PERCENT_WHEN_FULL: u64 = 10;
+
+/// They are always large above this percentage. A cache refuses no write, but evicts documents for
+/// its indexes. The copies of a cache's vectors take up to half of its memory.
+const INDEXES_PERCENT_MAX: u64 = 66;
 
 /// The progress of the value files at the last check.
 #[derive(Default)]
@@ -50,7 +54,7 @@ impl Probe {
             (Condition::ValueDiskStalled, is_stalled),
             (Condition::Outdated, suspension.is_some() && !is_joining && is_current()),
             (Condition::NotFormed, is_joining || shards.awaits_machines()),
-            (Condition::IndexesLarge, is_full_of_indexes(machine)),
+            (Condition::IndexesLarge, has_large_indexes(machine)),
             (Condition::IndexPaused, is_paused),
         ];
         let is_midway = machine.is_midway();
@@ -80,9 +84,13 @@ fn is_full(machine: &Machine, resource: Resource) -> bool {
     is_refusing || machine.gauges().refuses(gauge)
 }
 
-/// Whether a memory limit is reached, and the search indexes take a large part of it.
-fn is_full_of_indexes(machine: &Machine) -> bool {
-    let bytes = Indexing::of(&machine.state.store).bytes();
-    let mut gauges = machine.gauges().own().filter(|it| it.resource != Resource::Disk);
-    gauges.any(|it| bytes > it.max / LARGE_INDEXES_PART && is_full(machine, it.resource))
+/// Whether the search indexes take a large part of a memory limit.
+fn has_large_indexes(machine: &Machine) -> bool {
+    let used = Indexing::of(&machine.state.store).bytes();
+    machine.gauges().own().filter(|it| it.resource != Resource::Disk).any(|gauge| {
+        let percent = Gauge { used, ..gauge }.percent();
+        used > 0
+            && (percent > INDEXES_PERCENT_MAX
+                || percent > INDEXES_PERCENT_WHEN_FULL && is_full(machine, gauge.resource))
+    })
 }
