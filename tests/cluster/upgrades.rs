@@ -116,6 +116,22 @@ fn a_new_cluster_serves_all_commands_before_its_last_member_starts() {
 }
 
 #[test]
+fn a_follower_that_has_not_met_the_old_member_returns_the_refusal_of_the_leader() {
+    let mut cluster = Cluster::prepare(3, 0, &[]);
+    cluster.start_node_with(1, &[HOLD, "9"]);
+    cluster.start_node(2);
+    cluster.leader();
+    cluster.start_node(3);
+    await_version(&cluster, 9);
+    transfer(&cluster, 2);
+    cluster.kill(1);
+    restart(&mut cluster, 3, &[]);
+    transfer(&cluster, 2);
+    let refusal = ask(&cluster, 3, "JSON.SET j $ 1");
+    assert!(refusal.starts_with("-ERR not all members are known to run a release"), "{refusal}");
+}
+
+#[test]
 fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
     let mut cluster = Cluster::prepare(3, 0, &[]);
     cluster.start_node_with(1, &[HOLD, "6"]);
@@ -126,11 +142,14 @@ fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
         transfer(&cluster, leader);
         await_member_versions(&cluster, leader, &format!("1:6,2:{NEWEST},3:{NEWEST}"));
         assert_eq!(ask(&cluster, 3, &format!("HSET h {leader} v")), ":1");
-        let refusal = ask(&cluster, leader, "IMPORT FLUSHSLOTS 0 1");
-        assert!(
-            refusal.contains("node 1 ") && refusal.contains("holds cluster version 6"),
-            "{refusal}"
-        );
+        await_member_versions(&cluster, 3, &format!("1:6,2:{NEWEST},3:{NEWEST}"));
+        for (node, command) in [(leader, "IMPORT FLUSHSLOTS 0 1"), (3, "JSON.SET j $ 1")] {
+            let refusal = ask(&cluster, node, command);
+            assert!(
+                refusal.contains("node 1 ") && refusal.contains("holds cluster version 6"),
+                "{refusal}"
+            );
+        }
         await_version(&cluster, 6);
     }
     let [table, note] = status(&cluster);

@@ -101,6 +101,17 @@ impl Versions<'_> {
         self.0.state.metadata.version >= version || self.oldest_members(version).next().is_none()
     }
 
+    /// Whether a cluster version is not in force, and a member has reported that it does not accept
+    /// it. `version` is called only below the newest one.
+    #[inline]
+    pub(crate) fn is_known_to_lack(self, version: impl FnOnce() -> u16) -> bool {
+        let in_force = self.0.state.metadata.version;
+        in_force < cluster_version::NEWEST && {
+            let version = version();
+            in_force < version && self.oldest_members(version).any(|(_, known)| known.is_some())
+        }
+    }
+
     /// Returns the step limit of the next script that writes, which raises the cluster version if
     /// it can.
     #[must_use]

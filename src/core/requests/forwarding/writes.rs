@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use kvorum_commands::cluster_version_of;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 use kvorum_protocol::limits::{APPEND_BYTES_SOFT, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX};
@@ -261,6 +262,10 @@ impl Forwarding {
         {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
+        // An older leader would log the command, and every node would find it unknown.
+        if machine.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
+            return WriteOutcome::Refused(Refusal::OldMembers);
+        }
         if self.writes.is_full() {
             return WriteOutcome::Later;
         }
@@ -466,7 +471,10 @@ impl Forwarding {
         while self.writes.first_position().is_some_and(|it| it < position) {
             let Some(to) = self.writes.remove(0).to else { continue };
             let refusal = match self.report.as_ref().map(|it| refusal_of(it.refusal)) {
-                Some(Refusal::OldMembers) => machine.raft.election().not_leader(),
+                // If only forwarding needs a newer version, the leader takes the write itself.
+                Some(Refusal::OldMembers) if !machine.state.metadata.rules().forwards_writes => {
+                    machine.raft.election().not_leader()
+                }
                 refusal => refusal.unwrap_or(Refusal::Busy),
             };
             out.replies.push(Reply { to, answer: Answer::Refused(refusal) });
