@@ -87,7 +87,9 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
     }
     let machines = placement.machines.iter().filter(|it| reachable.contains(&it.id));
     let limits = Limits::new(placement, survey);
-    lines.extend(machines.filter_map(|machine| of_limit(&limits, machine)));
+    lines.extend(
+        machines.filter_map(|it| of_limit(&limits, it, survey.conditions(placement, it.id))),
+    );
     let space = Space::new(placement, survey);
     for machine in placement.machines.iter().filter(|it| it.is_vacating()) {
         let (id, stalled) = (machine.id, space.stalled(machine.id));
@@ -127,12 +129,14 @@ fn of_unreachable(machine: &Machine) -> Option<String> {
     Some(format!("machine {id} {finding}; start it, or read its log if it runs; or replace it"))
 }
 
-fn of_limit(limits: &Limits<'_>, machine: &Machine) -> Option<String> {
+fn of_limit(limits: &Limits<'_>, machine: &Machine, conditions: Conditions) -> Option<String> {
     let gauge = limits.nearest(machine).filter(|_| !limits.evicts())?;
     let (percent, limit) = (gauge.percent(), gauge.resource.limit());
     // A group keeps writing while only a minority of its disks is full.
     let (effect, remedy) = match gauge.resource {
         Resource::Disk => ("its members stop storing writes", "enlarge the disk"),
+        // That condition has the remedy. Indexes need a single group, so no machine would help.
+        _ if conditions.has(Condition::IndexesLarge) => return None,
         _ => ("its groups refuse writes", "raise it"),
     };
     (percent >= FULL_PERCENT).then(|| {

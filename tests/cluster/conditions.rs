@@ -270,6 +270,8 @@ fn behind(condition: Condition) {
         until("the others write", || (ask(&mut ward.resp(2), &line) == "+OK").then_some(()));
     }
     ward.check(condition);
+    let reason = get(&ward.http, "/readyz").body;
+    assert!(reason.contains(Condition::LogDiskFull.row().problem), "{reason}");
     let refusal = ask(&mut ward.resp(1), "SET key 3");
     assert!(refusal.contains("not applied; use another node"), "{refusal}");
     waiting.check_end();
@@ -402,6 +404,9 @@ fn memory_full(condition: Condition) {
     fill_with_keys("--memory-max=4mb", condition);
     // Large values are refused while the data is still below the limit.
     let ward = Ward::prepare(&["--memory-max=4mb"], &[]).start();
+    let status = kvorum().args(["status", "-u", ward.cluster.address(1)]).run();
+    let warning = String::from_utf8_lossy(&status.stderr);
+    assert!(warning.contains("has --memory-max 4194304 and "), "{warning}");
     ward.write_until(condition);
     assert_eq!(ask(&mut ward.resp(1), "FLUSHALL"), "+OK");
     ward.check_end(condition);
@@ -422,6 +427,8 @@ fn fill_with_keys(flag: &str, condition: Condition) {
         ward.conditions().has(condition).then_some(())
     });
     ward.check(condition);
+    let page = get(&ward.http, "/status.json").body;
+    assert!(!page.contains("At the limit"), "a reached limit is not also near: {page}");
     assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
     ward.check_end(condition);
 }

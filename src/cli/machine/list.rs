@@ -34,7 +34,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     if !changes.is_empty() {
         text += &format!("\nVoters still to move:\n{pending}");
     }
-    if placement.policy.is_some() && !placement.is_formed() {
+    if placement.policy.is_some() && !placement.is_formed() && placement.problem.is_none() {
         text += "\nNew groups are waiting for their slots; see `kvorum shard list`.";
     }
     let settled = is_settled(&placement, &survey, &forecast)

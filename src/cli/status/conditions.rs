@@ -13,6 +13,7 @@ pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
     let mut lines =
         Vec::from_iter(COMMON.into_iter().filter_map(|name| difference(rows, name, None)));
     let has_difference = !lines.is_empty();
+    lines.extend(difference(rows, "memory_max", None));
     lines.extend(difference(rows, "database_limits", Some("none")));
     for row in rows {
         let is_covered = |condition: &Condition| match condition {

@@ -67,7 +67,12 @@ pub fn ready(view: &View) -> Vec<Check> {
         let ((problem, remedy), row) = (describe(condition, report.suspension), condition.row());
         let passes = row.serves >= Serves::Reads
             || condition == Condition::NotFormed && report.suspension.is_some();
-        let finding = format!("{problem}; {remedy}");
+        let mut finding = format!("{problem}; {remedy}");
+        // A condition that only stops the writes passes, but may be the cause of the lag.
+        let cause = report.conditions.iter().find(|it| !it.row().is_fit && *it != condition);
+        if let Some(cause) = cause.filter(|_| condition == Condition::Behind) {
+            finding += &format!(" ({})", cause.row().problem);
+        }
         (row.name, if passes { Ok(finding) } else { Err(finding) })
     });
     let first = [("stays", lifecycle), ("leader", leader)];

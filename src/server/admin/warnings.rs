@@ -77,7 +77,9 @@ pub fn warnings(view: &View) -> Vec<Warning> {
     if let Some(status) = view.status() {
         warn_about_node(status, &mut warn);
         warn_about_members(status, &mut warn);
-        status.report.tiering.iter().for_each(|tiering| warn_about_tiering(tiering, &mut warn));
+        if !status.report.conditions.has(Condition::FloorFull) {
+            status.report.tiering.iter().for_each(|tiering| warn_about_tiering(tiering, &mut warn));
+        }
     }
     warnings
 }
@@ -104,7 +106,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     }
     let own = (report.memory[0].1 + report.memory[1].1, report.memory_max);
     if let (used, Some(max)) = report.machine.map_or(own, |it| (it.used, it.max))
-        && !report.evicts
+        && !(report.evicts || report.conditions.has(Condition::MemoryFull))
         && used.saturating_sub(report.cache_bytes) > max / 100 * USAGE_PERCENT_MAX
     {
         warn(
@@ -129,7 +131,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
         );
     }
     if let Some(disk) = report.limits.iter().find(|it| it.resource == Resource::Disk)
-        && !report.evicts
+        && !(report.evicts || report.conditions.has(Condition::DiskLimit))
         && disk.percent() > USAGE_PERCENT_MAX
     {
         warn(

@@ -169,6 +169,11 @@ fn limit_fields(turn: &Turn<'_>) -> String {
             None => format!(" limit={gauge}"),
         };
     }
+    // Machines may have different limits, and each divides its own among its members.
+    if !turn.server.shards.logins.is_run_by_machine() {
+        let max = turn.server.config.memory_bytes_max;
+        line += &format!(" memory_max={}", max.map_or("none".to_owned(), |it| it.to_string()));
+    }
     let own = &turn.node.config().database_limits;
     line.extend((!own.is_empty()).then(|| format!(" database_limits={own}")));
     line

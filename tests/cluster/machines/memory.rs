@@ -235,3 +235,22 @@ fn writes_are_refused_only_when_the_keys_of_all_groups_exceed_the_resident_memor
     let refusal = (0..200).find_map(|at| client.set(format!("{{a}}{at}{padding}"), "").err());
     assert!(refusal.unwrap().to_string().contains("--resident-max"));
 }
+
+#[test]
+fn the_remedy_for_a_large_index_is_not_another_machine() {
+    let machines = Machines::start(1, "--groups 1 --memory-max 16mb");
+    let [member] = &mut connect(&machines, [1]);
+    for key in 0..800 {
+        let text = String::from_iter((0..300).map(|word| format!("k{key}w{word},")));
+        assert_eq!(ask(member, &format!("HSET {key} t {text}")), ":1");
+    }
+    assert_eq!(ask(member, "FT.CREATE i SCHEMA t TEXT"), "+OK");
+    let list = machines.wait_for("the build pauses", |list| {
+        list["warnings"].to_string().contains("search index has paused")
+    });
+    let warnings = list["warnings"].to_string();
+    assert!(
+        warnings.contains("drop an index") && !warnings.contains("add a machine"),
+        "{warnings}"
+    );
+}
