@@ -302,7 +302,10 @@ impl Remote {
     }
 
     /// Repeats a request that had no effect and may succeed later, until the timeout.
-    fn retry<T>(&self, request: impl Fn() -> Result<T, client::Error>) -> Result<T, client::Error> {
+    pub fn retry<T>(
+        &self,
+        request: impl Fn() -> Result<T, client::Error>,
+    ) -> Result<T, client::Error> {
         let deadline = self.deadline();
         loop {
             match request() {

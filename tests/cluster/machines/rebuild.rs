@@ -1,11 +1,13 @@
 //! Groups that have lost their majority. `tests/chaos/rebuild.rs` has the case under load.
 
 use std::fs;
+use std::io::Read as _;
+use std::net::TcpListener;
 
 use super::{assert_filled, counts, fill};
 use crate::support::cluster::Cluster;
 use crate::support::machines::Machines;
-use crate::support::process::{Run as _, succeeds};
+use crate::support::process::{Process, Run as _, succeeds};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
 use crate::support::terminal::Terminal;
@@ -48,6 +50,21 @@ fn a_machine_that_returns_during_the_question_cancels_the_rebuild() {
     machines.settle();
     terminal.press("y\n");
     terminal.expect("nothing to rebuild");
+}
+
+/// A busy survivor can miss the short timeout of a single connection attempt.
+#[test]
+fn a_silent_server_is_retried_until_the_timeout() {
+    let mut cluster = Cluster::start(1);
+    cluster.kill(1);
+    let silent = TcpListener::bind(cluster.address(1)).unwrap();
+    let arguments = ["shard", "rebuild", "--timeout-ms=60000", "--servers", cluster.address(1)];
+    let mut rebuild = Process::start(kvorum().args(arguments));
+    silent.accept().unwrap().0.read_to_end(&mut Vec::new()).unwrap();
+    drop(silent);
+    cluster.start_node(1);
+    let output = rebuild.output();
+    assert!(output.stdout.starts_with(b"nothing to rebuild"), "{output:?}");
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Asks each member of a store for its own state. This needs no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use kvorum_core::rebuild::generation;
-use kvorum_machine::polling::ask_staggered;
+use kvorum_machine::polling::{ask_staggered, pause};
+use kvorum_machine::replies::is_transient;
 use kvorum_machine::shard::store::{Remote, Report, addresses};
 use kvorum_protocol::shards::{Group, GroupMember, Map, ROOT};
 
@@ -16,7 +18,7 @@ pub(super) struct Census {
     pub map: Map,
     pub is_sharded: bool,
     /// The reply of each address, or its error.
-    replies: BTreeMap<String, Result<Report, String>>,
+    replies: BTreeMap<String, Result<Report, kvorum_client::Error>>,
 }
 
 /// A member that responds.
@@ -26,13 +28,24 @@ impl Census {
     /// Starts at `--servers`, and follows the addresses that the members know.
     pub fn take(flags: &ClientFlags, remote: &Remote) -> Result<Census, Error> {
         let options = flags.options()?;
-        let report = |address: &String| remote.report_of(address).map_err(|it| it.to_string());
+        let report = |address: &String| remote.report_of(address);
         let ask = |addresses| ask_staggered(&options, addresses, |_| true, report);
-        let replies = BTreeMap::from_iter(ask(flags.servers()));
+        let deadline = flags.deadline();
+        // The survivors may be too busy to complete a handshake at the first attempt.
+        let replies = loop {
+            let replies = BTreeMap::from_iter(ask(flags.servers()));
+            let may_change = replies.values().all(Result::is_err)
+                && replies.values().any(|it| it.as_ref().is_err_and(is_transient));
+            if !may_change || Instant::now() >= deadline {
+                break replies;
+            }
+            pause();
+        };
         // A lost member may have restarted without its data.
         let first = replies.values().flatten().max_by_key(|it| it.extension.index);
         let Some(Report { status, .. }) = first else {
-            let errors = Vec::from_iter(replies.into_values().filter_map(Result::err)).join("; ");
+            let errors = replies.into_values().filter_map(|it| Some(it.err()?.to_string()));
+            let errors = Vec::from_iter(errors).join("; ");
             return Err(Error::Shard(format!("{errors}; name a running member in --servers")));
         };
         let map = status.map.clone().unwrap_or_else(|| Map::new(0, status.group.clone()));
@@ -114,8 +127,8 @@ impl Census {
     }
 
     /// Returns the error of an address that has sent no report.
-    pub fn error_of(&self, address: &str) -> Option<&str> {
-        self.replies.get(address)?.as_ref().err().map(String::as_str)
+    pub fn error_of(&self, address: &str) -> Option<&kvorum_client::Error> {
+        self.replies.get(address)?.as_ref().err()
     }
 
     /// Connects to a group through its latest member.

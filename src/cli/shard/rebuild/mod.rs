@@ -136,7 +136,8 @@ fn rebuild(remote: &Remote, Source { group, address, order, .. }: &Source) -> Re
     let failed = |cause: &str| {
         Err(Error::Shard(printable(&format!("cannot rebuild group {group} at {address}: {cause}"))))
     };
-    match remote.client.ask_server(address, &["SHARD", "REBUILD", &order.to_string()]) {
+    let words = ["SHARD", "REBUILD", &order.to_string()];
+    match remote.retry(|| remote.client.ask_server(address, &words)) {
         Ok(Value::Error(message)) => return failed(message.trim_start_matches("ERR ")),
         Err(error) => return failed(&error.to_string()),
         Ok(_) => {}
