@@ -467,7 +467,8 @@ fn index_paused(condition: Condition) {
     ward.check(condition);
     let refusal = ask(&mut client, "FT.SEARCH j *");
     assert!(refusal.starts_with("-OOM") && refusal.contains("node's --memory-max,"), "{refusal}");
-    assert_eq!(ask(&mut client, "FT.DROPINDEX i"), "+OK");
+    assert_eq!(ask(&mut client, "CONFIG SET maxmemory 1gb"), "+OK");
+    until("the build resumes", || ask(&mut client, "FT.SEARCH j * LIMIT 0 0").find(":80"));
     ward.check_end(condition);
 }
 
