@@ -69,10 +69,10 @@ pub(super) fn admit(target: &Target, is_aof: bool, options: Options) -> Result<V
     } else {
         probe.require(&[b"DBSIZE"])?;
         probe.flush()?;
-        let indexes = Indexes::of_kvorum(&target.groups().clients()[0]);
+        let indexes = Indexes::of_kvorum_if_permitted(&target.groups().clients()[0]);
         let indexes = indexes.map_err(|error| Error::refused(error.to_string()))?;
         match target.keys()? {
-            0 if indexes.is_empty() => {}
+            0 if indexes.as_ref().is_none_or(Indexes::is_empty) => {}
             _ if options.replaces => probe.require(keys)?,
             0 => return refuse("an AOF needs a target without search indexes; use --replace"),
             count => {

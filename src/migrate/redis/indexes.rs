@@ -9,15 +9,17 @@ use std::fmt::Display;
 use kvorum_client::{CallOptions, Client, Quorum, Value};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::TransactionBuilder;
+use kvorum_protocol::detail::Detail;
 use kvorum_search::{Catalog, Schema};
 
 use super::connection::{Connection, elements, field, is_transient};
 use super::replay::is;
 use super::{Error, Words, quoted, words};
 use crate::Notify;
-use crate::groups::Groups;
+use crate::groups::{Groups, if_permitted};
 use crate::target::{Mode, Target};
 
+const DENIED: &str = "the search indexes of kvorum cannot be read; grant its user +ft._definitions";
 pub(super) const UNREADABLE: &str =
     "the search indexes of Redis cannot be read without +ft._list +ft.info and ~*";
 pub(super) const HIDDEN_OPTIONS: &str =
@@ -53,13 +55,23 @@ impl Indexes {
         all
     }
 
-    /// Reads those of kvorum. Returns none if it lacks or denies the command.
-    pub(crate) fn of_kvorum(client: &Client) -> Result<Indexes, Error> {
+    /// Reads those of kvorum.
+    pub(super) fn of_kvorum(client: &Client) -> Result<Indexes, Error> {
+        Indexes::of_kvorum_if_permitted(client)?.ok_or_else(|| Error::fatal(DENIED))
+    }
+
+    /// Reads those of kvorum. Returns `None` if it may have some, and denies reading them.
+    pub(crate) fn of_kvorum_if_permitted(client: &Client) -> Result<Option<Indexes>, Error> {
         let options = CallOptions { read_quorum: Some(Quorum::Majority), ..CallOptions::default() };
-        match client.with(options).command(&["FT._DEFINITIONS"]).map_err(Error::from) {
-            Err(error) if !error.is_transient => Ok(Indexes::default()),
-            reply => Ok(Indexes::of_commands(elements(&reply?).iter().map(texts))),
-        }
+        let call = |command| if_permitted(client.with(options).command(&[command]));
+        let definitions = match call("FT._DEFINITIONS") {
+            Err(error) if error.detail() == Some(Detail::UnknownCommand) => {
+                return Ok(Some(Indexes::default()));
+            }
+            Ok(None) => call("FT._LIST")?.filter(|names| *names == Value::Set(Vec::new())),
+            reply => reply?,
+        };
+        Ok(definitions.map(|all| Indexes::of_commands(elements(&all).iter().map(texts))))
     }
 
     /// Reads those of a Redis. Returns `None` if it denies that.

@@ -93,6 +93,12 @@ impl Error {
     }
 }
 
+/// Turns a lasting error into the default value: the user may lack the permission, and an older
+/// server the command. A timeout or a lost connection stays an error.
+fn default_if_refused<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+    result.or_else(|error| if error.is_transient { Err(error) } else { Ok(T::default()) })
+}
+
 impl From<kvorum_client::Error> for Error {
     fn from(error: kvorum_client::Error) -> Error {
         let is_full = matches!(error.cause(), Cause::MemoryLimit | Cause::DiskFull);

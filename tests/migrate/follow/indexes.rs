@@ -75,6 +75,23 @@ fn indexes_are_scanned_verified_and_exported() {
 }
 
 #[test]
+fn indexes_that_the_user_may_not_read_do_not_count_as_absent() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    let source = server.address();
+    let export = || Importer::export(source, &format!("{} --replace", redis.url));
+    run(source, "ACL SETUSER default -ft._definitions");
+    let mut exporter = export();
+    exporter.wait_for("in sync");
+    run(source, "FT.CREATE h SCHEMA o TAG");
+    exporter.end().expect(1, "+ft._definitions");
+    for rule in ["+ft._list", "-ft._list"] {
+        run(source, &format!("ACL SETUSER default {rule}"));
+        export().end().expect(1, "+ft._definitions");
+        cli(source, &format!("verify --against {}", redis.url)).expect(0, "were not compared");
+    }
+}
+
+#[test]
 fn a_backup_keeps_the_indexes_and_other_files_warn() {
     let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
     let (address, path) = (server.address(), directory.path().join("backup"));

@@ -47,10 +47,10 @@ pub(super) fn reporter(progress: &mut Progress) -> impl FnMut(&Summary, Option<&
 }
 
 pub(super) fn print(
-    Summary { keys, differences, unsettled, lacks_functions, lacks_indexes }: Summary,
+    Summary { keys, differences, unsettled, lacks_functions, index_refusal }: Summary,
 ) -> Result<(), Error> {
-    if lacks_indexes {
-        warn("Redis refused FT._LIST or FT.INFO, so the search indexes were not compared");
+    if let Some(refusal) = index_refusal {
+        warn(format_args!("{refusal}, so the search indexes were not compared"));
     }
     if lacks_functions {
         warn("Redis refused FUNCTION LIST, so the functions were not compared");

@@ -269,7 +269,8 @@ fn flush(client: &Client) -> Result<(), Error> {
         client.with(CallOptions::default()).command(&["IMPORT", "END"])?;
     }
     let mut writes = TransactionBuilder::default();
-    for words in Indexes::of_kvorum(client)?.changes_to(&Indexes::default()) {
+    let indexes = Indexes::of_kvorum_if_permitted(client)?.unwrap_or_default();
+    for words in indexes.changes_to(&Indexes::default()) {
         writes.call(0, words.iter().map(Vec::as_slice));
     }
     for words in target::flush_commands(client)? {

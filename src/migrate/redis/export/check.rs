@@ -4,12 +4,12 @@
 use kvorum_protocol::shards::SLOTS;
 
 use crate::groups::{Groups, if_permitted};
-use crate::redis::Error;
 use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
 use crate::redis::follow::ledger;
 use crate::redis::switch::{fenced_setting, is_paused};
 use crate::redis::topology::Nodes;
+use crate::redis::{Error, default_if_refused};
 use crate::target::Usage;
 use kvorum_formats::Bytes;
 
@@ -29,7 +29,7 @@ pub(in crate::redis) fn destination(
     ignores_memory_max: bool,
 ) -> Result<Evictions, Error> {
     let own = source.map(|groups| if_permitted(identities(groups))).transpose()?;
-    let (own, imported) = (own.flatten().unwrap_or_default(), imported(source));
+    let (own, imported) = (own.flatten().unwrap_or_default(), imported(source)?);
     let mut evictions = Evictions { are_allowed: ignores_memory_max, shards: Vec::new() };
     for (at, node) in nodes.connections.iter_mut().enumerate() {
         if let Some(cause) = unsuitable(node, &own, &imported, usage.last_database)? {
@@ -59,14 +59,13 @@ pub(in crate::redis) fn destination(
 
 /// Returns the words of the recorded imports' positions, which include the address and the
 /// replication id of each source.
-fn imported(source: Option<&Groups>) -> Vec<String> {
+fn imported(source: Option<&Groups>) -> Result<Vec<String>, Error> {
     let mut words = Vec::new();
     for client in source.map(Groups::clients).unwrap_or_default() {
-        // The user may lack the permission, and an older server the command.
-        let recorded = ledger::recorded(client).unwrap_or_default();
+        let recorded = default_if_refused(ledger::recorded(client))?;
         words.extend(recorded.values().flat_map(|it| it.split(' ')).map(String::from));
     }
-    words
+    Ok(words)
 }
 
 /// The reason that a node must not be written, with the remedy.
@@ -189,5 +188,26 @@ impl Evictions {
             }
             warning => Ok(warning),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use kvorum_client::{Client, Options};
+
+    use super::*;
+    use crate::redis::export::follow::check_unfollowed;
+
+    #[test]
+    fn a_timeout_does_not_pass_the_checks_for_a_migration_in_the_other_direction() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = Options { timeout: Duration::from_millis(50), ..Options::default() };
+        let client = Client::new([silent.local_addr().unwrap().to_string()], options).unwrap();
+        let groups = Groups::one(&client);
+        assert!(imported(Some(&groups)).unwrap_err().is_transient);
+        assert!(check_unfollowed(&groups).unwrap_err().is_transient);
     }
 }

@@ -15,7 +15,7 @@ use crate::redis::copy::skipper;
 use crate::redis::psync::{Loaded, Offset, Snapshot};
 use crate::redis::topology::Shard;
 use crate::redis::verify::scan_target;
-use crate::redis::{Error, Indexes, Words, words};
+use crate::redis::{Error, Indexes, Words, default_if_refused, words};
 use crate::target::{Capacity, Target};
 use kvorum_formats::Input;
 
@@ -188,10 +188,8 @@ fn count(client: &Client, shard: &Shard) -> Result<u64, Error> {
 fn version(client: &Client) -> Result<Option<i64>, Error> {
     let calls =
         client.with(CallOptions { read_quorum: Some(Quorum::Majority), ..CallOptions::default() });
-    match calls.command(&["IMPORT", "VERSION"]).map_err(Error::from) {
-        Err(error) if !error.is_transient => Ok(None),
-        reply => Ok(reply?.as_integer()),
-    }
+    let reply = calls.command(&["IMPORT", "VERSION"]).map_err(Error::from);
+    default_if_refused(reply.map(|it| it.as_integer()))
 }
 
 fn functions(client: &Client) -> Result<Vec<Library>, Error> {

@@ -59,8 +59,8 @@ pub struct Summary {
     pub unsettled: u64,
     /// The source forbids reading its functions.
     pub lacks_functions: bool,
-    /// The source forbids reading its search indexes.
-    pub lacks_indexes: bool,
+    /// The reason that the search indexes were not compared.
+    pub index_refusal: Option<&'static str>,
 }
 
 /// Compares all keys and functions. Calls `report` with the progress, and with a line for each
@@ -273,10 +273,13 @@ impl<'a> Verifier<'a> {
     }
 
     fn compare_indexes(&mut self) -> Result<(), Error> {
-        let ours = Indexes::of_kvorum(&self.groups.clients()[0])?;
+        let Some(ours) = Indexes::of_kvorum_if_permitted(&self.groups.clients()[0])? else {
+            self.summary.index_refusal = Some("kvorum refused FT._DEFINITIONS");
+            return Ok(());
+        };
         let Some(theirs) = Indexes::of_redis(&mut self.nodes.connections[0], &ours.aliases())?
         else {
-            self.summary.lacks_indexes = true;
+            self.summary.index_refusal = Some("Redis refused FT._LIST or FT.INFO");
             return Ok(());
         };
         for (what, exists) in theirs.unmatched_in(&ours) {

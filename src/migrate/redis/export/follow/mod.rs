@@ -36,7 +36,7 @@ use crate::groups::Groups;
 use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
 use crate::redis::topology::Nodes;
-use crate::redis::{Endpoint, Error, Indexes, Phase, Stop};
+use crate::redis::{Endpoint, Error, Indexes, Phase, Stop, default_if_refused};
 use crate::target::Usage;
 use feed::{Feed, Position};
 use guard::{Guard, Seen};
@@ -166,8 +166,7 @@ pub fn finish_export(client: &Client) -> Result<Option<bool>, Error> {
 /// Fails if a Redis follows the store. An import may replace all keys, and that Redis may be its
 /// source, which would then lose them too.
 pub(in crate::redis) fn check_unfollowed(groups: &Groups) -> Result<(), Error> {
-    // The user may lack the permission, and an older server the command.
-    let recorded = feed::recorded(&groups.clients()[0]).unwrap_or_default();
+    let recorded = default_if_refused(feed::recorded(&groups.clients()[0]))?;
     Position::parse(&recorded).map_or(Ok(()), |Position { address, .. }| {
         Err(Error::fatal(format!(
             "Redis at {address} follows this cluster, so the import would replace its keys too; \
