@@ -69,7 +69,7 @@ pub struct Row {
 }
 
 impl Condition {
-    /// All conditions, in the order of their bits. A cause precedes its effects.
+    /// All conditions, in the order of their bits. Members exchange the bits, so append new ones.
     pub const ALL: [Condition; 20] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
@@ -332,8 +332,14 @@ mod tests {
 
     #[test]
     fn each_condition_has_its_own_bit_and_name() {
+        // The peer protocol fixes this order.
+        let names = "log_disk_full log_disk_stalled value_disk_full value_disk_stalled \
+            archive_failing archive_stalled indexes_large memory_full floor_full index_paused \
+            disk_limit disk_too_small secret_differs settings_differ no_leader no_data behind \
+            outdated not_formed leaving";
+        let names = Vec::from_iter(names.split(' '));
         for (bit, condition) in Condition::ALL.into_iter().enumerate() {
-            let set = Conditions::parse(&format!("of_a_later_release,{}", condition.row().name));
+            let set = Conditions::parse(&format!("of_a_later_release,{}", names[bit]));
             assert_eq!((set.0, Vec::from_iter(set.iter())), (1 << bit, vec![condition]));
         }
     }
