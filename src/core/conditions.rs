@@ -168,8 +168,8 @@ impl Condition {
             // Each node searches its own indexes, so a search does not depend on the leader's.
             Condition::IndexPaused => Row {
                 name: "index_paused",
-                problem: "the build of a search index has paused for lack of memory, so its \
-                          searches fail on this node",
+                problem: "a search index has paused for lack of memory, so its searches fail on \
+                          this node",
                 remedy: "drop an index that INFO search shows as large or paused, delete keys, or \
                          raise this node's memory limit",
                 is_fit: true,

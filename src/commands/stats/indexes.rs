@@ -16,7 +16,7 @@ pub struct IndexFacts {
     pub bytes: u64,
     /// The progress of its build, from 0 to 1.
     pub built: f64,
-    /// Whether its build has paused for lack of memory.
+    /// Whether it has paused for lack of memory.
     pub is_paused: bool,
     /// The changed keys that it has yet to read.
     pub pending: u64,

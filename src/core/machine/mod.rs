@@ -288,7 +288,7 @@ impl Machine {
     }
 
     /// Does a turn's work on the search indexes. One `FT.CREATE` can need any amount of memory on
-    /// every node and after each restart, so a build pauses at 25 % above a limit. The margin
+    /// every node and after each restart, so indexes pause at 25 % above a limit. The margin
     /// lets an index that has fit before be rebuilt.
     #[inline(never)]
     pub(crate) fn maintain_indexes(&mut self) {

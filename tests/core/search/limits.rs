@@ -1,6 +1,6 @@
 //! Bad input, limits, and the bounds of a step.
 
-use kvorum::core::state::store::search::maintain_indexes;
+use kvorum::core::state::store::search::{Indexing, maintain_indexes};
 use std::ops::Range;
 
 use super::{Node, search};
@@ -219,4 +219,100 @@ fn a_build_without_memory_fails_searches_and_continues_later() {
     assert_error(&node.ask("FT.SEARCH i *"), "OOM");
     maintain_indexes(&mut node.replica.state.store, 0, None);
     assert_eq!(node.ask("FT.SEARCH i * LIMIT 0 0"), "*1 :3000");
+}
+
+/// Does the background work until none is left, and returns the memory of the indexes.
+fn maintain_within(node: &mut Node, limit: u64) -> u64 {
+    let store = &mut node.replica.state.store;
+    let is_done = (0..10_000).any(|_| {
+        store.do_maintenance();
+        let is_exceeded = Indexing::of(store).bytes() >= limit;
+        maintain_indexes(store, 0, is_exceeded.then_some("--memory-max"));
+        store.table.is_settled() && !Indexing::of(store).has_work()
+    });
+    assert!(is_done, "the background work ends");
+    assert_eq!(store.bytes(), store.bytes_from_scratch());
+    assert_eq!(Indexing::of(store).expected_bytes(), 0, "no write waits for a paused index");
+    Indexing::of(store).bytes()
+}
+
+#[test]
+fn a_few_large_documents_pause_an_index_whether_or_not_it_is_built() {
+    for is_built in [false, true] {
+        let mut node = with_documents(0);
+        for key in 0..20 {
+            node.write(&format!("HSET {key} t `{}`", numbered(&format!("k{key}w# "), 0..3000)));
+        }
+        if !is_built {
+            node.write("FT.ALTER i SCHEMA ADD a TAG");
+        }
+        let bytes = maintain_within(&mut node, 1 << 20);
+        assert!(bytes < 2 << 20, "{bytes} bytes");
+        assert_error(&node.ask("FT.SEARCH i *"), "OOM");
+        assert!(node.ask("FT.INFO i").contains("indexing :1"));
+
+        node.write(&format!("DEL {}", numbered("# ", 0..18)));
+        node.write("HSET 18 t changed");
+        maintain_within(&mut node, 1 << 20);
+        assert_eq!(node.ask("FT.SEARCH i changed|k19w7 NOCONTENT SORTBY t"), "*3 :2 18 19");
+    }
+}
+
+#[test]
+fn the_memory_beyond_a_limit_does_not_grow_with_the_number_of_indexes() {
+    let mut node = Node::new();
+    (0..64).for_each(|name| _ = node.write(&format!("FT.CREATE {name} SCHEMA t TEXT NOSTEM")));
+    node.write(&format!("HSET key t `{}`", numbered("w# ", 0..1200)));
+    let bytes = maintain_within(&mut node, 0);
+    assert!(bytes < 5 << 20, "{bytes} bytes");
+    node.write("DEL key");
+    assert_eq!(maintain_within(&mut node, 0), 0);
+    assert_eq!(node.ask("FT.SEARCH 63 *"), "*1 :0");
+}
+
+#[test]
+fn an_index_that_hardly_grows_stays_available_beyond_a_limit() {
+    let mut node = with_documents(10);
+    node.write(&format!("HSET 0 t `{}`", numbered("w# ", 0..5000)));
+    maintain_within(&mut node, u64::MAX);
+    for line in ["EXPIRE 0 1000", "HSET new t w7", "FT.CREATE small SCHEMA n NUMERIC"] {
+        node.write(line);
+        maintain_within(&mut node, 0);
+    }
+    assert_eq!(node.ask("FT.SEARCH i w7 LIMIT 0 0"), "*1 :2");
+    assert_eq!(node.ask("FT.SEARCH small * LIMIT 0 0"), "*1 :11");
+}
+
+#[test]
+fn a_step_indexes_few_large_documents_however_many_change() {
+    // A long tag counts as much work, but takes little time.
+    let (mut node, tag) = (Node::new(), "x".repeat(4_000_000));
+    node.write("FT.CREATE i ON JSON SCHEMA $.g AS g TAG CASESENSITIVE");
+    node.ask("FT.SEARCH i *");
+    node.write(&format!("JSON.SET 0 $ {{\"g\":\"{tag}\"}}"));
+    (1..16).for_each(|key| _ = node.write(&format!("COPY 0 {key}")));
+    let mut running = search("FT.SEARCH i * LIMIT 0 0");
+    for seconds in 1000..1016 {
+        (0..16).for_each(|key| _ = node.write(&format!("EXPIRE {key} {seconds}")));
+        assert_eq!(node.step(&mut running), None);
+        let status = Indexing::of(&node.replica.state.store).statuses().next().unwrap();
+        assert!(status.pending >= 6, "{status:?}");
+    }
+    assert_eq!(node.finish(&mut running).0, "*1 :16");
+}
+
+#[test]
+fn a_search_overtakes_a_bulk_load_that_the_index_lags_behind() {
+    let (mut node, text) = (with_documents(0), "w ".repeat(300));
+    let mut keys = 0..;
+    let mut load = |node: &mut Node, count| {
+        keys.by_ref().take(count).for_each(|key| _ = node.write(&format!("HSET {key} t `{text}`")));
+    };
+    load(&mut node, 200);
+    let mut running = search("FT.SEARCH i absent");
+    let reply = (0..30).find_map(|_| {
+        load(&mut node, 20);
+        node.step(&mut running)
+    });
+    assert_eq!(reply.as_deref(), Some("*1 :0"));
 }

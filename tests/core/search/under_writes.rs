@@ -144,6 +144,28 @@ impl World {
         }));
     }
 
+    /// Pauses the index with an oversized document, changes keys, and lets the index resume.
+    fn exceed_limit(&mut self) {
+        self.maintain(Some("--memory-max"));
+        let tag = "x".repeat(1 << 20);
+        self.write(match self.kind {
+            Kind::Json => format!(r#"JSON.SET d:large $ {{"g":"{tag}"}}"#),
+            _ => format!("HSET d:large g {tag}"),
+        });
+        assert!(self.node.ask("FT.SEARCH i *").starts_with("-OOM"));
+        for _ in 0..200 {
+            self.change_key();
+            self.maintain(Some("--memory-max"));
+        }
+        self.write("DEL d:large".into());
+        self.maintain(None);
+    }
+
+    fn maintain(&mut self, exceeded_limit: Option<&'static str>) {
+        let state = &mut self.node.replica.state;
+        maintain_indexes(&mut state.store, state.metadata.db_index(0), exceeded_limit);
+    }
+
     /// Makes the node build its index again, in one of eight ways.
     fn upset(&mut self, number: usize) {
         let line = match number % 8 {
@@ -221,12 +243,14 @@ impl World {
             if step == upsetting_step && number % 7 == 6 {
                 self.upset(number);
             }
+            if step == upsetting_step && number % 10 == 3 {
+                self.exceed_limit();
+            }
             self.node.replica.time_ms += 1;
             (0..pick(&[0, 1, 3, 12], &mut self.rng)).for_each(|_| self.change_key());
             self.set_clock();
-            let state = &mut self.node.replica.state;
             if self.rng.random_bool(0.3) {
-                maintain_indexes(&mut state.store, state.metadata.db_index(0), None);
+                self.maintain(None);
             }
             self.node.step(&mut search)
         });

@@ -23,6 +23,11 @@ const TURN_WORK: usize = 1024;
 /// A turn works this many times as much when writes outpace the indexes, which slows the writers.
 const WORK_FACTOR_MAX: usize = 16;
 
+/// The growth of one index, and of all together, while a memory limit is exceeded. It keeps one
+/// oversized index from pausing those that are small or hardly change.
+const INDEX_RESERVE_BYTES: usize = 256 << 10;
+const TOTAL_RESERVE_BYTES: usize = 4 << 20;
+
 /// The indexes of a store that has or had any.
 #[derive(Default)]
 pub(super) struct Indexes {
@@ -36,7 +41,7 @@ pub(super) struct Indexes {
     dropped: Vec<Maintained>,
     /// The index that gets the next background work.
     cursor: usize,
-    /// The flag of a memory limit that is so far exceeded that builds pause.
+    /// The flag of a memory limit that is so far exceeded that growing indexes pause.
     exceeded_limit: Option<&'static str>,
     pub(super) bytes: usize,
 }
@@ -52,7 +57,7 @@ pub struct IndexStatus<'a> {
     pub bytes: usize,
     /// The progress of its build, from 0 to 1.
     pub built: f64,
-    /// Whether its build has paused for lack of memory.
+    /// Whether it has paused for lack of memory.
     pub is_paused: bool,
     /// The changed keys that it has yet to read.
     pub pending: usize,
@@ -109,26 +114,25 @@ impl Indexes {
         self.dropped.append(&mut former);
         (self.database, self.names, self.bytes) =
             (database, Some(names), self.bytes_from_scratch());
+        self.limit_growth();
     }
 
     pub(super) fn bytes_from_scratch(&self) -> usize {
         self.all.iter().map(Maintained::bytes).sum()
     }
 
-    fn is_full(&self) -> bool {
-        self.exceeded_limit.is_some()
-    }
-
-    fn status(&self, at: usize) -> IndexStatus<'_> {
-        self.all[at].status(self.is_full())
+    fn limit_growth(&mut self) {
+        let share = || INDEX_RESERVE_BYTES.min(TOTAL_RESERVE_BYTES / self.all.len().max(1));
+        let reserve = self.exceeded_limit.is_some().then(share);
+        self.all.iter_mut().for_each(|index| index.limit_growth(reserve));
     }
 
     /// Works on one index: see [`Maintained::advance`].
     fn advance(&mut self, at: usize, store: &Store, forced: usize, work: &mut usize) -> Progress {
-        let (is_full, index) = (self.is_full(), &mut self.all[at]);
+        let index = &mut self.all[at];
         self.bytes -= index.bytes();
         let keys = upkeep::Documents::new(store, self.database, super::tier::Waiter::Index(at));
-        let progress = index.advance(&keys, is_full, forced, work);
+        let progress = index.advance(&keys, forced, work);
         self.bytes += index.bytes();
         progress
     }
@@ -173,10 +177,11 @@ impl Store {
 }
 
 /// Does a bounded amount of work on the search indexes. `database` is the store index of
-/// database 0. Builds pause while there is an `exceeded_limit`, which is the name of its flag.
+/// database 0. Growing indexes pause while there is an `exceeded_limit`, the name of its flag.
 pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<&'static str>) {
     Indexes::with(store, database, |indexes, store| {
         indexes.exceeded_limit = exceeded_limit;
+        indexes.limit_growth();
         indexes.maintain(store);
     });
 }
@@ -199,7 +204,7 @@ impl<'a> Indexing<'a> {
 
     /// Returns the figures of each index.
     pub fn statuses(self) -> impl Iterator<Item = IndexStatus<'a>> {
-        self.0.into_iter().flat_map(|it| (0..it.all.len()).map(|at| it.status(at)))
+        self.maintained().map(Maintained::status)
     }
 
     /// Estimates the memory of all indexes.

@@ -52,8 +52,8 @@ struct Part {
     place: Option<usize>,
     /// The dirty keys of the built index after the last step.
     pending: Option<usize>,
-    /// The keys that were last read beyond the budget. The number doubles up to that of the keys
-    /// which are written between two steps, so that steady writes cannot starve the search, and a
+    /// The keys that were last read beyond the budget. The number doubles up to twice that of the
+    /// keys which are written between two steps, so that the search overtakes steady writes, and a
     /// single large write causes no pause.
     forced: usize,
     job: Option<Job>,
@@ -227,15 +227,16 @@ impl Part {
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
             (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
         }
-        let written = self.pending.map_or(0, |it| indexes.status(at).pending.saturating_sub(it));
-        let forced = written.min(2 * self.forced + 1);
+        let pending = indexes.all[at].status().pending;
+        let written = self.pending.map_or(0, |it| pending.saturating_sub(it));
+        let forced = (2 * written).min(2 * self.forced + 1);
         (written > 0).then(|| self.forced = forced);
         let progress = indexes.advance(at, store, forced, &mut { STEP_WORK });
-        let (index, status) = (&indexes.all[at], indexes.status(at));
+        let (index, status) = (&indexes.all[at], indexes.all[at].status());
         self.pending = index.is_built().then_some(status.pending);
         match &mut self.job {
             Some(_) if status.is_paused => Err(Error(format!(
-                "OOM the data and the indexes exceed this node's {}, so the build has paused; drop \
+                "OOM the data and the indexes exceed this node's {}, so the index has paused; drop \
                  an index that INFO search shows as large, delete keys, or raise the limit",
                 indexes.exceeded_limit.unwrap_or_default()
             ))),

@@ -1,26 +1,30 @@
 //! Builds one index, and keeps it up to date.
 //!
 //! Invariant: for each key in a bucket before `next_bucket`, the index has the key's present state
-//! unless the key is dirty or has expired. It has no key of a later bucket.
+//! unless the key is dirty, deferred or expired. It omits deferred keys and later buckets.
 
 use std::collections::BTreeSet;
 
 use kvorum_collections::CollectionRef;
+use kvorum_protocol::limits::INDEXED_VALUES_MAX;
 use kvorum_search::{Definition, Index, Progress, Schema, Source};
 
 use super::IndexStatus;
 use crate::store::tier::{self, Waiter};
 use crate::store::{BUCKETS, Item, KeyHash, Store, Wanted, bucket_of};
 
-/// The memory of a dirty key beyond its name.
+/// The memory of a dirty or deferred key beyond its name.
 const DIRTY_KEY_BYTES: usize = 40;
 
 /// The cold documents that are fetched together.
 const FETCHED_DOCUMENTS: usize = 64;
 const FETCHED_BYTES_SOFT: u64 = 1 << 20;
 
-/// A smaller index is built even if the memory is full, so that a large one cannot block it.
-const SMALL_INDEX_BYTES: usize = 256 << 10;
+/// The most work that a search spends at once to overtake the writes: that of the largest document.
+const FORCED_WORK_MAX: usize = INDEXED_VALUES_MAX;
+
+/// The work of waiting for a cold value.
+const DISK_READ_WORK: usize = 256;
 
 /// The keys of database 0, for one waiter.
 pub(super) struct Documents<'a> {
@@ -61,7 +65,12 @@ pub(super) struct Maintained {
     words: Vec<Box<[u8]>>,
     pub(super) index: Index,
     dirty: BTreeSet<Box<[u8]>>,
+    /// The documents that wait for memory. None of them is also dirty.
+    deferred: BTreeSet<Box<[u8]>>,
+    /// The memory of the dirty and the deferred keys.
     dirty_bytes: usize,
+    /// The size that the index may reach while a memory limit is exceeded.
+    bytes_max: Option<usize>,
     next_bucket: usize,
     /// The dirty keys that remain to be read before the next bucket. Waiting for all would let
     /// writes starve the build.
@@ -79,7 +88,9 @@ impl Maintained {
             words: definition.words.iter().copied().map(Box::from).collect(),
             index: Index::new(schema, seed),
             dirty: BTreeSet::new(),
+            deferred: BTreeSet::new(),
             dirty_bytes: 0,
+            bytes_max: None,
             next_bucket: 0,
             bucket_keys: 0,
             growth_bytes: 0,
@@ -95,13 +106,18 @@ impl Maintained {
         self.index.bytes() + self.dirty_bytes
     }
 
-    /// Whether the build has visited all buckets.
+    /// Whether the build has visited all buckets, and no document waits for memory.
     pub(super) fn is_built(&self) -> bool {
-        self.next_bucket == BUCKETS
+        self.next_bucket == BUCKETS && self.deferred.is_empty()
     }
 
-    fn lacks_memory(&self, is_full: bool) -> bool {
-        is_full && !self.is_built() && self.bytes() > SMALL_INDEX_BYTES
+    fn is_paused(&self) -> bool {
+        self.bytes_max.is_some() && !self.deferred.is_empty()
+    }
+
+    /// Limits the growth from now on, unless it is limited already. `None` removes the limit.
+    pub(super) fn limit_growth(&mut self, bytes: Option<usize>) {
+        self.bytes_max = bytes.map(|it| self.bytes_max.unwrap_or(self.index.bytes() + it));
     }
 
     /// Estimates the memory that the dirty keys will add.
@@ -118,13 +134,15 @@ impl Maintained {
         self.dirty.len() - self.bucket_keys
     }
 
-    pub(super) fn status(&self, is_full: bool) -> IndexStatus<'_> {
+    pub(super) fn status(&self) -> IndexStatus<'_> {
+        let (documents, deferred) = (self.index.count(), self.deferred.len() as f64);
+        let missing = deferred / (documents as f64 + deferred).max(1.0);
         IndexStatus {
             name: &self.name,
-            documents: self.index.count(),
+            documents,
             bytes: self.bytes(),
-            built: self.next_bucket as f64 / BUCKETS as f64,
-            is_paused: self.lacks_memory(is_full),
+            built: self.next_bucket as f64 / BUCKETS as f64 * (1.0 - missing),
+            is_paused: self.is_paused(),
             pending: self.dirty.len(),
             failures: self.index.failure_count(),
         }
@@ -137,26 +155,30 @@ impl Maintained {
     }
 
     fn add_dirty(&mut self, key: &[u8]) -> usize {
-        let bytes = usize::from(self.dirty.insert(key.into())) * (DIRTY_KEY_BYTES + key.len());
+        let is_new = self.dirty.insert(key.into()) && !self.deferred.remove(key);
+        let bytes = usize::from(is_new) * (DIRTY_KEY_BYTES + key.len());
         self.dirty_bytes += bytes;
         bytes
     }
 
-    /// Reads the first `forced` dirty keys without a budget, and then spends `work`.
+    /// Reads the first `forced` dirty keys, up to `FORCED_WORK_MAX`, and then spends `work`.
     pub(super) fn advance(
         &mut self,
         keys: &Documents<'_>,
-        is_full: bool,
         forced: usize,
         work: &mut usize,
     ) -> Progress {
+        let mut forced_work = 0;
         for _ in 0..forced {
-            self.read_dirty(keys, true);
+            forced_work += self.read_dirty(keys, true).unwrap_or(0);
+            if forced_work >= FORCED_WORK_MAX {
+                break;
+            }
         }
         while *work > 0 {
-            let may_build = !self.lacks_memory(is_full) && keys.store.table.is_settled();
+            let may_build = !self.is_paused() && keys.store.table.is_settled();
             let done = if may_build && !self.is_built() && self.bucket_keys == 0 {
-                Some(self.visit_buckets(keys))
+                Some(self.continue_build(keys))
             } else if !self.dirty.is_empty() {
                 self.read_dirty(keys, false)
             } else if self.is_built() {
@@ -174,10 +196,15 @@ impl Maintained {
         Progress::Running
     }
 
-    /// Marks the documents of the next buckets as dirty, and returns the work.
-    fn visit_buckets(&mut self, Documents { store, database, .. }: &Documents<'_>) -> usize {
+    /// Marks some deferred documents, or those of the next buckets, as dirty, and returns the work.
+    fn continue_build(&mut self, Documents { store, database, .. }: &Documents<'_>) -> usize {
         let (before, mut items) = (self.dirty.len(), 0);
         while items < FETCHED_DOCUMENTS && !self.is_built() {
+            if let Some(key) = self.deferred.pop_first() {
+                self.dirty.insert(key);
+                items += 1;
+                continue;
+            }
             let bucket = &store.table.buckets[self.next_bucket];
             bucket.iter().for_each(Item::prefetch_key);
             for item in bucket.iter().filter(|item| item.database() == *database) {
@@ -192,27 +219,36 @@ impl Maintained {
         1 + items / 16 + self.bucket_keys / 2
     }
 
-    /// Indexes or removes the first dirty key, and returns the work. Returns `None` if its value is
-    /// being fetched, unless it `blocks`.
+    /// Indexes, removes or defers the first dirty key, and returns the work. Returns `None` if its
+    /// value is being fetched, unless it `blocks`.
     fn read_dirty(&mut self, keys: &Documents<'_>, blocks: bool) -> Option<usize> {
         let kind = Some(self.index.schema().kind);
         let item = keys.item(self.dirty.first()?).filter(|item| item.form().kind() == kind);
-        if !blocks && item.is_some_and(Item::is_absent) && !self.fetch(keys) {
+        let wanted = item.filter(|_| !self.is_paused());
+        let is_cold = wanted.is_some_and(Item::is_absent);
+        if is_cold && !blocks && !self.fetch(keys) {
             return None;
         }
         let key = self.dirty.pop_first()?;
-        self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
         self.bucket_keys = self.bucket_keys.saturating_sub(1);
         let before = self.index.bytes();
-        let work = match item.zip(item.and_then(Item::collection)) {
+        let mut work = match wanted.zip(wanted.and_then(Item::collection)) {
             Some((item, value)) => {
                 self.index.put(&key, item.version().0, item.deadline().map(|it| it.0), value)
             }
             None => self.index.remove(&key),
         };
+        // The size of a document in the index is known only once it has been added.
+        let is_too_large = self.bytes_max.is_some_and(|max| self.index.bytes() > max);
+        if item.is_some() && (is_too_large || self.is_paused()) {
+            work += self.index.remove(&key);
+            self.deferred.insert(key);
+        } else {
+            self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
+        }
         self.growth_bytes =
             self.index.bytes().saturating_sub(before).max(self.growth_bytes / 16 * 15);
-        Some(work)
+        Some(work + usize::from(is_cold && blocks) * DISK_READ_WORK)
     }
 
     /// Returns whether the values of the next dirty keys are in memory, and fetches them otherwise.
@@ -227,10 +263,9 @@ impl Maintained {
 
     /// Frees a part of a dropped index, and returns whether it is empty.
     pub(super) fn free(&mut self, mut work: usize) -> bool {
-        while work > 0
-            && let Some(done) =
-                self.dirty.pop_first().map(|_| 1).or_else(|| self.index.remove_any())
-        {
+        while work > 0 {
+            let key = self.dirty.pop_first().or_else(|| self.deferred.pop_first());
+            let Some(done) = key.map(|_| 1).or_else(|| self.index.remove_any()) else { break };
             work = work.saturating_sub(done);
         }
         work > 0
