@@ -469,7 +469,7 @@ impl Target {
 }
 
 /// Returns whether a group has the position of a followed Redis, which the user may read.
-pub fn is_following(client: &Client) -> bool {
+fn is_following(client: &Client) -> bool {
     let Ok(Reply::Map(positions)) = client.command(&["IMPORT", "POSITIONS"]) else { return false };
     let mut names = positions.iter().filter_map(|(name, _)| name.as_bytes());
     names.any(|name| name.starts_with(FOLLOWED_PREFIX.as_bytes()))

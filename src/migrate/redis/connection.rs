@@ -246,7 +246,10 @@ impl Connection {
     /// Returns whether the server has a command, which it receives without arguments.
     pub(super) fn has_command(&mut self, name: &str) -> Result<bool, Error> {
         let reply = self.call(&[name])?;
-        Ok(matches!(reply, Value::Error(text) if text.contains("wrong number of arguments")))
+        // A module checks the arguments of its commands after Redis has checked the permission.
+        let exists =
+            |it: &str| it.contains("wrong number of arguments") || it.starts_with("NOPERM");
+        Ok(matches!(reply, Value::Error(text) if exists(&text)))
     }
 
     /// Reads the next reply.

@@ -19,7 +19,8 @@ use crate::Notify;
 use crate::groups::{Groups, if_permitted};
 use crate::target::{Mode, Target};
 
-const DENIED: &str = "the search indexes of kvorum cannot be read; grant its user +ft._definitions";
+pub(super) const DENIED: &str =
+    "the search indexes of kvorum cannot be read without +ft._definitions";
 pub(super) const UNREADABLE: &str =
     "the search indexes of Redis cannot be read without +ft._list +ft.info and ~*";
 pub(super) const HIDDEN_OPTIONS: &str =
@@ -60,7 +61,7 @@ impl Indexes {
         Indexes::of_kvorum_if_permitted(client)?.ok_or_else(|| Error::fatal(DENIED))
     }
 
-    /// Reads those of kvorum. Returns `None` if it may have some, and denies reading them.
+    /// Reads those of kvorum. Returns `None` if the user may not even list them.
     pub(crate) fn of_kvorum_if_permitted(client: &Client) -> Result<Option<Indexes>, Error> {
         let options = CallOptions { read_quorum: Some(Quorum::Majority), ..CallOptions::default() };
         let call = |command| if_permitted(client.with(options).command(&[command]));
@@ -68,7 +69,10 @@ impl Indexes {
             Err(error) if error.detail() == Some(Detail::UnknownCommand) => {
                 return Ok(Some(Indexes::default()));
             }
-            Ok(None) => call("FT._LIST")?.filter(|names| *names == Value::Set(Vec::new())),
+            Ok(None) => match call("FT._LIST")? {
+                Some(names) if names != Value::Set(Vec::new()) => return Err(Error::fatal(DENIED)),
+                empty_or_denied => empty_or_denied,
+            },
             reply => reply?,
         };
         Ok(definitions.map(|all| Indexes::of_commands(elements(&all).iter().map(texts))))
@@ -135,7 +139,9 @@ impl Indexes {
                 Err(error) => error.0,
                 _ if groups.map().is_some() => "a sharded store has no search".into(),
                 _ if Rules::of(target.cluster_version()).has_modules => continue,
-                _ => "search needs cluster version 10".into(),
+                _ => "search needs cluster version 10, so all members must run release 0.1.4 or \
+                      later without --hold-cluster-version"
+                    .into(),
             };
             let what =
                 format!("search index {}: {}", quoted(&name), cause.trim_start_matches("ERR "));

@@ -84,11 +84,36 @@ fn indexes_that_the_user_may_not_read_do_not_count_as_absent() {
     exporter.wait_for("in sync");
     run(source, "FT.CREATE h SCHEMA o TAG");
     exporter.end().expect(1, "+ft._definitions");
-    for rule in ["+ft._list", "-ft._list"] {
-        run(source, &format!("ACL SETUSER default {rule}"));
-        export().end().expect(1, "+ft._definitions");
-        cli(source, &format!("verify --against {}", redis.url)).expect(0, "were not compared");
-    }
+    cli(source, "export --finish");
+    let verify = || cli(source, &format!("verify --against {}", redis.url));
+    let import = |flags| cli(source, &format!("import --replace --from {}{flags}", redis.url));
+    verify().expect(1, "+ft._definitions");
+    import("").expect(1, "+ft._definitions");
+
+    run(source, "ACL SETUSER default -ft._list; SET own 1");
+    export().end().expect(1, "+ft._definitions");
+    import(" --follow").expect(1, "+ft._definitions");
+    assert_eq!(run(source, "DEL own"), ":1");
+    verify().expect(0, "were not compared");
+    import("").expect(0, "");
+    assert_eq!(run(source, "ACL SETUSER default +@all; FT._LIST"), "*0");
+}
+
+#[test]
+fn a_missing_permission_in_redis_stack_is_not_a_missing_module() {
+    let Some(redis) = redis_stack() else { return };
+    let server = Server::start(&[]);
+    let source = server.address();
+    let export =
+        || cli(source, &format!("export --overwrite --skip-unsupported --to {}", redis.url));
+    run(source, "JSON.SET d $ 1; BF.ADD f a");
+    redis.run("ACL SETUSER default -json.get -bf.scandump -ft.create");
+    export().expect(0, "");
+    assert_eq!(redis.run("EXISTS d f"), ":2");
+    run(source, "FT.CREATE h SCHEMA o TAG");
+    export().expect(1, "grant the permission");
+    redis.run("ACL SETUSER default +@all -ft._list");
+    cli(source, &format!("verify --against {}", redis.url)).expect(1, "+ft._list");
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub(super) fn print(
     Summary { keys, differences, unsettled, lacks_functions, index_refusal }: Summary,
 ) -> Result<(), Error> {
     if let Some(refusal) = index_refusal {
-        warn(format_args!("{refusal}, so the search indexes were not compared"));
+        warn(format_args!("{refusal}, so they were not compared"));
     }
     if lacks_functions {
         warn("Redis refused FUNCTION LIST, so the functions were not compared");

@@ -12,13 +12,14 @@ use kvorum_protocol::limits::DATABASES;
 
 use super::connection::Connection;
 use super::export::follow::check_unfollowed;
+use super::follow::ledger;
 use super::indexes::{HIDDEN_ALIASES, HIDDEN_OPTIONS, Indexes, UNREADABLE};
 use super::psync::{self, Snapshot, Sync};
 use super::switch::check_unswitched;
 use super::topology::{Nodes, Shard, Topology};
-use super::{Endpoint, Error, Options};
+use super::{Endpoint, Error, Options, default_if_refused};
 use crate::Notify;
-use crate::groups::Groups;
+use crate::groups::{Groups, if_permitted};
 use crate::target::{self, Capacity, Counts, Mode, Target};
 use kvorum_formats::{Bytes, Input, Record};
 
@@ -265,12 +266,12 @@ pub(super) fn skipper(options: Options, notify: Notify<'_>) -> impl Fn(&dyn Disp
 
 /// Deletes a group's keys, functions and indexes. A followed import cannot resume after it.
 fn flush(client: &Client) -> Result<(), Error> {
-    if target::is_following(client) {
+    let indexes = Indexes::of_kvorum_if_permitted(client)?;
+    if !default_if_refused(ledger::recorded(client))?.is_empty() {
         client.with(CallOptions::default()).command(&["IMPORT", "END"])?;
     }
     let mut writes = TransactionBuilder::default();
-    let indexes = Indexes::of_kvorum_if_permitted(client)?.unwrap_or_default();
-    for words in indexes.changes_to(&Indexes::default()) {
+    for words in indexes.iter().flat_map(|it| it.changes_to(&Indexes::default())) {
         writes.call(0, words.iter().map(Vec::as_slice));
     }
     for words in target::flush_commands(client)? {
@@ -278,6 +279,10 @@ fn flush(client: &Client) -> Result<(), Error> {
     }
     if writes.calls() > 0 {
         client.with(CallOptions::default()).write_all(&writes)?;
+    }
+    if indexes.is_none() {
+        // A store without keys can still have indexes.
+        if_permitted(client.with(CallOptions::default()).command(&["FLUSHALL"]))?;
     }
     Ok(())
 }

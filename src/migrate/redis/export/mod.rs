@@ -153,7 +153,7 @@ impl Destination {
                 let command = format!("{} {}", words[0].escape_ascii(), quoted(&words[1]));
                 let error = node.refusal(&command, &with_remedy(&text));
                 match self.skips_unsupported {
-                    _ if error.is_transient => return Err(error),
+                    _ if error.is_transient || text.starts_with("NOPERM") => return Err(error),
                     true => self.warnings.push(format!("skipped: {error}")),
                     false => {
                         let remedy = "use --skip-unsupported to export without this search index";
@@ -327,6 +327,7 @@ fn not_stored(database: u8, key: &[u8], cause: &str) -> Error {
 fn with_remedy(text: &str) -> String {
     let remedy = match text.split(' ').next() {
         Some("NOREPLICAS") => LIFT_FENCE,
+        Some("NOPERM") => "grant the permission, and run the export again",
         Some("OOM") => "raise its maxmemory",
         _ if text.contains("invalid bulk length") => "raise its proto-max-bulk-len",
         _ => return text.into(),

@@ -102,6 +102,8 @@ pub fn follow(
     let topology = survey(source, &groups, options)?;
     check_target(client, options)?;
     check_unfollowed(&groups)?;
+    // The copy needs this permission only after it has replaced the keys.
+    super::Indexes::of_kvorum(client)?;
     let recorded = ledger::recorded(client)?;
     let mut new = topology.shards.iter().filter(|it| !recorded.contains_key(&ledger::name_of(it)));
     new.try_for_each(|shard| check_unswitched(source, shard, options.switches))?;

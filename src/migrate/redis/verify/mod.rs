@@ -19,7 +19,7 @@ use kvorum_protocol::limits::DATABASES;
 use super::connection::{Connection, SCAN_COUNT, libraries, page};
 use super::copy::identities;
 use super::follow::ledger;
-use super::indexes::Indexes;
+use super::indexes::{DENIED, Indexes, UNREADABLE};
 use super::switch::clients::PROBE_NAME;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Stop, Words, quoted, words};
@@ -273,20 +273,21 @@ impl<'a> Verifier<'a> {
     }
 
     fn compare_indexes(&mut self) -> Result<(), Error> {
-        let Some(ours) = Indexes::of_kvorum_if_permitted(&self.groups.clients()[0])? else {
-            self.summary.index_refusal = Some("kvorum refused FT._DEFINITIONS");
-            return Ok(());
+        let ours = Indexes::of_kvorum_if_permitted(&self.groups.clients()[0])?;
+        let aliases = ours.as_ref().map(Indexes::aliases).unwrap_or_default();
+        let theirs = Indexes::of_redis(&mut self.nodes.connections[0], &aliases)?;
+        let (Some(ours), Some(theirs)) = (&ours, &theirs) else {
+            let refusal = if ours.is_none() { DENIED } else { UNREADABLE };
+            self.summary.index_refusal = Some(refusal);
+            // An application without search needs no permissions for it.
+            let has_indexes = ours.or(theirs).is_some_and(|it| !it.is_empty());
+            return if has_indexes { Err(Error::fatal(refusal)) } else { Ok(()) };
         };
-        let Some(theirs) = Indexes::of_redis(&mut self.nodes.connections[0], &ours.aliases())?
-        else {
-            self.summary.index_refusal = Some("Redis refused FT._LIST or FT.INFO");
-            return Ok(());
-        };
-        for (what, exists) in theirs.unmatched_in(&ours) {
+        for (what, exists) in theirs.unmatched_in(ours) {
             let text = if exists { "the definition differs" } else { "missing in kvorum" };
             self.differs(&format!("{what}: {text}"));
         }
-        for (what, _) in ours.unmatched_in(&theirs).filter(|(_, exists)| !exists) {
+        for (what, _) in ours.unmatched_in(theirs).filter(|(_, exists)| !exists) {
             self.differs(&format!("{what}: missing in Redis"));
         }
         Ok(())
