@@ -66,8 +66,9 @@ impl<H: Host> Turn<'_, H> {
     fn apply_committed(&mut self) -> Result<(), H::Error> {
         self.host.receive(&self.now)?;
         let has_indexes = Indexing::of(self.node().store()).is_active();
+        // Near a limit, writes wait for the indexes, which the tick and the searches advance.
         let has_waited = self.node().awaits_disk()
-            || has_indexes && Indexing::of(self.node().store()).expected_bytes() > 0;
+            || has_indexes && self.node().machine().gauges().are_checked();
         self.divide_disk();
         if self.node().has_queued_writes() || has_indexes {
             self.host.run_commands(|replica| replica.node.tick(&self.now));

@@ -41,7 +41,7 @@ mod vector;
 mod words;
 
 pub use catalog::{Catalog, Definition};
-pub use index::Index;
+pub use index::{Index, Put};
 pub use info::{put_info, put_word};
 pub use job::{Job, Output, Progress, Source};
 pub use schema::Schema;

@@ -127,6 +127,16 @@ fn a_bulk_load_stops_near_the_limit_and_is_searchable_after_a_restart() {
 }
 
 #[test]
+fn writes_during_a_rebuild_leave_space_for_the_index() {
+    let server = Server::start(&["--memory-max=16mb"]);
+    let client = &mut expect(&server, CREATE);
+    assert_eq!(load(client, 0..350), 350);
+    expect(&server, &format!("{COUNT} -> *1 :350\nFT.ALTER i SCHEMA ADD a TAG -> +OK"));
+    let stored = 350 + load(client, 350..2000);
+    assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
+}
+
+#[test]
 fn dropping_an_oversized_index_or_deleting_its_keys_restores_service() {
     let server = Server::start(&["--memory-max=8mb"]);
     let client = &mut Resp::connect(server.address());

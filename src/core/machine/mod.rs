@@ -19,7 +19,9 @@ use kvorum_state::State;
 use kvorum_state::outcome::{Applied, Outcome};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
-use kvorum_state::store::search::{Caller, Progress, Search, maintain_indexes};
+use kvorum_state::store::search::{
+    Caller, ExceededLimit, Indexing, Progress, Search, maintain_indexes,
+};
 use kvorum_state::store::tier::{self, Pressure, Tier};
 
 use crate::config::{MemoryPool, NodeConfig};
@@ -51,6 +53,8 @@ pub struct Machine {
     /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
     pub(crate) refused: Option<Refused>,
+    /// Whether the search indexes have been complete for a current state since the start.
+    pub(crate) has_loaded_indexes: bool,
     pub(crate) reported_users: ReportedUsers,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
@@ -77,6 +81,7 @@ impl Machine {
             version_state: VersionState::new(recovered_version),
             exhausted_until: None,
             refused: None,
+            has_loaded_indexes: false,
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         };
@@ -287,6 +292,16 @@ impl Machine {
         if self.is_readable() { search.step(&mut self.state, caller) } else { search.wait(caller) }
     }
 
+    /// Whether the node is building the search indexes that it has started or joined with.
+    #[must_use]
+    pub fn is_loading_indexes(&self) -> bool {
+        !self.has_loaded_indexes && Indexing::of(&self.state.store).is_building()
+    }
+
+    pub(crate) fn note_loaded_indexes(&mut self) {
+        self.has_loaded_indexes |= !self.is_loading_indexes() && self.raft.state_age().is_some();
+    }
+
     /// Does a turn's work on the search indexes. One `FT.CREATE` can need any amount of memory on
     /// every node and after each restart, so indexes pause at 25 % above a limit. The margin
     /// lets an index that has fit before be rebuilt.
@@ -296,8 +311,12 @@ impl Machine {
             it.resource != limits::Resource::Disk
                 && it.used > it.max.saturating_add((it.max / 4).max(2 * it.margin()))
         });
-        let flag = exceeded.map(|it| it.resource.limit());
-        maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), flag);
+        let limit = exceeded.map(|it| ExceededLimit {
+            flag: it.resource.limit(),
+            can_evict: self.gauges().can_evict(it),
+        });
+        maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), limit);
+        self.note_loaded_indexes();
     }
 
     /// Records whether this node has its own password for `default`.

@@ -2,6 +2,7 @@
 
 use kvorum_json::Type;
 use kvorum_protocol::limits::{INDEXED_BYTES_MAX, INDEXED_VALUES_MAX};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Cell, Slot};
 use crate::content::{Content, Datum, scalars};
@@ -25,21 +26,35 @@ pub(super) struct Extract {
     pub later_vectors: u32,
     /// The size of the fields so far.
     pub bytes: usize,
+    /// The hash of the fields so far.
+    pub digest: u64,
 }
 
 impl Extract {
-    pub fn add(&mut self, schema: &Schema, field: &Field, content: &mut Content<'_>) -> Result {
+    pub fn new(seed: u64) -> Extract {
+        Extract { digest: seed, ..Extract::default() }
+    }
+
+    /// Returns the values of a field that the index needs, and adds them to the digest.
+    pub fn read<'a>(&mut self, field: &Field, content: &mut Content<'a>) -> Result<Vec<Datum<'a>>> {
         let found = content.find(&field.place)?;
+        self.digest = xxh3_64_with_seed(&found.len().to_le_bytes(), self.digest);
         if found.is_empty() && field.has(Flag::IndexMissing) {
             self.term(Slot::MISSING.of(field), b"", 0, 1.0)?;
         }
         if field.has(Flag::NoIndex) && !field.has(Flag::Sortable) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         self.bytes += found.iter().map(|datum| datum.text().len()).sum::<usize>();
         if self.bytes > INDEXED_BYTES_MAX {
             fail!("the indexed fields are over the limit of {INDEXED_BYTES_MAX} bytes");
         }
+        self.digest = found.iter().fold(self.digest, |hash, it| xxh3_64_with_seed(it.text(), hash));
+        Ok(found)
+    }
+
+    pub fn add(&mut self, schema: &Schema, field: &Field, content: &mut Content<'_>) -> Result {
+        let found = self.read(field, content)?;
         if let FieldKind::Vector { space, .. } = field.kind {
             self.later_vectors += u32::from(found.iter().any(|it| it.text() != b"null"));
             return found.iter().try_for_each(|datum| self.vector(field, space, *datum));
@@ -128,6 +143,16 @@ impl Extract {
         self.check_count()
     }
 
+    /// Orders the terms for [`Extract::occurrences`].
+    pub fn sort_terms(&mut self) {
+        self.terms.sort_unstable_by(|one, other| place(one).cmp(&place(other)));
+    }
+
+    /// Returns the occurrences of each term in each field.
+    pub fn occurrences(&self) -> impl Iterator<Item = &[(Vec<u8>, Cell)]> {
+        self.terms.chunk_by(|one, other| place(one) == place(other))
+    }
+
     pub fn count(&self) -> usize {
         self.terms.len() + self.numbers.len() + self.vectors.len()
     }
@@ -138,4 +163,8 @@ impl Extract {
         }
         Ok(())
     }
+}
+
+fn place((key, cell): &(Vec<u8>, Cell)) -> (&[u8], u16) {
+    (key, cell.ordinal)
 }

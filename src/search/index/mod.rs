@@ -5,7 +5,7 @@ mod extract;
 mod slots;
 mod terms;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -31,6 +31,10 @@ const CHANGES_MAX: usize = 1 << 16;
 const ENTRY_BYTES: usize = 28;
 const POSTING_BYTES: usize = 3;
 const NUMBER_BYTES: usize = 30;
+
+/// The memory of a digest, and the size of the indexed fields from which a document has one.
+const DIGEST_BYTES: usize = 24;
+const DIGESTED_BYTES_MIN: usize = 512;
 
 /// The meaning of a cell, plus the number of its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +76,10 @@ pub struct Cell {
 }
 
 impl Cell {
+    fn deadline(value: u64) -> Cell {
+        Cell { slot: Slot::DEADLINE, ordinal: 0, value }
+    }
+
     #[inline]
     pub fn id(&self) -> u32 {
         (self.value >> 32) as u32
@@ -109,10 +117,11 @@ impl Document {
     }
 
     fn bytes(&self) -> usize {
-        size_of::<Self>()
-            + ENTRY_BYTES
-            + self.key.len()
-            + self.cells.len() * (size_of::<Cell>() + POSTING_BYTES)
+        Document::bytes_for(&self.key, self.cells.len())
+    }
+
+    fn bytes_for(key: &[u8], cells: usize) -> usize {
+        size_of::<Self>() + ENTRY_BYTES + key.len() + cells * (size_of::<Cell>() + POSTING_BYTES)
     }
 }
 
@@ -129,6 +138,15 @@ pub struct Failures {
     pub last: Option<(String, Box<[u8]>)>,
 }
 
+/// The result of [`Index::put`].
+#[derive(Clone, Copy, Debug)]
+pub struct Put {
+    /// The work, in units of about half a microsecond.
+    pub work: usize,
+    /// Whether the document is left out because it does not fit.
+    pub lacks_memory: bool,
+}
+
 /// The searchable form of the documents that a [`Schema`] covers.
 pub struct Index {
     schema: Arc<Schema>,
@@ -140,6 +158,8 @@ pub struct Index {
     pub(crate) terms: Terms,
     numbers: BTreeSet<(Slot, u64, u32)>,
     pub(crate) vectors: Slots<Vector>,
+    /// The digests of the larger documents, which a new TTL or an unindexed field does not change.
+    digests: BTreeMap<u32, u64>,
     /// The sums over all documents.
     pub(crate) length: u64,
     pub(crate) cells: usize,
@@ -170,6 +190,7 @@ impl Index {
             terms: Terms::default(),
             numbers: BTreeSet::new(),
             vectors: Slots::default(),
+            digests: BTreeMap::new(),
             length: 0,
             cells: 0,
             document_bytes: 0,
@@ -201,6 +222,7 @@ impl Index {
             + self.vector_bytes
             + self.terms.bytes
             + self.numbers.len() * NUMBER_BYTES
+            + self.digests.len() * DIGEST_BYTES
     }
 
     /// Returns the table of a key, and the stored part of its hash.
@@ -254,17 +276,25 @@ impl Index {
         self.change_count += 1;
     }
 
-    /// Adds or replaces a document. One with an invalid field is only counted. Like all changes, it
-    /// returns the work, in units of about half a microsecond.
+    /// Adds or replaces a document. It is left out if it has an invalid field, or would take the
+    /// index beyond `bytes_max`.
     pub fn put(
         &mut self,
         key: &[u8],
         version: u64,
         deadline: Option<u64>,
         value: CollectionRef<'_>,
-    ) -> usize {
-        let (mut extract, mut content, work) =
-            (Extract::default(), Content::new(value), self.remove(key));
+        bytes_max: Option<usize>,
+    ) -> Put {
+        let id = self.id(key);
+        if let Some(id) = id
+            && let Some(work) = self.check_unchanged(id, value)
+        {
+            self.renew(id, version, deadline);
+            return Put { work, lacks_memory: false };
+        }
+        let work = id.map_or(1, |id| self.remove_id(id));
+        let (mut extract, mut content) = (Extract::new(self.seed), Content::new(value));
         let mut fields = self.schema.fields.iter();
         let failure = fields
             .find_map(|it| Some((it.number, extract.add(&self.schema, it, &mut content).err()?)));
@@ -274,14 +304,68 @@ impl Index {
                 self.failures[at].count += 1;
                 self.failures[at].last = Some((error.0.clone(), key.into()));
             }
-            return work;
+            return Put { work, lacks_memory: false };
         }
-        extract.numbers.extend(deadline.map(|value| Cell {
-            slot: Slot::DEADLINE,
-            ordinal: 0,
-            value,
-        }));
+        extract.numbers.extend(deadline.map(Cell::deadline));
+        extract.sort_terms();
+        // Adding a document and removing it again would leave its slots allocated.
+        let lacks_memory =
+            bytes_max.is_some_and(|max| self.bytes() + self.growth(key, &extract) > max);
+        if !lacks_memory {
+            self.insert(key, version, extract);
+        }
+        Put { work, lacks_memory }
+    }
+
+    /// Returns the work of the comparison if a value has the same indexed fields as a document.
+    fn check_unchanged(&self, id: u32, value: CollectionRef<'_>) -> Option<usize> {
+        let former = *self.digests.get(&id)?;
+        let (mut extract, mut content) = (Extract::new(self.seed), Content::new(value));
+        for field in &self.schema.fields {
+            extract.read(field, &mut content).ok()?;
+        }
+        (extract.digest == former).then(|| 2 + (extract.bytes + content.work.done()) / 512)
+    }
+
+    /// Changes only the version and the expiry time of a document.
+    fn renew(&mut self, id: u32, version: u64, deadline: Option<u64>) {
+        let document = &mut self.documents[id];
+        document.version = version;
+        let former = document.cells(Slot::DEADLINE).first().map(|cell| cell.value);
+        if former != deadline {
+            self.cells -= document.cells.len();
+            self.document_bytes -= document.bytes();
+            let start = document.cells.partition_point(|cell| cell.slot < Slot::DEADLINE);
+            let (earlier, rest) = document.cells.split_at(start);
+            let later = &rest[usize::from(former.is_some())..];
+            let cell = deadline.map(Cell::deadline);
+            document.cells = [earlier, cell.as_slice(), later].concat().into();
+            self.cells += document.cells.len();
+            self.document_bytes += document.bytes();
+            if let Some(former) = former {
+                self.numbers.remove(&(Slot::DEADLINE, former, id));
+            }
+            self.numbers.extend(deadline.map(|value| (Slot::DEADLINE, value, id)));
+        }
+        self.note_change(id);
+    }
+
+    /// Estimates the memory that a new document adds.
+    fn growth(&self, key: &[u8], extract: &Extract) -> usize {
+        let Extract { terms, numbers, vectors, .. } = extract;
+        let cells = extract.occurrences().count() + numbers.len() + vectors.len();
+        let terms = terms.chunk_by(|one, other| one.0 == other.0);
+        Document::bytes_for(key, cells)
+            + terms.map(|same| self.terms.growth(&same[0].0)).sum::<usize>()
+            + vectors.iter().map(|(_, it)| size_of::<Vector>() + it.bytes()).sum::<usize>()
+            + numbers.len() * NUMBER_BYTES
+    }
+
+    fn insert(&mut self, key: &[u8], version: u64, extract: Extract) {
         let (id, later_vectors) = (self.documents.next_id(), extract.later_vectors);
+        if extract.bytes >= DIGESTED_BYTES_MIN {
+            self.digests.insert(id, extract.digest);
+        }
         let cells = self.store(extract, id);
         let mut document =
             Document { key: key.into(), version, cells, length: 0, frequency_max: 0 };
@@ -299,17 +383,13 @@ impl Index {
         let (table, hash) = self.hash(key);
         self.keys[table].insert_unique(spread(&(hash, id)), (hash, id), spread);
         self.note_change(id);
-        work
     }
 
     /// Adds the values of a document to the shared structures, and returns its cells.
-    fn store(
-        &mut self,
-        Extract { mut terms, numbers: mut cells, vectors, .. }: Extract,
-        id: u32,
-    ) -> Box<[Cell]> {
+    fn store(&mut self, mut extract: Extract, id: u32) -> Box<[Cell]> {
+        let mut cells = std::mem::take(&mut extract.numbers);
         self.numbers.extend(cells.iter().map(|cell| (cell.slot, cell.value, id)));
-        for (slot, vector) in vectors {
+        for (slot, vector) in extract.vectors.drain(..) {
             self.vector_bytes += size_of::<Vector>() + vector.bytes();
             cells.push(Cell {
                 slot,
@@ -318,12 +398,7 @@ impl Index {
             });
         }
         let first_term = cells.len();
-        terms.sort_unstable_by(|one, other| {
-            (&one.0, one.1.ordinal).cmp(&(&other.0, other.1.ordinal))
-        });
-        for same in
-            terms.chunk_by(|one, other| (&one.0, one.1.ordinal) == (&other.0, other.1.ordinal))
-        {
+        for same in extract.occurrences() {
             let ((key, cell), sum) = (&same[0], same.iter().map(|it| it.1.value).sum::<u64>());
             let frequency = sum.min(if cell.slot < Slot::WORD { 1 } else { u32::MAX.into() });
             cells.push(Cell {
@@ -336,7 +411,7 @@ impl Index {
         cells[..].into()
     }
 
-    /// Removes a document if it has it.
+    /// Removes a document if the index has it, and returns the [work](Put::work).
     pub fn remove(&mut self, key: &[u8]) -> usize {
         self.id(key).map_or(1, |id| self.remove_id(id))
     }
@@ -360,6 +435,7 @@ impl Index {
         self.cells -= document.cells.len();
         self.document_bytes -= document.bytes();
         self.all.remove(id);
+        self.digests.remove(&id);
         self.note_change(id);
         1 + document.cells.len()
     }
@@ -373,5 +449,24 @@ impl Index {
     /// Removes any document. That frees a large index in steps.
     pub fn remove_any(&mut self) -> Option<usize> {
         self.all.max().map(|id| self.remove_id(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_collections::Kind;
+
+    use super::*;
+
+    #[test]
+    fn a_document_that_does_not_fit_is_never_added() {
+        let words = "ON JSON SCHEMA $.t TEXT $.g TAG $.n NUMERIC".split(' ').map(str::as_bytes);
+        let mut index = Index::new(Schema::parse(&Vec::from_iter(words)).unwrap(), 1);
+        let value = CollectionRef::Packed(Kind::Json, br#"{"t":"cats cats dog","g":"x","n":1}"#);
+        for key in [b"a", b"b", b"c"] {
+            let changes = index.change_count;
+            let needed = (0..).find(|max| !index.put(key, 1, None, value, Some(*max)).lacks_memory);
+            assert_eq!((needed, index.change_count), (Some(index.bytes()), changes + 1));
+        }
     }
 }

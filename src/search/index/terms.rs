@@ -63,6 +63,15 @@ impl Terms {
         later.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, id)| &self.all[*id])
     }
 
+    /// Returns the memory that the dictionary needs to add another document to a term.
+    pub(super) fn growth(&self, key: &[u8]) -> usize {
+        match self.id(key).map(|id| &self.all[id].documents) {
+            None => TERM_BYTES + key.len(),
+            Some(Postings::One(_)) => BITMAP_BYTES,
+            Some(Postings::Many(_)) => 0,
+        }
+    }
+
     /// Adds a document to a term, unless it has that. Returns the id of the term.
     pub(super) fn add(&mut self, key: &[u8], document: u32) -> u32 {
         let Some(id) = self.id(key) else {

@@ -75,8 +75,12 @@ pub fn ready(view: &View) -> Vec<Check> {
         }
         (row.name, if passes { Ok(finding) } else { Err(finding) })
     });
+    // A rolling restart must wait for this. Later builds do not count: all nodes run them at once.
+    let indexes = report.is_loading_indexes.then(|| {
+        ("indexes", Err("the node is rebuilding its search indexes; see INFO search".into()))
+    });
     let first = [("stays", lifecycle), ("leader", leader)];
-    first.into_iter().chain(conditions).chain([("read", read)]).collect()
+    first.into_iter().chain(conditions).chain([("read", read)]).chain(indexes).collect()
 }
 
 /// The prefixes of the checks in a verbose answer.

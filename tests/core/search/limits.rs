@@ -1,9 +1,11 @@
 //! Bad input, limits, and the bounds of a step.
 
-use kvorum::core::state::store::search::{Indexing, maintain_indexes};
+use kvorum::core::state::store::search::{
+    Caller, ExceededLimit, Indexing, Progress, maintain_indexes,
+};
 use std::ops::Range;
 
-use super::{Node, search};
+use super::{FULL, Node, search};
 
 const VECTOR: &str = "VECTOR FLAT 6 TYPE FLOAT32 DISTANCE_METRIC L2 DIM";
 
@@ -215,7 +217,7 @@ fn groups_count_for_the_memory_of_a_search() {
 fn a_build_without_memory_fails_searches_and_continues_later() {
     let mut node = with_documents(3000);
     node.write("FT.ALTER i SCHEMA ADD a TAG");
-    maintain_indexes(&mut node.replica.state.store, 0, Some("--memory-max"));
+    maintain_indexes(&mut node.replica.state.store, 0, Some(FULL));
     assert_error(&node.ask("FT.SEARCH i *"), "OOM");
     maintain_indexes(&mut node.replica.state.store, 0, None);
     assert_eq!(node.ask("FT.SEARCH i * LIMIT 0 0"), "*1 :3000");
@@ -227,7 +229,7 @@ fn maintain_within(node: &mut Node, limit: u64) -> u64 {
     let is_done = (0..10_000).any(|_| {
         store.do_maintenance();
         let is_exceeded = Indexing::of(store).bytes() >= limit;
-        maintain_indexes(store, 0, is_exceeded.then_some("--memory-max"));
+        maintain_indexes(store, 0, is_exceeded.then_some(FULL));
         store.table.is_settled() && !Indexing::of(store).has_work()
     });
     assert!(is_done, "the background work ends");
@@ -284,21 +286,42 @@ fn an_index_that_hardly_grows_stays_available_beyond_a_limit() {
 }
 
 #[test]
-fn a_step_indexes_few_large_documents_however_many_change() {
-    // A long tag counts as much work, but takes little time.
-    let (mut node, tag) = (Node::new(), "x".repeat(4_000_000));
-    node.write("FT.CREATE i ON JSON SCHEMA $.g AS g TAG CASESENSITIVE");
-    node.ask("FT.SEARCH i *");
-    node.write(&format!("JSON.SET 0 $ {{\"g\":\"{tag}\"}}"));
-    (1..16).for_each(|key| _ = node.write(&format!("COPY 0 {key}")));
-    let mut running = search("FT.SEARCH i * LIMIT 0 0");
-    for seconds in 1000..1016 {
-        (0..16).for_each(|key| _ = node.write(&format!("EXPIRE {key} {seconds}")));
-        assert_eq!(node.step(&mut running), None);
-        let status = Indexing::of(&node.replica.state.store).statuses().next().unwrap();
-        assert!(status.pending >= 6, "{status:?}");
+fn a_write_that_changes_no_indexed_field_does_not_reindex_its_document() {
+    let (mut node, text) = (with_documents(0), "w ".repeat(300));
+    (0..20).for_each(|key| _ = node.write(&format!("HSET {key} t `{text}`")));
+    let bytes = maintain_within(&mut node, u64::MAX);
+    for line in ["HINCRBY # views 1", "EXPIRE # 1000", "EXPIRE # 2000", "PERSIST #"] {
+        (0..20).rev().for_each(|key| _ = node.write(&numbered(line, key..key + 1)));
+        let (reply, steps) = node.finish(&mut search("FT.SEARCH i w NOCONTENT LIMIT 0 1"));
+        assert!(reply == "*2 :20 19" && steps < 5, "{line}: {reply} after {steps} steps");
     }
-    assert_eq!(node.finish(&mut running).0, "*1 :16");
+    assert_eq!(maintain_within(&mut node, u64::MAX), bytes);
+}
+
+#[test]
+fn a_paused_index_resumes_when_it_shrinks_although_the_limit_is_still_exceeded() {
+    let mut node = with_documents(0);
+    (1000..3000).for_each(|key| _ = node.write(&format!("HSET {key} g tag{key}")));
+    maintain_within(&mut node, 0);
+    assert_error(&node.ask("FT.SEARCH i *"), "OOM");
+    node.write(&format!("DEL {}", numbered("# ", 1000..2990)));
+    maintain_within(&mut node, 0);
+    assert_eq!(node.ask("FT.SEARCH i * LIMIT 0 0"), "*1 :10");
+}
+
+#[test]
+fn a_search_of_a_paused_index_waits_for_eviction_but_not_forever() {
+    let mut node = with_documents(0);
+    node.write(&format!("HSET 0 g {}", "x".repeat(1 << 20)));
+    let limit = ExceededLimit { can_evict: true, ..FULL };
+    maintain_indexes(&mut node.replica.state.store, 0, Some(limit));
+    let [mut early, mut late] = [(); 2].map(|()| search("FT.SEARCH i * LIMIT 0 0"));
+    assert_eq!((node.step(&mut early), node.step(&mut late)), (None, None));
+    let caller = Caller { connection: 1, user: None, elapsed_ms: 60_000 };
+    assert_eq!(early.step(&mut node.replica.state, caller), Progress::Ready);
+    assert!(early.reply().unwrap().starts_with(b"-OOM"));
+    maintain_within(&mut node, u64::MAX);
+    assert_eq!(node.finish(&mut late).0, "*1 :1");
 }
 
 #[test]

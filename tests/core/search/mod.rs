@@ -5,7 +5,7 @@ mod limits;
 mod model;
 mod under_writes;
 
-use kvorum::core::state::store::search::{Caller, Progress, Search};
+use kvorum::core::state::store::search::{Caller, ExceededLimit, Progress, Search};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::{Version, convert_neutral};
 use kvorum_protocol::{Op, Read, cluster_version};
@@ -13,6 +13,8 @@ use kvorum_protocol::{Op, Read, cluster_version};
 use crate::support::is_exhaustive;
 use crate::support::memory_volume::spill;
 use crate::support::replica::Replica;
+
+const FULL: ExceededLimit = ExceededLimit { flag: "--memory-max", can_evict: false };
 
 /// Returns `count` seeds, or as many as `KVORUM_SEARCH_SEEDS` asks for.
 fn seeds(count: u64) -> std::ops::Range<u64> {

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use kvorum::core::SessionBounds;
-use kvorum::core::state::store::search::{Indexing, Search, maintain_indexes};
+use kvorum::core::state::store::search::{ExceededLimit, Indexing, Search, maintain_indexes};
 use kvorum::core::state::store::tier::{self, Tiering};
 use kvorum::core::state::store::{ColdItems, HashSecret};
 use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
@@ -19,7 +19,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::model::{self, FIELDS, Request, flat, pick, value};
-use super::{Node, seeds, words};
+use super::{FULL, Node, seeds, words};
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::memory_volume::{MemoryVolume, spill};
 use crate::support::snapshot_workload::head_of;
@@ -78,7 +78,9 @@ impl World {
         let (key, rng) = (self.key(), &mut self.rng);
         let is_json = (self.kind == Kind::Json) == rng.random_bool(0.95);
         let fields = FIELDS.map(|it| rng.random_bool(0.9).then(|| (it.0, value(it.0, rng))));
-        let fields = fields.into_iter().flatten();
+        // An index recognizes unchanged fields only in larger documents.
+        let padding = rng.random_bool(0.5).then(|| ("padding", "x".repeat(512).into()));
+        let fields = fields.into_iter().flatten().chain(padding);
         let line = match is_json {
             true => format!("JSON.SET {key} $ `{}`", Value::from_iter(fields)),
             false => fields.fold(format!("HSET {key}"), |line, it| {
@@ -93,7 +95,7 @@ impl World {
     fn fill(&mut self) {
         let (kind, root) = if self.kind == Kind::Json { ("JSON", "$.") } else { ("HASH", "") };
         let fields = FIELDS.map(|(name, kind)| format!("{root}{name} AS {name} {kind}")).join(" ");
-        self.write(format!("FT.CREATE i ON {kind} PREFIX 1 d: SCHEMA {fields}"));
+        self.write(format!("FT.CREATE i ON {kind} PREFIX 1 d: SCHEMA {fields} {root}padding TAG"));
         (0..KEYS).for_each(|_| self.put());
     }
 
@@ -119,6 +121,7 @@ impl World {
             14 => format!("EVAL `redis.call('DEL', KEYS[1]) error()` 1 {key}"),
             15 => return self.remove(Reason::Evicted, &key),
             16 if ms < 10 => return self.remove(Reason::Ended, &key),
+            17 => format!("PERSIST {key}"),
             _ => return self.put(),
         };
         self.write(line);
@@ -146,7 +149,7 @@ impl World {
 
     /// Pauses the index with an oversized document, changes keys, and lets the index resume.
     fn exceed_limit(&mut self) {
-        self.maintain(Some("--memory-max"));
+        self.maintain(Some(FULL));
         let tag = "x".repeat(1 << 20);
         self.write(match self.kind {
             Kind::Json => format!(r#"JSON.SET d:large $ {{"g":"{tag}"}}"#),
@@ -155,13 +158,13 @@ impl World {
         assert!(self.node.ask("FT.SEARCH i *").starts_with("-OOM"));
         for _ in 0..200 {
             self.change_key();
-            self.maintain(Some("--memory-max"));
+            self.maintain(Some(FULL));
         }
         self.write("DEL d:large".into());
         self.maintain(None);
     }
 
-    fn maintain(&mut self, exceeded_limit: Option<&'static str>) {
+    fn maintain(&mut self, exceeded_limit: Option<ExceededLimit>) {
         let state = &mut self.node.replica.state;
         maintain_indexes(&mut state.store, state.metadata.db_index(0), exceeded_limit);
     }

@@ -5,6 +5,7 @@ mod metrics;
 
 use crate::support::cluster::Place;
 use crate::support::http::{get, try_get};
+use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
 use crate::support::strace::{self, DISK_SYNCS, Strace};
 use crate::support::{http, until};
@@ -28,6 +29,24 @@ fn a_server_is_live_and_ready() {
         assert!(verbose.contains(line), "{line}: {verbose}");
     }
     assert_eq!(get(&http, "/nothing").status, 404);
+}
+
+#[test]
+fn a_restarted_server_is_ready_once_its_indexes_are_built() {
+    let (mut server, http) = start(&[]);
+    let client = &mut Resp::connect(server.address());
+    let load = "for key = 1, 300 do redis.call('HSET', key, 't', string.rep('word ', 500)) end";
+    client.ask(&["EVAL", load, "0"]);
+    assert_eq!(ask(client, "FT.CREATE i SCHEMA t TEXT"), "+OK");
+    server.kill();
+    server.start_again();
+    until("the server is ready", || (get(&http, "/readyz").status == 200).then_some(()));
+    let client = &mut Resp::connect(server.address());
+    let info = ask(client, "INFO search");
+    assert!(info.contains("documents=300,"), "{info}");
+
+    assert_eq!(ask(client, "FT.ALTER i SCHEMA ADD a TAG"), "+OK");
+    assert!(!get(&http, "/readyz?verbose").body.contains("indexes"));
 }
 
 #[test]

@@ -52,8 +52,9 @@ fn has_space(
     let Some(gauge) = gauges.get(resource) else { return Ok(true) };
     let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
-    let awaits_indexes =
-        || Indexing::of(&machine.state.store).is_active() && awaits_indexes(machine, gauge);
+    let awaits_indexes = || {
+        Indexing::of(&machine.state.store).is_active() && awaits_indexes(machine, gauge, command)
+    };
     if (pending >= gauge.window() || awaits_indexes()) && may_wait {
         return Ok(false);
     }
@@ -61,13 +62,24 @@ fn has_space(
     if fits { Ok(true) } else { admits_at_limit(machine, gauge, command) }
 }
 
-/// Whether the earlier writes may exceed a limit once the search indexes have read them.
+/// Whether the earlier writes may exceed a limit once the search indexes have read them, or a
+/// build needs the memory that this write would take.
 #[inline(never)]
-fn awaits_indexes(machine: &Machine, gauge: Gauge) -> bool {
+fn awaits_indexes(machine: &Machine, gauge: Gauge, command: &Command<'_>) -> bool {
     let pending = INDEX_FACTOR * machine.gauges().pending_bytes();
-    let headroom = gauge.margin().max(gauge.max.saturating_sub(gauge.used) / 2);
+    let indexing = Indexing::of(&machine.state.store);
+    // Without this reserve, writes after a restart would keep an index from fitting again. The
+    // estimate is too high at first, so they wait instead of being refused.
+    let reserved = if machine.gauges().can_evict(gauge) { 0 } else { indexing.unbuilt_bytes() };
+    let free = gauge.max.saturating_sub(gauge.used);
+    let headroom = gauge.margin().max(free.saturating_sub(reserved) / 2);
+    let awaits_build = || {
+        (1..reserved).contains(&free)
+            && indexing.is_building()
+            && matches!(need_of(machine, command), MemoryNeed::Always | MemoryNeed::Script)
+    };
     gauge.resource != Resource::Disk
-        && pending + Indexing::of(&machine.state.store).expected_bytes() >= headroom
+        && (pending + indexing.expected_bytes() >= headroom || awaits_build())
 }
 
 #[cold]

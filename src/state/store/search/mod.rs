@@ -17,7 +17,7 @@ use upkeep::Maintained;
 
 use super::{Item, KeyHash, Store};
 
-/// The background work of a turn, in the units of [`kvorum_search::Index::put`].
+/// The background work of a turn, in the units of [`kvorum_search::Put::work`].
 const TURN_WORK: usize = 1024;
 
 /// A turn works this many times as much when writes outpace the indexes, which slows the writers.
@@ -41,9 +41,17 @@ pub(super) struct Indexes {
     dropped: Vec<Maintained>,
     /// The index that gets the next background work.
     cursor: usize,
-    /// The flag of a memory limit that is so far exceeded that growing indexes pause.
-    exceeded_limit: Option<&'static str>,
+    exceeded_limit: Option<ExceededLimit>,
     pub(super) bytes: usize,
+}
+
+/// A memory limit that is so far exceeded that growing indexes pause.
+#[derive(Clone, Copy, Debug)]
+pub struct ExceededLimit {
+    /// The name of its flag.
+    pub flag: &'static str,
+    /// Whether eviction may soon end the pause.
+    pub can_evict: bool,
 }
 
 /// The figures of one index on this node.
@@ -177,8 +185,8 @@ impl Store {
 }
 
 /// Does a bounded amount of work on the search indexes. `database` is the store index of
-/// database 0. Growing indexes pause while there is an `exceeded_limit`, the name of its flag.
-pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<&'static str>) {
+/// database 0.
+pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<ExceededLimit>) {
     Indexes::with(store, database, |indexes, store| {
         indexes.exceeded_limit = exceeded_limit;
         indexes.limit_growth();
@@ -222,6 +230,19 @@ impl<'a> Indexing<'a> {
     #[must_use]
     pub fn expected_bytes(self) -> u64 {
         self.maintained().map(|it| it.expected_bytes() as u64).sum()
+    }
+
+    /// Estimates the memory that the builds have yet to add.
+    #[must_use]
+    pub fn unbuilt_bytes(self) -> u64 {
+        self.maintained().map(Maintained::unbuilt_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Whether a build is about to start, or is running.
+    #[must_use]
+    pub fn is_building(self) -> bool {
+        self.0.is_some_and(|it| it.names.is_none())
+            || self.maintained().any(Maintained::is_building)
     }
 
     /// Estimates the memory that a key takes in the search indexes.

@@ -13,14 +13,18 @@ use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
 use kvorum_search::{Error, Job, Output, Progress, Result, put_info, shown};
 
-use super::Indexes;
 use super::upkeep::Documents;
+use super::{ExceededLimit, Indexes};
 use crate::State;
 use crate::store::Store;
 use crate::store::tier::Waiter;
 
 /// The work that a step spends on its index.
 const STEP_WORK: usize = 256;
+
+/// How long a search waits for eviction to resume its index. The leader evicts nothing for a
+/// follower whose limit is lower.
+const EVICTION_WAIT_MS: u64 = 2000;
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +58,10 @@ struct Part {
     pending: Option<usize>,
     /// The keys that were last read beyond the budget. The number doubles up to twice that of the
     /// keys which are written between two steps, so that the search overtakes steady writes, and a
-    /// single large write causes no pause.
+    /// single large write causes no pause. A fixed bound would let writers starve the search.
     forced: usize,
+    /// The [`Caller::elapsed_ms`] at which it has found the index paused.
+    paused_at_ms: Option<u64>,
     job: Option<Job>,
     /// The jobs for former indexes of that name, which may take long to free.
     replaced: Vec<Job>,
@@ -234,12 +240,11 @@ impl Part {
         let progress = indexes.advance(at, store, forced, &mut { STEP_WORK });
         let (index, status) = (&indexes.all[at], indexes.all[at].status());
         self.pending = index.is_built().then_some(status.pending);
+        match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {
+            Some(limit) => return self.await_memory(limit, caller),
+            None => self.paused_at_ms = None,
+        }
         match &mut self.job {
-            Some(_) if status.is_paused => Err(Error(format!(
-                "OOM the data and the indexes exceed this node's {}, so the index has paused; drop \
-                 an index that INFO search shows as large, delete keys, or raise the limit",
-                indexes.exceeded_limit.unwrap_or_default()
-            ))),
             Some(job) if progress == Progress::Ready => {
                 let waiter = Waiter::Search(caller.connection);
                 job.step(&index.index, &Documents::new(store, indexes.database, waiter))
@@ -253,6 +258,18 @@ impl Part {
             }
             _ => Ok(progress),
         }
+    }
+
+    fn await_memory(&mut self, limit: ExceededLimit, caller: Caller<'_>) -> Result<Progress> {
+        let paused_at_ms = *self.paused_at_ms.get_or_insert(caller.elapsed_ms);
+        if limit.can_evict && caller.elapsed_ms.saturating_sub(paused_at_ms) < EVICTION_WAIT_MS {
+            return Ok(Progress::Waiting);
+        }
+        Err(Error(format!(
+            "OOM the data and the indexes exceed this node's {}, so the index has paused; drop an \
+             index that INFO search shows as large, delete keys, or raise the limit",
+            limit.flag
+        )))
     }
 
     /// Takes a step of the output, and returns whether the reply is complete.

@@ -1,13 +1,13 @@
 //! Builds one index, and keeps it up to date.
 //!
 //! Invariant: for each key in a bucket before `next_bucket`, the index has the key's present state
-//! unless the key is dirty, deferred or expired. It omits deferred keys and later buckets.
+//! unless the key is dirty, deferred or expired. The index has no deferred key, and no key of a
+//! later bucket.
 
 use std::collections::BTreeSet;
 
 use kvorum_collections::CollectionRef;
-use kvorum_protocol::limits::INDEXED_VALUES_MAX;
-use kvorum_search::{Definition, Index, Progress, Schema, Source};
+use kvorum_search::{Definition, Index, Progress, Put, Schema, Source};
 
 use super::IndexStatus;
 use crate::store::tier::{self, Waiter};
@@ -19,12 +19,6 @@ const DIRTY_KEY_BYTES: usize = 40;
 /// The cold documents that are fetched together.
 const FETCHED_DOCUMENTS: usize = 64;
 const FETCHED_BYTES_SOFT: u64 = 1 << 20;
-
-/// The most work that a search spends at once to overtake the writes: that of the largest document.
-const FORCED_WORK_MAX: usize = INDEXED_VALUES_MAX;
-
-/// The work of waiting for a cold value.
-const DISK_READ_WORK: usize = 256;
 
 /// The keys of database 0, for one waiter.
 pub(super) struct Documents<'a> {
@@ -71,6 +65,9 @@ pub(super) struct Maintained {
     dirty_bytes: usize,
     /// The size that the index may reach while a memory limit is exceeded.
     bytes_max: Option<usize>,
+    /// The size below which the deferred documents are tried again, although the limit is still
+    /// exceeded. A retry after each deletion would be too expensive.
+    retry_bytes: usize,
     next_bucket: usize,
     /// The dirty keys that remain to be read before the next bucket. Waiting for all would let
     /// writes starve the build.
@@ -91,6 +88,7 @@ impl Maintained {
             deferred: BTreeSet::new(),
             dirty_bytes: 0,
             bytes_max: None,
+            retry_bytes: 0,
             next_bucket: 0,
             bucket_keys: 0,
             growth_bytes: 0,
@@ -111,8 +109,15 @@ impl Maintained {
         self.next_bucket == BUCKETS && self.deferred.is_empty()
     }
 
+    /// Whether the build has documents left to find or to read, and has not paused.
+    pub(super) fn is_building(&self) -> bool {
+        (!self.is_built() || self.bucket_keys > 0) && !self.is_paused()
+    }
+
     fn is_paused(&self) -> bool {
-        self.bytes_max.is_some() && !self.deferred.is_empty()
+        self.bytes_max.is_some()
+            && !self.deferred.is_empty()
+            && self.index.bytes() >= self.retry_bytes
     }
 
     /// Limits the growth from now on, unless it is limited already. `None` removes the limit.
@@ -120,9 +125,21 @@ impl Maintained {
         self.bytes_max = bytes.map(|it| self.bytes_max.unwrap_or(self.index.bytes() + it));
     }
 
-    /// Estimates the memory that the dirty keys will add.
+    /// Estimates the memory that the dirty keys will add, and the deferred ones after a pause.
     pub(super) fn expected_bytes(&self) -> usize {
-        self.lag() * self.growth_bytes
+        let resumed = if self.is_paused() { 0 } else { self.deferred.len() };
+        (self.lag() + resumed) * self.growth_bytes
+    }
+
+    /// Estimates the memory that the rest of a build will add, from the documents so far.
+    pub(super) fn unbuilt_bytes(&self) -> u64 {
+        let (indexed, visited) = (self.index.count(), self.next_bucket as u64);
+        if indexed == 0 {
+            return 0;
+        }
+        let found = indexed + (self.bucket_keys + self.deferred.len()) as u64;
+        let remaining = found * BUCKETS as u64 / visited - indexed;
+        remaining.saturating_mul(self.index.bytes() as u64 / indexed)
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -161,19 +178,15 @@ impl Maintained {
         bytes
     }
 
-    /// Reads the first `forced` dirty keys, up to `FORCED_WORK_MAX`, and then spends `work`.
+    /// Reads the first `forced` dirty keys without a budget, and then spends `work`.
     pub(super) fn advance(
         &mut self,
         keys: &Documents<'_>,
         forced: usize,
         work: &mut usize,
     ) -> Progress {
-        let mut forced_work = 0;
         for _ in 0..forced {
-            forced_work += self.read_dirty(keys, true).unwrap_or(0);
-            if forced_work >= FORCED_WORK_MAX {
-                break;
-            }
+            self.read_dirty(keys, true);
         }
         while *work > 0 {
             let may_build = !self.is_paused() && keys.store.table.is_settled();
@@ -224,31 +237,28 @@ impl Maintained {
     fn read_dirty(&mut self, keys: &Documents<'_>, blocks: bool) -> Option<usize> {
         let kind = Some(self.index.schema().kind);
         let item = keys.item(self.dirty.first()?).filter(|item| item.form().kind() == kind);
-        let wanted = item.filter(|_| !self.is_paused());
-        let is_cold = wanted.is_some_and(Item::is_absent);
-        if is_cold && !blocks && !self.fetch(keys) {
+        if !blocks && item.is_some_and(Item::is_absent) && !self.fetch(keys) {
             return None;
         }
         let key = self.dirty.pop_first()?;
         self.bucket_keys = self.bucket_keys.saturating_sub(1);
         let before = self.index.bytes();
-        let mut work = match wanted.zip(wanted.and_then(Item::collection)) {
+        let Put { work, lacks_memory } = match item.zip(item.and_then(Item::collection)) {
             Some((item, value)) => {
-                self.index.put(&key, item.version().0, item.deadline().map(|it| it.0), value)
+                let deadline = item.deadline().map(|it| it.0);
+                self.index.put(&key, item.version().0, deadline, value, self.bytes_max)
             }
-            None => self.index.remove(&key),
+            None => Put { work: self.index.remove(&key), lacks_memory: false },
         };
-        // The size of a document in the index is known only once it has been added.
-        let is_too_large = self.bytes_max.is_some_and(|max| self.index.bytes() > max);
-        if item.is_some() && (is_too_large || self.is_paused()) {
-            work += self.index.remove(&key);
+        if lacks_memory {
             self.deferred.insert(key);
-        } else {
-            self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
+            self.retry_bytes = self.index.bytes() / 8 * 7;
+            return Some(work);
         }
+        self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
         self.growth_bytes =
             self.index.bytes().saturating_sub(before).max(self.growth_bytes / 16 * 15);
-        Some(work + usize::from(is_cold && blocks) * DISK_READ_WORK)
+        Some(work)
     }
 
     /// Returns whether the values of the next dirty keys are in memory, and fetches them otherwise.
