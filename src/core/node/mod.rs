@@ -262,7 +262,7 @@ impl Node {
     /// still be applying the same entry.
     pub fn note_long_command(&mut self, now: &Now, took: Duration) {
         self.requests.suspend_timeouts(now.monotonic.after(took));
-        self.machine.raft.health_mut().excuse_lag();
+        self.machine.raft.note_long_command();
     }
 
     /// Changes the eviction policy.

@@ -88,6 +88,8 @@ pub struct Health {
     target: Option<(LogIndex, Instant)>,
     /// The time of the last target that the member has reached.
     current_at: Option<Instant>,
+    /// The applied index after the last long command.
+    applied_at_long_command: LogIndex,
     /// Whether the member has caught up once, in this process or an earlier one.
     has_data: bool,
 }
@@ -154,8 +156,11 @@ impl Health {
     }
 
     /// Restarts the timer of [`Condition::Behind`], because a long entry occupies all members.
+    /// A member that is already behind stays so until it has caught up.
     pub(crate) fn excuse_lag(&mut self) {
-        self.durations[Condition::Behind as usize] = Duration::ZERO;
+        if !self.conditions.has(Condition::Behind) {
+            self.durations[Condition::Behind as usize] = Duration::ZERO;
+        }
     }
 
     /// Drops the target of the last term, which may be an entry that was never committed.
@@ -218,6 +223,14 @@ impl Raft {
         &mut self.local.health
     }
 
+    /// Notes a long command. Slow reads must not hide that a member applies nothing.
+    pub(crate) fn note_long_command(&mut self) {
+        let (applied, health) = (self.local.log.applied(), &mut self.local.health);
+        if std::mem::replace(&mut health.applied_at_long_command, applied) != applied {
+            health.excuse_lag();
+        }
+    }
+
     /// Whether this member has ever caught up. Until then, its state would deny keys that exist.
     #[inline]
     #[must_use]
@@ -244,7 +257,7 @@ impl Raft {
 
     /// Whether the entries that were committed at the leader's first message are applied. A new
     /// leader's commit index can be too low until it has committed an entry of its term.
-    fn has_applied_first_commit(&self) -> bool {
+    pub(crate) fn has_applied_first_commit(&self) -> bool {
         let log = &self.local.log;
         log.terms().term_at(log.applied()) == Some(self.term())
             && !log.is_loading()

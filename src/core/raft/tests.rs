@@ -289,3 +289,20 @@ fn clients_stay_during_the_election_that_ends_an_outage() {
     cluster.run();
     assert!(cluster.member(survivor).health().is_evacuating());
 }
+
+#[test]
+fn long_commands_do_not_hide_that_a_member_is_behind() {
+    let mut cluster = Cluster::elected();
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    cluster.propose(leader);
+    cluster.member(follower).local.config.request_timeout = Duration::from_secs(10);
+    for _ in 0..3 {
+        cluster.member(follower).note_long_command();
+        cluster.run();
+    }
+    assert!(!cluster.member(follower).receives_changes());
+
+    cluster.member(follower).health_mut().excuse_lag();
+    cluster.run_for(Duration::from_secs(1));
+    assert!(cluster.member(follower).health().conditions().has(Condition::Behind));
+}
