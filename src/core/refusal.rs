@@ -34,6 +34,8 @@ pub enum Refusal {
     ResidentLimit,
     /// The database has reached its size in `--database-limits`.
     DatabaseLimit,
+    /// The build of a search index may need the remaining memory; not applied.
+    IndexBuild,
     /// The disk is full; not applied.
     DiskFull,
     /// The node has had too much in flight for too long; not applied.
@@ -106,7 +108,7 @@ impl Refusal {
                 ErrorCode::BadRequest
             }
             Refusal::SessionExpired => ErrorCode::SessionExpired,
-            Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
+            Refusal::Busy | Refusal::IndexBuild | Refusal::SnapshotFailed => ErrorCode::Busy,
             Refusal::MemoryLimit | Refusal::ResidentLimit | Refusal::DatabaseLimit => {
                 ErrorCode::MemoryLimit
             }
@@ -141,6 +143,10 @@ impl Refusal {
             Refusal::ResidentLimit => {
                 "the data that must stay in memory exceeds --resident-max, not applied; \
                  delete keys, drop a search index, or restart with a higher limit"
+            }
+            Refusal::IndexBuild => {
+                "the build of a search index may need the remaining memory, not applied; try again \
+                 later (see INFO search)"
             }
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; delete keys or free space \
@@ -194,7 +200,7 @@ impl From<Refusal> for kvorum_etcd::Error {
             | Refusal::DatabaseLimit
             | Refusal::DiskFull => Self::NoSpace,
             Refusal::Denied => Self::PermissionDenied,
-            Refusal::Busy => Self::TooManyRequests,
+            Refusal::Busy | Refusal::IndexBuild => Self::TooManyRequests,
             Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Self::NotCapable,
             Refusal::RequestTooLarge => Self::RequestTooLarge,
             Refusal::QuorumTimeout | Refusal::ReadTimeout => Self::Timeout,

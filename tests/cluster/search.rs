@@ -1,6 +1,8 @@
 //! Search indexes on several nodes.
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, Place};
+use crate::support::http::get;
+use crate::support::ports::free_address;
 use crate::support::resp::{Resp, ask};
 use crate::support::store::Store;
 use crate::support::until;
@@ -73,6 +75,57 @@ fn a_search_in_a_pipeline_sees_exactly_the_earlier_writes() {
             );
         }
     }
+}
+
+/// Stores documents that take far longer to index than to store.
+fn store_texts(cluster: &Cluster, count: usize) {
+    let script = "for key = 1, ARGV[1] do redis.call('HSET', key, 't', ARGV[2]) end return 1";
+    let text = String::from_iter((0..2000).map(|word| format!("w{word} ")));
+    let mut client = Resp::connect(cluster.address(cluster.leader()));
+    client.send(&["EVAL", script, "0", &count.to_string(), &text]);
+    assert_eq!(client.next(), ":1 ");
+}
+
+#[test]
+fn a_build_or_a_long_lag_near_the_limit_refuses_only_large_growth() {
+    for is_build in [true, false] {
+        let cluster = Cluster::start_with(3, 0, &["--memory-max=72mb"]);
+        let create = || call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT");
+        if is_build {
+            store_texts(&cluster, 4000);
+            assert_eq!(create(), "+OK");
+        } else {
+            assert_eq!(create(), "+OK");
+            assert_eq!(call(&cluster, cluster.leader(), "FT.SEARCH i *"), "*1 :0");
+            store_texts(&cluster, 4000);
+        }
+        let leader = cluster.leader();
+        let has_begun = |info: String| info.contains("name=i") && !info.contains("documents=0,");
+        until("indexing begins", || has_begun(call(&cluster, leader, "INFO search")).then_some(()));
+        for id in [leader % 3 + 1, leader] {
+            let refusal = call(&cluster, id, &format!("SET large {}", "x".repeat(700_000)));
+            assert!(refusal.starts_with("-TRYAGAIN the build of a search index"), "{refusal}");
+            assert_eq!(call(&cluster, id, "SET small 1"), "+OK");
+            assert_eq!(call(&cluster, id, "DEL small"), ":1");
+        }
+    }
+}
+
+#[test]
+fn a_node_is_ready_once_it_has_indexed_the_writes_that_it_missed() {
+    let (mut places, http) = (Vec::from_iter((0..3).map(|_| Place::free())), free_address());
+    places[0].arguments.push(format!("--http-listen={http}"));
+    let mut cluster = Cluster::prepare_at(places, 3, &[]);
+    (1..=3).for_each(|id| cluster.start_node(id));
+    assert_eq!(call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT"), "+OK");
+    assert_eq!(call(&cluster, 1, "FT.SEARCH i *"), "*1 :0");
+    assert_eq!(call(&cluster, 1, "SAVE"), "+OK");
+    cluster.kill(1);
+    store_texts(&cluster, 40);
+    cluster.start_node(1);
+    until("the node is ready", || (get(&http, "/readyz").status == 200).then_some(()));
+    let info = call(&cluster, 1, "INFO search");
+    assert!(info.contains("documents=40,"), "{info}");
 }
 
 #[test]

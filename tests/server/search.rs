@@ -28,7 +28,8 @@ fn load(client: &mut Resp, keys: Range<u64>) -> usize {
         let text = String::from_iter((0..300).map(|_| format!("w{:x} ", rng.random::<u32>())));
         client.send(&["HSET", &key.to_string(), "t", &text]);
     }
-    let replies = keys.map(|_| client.next()).filter(|it| !it.starts_with("-OOM"));
+    let is_refused = |it: &str| it.starts_with("-OOM") || it.starts_with("-TRYAGAIN the build of");
+    let replies = keys.map(|_| client.next()).filter(|it| !is_refused(it));
     replies.inspect(|it| assert_eq!(it, ":1 ")).count()
 }
 

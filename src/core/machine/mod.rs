@@ -19,15 +19,13 @@ use kvorum_state::State;
 use kvorum_state::outcome::{Applied, Outcome};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
-use kvorum_state::store::search::{
-    Caller, ExceededLimit, Indexing, Progress, Search, maintain_indexes,
-};
+use kvorum_state::store::search::{Caller, Progress, Search};
 use kvorum_state::store::tier::{self, Pressure, Tier};
 
 use crate::config::{MemoryPool, NodeConfig};
 use crate::machine::applying::Applying;
 use crate::machine::limits::admission::batch_limit;
-use crate::machine::limits::{Capacity, Gauges, GroupLimits, HostLimits, Refused};
+use crate::machine::limits::{Capacity, Gauges, GroupLimits, HostLimits, IndexBuilds, Refused};
 use crate::machine::versions::VersionState;
 use crate::output::Answer;
 use crate::raft::{HealthReport, Raft, RaftRole};
@@ -53,8 +51,7 @@ pub struct Machine {
     /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
     pub(crate) refused: Option<Refused>,
-    /// Whether the search indexes have been complete for a current state since the start.
-    pub(crate) has_loaded_indexes: bool,
+    index_builds: IndexBuilds,
     pub(crate) reported_users: ReportedUsers,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
@@ -81,7 +78,7 @@ impl Machine {
             version_state: VersionState::new(recovered_version),
             exhausted_until: None,
             refused: None,
-            has_loaded_indexes: false,
+            index_builds: IndexBuilds::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         };
@@ -290,33 +287,6 @@ impl Machine {
     /// Takes a step of a search whose read barrier has passed.
     pub fn search(&mut self, search: &mut Search, caller: Caller<'_>) -> Progress {
         if self.is_readable() { search.step(&mut self.state, caller) } else { search.wait(caller) }
-    }
-
-    /// Whether the node is building the search indexes that it has started or joined with.
-    #[must_use]
-    pub fn is_loading_indexes(&self) -> bool {
-        !self.has_loaded_indexes && Indexing::of(&self.state.store).is_building()
-    }
-
-    pub(crate) fn note_loaded_indexes(&mut self) {
-        self.has_loaded_indexes |= !self.is_loading_indexes() && self.raft.state_age().is_some();
-    }
-
-    /// Does a turn's work on the search indexes. One `FT.CREATE` can need any amount of memory on
-    /// every node and after each restart, so indexes pause at 25 % above a limit. The margin
-    /// lets an index that has fit before be rebuilt.
-    #[inline(never)]
-    pub(crate) fn maintain_indexes(&mut self) {
-        let exceeded = self.gauges().own().find(|it| {
-            it.resource != limits::Resource::Disk
-                && it.used > it.max.saturating_add((it.max / 4).max(2 * it.margin()))
-        });
-        let limit = exceeded.map(|it| ExceededLimit {
-            flag: it.resource.limit(),
-            can_evict: self.gauges().can_evict(it),
-        });
-        maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), limit);
-        self.note_loaded_indexes();
     }
 
     /// Records whether this node has its own password for `default`.

@@ -57,7 +57,7 @@ impl Probe {
             (Condition::IndexesLarge, has_large_indexes(machine)),
             (Condition::IndexPaused, is_paused),
         ];
-        machine.note_loaded_indexes();
+        machine.track_index_builds();
         let is_midway = machine.is_midway();
         let health = machine.raft.health_mut();
         causes.into_iter().for_each(|(condition, holds)| health.set_cause(condition, holds));

@@ -23,9 +23,6 @@ use crate::refusal::Refusal;
 /// The floor is assumed to take at most this multiple of its [`Size`].
 const FLOOR_FACTOR_MAX: u64 = 4;
 
-/// A text of rare words takes this multiple of its size in a search index.
-const INDEX_FACTOR: u64 = 16;
-
 /// Returns whether a write is within the limits now. If not, it has to wait or is refused.
 #[inline(never)]
 pub(crate) fn admits(
@@ -52,34 +49,14 @@ fn has_space(
     let Some(gauge) = gauges.get(resource) else { return Ok(true) };
     let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
-    let awaits_indexes = || {
-        Indexing::of(&machine.state.store).is_active() && awaits_indexes(machine, gauge, command)
-    };
+    let awaits_indexes =
+        || Indexing::of(&machine.state.store).is_active() && gauges.awaits_indexes(gauge, pending);
     if (pending >= gauge.window() || awaits_indexes()) && may_wait {
         return Ok(false);
     }
-    let fits = gauge.fits(gauges.can_evict(gauge), pending, || command.encoded_len() as u64);
+    let bytes = || command.encoded_len() as u64;
+    let fits = gauges.with_build(gauge).fits(gauges.can_evict(gauge), pending, bytes);
     if fits { Ok(true) } else { admits_at_limit(machine, gauge, command) }
-}
-
-/// Whether the earlier writes may exceed a limit once the search indexes have read them, or a
-/// build needs the memory that this write would take.
-#[inline(never)]
-fn awaits_indexes(machine: &Machine, gauge: Gauge, command: &Command<'_>) -> bool {
-    let pending = INDEX_FACTOR * machine.gauges().pending_bytes();
-    let indexing = Indexing::of(&machine.state.store);
-    // Without this reserve, writes after a restart would keep an index from fitting again. The
-    // estimate is too high at first, so they wait instead of being refused.
-    let reserved = if machine.gauges().can_evict(gauge) { 0 } else { indexing.unbuilt_bytes() };
-    let free = gauge.max.saturating_sub(gauge.used);
-    let headroom = gauge.margin().max(free.saturating_sub(reserved) / 2);
-    let awaits_build = || {
-        (1..reserved).contains(&free)
-            && indexing.is_building()
-            && matches!(need_of(machine, command), MemoryNeed::Always | MemoryNeed::Script)
-    };
-    gauge.resource != Resource::Disk
-        && (pending + indexing.expected_bytes() >= headroom || awaits_build())
 }
 
 #[cold]
@@ -98,6 +75,7 @@ fn admits_at_limit(
         true => MemoryNeed::of(&command.op, NEWEST, None),
         false => need_of(machine, command),
     };
+    let (pending, bytes) = (machine.gauges().pending_bytes(), || command.encoded_len() as u64);
     match need {
         MemoryNeed::Always | MemoryNeed::Script if can_evict => Ok(false),
         _ if full_log::refuses(machine, command) => Err(Refusal::DiskFull),
@@ -105,9 +83,10 @@ fn admits_at_limit(
         MemoryNeed::Reserve if !gauge.is_exhausted() => Ok(true),
         MemoryNeed::Reserve if can_evict => Ok(false),
         MemoryNeed::Script if checks_scripts => Ok(true),
+        _ if gauge.fits(can_evict, pending, bytes) => Err(Refusal::IndexBuild),
         _ => {
             // A write that exceeds a setting on its own does not show that the store is full.
-            if gauge.resource == Resource::Disk || command.encoded_len() as u64 <= gauge.max {
+            if gauge.resource == Resource::Disk || bytes() <= gauge.max {
                 machine.refused = Some(Refused { at: machine.raft.now(), gauge });
                 machine.raft.health_mut().set_cause(gauge.resource.condition(), true);
             }
@@ -160,7 +139,7 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> MemoryLimit {
     let (gauges, databases) = (machine.gauges(), &machine.state.store.databases);
     let mut data_max = machine.limits.disk.filter(|_| !machine.limits.is_near).unwrap_or(u64::MAX);
     let (mut floor_max, mut can_evict) = (None, true);
-    for gauge @ Gauge { used, max, .. } in gauges.checked() {
+    for gauge @ Gauge { used, max, .. } in gauges.checked().map(|it| gauges.with_build(it)) {
         let evicts = gauges.can_evict(gauge);
         can_evict &= evicts;
         // The second margin is for what writes store beyond their encoded size.

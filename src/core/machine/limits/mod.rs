@@ -7,6 +7,7 @@
 pub(crate) mod admission;
 mod databases;
 pub(crate) mod full_log;
+mod indexes;
 mod majority;
 
 use std::fmt;
@@ -23,6 +24,7 @@ use crate::refusal::Refusal;
 use crate::time::Instant;
 
 pub use crate::capacity::{Capacity, HostLimits};
+pub(crate) use indexes::IndexBuilds;
 pub(crate) use majority::{GroupLimits, update};
 
 const MARGIN_BYTES_MIN: u64 = 256 << 10;

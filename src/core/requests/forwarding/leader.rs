@@ -22,7 +22,7 @@ use crate::shards::{LOST, OUTDATED, REBUILT, REMOVED, RESTORED, Shards};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 12] = [
+const REFUSALS: [Refusal; 13] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -35,6 +35,7 @@ const REFUSALS: [Refusal; 12] = [
     Refusal::ResidentLimit,
     Refusal::Sharded(REBUILT),
     Refusal::DatabaseLimit,
+    Refusal::IndexBuild,
 ];
 
 /// Returns the refusal that a report's code stands for.

@@ -147,8 +147,8 @@ impl Indexes {
 
     fn maintain(&mut self, store: &Store) {
         self.dropped.pop_if(|index| index.free(2 * TURN_WORK));
-        let lag = self.all.iter().map(Maintained::lag).sum::<usize>();
-        let mut work = TURN_WORK * (1 + lag / 1024).min(WORK_FACTOR_MAX);
+        let written = self.all.iter().map(Maintained::written_keys).sum::<usize>();
+        let mut work = TURN_WORK * (1 + written / 1024).min(WORK_FACTOR_MAX);
         self.all.iter_mut().for_each(|index| index.is_waiting = false);
         for _ in 0..self.all.len() {
             if work > 0 {
@@ -173,6 +173,11 @@ impl Store {
         if self.search.is_some() || self.has_indexes() {
             self.search.get_or_insert_default().names = None;
         }
+    }
+
+    /// Makes the keys that the search indexes have yet to read a part of their builds.
+    pub fn count_index_lag_as_build(&mut self) {
+        self.search.iter_mut().flat_map(|it| &mut it.all).for_each(Maintained::count_lag_as_build);
     }
 
     /// Deletes the definitions of all search indexes.
@@ -222,14 +227,16 @@ impl<'a> Indexing<'a> {
     }
 
     /// Whether the memory of a search index has yet to follow a write or a deletion.
-    pub(super) fn lags(self) -> bool {
-        self.maintained().any(|it| it.lag() > 0)
+    #[must_use]
+    pub fn lags(self) -> bool {
+        self.maintained().any(|it| it.written_keys() > 0)
     }
 
     /// Estimates the memory that the applied writes have yet to add to the search indexes.
+    /// `counts_resumed` includes those that an index reads after a pause.
     #[must_use]
-    pub fn expected_bytes(self) -> u64 {
-        self.maintained().map(|it| it.expected_bytes() as u64).sum()
+    pub fn expected_bytes(self, counts_resumed: bool) -> u64 {
+        self.maintained().map(|it| it.expected_bytes(counts_resumed) as u64).sum()
     }
 
     /// Estimates the memory that the builds have yet to add.

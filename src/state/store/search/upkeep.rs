@@ -72,6 +72,11 @@ pub(super) struct Maintained {
     /// The dirty keys that remain to be read before the next bucket. Waiting for all would let
     /// writes starve the build.
     bucket_keys: usize,
+    /// The further dirty keys that count as a part of the build, and not as lag.
+    backlog: usize,
+    /// Whether the next key counts towards the lag. It alternates, so that the backlog ends under
+    /// writes, and no write waits for all of it.
+    prefers_lag: bool,
     /// The most that a recent document has added to the index.
     growth_bytes: usize,
     /// Whether the work of this turn has stopped for cold values or for memory.
@@ -91,6 +96,8 @@ impl Maintained {
             retry_bytes: 0,
             next_bucket: 0,
             bucket_keys: 0,
+            backlog: 0,
+            prefers_lag: false,
             growth_bytes: 0,
             is_waiting: false,
         }
@@ -111,7 +118,7 @@ impl Maintained {
 
     /// Whether the build has documents left to find or to read, and has not paused.
     pub(super) fn is_building(&self) -> bool {
-        (!self.is_built() || self.bucket_keys > 0) && !self.is_paused()
+        (!self.is_built() || self.bucket_keys + self.backlog > 0) && !self.is_paused()
     }
 
     fn is_paused(&self) -> bool {
@@ -125,9 +132,9 @@ impl Maintained {
         self.bytes_max = bytes.map(|it| self.bytes_max.unwrap_or(self.index.bytes() + it));
     }
 
-    /// Estimates the memory that the dirty keys will add, and the deferred ones after a pause.
-    pub(super) fn expected_bytes(&self) -> usize {
-        let resumed = if self.is_paused() { 0 } else { self.deferred.len() };
+    /// Estimates the memory that the lag will add, and optionally the deferred keys after a pause.
+    pub(super) fn expected_bytes(&self, counts_resumed: bool) -> usize {
+        let resumed = if self.is_paused() || !counts_resumed { 0 } else { self.deferred.len() };
         (self.lag() + resumed) * self.growth_bytes
     }
 
@@ -137,9 +144,13 @@ impl Maintained {
         if indexed == 0 {
             return 0;
         }
+        let average = self.index.bytes() as u64 / indexed;
         let found = indexed + (self.bucket_keys + self.deferred.len()) as u64;
-        let remaining = found * BUCKETS as u64 / visited - indexed;
-        remaining.saturating_mul(self.index.bytes() as u64 / indexed)
+        // The visited buckets are a random sample, so this adds three standard deviations.
+        let unvisited = (found + 3 * found.isqrt()) * (BUCKETS as u64 - visited) / visited;
+        // A backlog of overwrites or deletions adds nothing.
+        let backlog_bytes = self.backlog as u64 * average.min(self.growth_bytes as u64);
+        (found - indexed + unvisited).saturating_mul(average).saturating_add(backlog_bytes)
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -147,8 +158,17 @@ impl Maintained {
     }
 
     /// Returns the number of keys that are dirty because of writes.
-    pub(super) fn lag(&self) -> usize {
+    pub(super) fn written_keys(&self) -> usize {
         self.dirty.len() - self.bucket_keys
+    }
+
+    /// Returns the number of written keys for which further writes may wait.
+    fn lag(&self) -> usize {
+        self.written_keys() - self.backlog
+    }
+
+    pub(super) fn count_lag_as_build(&mut self) {
+        self.backlog = self.written_keys();
     }
 
     pub(super) fn status(&self) -> IndexStatus<'_> {
@@ -229,6 +249,7 @@ impl Maintained {
             (self.next_bucket, items) = (self.next_bucket + 1, items + bucket.len());
         }
         self.bucket_keys = self.dirty.len().min(2 * (self.dirty.len() - before));
+        self.backlog = self.backlog.min(self.written_keys());
         1 + items / 16 + self.bucket_keys / 2
     }
 
@@ -240,8 +261,7 @@ impl Maintained {
         if !blocks && item.is_some_and(Item::is_absent) && !self.fetch(keys) {
             return None;
         }
-        let key = self.dirty.pop_first()?;
-        self.bucket_keys = self.bucket_keys.saturating_sub(1);
+        let key = self.pop_dirty()?;
         let before = self.index.bytes();
         let Put { work, lacks_memory } = match item.zip(item.and_then(Item::collection)) {
             Some((item, value)) => {
@@ -259,6 +279,17 @@ impl Maintained {
         self.growth_bytes =
             self.index.bytes().saturating_sub(before).max(self.growth_bytes / 16 * 15);
         Some(work)
+    }
+
+    /// Takes the first dirty key, and counts it towards the bucket, the backlog or the lag.
+    fn pop_dirty(&mut self) -> Option<Box<[u8]>> {
+        self.prefers_lag = !self.prefers_lag;
+        if self.bucket_keys > 0 {
+            self.bucket_keys -= 1;
+        } else if !self.prefers_lag || self.lag() == 0 {
+            self.backlog = self.backlog.saturating_sub(1);
+        }
+        self.dirty.pop_first()
     }
 
     /// Returns whether the values of the next dirty keys are in memory, and fetches them otherwise.

@@ -1,0 +1,146 @@
+//! Keeps the search indexes within the memory limits.
+//!
+//! An index grows after its writes are applied, so the leader estimates what is still to come.
+//! Writes wait for a short lag. They never wait for a build, which can take minutes: a follower
+//! forwards its writes in order, so one that waits would also delay the renewals of leases.
+
+use std::time::Duration;
+
+use kvorum_state::store::search::{ExceededLimit, Indexing, maintain_indexes};
+
+use super::{Gauge, Gauges, Resource};
+use crate::machine::Machine;
+use crate::time::Instant;
+
+/// A text of rare words takes this multiple of its size in a search index.
+const INDEX_FACTOR: u64 = 16;
+
+/// The data may grow by this fraction of a limit during a build, whatever its estimate, which is
+/// far too high at first. That takes at most half of the excess at which indexes pause.
+const BUILD_GROWTH_PART: u64 = 8 * INDEX_FACTOR;
+
+/// A lag that has stopped all writes for this long counts as a build.
+const WRITE_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// The progress of a node's indexes since its start.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    /// The state has not been current yet.
+    #[default]
+    CatchingUp,
+    /// The indexes are reading the first current state.
+    Loading,
+    Loaded,
+}
+
+/// The state of a node's index builds.
+#[derive(Default)]
+pub(crate) struct IndexBuilds {
+    stage: Stage,
+    /// The size of the data when the running build began.
+    initial_data_bytes: Option<u64>,
+    /// Since when the lag has been large enough to stop all writes.
+    lagging_since: Option<Instant>,
+}
+
+impl<'a> Gauges<'a> {
+    #[inline(always)]
+    fn indexing(self) -> Indexing<'a> {
+        Indexing::of(&self.0.state.store)
+    }
+
+    /// Adds the memory that a running build still needs to a gauge. Otherwise, the writes after the
+    /// restart of a full store would keep its indexes from fitting again.
+    #[inline(always)]
+    pub(super) fn with_build(self, gauge: Gauge) -> Gauge {
+        let Some(initial) = self.0.index_builds.initial_data_bytes else { return gauge };
+        Gauge { used: gauge.used + self.reserved_bytes(gauge, initial), ..gauge }
+    }
+
+    #[cold]
+    fn reserved_bytes(self, gauge: Gauge, initial_data_bytes: u64) -> u64 {
+        if gauge.resource == Resource::Disk || self.can_evict(gauge) {
+            return 0;
+        }
+        let growth = self.0.state.store.databases.data_bytes().saturating_sub(initial_data_bytes);
+        let allowance = (gauge.max / BUILD_GROWTH_PART).saturating_sub(growth);
+        let until_exceeded = gauge.max.saturating_add(1).saturating_sub(gauge.used);
+        self.indexing().unbuilt_bytes().min(until_exceeded.saturating_sub(allowance))
+    }
+
+    /// Whether the earlier writes may exceed a limit once the indexes have read them.
+    #[inline(never)]
+    pub(super) fn awaits_indexes(self, gauge: Gauge, pending_bytes: u64) -> bool {
+        let mut headroom = gauge.max.saturating_sub(gauge.used) / 2;
+        let can_evict = self.can_evict(gauge);
+        // A build has no estimate before its first document.
+        if !can_evict && self.indexing().is_building() {
+            headroom = headroom.min(gauge.max / 16);
+        }
+        let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes(can_evict);
+        gauge.resource != Resource::Disk && expected >= headroom.max(gauge.margin())
+    }
+
+    /// Returns the limit at which the indexes pause, if any. One `FT.CREATE` can need any amount of
+    /// memory on every node. The margin of 25 % lets an index that has fit before be rebuilt.
+    fn exceeded_limit(self) -> Option<ExceededLimit> {
+        let gauge = self.own().find(|it| {
+            it.resource != Resource::Disk
+                && it.used > it.max.saturating_add((it.max / 4).max(2 * it.margin()))
+        })?;
+        Some(ExceededLimit { flag: gauge.resource.limit(), can_evict: self.can_evict(gauge) })
+    }
+}
+
+impl Machine {
+    /// Whether the node is still indexing its first current state.
+    #[must_use]
+    pub fn is_loading_indexes(&self) -> bool {
+        let indexing = self.gauges().indexing();
+        match self.index_builds.stage {
+            Stage::CatchingUp => indexing.is_building() || indexing.lags(),
+            Stage::Loading => indexing.is_building(),
+            Stage::Loaded => false,
+        }
+    }
+
+    /// Does a turn's work on the search indexes.
+    #[inline(never)]
+    pub(crate) fn maintain_indexes(&mut self) {
+        let limit = self.gauges().exceeded_limit();
+        maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), limit);
+        self.limit_write_delay();
+        self.track_index_builds();
+    }
+
+    /// Ends a long wait of the writes, such as after one script has stored many documents. With
+    /// eviction, writes are not refused, so they keep waiting.
+    fn limit_write_delay(&mut self) {
+        let (gauges, now) = (self.gauges(), self.raft.now());
+        let is_lagging = self.raft.is_leader()
+            && gauges.checked().any(|it| !gauges.can_evict(it) && gauges.awaits_indexes(it, 0));
+        let since = &mut self.index_builds.lagging_since;
+        *since = is_lagging.then(|| since.unwrap_or(now));
+        if since.is_some_and(|it| now.since(it) >= WRITE_DELAY_MAX) {
+            self.state.store.count_index_lag_as_build();
+        }
+    }
+
+    /// Notes the start and the end of builds.
+    pub(crate) fn track_index_builds(&mut self) {
+        let (builds, store) = (&mut self.index_builds, &mut self.state.store);
+        if builds.stage == Stage::CatchingUp
+            && self.raft.has_applied_first_commit()
+            && self.raft.state_age().is_some()
+        {
+            store.count_index_lag_as_build();
+            (builds.stage, builds.initial_data_bytes) = (Stage::Loading, None);
+        }
+        let is_building = Indexing::of(store).is_building();
+        builds.initial_data_bytes =
+            is_building.then(|| builds.initial_data_bytes.unwrap_or(store.databases.data_bytes()));
+        if builds.stage == Stage::Loading && !is_building {
+            builds.stage = Stage::Loaded;
+        }
+    }
+}
