@@ -57,7 +57,7 @@ pub fn ready(view: &View) -> Vec<Check> {
     // A restored or new group must be reachable in order to join its store.
     let suspension = report.suspension.filter(|cause| !is_joining(cause));
     let read = match suspension.map_or(view.read, |cause| Err(Refusal::Sharded(cause))) {
-        Ok(()) => Ok(format!("served at index {}", report.node.applied.0)),
+        Ok(_) => Ok(format!("served at index {}", report.node.applied.0)),
         Err(Refusal::ReadTimeout) => {
             Err("the read timed out: no quorum responded, or this node lags".into())
         }
@@ -76,7 +76,7 @@ pub fn ready(view: &View) -> Vec<Check> {
         (row.name, if passes { Ok(finding) } else { Err(finding) })
     });
     // A rolling restart must wait for this. Later builds do not count: all nodes run them at once.
-    let indexes = report.is_loading_indexes.then(|| {
+    let indexes = view.read.is_ok_and(|it| it.is_loading_indexes).then(|| {
         ("indexes", Err("the node is rebuilding its search indexes; see INFO search".into()))
     });
     let first = [("stays", lifecycle), ("leader", leader)];

@@ -6,7 +6,7 @@ use kvorum_core::Refusal;
 use kvorum_http::{Request, Response};
 
 use super::history::{History, Reading};
-use super::query::{ReactorStatus, Topic};
+use super::query::{ReactorStatus, ServedRead, Topic};
 use super::{files, health, metrics, status};
 
 /// The node's current state, as the HTTP thread sees it.
@@ -20,7 +20,7 @@ pub struct View {
     /// The reactor's last status.
     pub reading: Option<Reading>,
     /// The result of the last linearizable read.
-    pub read: Result<(), Refusal>,
+    pub read: Result<ServedRead, Refusal>,
     /// How long the log's current disk operation has been running.
     pub disk_busy_for: Duration,
     /// The disk's free and total bytes.

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use kvorum_core::{ClusterEvent, Refusal};
+use kvorum_core::{ClusterEvent, Node, Refusal};
 use kvorum_protocol::NodeId;
 use kvorum_storage::SnapshotCounts;
 use mio::Waker;
@@ -45,7 +45,15 @@ enum QueryAnswer {
     /// The status.
     Report(Box<ReactorStatus>),
     /// The result of the read.
-    Read(Result<(), Refusal>),
+    Read(Result<ServedRead, Refusal>),
+}
+
+/// The state of the node right after a linearizable read. A status may be from before the node has
+/// caught up.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ServedRead {
+    /// Whether the first build of the search indexes after the start is running.
+    pub is_loading_indexes: bool,
 }
 
 /// The reason why a node no longer serves clients.
@@ -104,7 +112,7 @@ pub struct Querier {
     /// The last status, and when it arrived.
     pub status: Option<(Instant, Arc<ReactorStatus>)>,
     /// The result of the last read.
-    pub read: Result<(), Refusal>,
+    pub read: Result<ServedRead, Refusal>,
 }
 
 /// The state of one topic's query.
@@ -129,7 +137,8 @@ pub fn query_channel(http_waker: Arc<Waker>) -> (StatusResponder, Querier) {
         leader_changes: 0,
         events: VecDeque::new(),
     };
-    (responder, Querier { shared: http_side, answers, topics, status: None, read: Ok(()) })
+    let read = Ok(ServedRead::default());
+    (responder, Querier { shared: http_side, answers, topics, status: None, read })
 }
 
 impl StatusResponder {
@@ -181,8 +190,9 @@ impl StatusResponder {
     }
 
     /// Answers the query for a linearizable read.
-    pub fn send_read(&self, result: Result<(), Refusal>) {
-        self.send(QueryAnswer::Read(result));
+    pub fn send_read(&self, node: &Node, result: Result<(), Refusal>) {
+        let is_loading_indexes = node.machine().is_loading_indexes();
+        self.send(QueryAnswer::Read(result.map(|()| ServedRead { is_loading_indexes })));
     }
 
     fn send(&self, answer: QueryAnswer) {

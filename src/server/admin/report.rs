@@ -61,8 +61,6 @@ pub struct Report {
     pub tiering: Option<TieringStats>,
     /// The search indexes.
     pub indexes: Vec<IndexFacts>,
-    /// Whether their first build after the start is running.
-    pub is_loading_indexes: bool,
     /// `--http-listen`.
     pub http_listen: Option<String>,
     /// Whether keys are evicted at the memory limit.
@@ -164,7 +162,6 @@ impl Report {
             machine: server.control.settings.machine_memory,
             tiering: tiering_stats(turn),
             indexes: index_facts(turn),
-            is_loading_indexes: node.machine().is_loading_indexes(),
             http_listen: server.config.http_listen.clone(),
             evicts: server.config.evict != kvorum_config::Evict::None,
             is_open: server.is_open(),

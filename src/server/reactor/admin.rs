@@ -53,7 +53,7 @@ impl Admin {
         }
         let [wants_report, wants_read] = responder.take();
         if wants_read && let Some(result) = group.read_barrier(now, HEALTH_CHECK, Some(READ_MAX)) {
-            responder.send_read(result);
+            responder.send_read(&group.replica.node, result);
         }
         if wants_report {
             let services = clients.report_services(&group.replica.node);
@@ -68,12 +68,13 @@ impl Admin {
 
     /// Takes the reply to the health check's read.
     #[cold]
-    pub fn on_reply(&self, reply: &Reply) {
+    pub fn on_reply(&self, node: &Node, reply: &Reply) {
         if let Some(responder) = &self.responder {
-            responder.send_read(match reply.answer {
+            let result = match reply.answer {
                 Answer::Refused(refusal) => Err(refusal),
                 _ => Ok(()),
-            });
+            };
+            responder.send_read(node, result);
         }
     }
 }

@@ -365,7 +365,7 @@ impl Reactor {
     /// Passes the core's replies to their connections, and flushes them.
     fn deliver_replies(&mut self) {
         let replica = &mut self.group.replica;
-        self.clients.queue_replies(replica, |reply| self.admin.on_reply(reply));
+        self.clients.queue_replies(replica, |node, reply| self.admin.on_reply(node, reply));
         self.clients.flush(replica);
     }
 }

@@ -12,13 +12,17 @@ use crate::stats::latencies::reason_of;
 
 impl Clients {
     /// Passes each of the core's replies to its origin.
-    pub fn queue_replies(&mut self, replica: &mut Replica, on_health_check: impl Fn(&Reply)) {
+    pub fn queue_replies(
+        &mut self,
+        replica: &mut Replica,
+        on_health_check: impl Fn(&Node, &Reply),
+    ) {
         let (Replica { node, out, waiters, .. }, mut text) = (replica, Vec::new());
         for reply in &out.replies {
             match Origin::of(reply.to) {
                 Origin::Client(_) => self.on_client_reply(reply, out, node, &mut text),
                 Origin::Waiters => self.on_waiter_reply(reply, out, node, waiters),
-                Origin::HealthCheck => on_health_check(reply),
+                Origin::HealthCheck => on_health_check(node, reply),
                 Origin::Logins => self.server.users.logins.end_catch_up(),
                 Origin::Confirmations => {
                     let has_succeeded = !matches!(reply.answer, Answer::Refused(_));
