@@ -87,7 +87,7 @@ fn store_texts(cluster: &Cluster, count: usize) {
 }
 
 #[test]
-fn a_build_or_a_long_lag_near_the_limit_refuses_only_large_growth() {
+fn a_build_or_a_long_lag_near_the_limit_blocks_no_writes() {
     for is_build in [true, false] {
         let cluster = Cluster::start_with(3, 0, &["--memory-max=72mb"]);
         let create = || call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT");
@@ -103,10 +103,11 @@ fn a_build_or_a_long_lag_near_the_limit_refuses_only_large_growth() {
         let has_begun = |info: String| info.contains("name=i") && !info.contains("documents=0,");
         until("indexing begins", || has_begun(call(&cluster, leader, "INFO search")).then_some(()));
         for id in [leader % 3 + 1, leader] {
-            let refusal = call(&cluster, id, &format!("SET large {}", "x".repeat(700_000)));
-            assert!(refusal.starts_with("-TRYAGAIN the build of a search index"), "{refusal}");
-            assert_eq!(call(&cluster, id, "SET small 1"), "+OK");
-            assert_eq!(call(&cluster, id, "DEL small"), ":1");
+            let reply = call(&cluster, id, &format!("SET large {}", "x".repeat(700_000)));
+            // A new index reserves no memory.
+            let expected = if is_build { "+OK" } else { "-TRYAGAIN the build of a search index" };
+            assert!(reply.starts_with(expected), "{reply}");
+            assert_eq!(call(&cluster, id, &format!("DEL {id}")), ":1");
         }
     }
 }

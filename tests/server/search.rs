@@ -128,6 +128,20 @@ fn a_bulk_load_stops_near_the_limit_and_is_searchable_after_a_restart() {
 }
 
 #[test]
+fn writes_after_restarts_do_not_make_a_full_store_outgrow_its_limit() {
+    let mut server = Server::start(&["--memory-max=8mb"]);
+    expect(&server, CREATE);
+    let mut stored = 0;
+    for first in (0..2500).step_by(500) {
+        let client = &mut Resp::connect(server.address());
+        stored += load(client, first..first + 500);
+        assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
+        server.kill();
+        server.start_again();
+    }
+}
+
+#[test]
 fn writes_during_a_rebuild_leave_space_for_the_index() {
     let server = Server::start(&["--memory-max=16mb"]);
     let client = &mut expect(&server, CREATE);

@@ -15,10 +15,6 @@ use crate::time::Instant;
 /// A text of rare words takes this multiple of its size in a search index.
 const INDEX_FACTOR: u64 = 16;
 
-/// The data may grow by this fraction of a limit during a build, whatever its estimate, which is
-/// far too high at first. That takes at most half of the excess at which indexes pause.
-const BUILD_GROWTH_PART: u64 = 8 * INDEX_FACTOR;
-
 /// A lag that has stopped all writes for this long counts as a build.
 const WRITE_DELAY_MAX: Duration = Duration::from_millis(500);
 
@@ -37,6 +33,8 @@ enum Stage {
 #[derive(Default)]
 pub(crate) struct IndexBuilds {
     stage: Stage,
+    /// The memory of the indexes and their lag when no build was running.
+    former_bytes: u64,
     /// The size of the data when the running build began.
     initial_data_bytes: Option<u64>,
     /// Since when the lag has been large enough to stop all writes.
@@ -62,23 +60,37 @@ impl<'a> Gauges<'a> {
         if gauge.resource == Resource::Disk || self.can_evict(gauge) {
             return 0;
         }
-        let growth = self.0.state.store.databases.data_bytes().saturating_sub(initial_data_bytes);
-        let allowance = (gauge.max / BUILD_GROWTH_PART).saturating_sub(growth);
-        let until_exceeded = gauge.max.saturating_add(1).saturating_sub(gauge.used);
-        self.indexing().unbuilt_bytes().min(until_exceeded.saturating_sub(allowance))
+        let Machine { index_builds: builds, state, .. } = self.0;
+        let mut needed = self.indexing().unbuilt_bytes();
+        // That estimate can be several times too high at first. Once the node is ready, it
+        // therefore reserves at most the former size, in proportion to the data.
+        if builds.stage == Stage::Loaded {
+            let data_bytes = state.store.databases.data_bytes();
+            let growth = data_bytes as f64 / initial_data_bytes.max(1) as f64;
+            let final_bytes = (builds.former_bytes as f64 * growth) as u64;
+            needed = needed.min(final_bytes.saturating_sub(self.indexing().bytes()));
+        }
+        // The reserve beyond the limit stays available.
+        needed.min(gauge.max.saturating_add(1).saturating_sub(gauge.used))
     }
 
     /// Whether the earlier writes may exceed a limit once the indexes have read them.
     #[inline(never)]
     pub(super) fn awaits_indexes(self, gauge: Gauge, pending_bytes: u64) -> bool {
+        if gauge.resource == Resource::Disk {
+            return false;
+        }
         let mut headroom = gauge.max.saturating_sub(gauge.used) / 2;
         let can_evict = self.can_evict(gauge);
-        // A build has no estimate before its first document.
         if !can_evict && self.indexing().is_building() {
+            // The reserve begins with the next tick, and follows new documents with a delay.
+            if self.0.index_builds.initial_data_bytes.is_none() {
+                return true;
+            }
             headroom = headroom.min(gauge.max / 16);
         }
         let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes(can_evict);
-        gauge.resource != Resource::Disk && expected >= headroom.max(gauge.margin())
+        expected >= headroom.max(gauge.margin())
     }
 
     /// Returns the limit at which the indexes pause, if any. One `FT.CREATE` can need any amount of
@@ -109,8 +121,8 @@ impl Machine {
     pub(crate) fn maintain_indexes(&mut self) {
         let limit = self.gauges().exceeded_limit();
         maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), limit);
-        self.limit_write_delay();
         self.track_index_builds();
+        self.limit_write_delay();
     }
 
     /// Ends a long wait of the writes, such as after one script has stored many documents. With
@@ -134,9 +146,13 @@ impl Machine {
             && self.raft.state_age().is_some()
         {
             store.count_index_lag_as_build();
-            (builds.stage, builds.initial_data_bytes) = (Stage::Loading, None);
+            builds.stage = Stage::Loading;
         }
-        let is_building = Indexing::of(store).is_building();
+        let indexing = Indexing::of(store);
+        let is_building = indexing.is_building();
+        if !is_building {
+            builds.former_bytes = indexing.bytes() + indexing.expected_bytes(false);
+        }
         builds.initial_data_bytes =
             is_building.then(|| builds.initial_data_bytes.unwrap_or(store.databases.data_bytes()));
         if builds.stage == Stage::Loading && !is_building {
