@@ -130,14 +130,17 @@ fn a_bulk_load_stops_near_the_limit_and_is_searchable_after_a_restart() {
 #[test]
 fn writes_after_restarts_do_not_make_a_full_store_outgrow_its_limit() {
     let mut server = Server::start(&["--memory-max=8mb"]);
-    expect(&server, CREATE);
-    let mut stored = 0;
-    for first in (0..2500).step_by(500) {
+    for name in ["i", "j", "k"] {
+        expect(&server, &format!("FT.CREATE {name} SCHEMA t TEXT -> +OK"));
+    }
+    let client = &mut Resp::connect(server.address());
+    let mut stored = (0..500).take_while(|key| load(client, *key..key + 1) == 1).count();
+    for first in (500..2500).step_by(500) {
+        server.kill();
+        server.start_again();
         let client = &mut Resp::connect(server.address());
         stored += load(client, first..first + 500);
         assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
-        server.kill();
-        server.start_again();
     }
 }
 

@@ -1,8 +1,8 @@
 //! Keeps the search indexes within the memory limits.
 //!
 //! An index grows after its writes are applied, so the leader estimates what is still to come.
-//! Writes wait for a short lag. They never wait for a build, which can take minutes: a follower
-//! forwards its writes in order, so one that waits would also delay the renewals of leases.
+//! Writes wait for a short lag. They never wait for a whole build, which can take minutes: a
+//! follower forwards its writes in order, so one that waits would also delay lease renewals.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::time::Instant;
 /// A text of rare words takes this multiple of its size in a search index.
 const INDEX_FACTOR: u64 = 16;
 
-/// A lag that has stopped all writes for this long counts as a build.
+/// How long all writes wait for the first estimate, or for a lag, which then counts as a build.
 const WRITE_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// The progress of a node's indexes since its start.
@@ -25,7 +25,9 @@ enum Stage {
     #[default]
     CatchingUp,
     /// The indexes are reading the first current state.
-    Loading,
+    Loading {
+        since: Instant,
+    },
     Loaded,
 }
 
@@ -39,6 +41,17 @@ pub(crate) struct IndexBuilds {
     initial_data_bytes: Option<u64>,
     /// Since when the lag has been large enough to stop all writes.
     lagging_since: Option<Instant>,
+}
+
+impl IndexBuilds {
+    /// Whether the running build has been sampled. After a start, each index needs its own turn.
+    fn has_estimate(&self, now: Instant) -> bool {
+        match self.stage {
+            Stage::CatchingUp => false,
+            Stage::Loading { since } => now.since(since) >= WRITE_DELAY_MAX,
+            Stage::Loaded => self.initial_data_bytes.is_some(),
+        }
+    }
 }
 
 impl<'a> Gauges<'a> {
@@ -83,10 +96,10 @@ impl<'a> Gauges<'a> {
         let mut headroom = gauge.max.saturating_sub(gauge.used) / 2;
         let can_evict = self.can_evict(gauge);
         if !can_evict && self.indexing().is_building() {
-            // The reserve begins with the next tick, and follows new documents with a delay.
-            if self.0.index_builds.initial_data_bytes.is_none() {
+            if !self.0.index_builds.has_estimate(self.0.raft.now()) {
                 return true;
             }
+            // The estimate follows new documents with a delay.
             headroom = headroom.min(gauge.max / 16);
         }
         let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes(can_evict);
@@ -111,7 +124,7 @@ impl Machine {
         let indexing = self.gauges().indexing();
         match self.index_builds.stage {
             Stage::CatchingUp => indexing.is_building() || indexing.lags(),
-            Stage::Loading => indexing.is_building(),
+            Stage::Loading { .. } => indexing.is_building(),
             Stage::Loaded => false,
         }
     }
@@ -146,7 +159,7 @@ impl Machine {
             && self.raft.state_age().is_some()
         {
             store.count_index_lag_as_build();
-            builds.stage = Stage::Loading;
+            builds.stage = Stage::Loading { since: self.raft.now() };
         }
         let indexing = Indexing::of(store);
         let is_building = indexing.is_building();
@@ -155,7 +168,7 @@ impl Machine {
         }
         builds.initial_data_bytes =
             is_building.then(|| builds.initial_data_bytes.unwrap_or(store.databases.data_bytes()));
-        if builds.stage == Stage::Loading && !is_building {
+        if matches!(builds.stage, Stage::Loading { .. }) && !is_building {
             builds.stage = Stage::Loaded;
         }
     }
