@@ -79,8 +79,8 @@ impl<'a> Gauges<'a> {
         // therefore reserves at most the former size, in proportion to the data.
         if builds.stage == Stage::Loaded {
             let data_bytes = state.store.databases.data_bytes();
-            let growth = data_bytes as f64 / initial_data_bytes.max(1) as f64;
-            let final_bytes = (builds.former_bytes as f64 * growth) as u64;
+            let per_mille = 1000 * data_bytes / initial_data_bytes.max(1);
+            let final_bytes = builds.former_bytes.saturating_mul(per_mille) / 1000;
             needed = needed.min(final_bytes.saturating_sub(self.indexing().bytes()));
         }
         // The reserve beyond the limit stays available.
