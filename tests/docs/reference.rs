@@ -163,7 +163,10 @@ fn remedy(code: ErrorCode) -> &'static str {
         ErrorCode::LeaderChanged => {
             "The leader changed before it could reply. Check the outcome before you retry."
         }
-        ErrorCode::Busy => "Too many requests are in flight. Back off and retry.",
+        ErrorCode::Busy => {
+            "Too many requests are in flight, or the build of a [search index](search.md) needs \
+             the memory. Back off and retry."
+        }
         ErrorCode::MemoryLimit => {
             "Delete keys, drop search indexes, or raise the limit that the message names. For a \
              cache, set `--evict`."
