@@ -196,6 +196,8 @@ impl Ward {
     fn check_end(mut self, condition: Condition) {
         until("the node is healthy", || self.conditions().is_empty().then_some(()));
         until("it serves", || (ask(&mut self.resp(1), "SET key 2") == "+OK").then_some(()));
+        // The node may have become `behind` while it was catching up.
+        until("it has caught up", || self.conditions().is_empty().then_some(()));
         assert!(self.ask_memcached("version").is_some());
         let (log, name) = (self.cluster.terminate(1).stderr, condition.row().name);
         assert!(log.contains(&format!("condition {name}: {}", text_of(condition))), "{log}");
