@@ -224,7 +224,11 @@ impl Cluster {
                 state.store.database(place).each(|item| {
                     let mut value = Vec::new();
                     match item.large() {
-                        Some(large) => _ = large.pieces().next(usize::MAX, &mut value),
+                        Some(large) => {
+                            // A piece also ends at a page, which only a tiered replica has.
+                            let mut pieces = large.pieces();
+                            while pieces.next(usize::MAX, &mut value) {}
+                        }
                         None => value.extend_from_slice(item.value()),
                     }
                     keys.push((place, item.key().to_vec(), crc32fast::hash(&value)));
