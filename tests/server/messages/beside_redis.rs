@@ -255,7 +255,9 @@ fn transactions_honour_watch_and_select() {
 #[test]
 fn introspection_commands_are_parsed_as_in_redis() {
     compare(
-        "0 SLOWLOG GET x
+        "0 CONFIG SET slowlog-log-slower-than -1
+        0 SLOWLOG RESET
+        0 SLOWLOG GET x
         0 SLOWLOG GET -2
         0 SLOWLOG GET -1
         0 CONFIG GET MaxMemory
