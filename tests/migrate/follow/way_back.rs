@@ -265,7 +265,7 @@ fn a_second_export_and_finish_stop_the_first() {
 fn an_import_does_not_replace_the_keys_of_a_redis_that_follows() {
     let (server, redis) = (Server::start(&[]), Source::start(""));
     let mut exporter = Importer::export(server.address(), &redis.url);
-    exporter.wait_for("safe to switch");
+    exporter.wait_for("in sync");
     for flags in ["--follow", "--replace", "--follow --replace"] {
         let import = format!("import --from {} {flags}", redis.url);
         cli(server.address(), &import).expect(1, "kvorum export --finish");

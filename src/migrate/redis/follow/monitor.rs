@@ -30,7 +30,8 @@ pub enum Phase {
     CatchingUp,
     /// The target keeps up with the source, which still takes writes.
     InSync,
-    /// The target has all writes, and the source has taken none recently.
+    /// The target has all writes, and the source has taken none recently. It always follows
+    /// [`Phase::InSync`], because scripts wait for that line.
     SafeToSwitch,
 }
 
@@ -66,12 +67,14 @@ pub(super) struct Monitor<'a> {
     probes: Vec<Probe>,
     writes: u64,
     written_at: Instant,
+    was_in_sync: bool,
 }
 
 impl<'a> Monitor<'a> {
     pub(super) fn new(context: &'a Context<'a>, progress: &'a [Progress]) -> Monitor<'a> {
         let probes = progress.iter().map(|_| Probe::default()).collect();
-        Monitor { context, progress, probes, writes: 0, written_at: Instant::now() }
+        let written_at = Instant::now();
+        Monitor { context, progress, probes, writes: 0, written_at, was_in_sync: false }
     }
 
     pub(super) fn measure(&mut self) -> Status {
@@ -93,9 +96,10 @@ impl<'a> Monitor<'a> {
         if writes != self.writes || phase < Phase::InSync {
             (self.writes, self.written_at) = (writes, Instant::now());
         }
-        if !self.is_current_at(self.written_at + IDLE_MIN) {
+        if !self.was_in_sync || !self.is_current_at(self.written_at + IDLE_MIN) {
             phase = phase.min(Phase::InSync);
         }
+        self.was_in_sync = phase >= Phase::InSync;
         let is_copied = self.progress.iter().all(|it| it.link().committed.is_some());
         Status { phase, is_copied, keys, commands, lag_bytes }
     }

@@ -223,7 +223,8 @@ impl Export<'_> {
             self.status.phase = match synced_at {
                 None => Phase::Copying,
                 Some(_) if self.status.lag > LAG_MAX || synced_at < stopped_at => Phase::CatchingUp,
-                Some(_) if written_at.elapsed() < IDLE_MIN => Phase::InSync,
+                Some(_) if self.status.phase < Phase::InSync => Phase::InSync,
+                Some(at) if at < written_at + IDLE_MIN => Phase::InSync,
                 Some(_) => Phase::SafeToSwitch,
             };
             // A stop ends the first copy, but not the one that a `SWAPDB` has caused.
