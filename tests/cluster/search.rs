@@ -3,6 +3,7 @@
 use crate::support::cluster::{Cluster, Place};
 use crate::support::http::get;
 use crate::support::ports::free_address;
+use crate::support::relay::Relay;
 use crate::support::resp::{Resp, ask};
 use crate::support::store::Store;
 use crate::support::until;
@@ -27,6 +28,16 @@ fn write_and_search(cluster: &Cluster, count: &mut usize) {
     }
 }
 
+/// Writes until these nodes have dropped all present entries from their logs.
+fn compact_logs(cluster: &Cluster, ids: &[usize]) {
+    let leader = cluster.leader_of(ids);
+    let missed = cluster.node(leader).status_number("commit");
+    until("the logs are compacted", || {
+        call(cluster, leader, &format!("SET ballast {}", "x".repeat(900_000)));
+        ids.iter().all(|id| cluster.node(*id).status_number("log_from") > missed).then_some(())
+    });
+}
+
 #[test]
 fn every_node_finds_each_write_after_a_failover_a_restart_and_a_snapshot_install() {
     let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min", "1mb"]);
@@ -45,14 +56,7 @@ fn every_node_finds_each_write_after_a_failover_a_restart_and_a_snapshot_install
     write_and_search(&cluster, count);
     let leader = cluster.leader();
     assert_eq!(call(&cluster, leader, "FT.ALIASADD alias i"), "+OK");
-    let missed = cluster.node(leader).status_number("commit");
-    until("the logs are compacted", || {
-        call(&cluster, leader, &format!("SET ballast {}", "x".repeat(900_000)));
-        cluster
-            .running()
-            .all(|id| cluster.node(id).status_number("log_from") > missed)
-            .then_some(())
-    });
+    compact_logs(&cluster, &Vec::from_iter(cluster.running()));
     cluster.start_node(first);
     write_and_search(&cluster, count);
     assert_eq!(call(&cluster, first, "FT.SEARCH alias * LIMIT 0 0"), format!("*1 :{count}"));
@@ -87,7 +91,7 @@ fn store_texts(cluster: &Cluster, count: usize) {
 }
 
 #[test]
-fn a_build_or_a_long_lag_near_the_limit_blocks_no_writes() {
+fn a_build_or_a_long_lag_near_the_limit_leaves_no_write_waiting() {
     for is_build in [true, false] {
         let cluster = Cluster::start_with(3, 0, &["--memory-max=72mb"]);
         let create = || call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT");
@@ -127,6 +131,27 @@ fn a_node_is_ready_once_it_has_indexed_the_writes_that_it_missed() {
     until("the node is ready", || (get(&http, "/readyz").status == 200).then_some(()));
     let info = call(&cluster, 1, "INFO search");
     assert!(info.contains("documents=40,"), "{info}");
+}
+
+#[test]
+fn a_running_node_is_ready_once_it_has_indexed_an_installed_snapshot() {
+    let (mut cluster, http) =
+        (Cluster::prepare(1, 1, &["--snapshot-log-bytes-min=1mb"]), free_address());
+    let relays = cluster.relay_peers();
+    cluster.start_node(1);
+    cluster.start_node_with(2, &["--http-listen", &http]);
+    let is_ready = || (get(&http, "/readyz").status == 200).then_some(());
+    assert_eq!(call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT"), "+OK");
+    store_texts(&cluster, 200);
+    assert_eq!(call(&cluster, 2, "FT.SEARCH i * LIMIT 0 0"), "*1 :200");
+    relays.iter().for_each(Relay::cut);
+    until("the node is cut off", || is_ready().is_none().then_some(()));
+    assert_eq!(call(&cluster, 1, "DEL 1"), ":1");
+    compact_logs(&cluster, &[1]);
+    relays.iter().for_each(Relay::heal);
+    until("the node is ready", is_ready);
+    let info = call(&cluster, 2, "INFO search");
+    assert!(info.contains("documents=199,"), "{info}");
 }
 
 #[test]

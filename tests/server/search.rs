@@ -146,12 +146,15 @@ fn writes_after_restarts_do_not_make_a_full_store_outgrow_its_limit() {
 
 #[test]
 fn writes_during_a_rebuild_leave_space_for_the_index() {
-    let server = Server::start(&["--memory-max=16mb"]);
-    let client = &mut expect(&server, CREATE);
-    assert_eq!(load(client, 0..350), 350);
-    expect(&server, &format!("{COUNT} -> *1 :350\nFT.ALTER i SCHEMA ADD a TAG -> +OK"));
-    let stored = 350 + load(client, 350..2000);
-    assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
+    // None of these policies finds a key to evict.
+    for policy in ["--evict=none", "--evict=ttl", "--database-limits=1=4mb:lru"] {
+        let server = Server::start(&["--memory-max=16mb", policy]);
+        let client = &mut expect(&server, CREATE);
+        assert_eq!(load(client, 0..350), 350);
+        expect(&server, &format!("{COUNT} -> *1 :350\nFT.ALTER i SCHEMA ADD a TAG -> +OK"));
+        let stored = 350 + load(client, 350..2000);
+        assert_eq!(ask(client, COUNT), format!("*1 :{stored}"), "{policy}");
+    }
 }
 
 #[test]

@@ -117,6 +117,7 @@ impl Machine {
         rest.scripts.inherit(&mut self.state.scripts);
         rest.has_local_password = self.state.has_local_password;
         self.raft.log_mut().begin_loading();
+        self.index_builds = Default::default();
         let former = std::mem::replace(&mut self.state, rest);
         inject_bug!(self, HistorySurvivesInstall, former = self.with_history_of(former));
         former

@@ -354,3 +354,20 @@ fn new_writes_do_not_wait_for_a_whole_backlog() {
     assert_eq!(node.ask("FT.SEARCH i w LIMIT 0 0"), "*1 :501");
     assert!(!Indexing::of(&node.replica.state.store).is_building());
 }
+
+#[test]
+fn only_an_altered_index_reserves_its_former_size() {
+    let mut node = with_documents(3000);
+    let former = maintain_within(&mut node, u64::MAX);
+    for (line, expected) in
+        [("CREATE j SCHEMA g TAG", 0..1), ("ALTER i SCHEMA ADD a TAG", former / 2..2 * former)]
+    {
+        node.write(&format!("FT.{line}"));
+        let store = &mut node.replica.state.store;
+        maintain_indexes(store, 0, None);
+        let reserved = Indexing::of(store).unbuilt_bytes_within(2000);
+        assert!(Indexing::of(store).unbuilt_bytes() > 0, "{line}");
+        assert!(expected.contains(&reserved), "{line}: {reserved} of {former} bytes");
+        maintain_within(&mut node, u64::MAX);
+    }
+}

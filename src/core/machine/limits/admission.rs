@@ -12,7 +12,6 @@ use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::{Command, Request};
 use kvorum_state::store::Size;
-use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::{Pressure, Tier};
 
 use super::{Gauge, Refused, Resource, databases, full_log};
@@ -49,23 +48,23 @@ fn has_space(
     let Some(gauge) = gauges.get(resource) else { return Ok(true) };
     let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
-    let awaits_indexes =
-        || Indexing::of(&machine.state.store).is_active() && gauges.awaits_indexes(gauge, pending);
+    let awaits_indexes = || gauges.indexing().is_active() && gauges.awaits_indexes(gauge, pending);
     if (pending >= gauge.window() || awaits_indexes()) && may_wait {
         return Ok(false);
     }
     let bytes = || command.encoded_len() as u64;
-    let fits = gauges.with_build(gauge).fits(gauges.can_evict(gauge), pending, bytes);
-    if fits { Ok(true) } else { admits_at_limit(machine, gauge, command) }
+    let (with_build, can_evict) = gauges.with_build(gauge);
+    let fits = with_build.fits(can_evict, pending, bytes);
+    if fits { Ok(true) } else { admits_at_limit(machine, gauge, can_evict, command) }
 }
 
 #[cold]
 fn admits_at_limit(
     machine: &mut Machine,
     gauge: Gauge,
+    can_evict: bool,
     command: &Command<'_>,
 ) -> Result<bool, Refusal> {
-    let can_evict = machine.gauges().can_evict(gauge);
     let rules = Rules::of(machine.versions().proposed());
     let checks_scripts = match gauge.resource {
         Resource::Floor if rules.checks_floor_on_apply => true,
@@ -139,8 +138,8 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> MemoryLimit {
     let (gauges, databases) = (machine.gauges(), &machine.state.store.databases);
     let mut data_max = machine.limits.disk.filter(|_| !machine.limits.is_near).unwrap_or(u64::MAX);
     let (mut floor_max, mut can_evict) = (None, true);
-    for gauge @ Gauge { used, max, .. } in gauges.checked().map(|it| gauges.with_build(it)) {
-        let evicts = gauges.can_evict(gauge);
+    for (gauge, evicts) in gauges.checked().map(|it| gauges.with_build(it)) {
+        let Gauge { used, max, .. } = gauge;
         can_evict &= evicts;
         // The second margin is for what writes store beyond their encoded size.
         let margin = if evicts { gauge.margin() } else { 0 };

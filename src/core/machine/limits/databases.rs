@@ -88,6 +88,16 @@ impl Gauges<'_> {
         self.0.state.store.databases[self.0.state.metadata.db_index(number)].data_bytes()
     }
 
+    /// Estimates the percentage of a database that its policy can evict.
+    pub(super) fn evictable_percent(self, number: u8) -> u64 {
+        let state = &self.0.state;
+        match self.database(number).limit.policy {
+            Evict::None => 0,
+            Evict::Ttl => state.store.databases[state.metadata.db_index(number)].volatile_percent(),
+            Evict::Lru | Evict::Lfu => 100,
+        }
+    }
+
     /// Returns the gauge of each database that has a size limit.
     #[inline]
     pub fn of_databases(self) -> impl Iterator<Item = (u8, DatabaseLimit, Gauge)> {

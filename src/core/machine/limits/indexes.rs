@@ -18,7 +18,7 @@ const INDEX_FACTOR: u64 = 16;
 /// How long all writes wait for the first estimate, or for a lag, which then counts as a build.
 const WRITE_DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The progress of a node's indexes since its start.
+/// The progress of a node's indexes since its start, or since it installed a snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
     /// The state has not been current yet.
@@ -35,8 +35,6 @@ enum Stage {
 #[derive(Default)]
 pub(crate) struct IndexBuilds {
     stage: Stage,
-    /// The memory of the indexes and their lag when no build was running.
-    former_bytes: u64,
     /// The size of the data when the running build began.
     initial_data_bytes: Option<u64>,
     /// Since when the lag has been large enough to stop all writes.
@@ -56,35 +54,43 @@ impl IndexBuilds {
 
 impl<'a> Gauges<'a> {
     #[inline(always)]
-    fn indexing(self) -> Indexing<'a> {
+    pub(super) fn indexing(self) -> Indexing<'a> {
         Indexing::of(&self.0.state.store)
     }
 
     /// Adds the memory that a running build still needs to a gauge. Otherwise, the writes after the
-    /// restart of a full store would keep its indexes from fitting again.
+    /// restart of a full store would keep its indexes from fitting again. Also returns whether
+    /// eviction can make space for further writes.
     #[inline(always)]
-    pub(super) fn with_build(self, gauge: Gauge) -> Gauge {
-        let Some(initial) = self.0.index_builds.initial_data_bytes else { return gauge };
-        Gauge { used: gauge.used + self.reserved_bytes(gauge, initial), ..gauge }
+    pub(super) fn with_build(self, gauge: Gauge) -> (Gauge, bool) {
+        let initial = self.0.index_builds.initial_data_bytes;
+        let reserved = initial.map_or(0, |initial| self.reserved_bytes(gauge, initial));
+        (Gauge { used: gauge.used + reserved, ..gauge }, reserved == 0 && self.can_evict(gauge))
     }
 
+    /// Estimates the memory that a build needs beyond what eviction can free.
     #[cold]
     fn reserved_bytes(self, gauge: Gauge, initial_data_bytes: u64) -> u64 {
-        if gauge.resource == Resource::Disk || self.can_evict(gauge) {
+        if gauge.resource == Resource::Disk || self.can_evict_documents(gauge) {
             return 0;
         }
-        let Machine { index_builds: builds, state, .. } = self.0;
-        let mut needed = self.indexing().unbuilt_bytes();
-        // That estimate can be several times too high at first. Once the node is ready, it
-        // therefore reserves at most the former size, in proportion to the data.
-        if builds.stage == Stage::Loaded {
-            let data_bytes = state.store.databases.data_bytes();
-            let per_mille = 1000 * data_bytes / initial_data_bytes.max(1);
-            let final_bytes = builds.former_bytes.saturating_mul(per_mille) / 1000;
-            needed = needed.min(final_bytes.saturating_sub(self.indexing().bytes()));
-        }
+        let data_bytes = self.0.state.store.databases.data_bytes();
+        // The estimate can be several times too high at first. Once the node is ready, it
+        // therefore reserves at most the former sizes, in proportion to the data.
+        let needed = if self.0.index_builds.stage == Stage::Loaded {
+            self.indexing().unbuilt_bytes_within(1000 * data_bytes / initial_data_bytes.max(1))
+        } else {
+            self.indexing().unbuilt_bytes()
+        };
+        let evictable = self.databases().map(|it| it.bytes * self.evictable_percent(it.number));
+        let needed = needed.saturating_sub(evictable.sum::<u64>() / 100);
         // The reserve beyond the limit stays available.
         needed.min(gauge.max.saturating_add(1).saturating_sub(gauge.used))
+    }
+
+    /// Whether the indexed database is mostly a cache, so that eviction also shrinks the indexes.
+    fn can_evict_documents(self, gauge: Gauge) -> bool {
+        self.can_evict(gauge) && self.evictable_percent(0) >= 50
     }
 
     /// Whether the earlier writes may exceed a limit once the indexes have read them.
@@ -94,7 +100,7 @@ impl<'a> Gauges<'a> {
             return false;
         }
         let mut headroom = gauge.max.saturating_sub(gauge.used) / 2;
-        let can_evict = self.can_evict(gauge);
+        let can_evict = self.can_evict_documents(gauge);
         if !can_evict && self.indexing().is_building() {
             if !self.0.index_builds.has_estimate(self.0.raft.now()) {
                 return true;
@@ -138,12 +144,14 @@ impl Machine {
         self.limit_write_delay();
     }
 
-    /// Ends a long wait of the writes, such as after one script has stored many documents. With
-    /// eviction, writes are not refused, so they keep waiting.
+    /// Ends a long wait of the writes, such as after one script has stored many documents. A
+    /// cache refuses no writes, so only their wait bounds its backlog.
     fn limit_write_delay(&mut self) {
         let (gauges, now) = (self.gauges(), self.raft.now());
         let is_lagging = self.raft.is_leader()
-            && gauges.checked().any(|it| !gauges.can_evict(it) && gauges.awaits_indexes(it, 0));
+            && gauges
+                .checked()
+                .any(|it| !gauges.can_evict_documents(it) && gauges.awaits_indexes(it, 0));
         let since = &mut self.index_builds.lagging_since;
         *since = is_lagging.then(|| since.unwrap_or(now));
         if since.is_some_and(|it| now.since(it) >= WRITE_DELAY_MAX) {
@@ -161,11 +169,7 @@ impl Machine {
             store.count_index_lag_as_build();
             builds.stage = Stage::Loading { since: self.raft.now() };
         }
-        let indexing = Indexing::of(store);
-        let is_building = indexing.is_building();
-        if !is_building {
-            builds.former_bytes = indexing.bytes() + indexing.expected_bytes(false);
-        }
+        let is_building = Indexing::of(store).is_building();
         builds.initial_data_bytes =
             is_building.then(|| builds.initial_data_bytes.unwrap_or(store.databases.data_bytes()));
         if matches!(builds.stage, Stage::Loading { .. }) && !is_building {

@@ -110,7 +110,11 @@ impl Indexes {
                 Some(at) => former.swap_remove(at),
                 None => {
                     let Ok(schema) = Schema::parse(&definition.words) else { continue };
-                    Maintained::new(&definition, schema, store.table.hash(b"search").as_number())
+                    let seed = store.table.hash(b"search").as_number();
+                    let mut index = Maintained::new(&definition, schema, seed);
+                    let altered = former.iter().find(|it| it.name == index.name);
+                    index.former_bytes = altered.map_or(0, Maintained::settled_bytes);
+                    index
                 }
             };
             for alias in definition.aliases {
@@ -149,7 +153,12 @@ impl Indexes {
         self.dropped.pop_if(|index| index.free(2 * TURN_WORK));
         let written = self.all.iter().map(Maintained::written_keys).sum::<usize>();
         let mut work = TURN_WORK * (1 + written / 1024).min(WORK_FACTOR_MAX);
-        self.all.iter_mut().for_each(|index| index.is_waiting = false);
+        for index in &mut self.all {
+            index.is_waiting = false;
+            if !index.is_building() {
+                index.former_bytes = 0;
+            }
+        }
         for _ in 0..self.all.len() {
             if work > 0 {
                 self.cursor = (self.cursor + 1) % self.all.len();
@@ -243,6 +252,17 @@ impl<'a> Indexing<'a> {
     #[must_use]
     pub fn unbuilt_bytes(self) -> u64 {
         self.maintained().map(Maintained::unbuilt_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Like [`unbuilt_bytes`](Indexing::unbuilt_bytes), but only counts each index up to this
+    /// proportion of its former size.
+    #[must_use]
+    pub fn unbuilt_bytes_within(self, per_mille: u64) -> u64 {
+        let bytes = self.maintained().map(|it| {
+            let final_bytes = (it.former_bytes as u64).saturating_mul(per_mille) / 1000;
+            it.unbuilt_bytes().min(final_bytes.saturating_sub(it.bytes() as u64))
+        });
+        bytes.fold(0, u64::saturating_add)
     }
 
     /// Whether a build is about to start, or is running.

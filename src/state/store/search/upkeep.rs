@@ -79,6 +79,9 @@ pub(super) struct Maintained {
     prefers_lag: bool,
     /// The most that a recent document has added to the index.
     growth_bytes: usize,
+    /// The size that the running build should reach, from the former size and lag. It is zero for
+    /// a new index.
+    pub(super) former_bytes: usize,
     /// Whether the work of this turn has stopped for cold values or for memory.
     pub(super) is_waiting: bool,
 }
@@ -99,6 +102,7 @@ impl Maintained {
             backlog: 0,
             prefers_lag: false,
             growth_bytes: 0,
+            former_bytes: 0,
             is_waiting: false,
         }
     }
@@ -138,6 +142,11 @@ impl Maintained {
         (self.lag() + resumed) * self.growth_bytes
     }
 
+    /// Estimates the memory once the index has regained its former size, and has read its lag.
+    pub(super) fn settled_bytes(&self) -> usize {
+        self.former_bytes.max(self.bytes() + self.expected_bytes(false))
+    }
+
     /// Estimates the memory that the rest of a build will add, from the documents so far.
     pub(super) fn unbuilt_bytes(&self) -> u64 {
         let (indexed, visited) = (self.index.count(), self.next_bucket as u64);
@@ -168,6 +177,7 @@ impl Maintained {
     }
 
     pub(super) fn count_lag_as_build(&mut self) {
+        self.former_bytes = self.settled_bytes();
         self.backlog = self.written_keys();
     }
 
