@@ -158,6 +158,19 @@ fn writes_during_a_rebuild_leave_space_for_the_index() {
 }
 
 #[test]
+fn a_rebuild_refuses_no_write_that_eviction_makes_space_for() {
+    let server = Server::start(&["--memory-max=1gb", "--evict=ttl"]);
+    let client = &mut expect(&server, CREATE);
+    assert_eq!(load(client, 0..350), 350);
+    (0..170).for_each(|key| assert_eq!(ask(client, &format!("EXPIRE {key} 1000")), ":1"));
+    assert_eq!(ask(client, COUNT), "*1 :350");
+    let limit = info(client, "used_memory_dataset");
+    assert_eq!(ask(client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
+    assert_eq!(ask(client, "FT.ALTER i SCHEMA ADD a TAG"), "+OK");
+    assert_eq!(load(client, 350..410), 60);
+}
+
+#[test]
 fn dropping_an_oversized_index_or_deleting_its_keys_restores_service() {
     let server = Server::start(&["--memory-max=8mb"]);
     let client = &mut Resp::connect(server.address());

@@ -82,7 +82,9 @@ fn admits_at_limit(
         MemoryNeed::Reserve if !gauge.is_exhausted() => Ok(true),
         MemoryNeed::Reserve if can_evict => Ok(false),
         MemoryNeed::Script if checks_scripts => Ok(true),
-        _ if gauge.fits(can_evict, pending, bytes) => Err(Refusal::IndexBuild),
+        _ if machine.gauges().can_evict(gauge) || gauge.fits(false, pending, bytes) => {
+            Err(Refusal::IndexBuild)
+        }
         _ => {
             // A write that exceeds a setting on its own does not show that the store is full.
             if gauge.resource == Resource::Disk || bytes() <= gauge.max {

@@ -64,13 +64,15 @@ impl<'a> Gauges<'a> {
     #[inline(always)]
     pub(super) fn with_build(self, gauge: Gauge) -> (Gauge, bool) {
         let initial = self.0.index_builds.initial_data_bytes;
-        let reserved = initial.map_or(0, |initial| self.reserved_bytes(gauge, initial));
-        (Gauge { used: gauge.used + reserved, ..gauge }, reserved == 0 && self.can_evict(gauge))
+        let needed = initial.map_or(0, |initial| self.needed_bytes(gauge, initial));
+        // The reserve beyond the limit stays available.
+        let reserved = needed.min(gauge.max.saturating_add(1).saturating_sub(gauge.used));
+        (Gauge { used: gauge.used + reserved, ..gauge }, needed == 0 && self.can_evict(gauge))
     }
 
     /// Estimates the memory that a build needs beyond what eviction can free.
     #[cold]
-    fn reserved_bytes(self, gauge: Gauge, initial_data_bytes: u64) -> u64 {
+    fn needed_bytes(self, gauge: Gauge, initial_data_bytes: u64) -> u64 {
         if gauge.resource == Resource::Disk || self.can_evict_documents(gauge) {
             return 0;
         }
@@ -82,10 +84,10 @@ impl<'a> Gauges<'a> {
         } else {
             self.indexing().unbuilt_bytes()
         };
-        let evictable = self.databases().map(|it| it.bytes * self.evictable_percent(it.number));
-        let needed = needed.saturating_sub(evictable.sum::<u64>() / 100);
-        // The reserve beyond the limit stays available.
-        needed.min(gauge.max.saturating_add(1).saturating_sub(gauge.used))
+        let index_bytes = needed.saturating_add(self.indexing().bytes());
+        let sizes = self.databases().map(|it| (it.number, it.bytes)).chain([(0, index_bytes)]);
+        let evictable = sizes.map(|(number, bytes)| bytes / 100 * self.evictable_percent(number));
+        evictable.fold(needed, u64::saturating_sub)
     }
 
     /// Whether the indexed database is mostly a cache, so that eviction also shrinks the indexes.
