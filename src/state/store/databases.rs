@@ -74,12 +74,6 @@ impl Database {
         self.data_bytes
     }
 
-    /// Returns the percentage of its keys that have a TTL.
-    #[must_use]
-    pub fn volatile_percent(&self) -> u64 {
-        100 * self.deadlines as u64 / self.keys.max(1) as u64
-    }
-
     #[inline]
     pub(super) fn add(&mut self, item: &Item) {
         self.keys += 1;

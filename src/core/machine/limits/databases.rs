@@ -93,7 +93,11 @@ impl Gauges<'_> {
         let state = &self.0.state;
         match self.database(number).limit.policy {
             Evict::None => 0,
-            Evict::Ttl => state.store.databases[state.metadata.db_index(number)].volatile_percent(),
+            Evict::Ttl => {
+                let database = state.store.database(state.metadata.db_index(number));
+                let (keys, volatile) = database.count_with_expired();
+                (100 * volatile / keys.max(1)) as u64
+            }
             Evict::Lru | Evict::Lfu => 100,
         }
     }

@@ -63,8 +63,10 @@ impl<'a> Gauges<'a> {
     /// eviction can make space for further writes.
     #[inline(always)]
     pub(super) fn with_build(self, gauge: Gauge) -> (Gauge, bool) {
-        let initial = self.0.index_builds.initial_data_bytes;
-        let needed = initial.map_or(0, |initial| self.needed_bytes(gauge, initial));
+        let Some(initial) = self.0.index_builds.initial_data_bytes else {
+            return (gauge, self.can_evict(gauge));
+        };
+        let needed = self.needed_bytes(gauge, initial);
         // The reserve beyond the limit stays available.
         let reserved = needed.min(gauge.max.saturating_add(1).saturating_sub(gauge.used));
         (Gauge { used: gauge.used + reserved, ..gauge }, needed == 0 && self.can_evict(gauge))
