@@ -144,10 +144,14 @@ impl Node {
         if Tier::is_enabled(self.store()) {
             self.maintain_values();
         }
-        if Indexing::of(self.store()).is_active() {
+        let has_indexes = Indexing::of(self.store()).is_active();
+        if has_indexes {
             self.machine.maintain_indexes();
         }
         self.evictor.evict(&mut self.machine);
+        if has_indexes {
+            self.machine.throttle_indexes(self.evictor.is_running(&self.machine));
+        }
         self.compactor.compact_etcd(&mut self.machine);
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);

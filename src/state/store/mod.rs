@@ -406,6 +406,7 @@ impl Store {
     pub fn take(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
         if self.watches_changes() {
             self.before_change(hash, database, key);
+            self.search.iter_mut().for_each(|indexes| indexes.note_removal(database, key));
         }
         self.take_out(hash, database, key)
     }

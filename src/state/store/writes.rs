@@ -348,7 +348,10 @@ impl Store {
     ) -> bool {
         assert!(!collection.is_empty(), "a collection disappears with its last element");
         self.note_use(hash, database);
-        let before = self.take(hash, database, key);
+        if self.watches_changes() {
+            self.before_change(hash, database, key);
+        }
+        let before = self.take_out(hash, database, key);
         let fields = self.fields(version, database, before.as_ref(), deadline);
         self.insert(hash, Item::of_collection(version, &fields, key, collection));
         before.is_some_and(|before| before.is_string())

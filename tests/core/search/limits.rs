@@ -234,7 +234,7 @@ fn maintain_within(node: &mut Node, limit: u64) -> u64 {
     });
     assert!(is_done, "the background work ends");
     assert_eq!(store.bytes(), store.bytes_from_scratch());
-    assert_eq!(Indexing::of(store).expected_bytes(true), 0, "no write waits for a paused index");
+    assert_eq!(Indexing::of(store).expected_bytes(), 0, "no write waits for a paused index");
     Indexing::of(store).bytes()
 }
 
@@ -349,7 +349,7 @@ fn new_writes_do_not_wait_for_a_whole_backlog() {
     let store = &mut node.replica.state.store;
     (0..2).for_each(|_| maintain_indexes(store, 0, None));
     let indexing = Indexing::of(store);
-    assert_eq!(indexing.expected_bytes(false), 0);
+    assert_eq!(indexing.expected_bytes(), 0);
     assert!(indexing.is_building() && indexing.unbuilt_bytes() > 0);
     assert_eq!(node.ask("FT.SEARCH i w LIMIT 0 0"), "*1 :501");
     assert!(!Indexing::of(&node.replica.state.store).is_building());

@@ -1,6 +1,7 @@
 //! Searches on a state without a node.
 
 mod beside_redis;
+mod eviction;
 mod limits;
 mod model;
 mod under_writes;

@@ -68,6 +68,13 @@ impl Evictor {
         has_work && self.searched_at != machine.raft.log().applied()
     }
 
+    /// Whether this node is the leader, and an eviction or the maintenance is about to free memory.
+    pub(crate) fn is_running(&self, machine: &Machine) -> bool {
+        machine.raft.is_leader()
+            && (self.last_entry > machine.raft.log().applied()
+                || machine.state.store.eviction().is_reclaiming())
+    }
+
     /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
     pub(crate) fn evict(&mut self, machine: &mut Machine) {
         self.track_usage(machine);

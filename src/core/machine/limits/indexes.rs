@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kvorum_state::store::search::{ExceededLimit, Indexing, maintain_indexes};
+use kvorum_state::store::search::{ExceededLimit, Indexing, maintain_indexes, yield_to_eviction};
 
 use super::{Gauge, Gauges, Resource};
 use crate::machine::Machine;
@@ -104,15 +104,14 @@ impl<'a> Gauges<'a> {
             return false;
         }
         let mut headroom = gauge.max.saturating_sub(gauge.used) / 2;
-        let can_evict = self.can_evict_documents(gauge);
-        if !can_evict && self.indexing().is_building() {
+        if self.indexing().is_building() && !self.can_evict_documents(gauge) {
             if !self.0.index_builds.has_estimate(self.0.raft.now()) {
                 return true;
             }
             // The estimate follows new documents with a delay.
             headroom = headroom.min(gauge.max / 16);
         }
-        let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes(can_evict);
+        let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes();
         expected >= headroom.max(gauge.margin())
     }
 
@@ -134,7 +133,7 @@ impl Machine {
         let indexing = self.gauges().indexing();
         match self.index_builds.stage {
             Stage::CatchingUp => indexing.is_building() || indexing.lags(),
-            Stage::Loading { .. } => indexing.is_building(),
+            Stage::Loading { .. } => indexing.is_building() || indexing.has_deletions(),
             Stage::Loaded => false,
         }
     }
@@ -148,14 +147,26 @@ impl Machine {
         self.limit_write_delay();
     }
 
-    /// Ends a long wait of the writes, such as after one script has stored many documents. A
-    /// cache refuses no writes, so only their wait bounds its backlog.
+    /// Makes the indexes wait for a running eviction from the same excess as the writes. A build
+    /// that outpaced eviction would keep the writes waiting until its end.
+    ///
+    /// The decision holds for the next turn's work. So the writes get the freed memory first, and
+    /// the indexes advance whenever the writes could.
+    #[inline(never)]
+    pub(crate) fn throttle_indexes(&mut self, is_evicting: bool) {
+        let gauges = self.gauges();
+        let stops_writes = |it: Gauge| {
+            it.resource != Resource::Disk && gauges.can_evict(it) && !it.fits(true, 0, || 0)
+        };
+        let is_behind = is_evicting && gauges.checked().any(stops_writes);
+        yield_to_eviction(&mut self.state.store, is_behind);
+    }
+
+    /// Ends a long wait of the writes, such as after one script has stored many documents.
     fn limit_write_delay(&mut self) {
         let (gauges, now) = (self.gauges(), self.raft.now());
-        let is_lagging = self.raft.is_leader()
-            && gauges
-                .checked()
-                .any(|it| !gauges.can_evict_documents(it) && gauges.awaits_indexes(it, 0));
+        let is_lagging =
+            self.raft.is_leader() && gauges.checked().any(|it| gauges.awaits_indexes(it, 0));
         let since = &mut self.index_builds.lagging_since;
         *since = is_lagging.then(|| since.unwrap_or(now));
         if since.is_some_and(|it| now.since(it) >= WRITE_DELAY_MAX) {
@@ -176,8 +187,8 @@ impl Machine {
         let is_building = Indexing::of(store).is_building();
         builds.initial_data_bytes =
             is_building.then(|| builds.initial_data_bytes.unwrap_or(store.databases.data_bytes()));
-        if matches!(builds.stage, Stage::Loading { .. }) && !is_building {
-            builds.stage = Stage::Loaded;
+        if matches!(builds.stage, Stage::Loading { .. }) && !self.is_loading_indexes() {
+            self.index_builds.stage = Stage::Loaded;
         }
     }
 }

@@ -13,7 +13,7 @@ use kvorum_protocol::limits::SETTINGS;
 use kvorum_search::Schema;
 pub use kvorum_search::{Catalog, Progress};
 pub use request::{Caller, Search};
-use upkeep::Maintained;
+use upkeep::{Documents, Maintained};
 
 use super::{Item, KeyHash, Store};
 
@@ -90,6 +90,14 @@ impl Indexes {
         }
     }
 
+    /// Notes that the change of a [marked](Indexes::mark) key is its removal.
+    #[inline(never)]
+    pub(super) fn note_removal(&mut self, database: u8, key: &[u8]) {
+        if database == self.database {
+            self.all.iter_mut().for_each(|index| index.note_removal(key));
+        }
+    }
+
     /// Notes that any key of a database may have changed.
     pub(super) fn note_replaced(&mut self, database: u8) {
         (database == self.database).then(|| self.rebuild());
@@ -139,31 +147,44 @@ impl Indexes {
         self.all.iter_mut().for_each(|index| index.limit_growth(reserve));
     }
 
-    /// Works on one index: see [`Maintained::advance`].
-    fn advance(&mut self, at: usize, store: &Store, forced: usize, work: &mut usize) -> Progress {
+    /// Works on one index, and counts the change of its memory.
+    fn update<T>(
+        &mut self,
+        at: usize,
+        store: &Store,
+        work: impl FnOnce(&mut Maintained, &Documents<'_>) -> T,
+    ) -> T {
         let index = &mut self.all[at];
         self.bytes -= index.bytes();
-        let keys = upkeep::Documents::new(store, self.database, super::tier::Waiter::Index(at));
-        let progress = index.advance(&keys, forced, work);
+        let keys = Documents::new(store, self.database, super::tier::Waiter::Index(at));
+        let result = work(index, &keys);
         self.bytes += index.bytes();
-        progress
+        result
     }
 
     fn maintain(&mut self, store: &Store) {
         self.dropped.pop_if(|index| index.free(2 * TURN_WORK));
-        let written = self.all.iter().map(Maintained::written_keys).sum::<usize>();
-        let mut work = TURN_WORK * (1 + written / 1024).min(WORK_FACTOR_MAX);
+        let changed = self.all.iter().map(Maintained::changed_keys).sum::<usize>();
+        let mut work = TURN_WORK * (1 + changed / 1024).min(WORK_FACTOR_MAX);
         for index in &mut self.all {
             index.is_waiting = false;
             if !index.is_building() {
                 index.former_bytes = 0;
             }
         }
+        // Eviction waits for the deletions of all indexes, so none grows before those are read.
+        for at in 0..self.all.len() {
+            if self.all[at].has_deletions() {
+                self.update(at, store, |index, keys| index.read_deletions(keys, &mut work));
+            }
+        }
         for _ in 0..self.all.len() {
             if work > 0 {
                 self.cursor = (self.cursor + 1) % self.all.len();
                 if self.all[self.cursor].has_work() {
-                    self.advance(self.cursor, store, 0, &mut work);
+                    self.update(self.cursor, store, |index, keys| {
+                        index.advance(keys, 0, &mut work)
+                    });
                 }
             }
         }
@@ -208,6 +229,12 @@ pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<
     });
 }
 
+/// Suspends the builds and the large lags of the search indexes while eviction `is_behind`.
+pub fn yield_to_eviction(store: &mut Store, is_behind: bool) {
+    let all = store.search.iter_mut().flat_map(|it| &mut it.all);
+    all.for_each(|index| index.yield_to_eviction(is_behind));
+}
+
 /// A view of the pending work and the memory of a store's indexes.
 #[derive(Clone, Copy)]
 pub struct Indexing<'a>(Option<&'a Indexes>);
@@ -238,14 +265,19 @@ impl<'a> Indexing<'a> {
     /// Whether the memory of a search index has yet to follow a write or a deletion.
     #[must_use]
     pub fn lags(self) -> bool {
-        self.maintained().any(|it| it.written_keys() > 0)
+        self.maintained().any(|it| it.changed_keys() > 0)
+    }
+
+    /// Whether a search index has yet to free the memory of a deleted key.
+    #[must_use]
+    pub fn has_deletions(self) -> bool {
+        self.maintained().any(Maintained::has_deletions)
     }
 
     /// Estimates the memory that the applied writes have yet to add to the search indexes.
-    /// `counts_resumed` includes those that an index reads after a pause.
     #[must_use]
-    pub fn expected_bytes(self, counts_resumed: bool) -> u64 {
-        self.maintained().map(|it| it.expected_bytes(counts_resumed) as u64).sum()
+    pub fn expected_bytes(self) -> u64 {
+        self.maintained().map(|it| it.expected_bytes() as u64).sum()
     }
 
     /// Estimates the memory that the builds have yet to add.

@@ -237,7 +237,8 @@ impl Part {
         let written = self.pending.map_or(0, |it| pending.saturating_sub(it));
         let forced = (2 * written).min(2 * self.forced + 1);
         (written > 0).then(|| self.forced = forced);
-        let progress = indexes.advance(at, store, forced, &mut { STEP_WORK });
+        let progress = indexes
+            .update(at, store, |index, keys| index.advance(keys, forced, &mut { STEP_WORK }));
         let (index, status) = (&indexes.all[at], indexes.all[at].status());
         self.pending = index.is_built().then_some(status.pending);
         match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {

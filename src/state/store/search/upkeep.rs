@@ -1,8 +1,8 @@
 //! Builds one index, and keeps it up to date.
 //!
 //! Invariant: for each key in a bucket before `next_bucket`, the index has the key's present state
-//! unless the key is dirty, deferred or expired. The index has no deferred key, and no key of a
-//! later bucket.
+//! unless the key is dirty, deleted, deferred or expired. No key is in two of those three sets. The
+//! index has no deferred key, and no key of a later bucket.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,11 @@ use super::IndexStatus;
 use crate::store::tier::{self, Waiter};
 use crate::store::{BUCKETS, Item, KeyHash, Store, Wanted, bucket_of};
 
-/// The memory of a dirty or deferred key beyond its name.
+/// The memory of a dirty, deleted or deferred key beyond its name.
 const DIRTY_KEY_BYTES: usize = 40;
+
+/// A lag that adds less does not yield to eviction, so that searches of a busy cache do not wait.
+const YIELDING_BYTES_MIN: usize = 256 << 10;
 
 /// The cold documents that are fetched together.
 const FETCHED_DOCUMENTS: usize = 64;
@@ -59,9 +62,11 @@ pub(super) struct Maintained {
     words: Vec<Box<[u8]>>,
     pub(super) index: Index,
     dirty: BTreeSet<Box<[u8]>>,
-    /// The documents that wait for memory. None of them is also dirty.
+    /// The keys whose last change was a removal. They are read first, because they free memory.
+    deleted: BTreeSet<Box<[u8]>>,
+    /// The documents that wait for memory.
     deferred: BTreeSet<Box<[u8]>>,
-    /// The memory of the dirty and the deferred keys.
+    /// The memory of the dirty, the deleted and the deferred keys.
     dirty_bytes: usize,
     /// The size that the index may reach while a memory limit is exceeded.
     bytes_max: Option<usize>,
@@ -84,6 +89,8 @@ pub(super) struct Maintained {
     pub(super) former_bytes: usize,
     /// Whether the work of this turn has stopped for cold values or for memory.
     pub(super) is_waiting: bool,
+    /// Whether only deletions are read until eviction has caught up.
+    awaits_eviction: bool,
 }
 
 impl Maintained {
@@ -93,6 +100,7 @@ impl Maintained {
             words: definition.words.iter().copied().map(Box::from).collect(),
             index: Index::new(schema, seed),
             dirty: BTreeSet::new(),
+            deleted: BTreeSet::new(),
             deferred: BTreeSet::new(),
             dirty_bytes: 0,
             bytes_max: None,
@@ -104,6 +112,7 @@ impl Maintained {
             growth_bytes: 0,
             former_bytes: 0,
             is_waiting: false,
+            awaits_eviction: false,
         }
     }
 
@@ -136,15 +145,20 @@ impl Maintained {
         self.bytes_max = bytes.map(|it| self.bytes_max.unwrap_or(self.index.bytes() + it));
     }
 
-    /// Estimates the memory that the lag will add, and optionally the deferred keys after a pause.
-    pub(super) fn expected_bytes(&self, counts_resumed: bool) -> usize {
-        let resumed = if self.is_paused() || !counts_resumed { 0 } else { self.deferred.len() };
-        (self.lag() + resumed) * self.growth_bytes
+    /// Suspends a build or a large lag while eviction `is_behind`.
+    pub(super) fn yield_to_eviction(&mut self, is_behind: bool) {
+        self.awaits_eviction =
+            is_behind && (self.is_building() || self.expected_bytes() >= YIELDING_BYTES_MIN);
+    }
+
+    /// Estimates the memory that the lag will add.
+    pub(super) fn expected_bytes(&self) -> usize {
+        self.lag() * self.growth_bytes
     }
 
     /// Estimates the memory once the index has regained its former size, and has read its lag.
     pub(super) fn settled_bytes(&self) -> usize {
-        self.former_bytes.max(self.bytes() + self.expected_bytes(false))
+        self.former_bytes.max(self.bytes() + self.expected_bytes())
     }
 
     /// Estimates the memory that the rest of a build will add, from the documents so far.
@@ -157,17 +171,29 @@ impl Maintained {
         let found = indexed + (self.bucket_keys + self.deferred.len()) as u64;
         // The visited buckets are a random sample, so this adds three standard deviations.
         let unvisited = (found + 3 * found.isqrt()) * (BUCKETS as u64 - visited) / visited;
-        // A backlog of overwrites or deletions adds nothing.
+        // A backlog of overwrites adds nothing.
         let backlog_bytes = self.backlog as u64 * average.min(self.growth_bytes as u64);
         (found - indexed + unvisited).saturating_mul(average).saturating_add(backlog_bytes)
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !(self.is_waiting || self.is_built() && self.dirty.is_empty())
+        self.has_deletions()
+            || !(self.is_waiting
+                || self.awaits_eviction
+                || self.is_built() && self.dirty.is_empty())
+    }
+
+    pub(super) fn has_deletions(&self) -> bool {
+        !self.deleted.is_empty()
+    }
+
+    /// Returns the number of written and deleted keys that remain to be read.
+    pub(super) fn changed_keys(&self) -> usize {
+        self.written_keys() + self.deleted.len()
     }
 
     /// Returns the number of keys that are dirty because of writes.
-    pub(super) fn written_keys(&self) -> usize {
+    fn written_keys(&self) -> usize {
         self.dirty.len() - self.bucket_keys
     }
 
@@ -190,7 +216,7 @@ impl Maintained {
             bytes: self.bytes(),
             built: self.next_bucket as f64 / BUCKETS as f64 * (1.0 - missing),
             is_paused: self.is_paused(),
-            pending: self.dirty.len(),
+            pending: self.dirty.len() + self.deleted.len(),
             failures: self.index.failure_count(),
         }
     }
@@ -201,14 +227,23 @@ impl Maintained {
         if is_covered { self.add_dirty(key) } else { 0 }
     }
 
+    /// Notes that the change of a marked key is its removal.
+    pub(super) fn note_removal(&mut self, key: &[u8]) {
+        self.deleted.extend(self.dirty.take(key));
+        self.bucket_keys = self.bucket_keys.min(self.dirty.len());
+        self.backlog = self.backlog.min(self.written_keys());
+    }
+
     fn add_dirty(&mut self, key: &[u8]) -> usize {
-        let is_new = self.dirty.insert(key.into()) && !self.deferred.remove(key);
+        let is_new = self.dirty.insert(key.into())
+            && !self.deferred.remove(key)
+            && !self.deleted.remove(key);
         let bytes = usize::from(is_new) * (DIRTY_KEY_BYTES + key.len());
         self.dirty_bytes += bytes;
         bytes
     }
 
-    /// Reads the first `forced` dirty keys without a budget, and then spends `work`.
+    /// Reads the first `forced` changed keys without a budget, and then spends `work`.
     pub(super) fn advance(
         &mut self,
         keys: &Documents<'_>,
@@ -216,9 +251,13 @@ impl Maintained {
         work: &mut usize,
     ) -> Progress {
         for _ in 0..forced {
-            self.read_dirty(keys, true);
+            self.read_deleted(keys).or_else(|| self.read_dirty(keys, true));
         }
+        self.read_deletions(keys, work);
         while *work > 0 {
+            if self.awaits_eviction {
+                return Progress::Waiting;
+            }
             let may_build = !self.is_paused() && keys.store.table.is_settled();
             let done = if may_build && !self.is_built() && self.bucket_keys == 0 {
                 Some(self.continue_build(keys))
@@ -237,6 +276,27 @@ impl Maintained {
             *work = work.saturating_sub(done);
         }
         Progress::Running
+    }
+
+    /// Spends `work` only on deleted keys.
+    pub(super) fn read_deletions(&mut self, keys: &Documents<'_>, work: &mut usize) {
+        while *work > 0
+            && let Some(done) = self.read_deleted(keys)
+        {
+            *work = work.saturating_sub(done);
+        }
+    }
+
+    /// Removes the document of the first deleted key, and returns the work.
+    fn read_deleted(&mut self, keys: &Documents<'_>) -> Option<usize> {
+        let key = self.deleted.pop_first()?;
+        // The store may insert a key after it has removed it, without marking it again.
+        if keys.item(&key).is_some() {
+            self.dirty.insert(key);
+            return Some(1);
+        }
+        self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
+        Some(self.index.remove(&key))
     }
 
     /// Marks some deferred documents, or those of the next buckets, as dirty, and returns the work.
@@ -315,7 +375,8 @@ impl Maintained {
     /// Frees a part of a dropped index, and returns whether it is empty.
     pub(super) fn free(&mut self, mut work: usize) -> bool {
         while work > 0 {
-            let key = self.dirty.pop_first().or_else(|| self.deferred.pop_first());
+            let sets = [&mut self.dirty, &mut self.deleted, &mut self.deferred];
+            let key = sets.into_iter().find_map(BTreeSet::pop_first);
             let Some(done) = key.map(|_| 1).or_else(|| self.index.remove_any()) else { break };
             work = work.saturating_sub(done);
         }

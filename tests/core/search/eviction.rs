@@ -1,0 +1,186 @@
+//! Eviction while the indexes have a backlog, on one node in virtual time.
+
+use std::time::Duration;
+
+use kvorum::core::state::store::search::Indexing;
+use kvorum::core::{Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{Command, Op};
+
+use super::words;
+use crate::support::driver::{Driver, lone_config, start};
+
+const LIMIT: usize = 8 << 20;
+const CREATE: &str = "FT.CREATE i SCHEMA t TEXT NOSTEM";
+
+const TURN: Duration = Duration::from_millis(50);
+
+/// During one sync, an index can grow by more than the margin of the limit.
+const SYNC_TURNS: usize = 7;
+
+/// A write may wait half a second for a lag, and then for two evictions.
+const WAIT_TURNS_MAX: usize = 10 + 2 * SYNC_TURNS;
+
+struct Cache {
+    node: Node,
+    now: Now,
+    out: Output,
+    turns: usize,
+}
+
+impl Driver for Cache {
+    fn parts(&mut self) -> (&mut Node, &Now, &mut Output) {
+        (&mut self.node, &self.now, &mut self.out)
+    }
+
+    fn on_polled(&mut self) {
+        let reply = &self.out.values.bytes;
+        assert!(!reply.starts_with(b"-"), "{}", reply.escape_ascii());
+    }
+}
+
+impl Cache {
+    /// Starts a node that evicts from one database.
+    fn new(database: u8) -> Cache {
+        let config = NodeConfig {
+            memory_max: Some(LIMIT as u64),
+            database_limits: format!("{database}=lru").parse().unwrap(),
+            ..lone_config()
+        };
+        let now = Now { wall_ms: 1_700_000_000_000, ..Now::default() };
+        let mut cache = Cache { node: start(config, &[]), now, out: Output::default(), turns: 0 };
+        cache.settle();
+        cache
+    }
+
+    fn turn(&mut self) {
+        self.now.monotonic = self.now.monotonic.after(TURN);
+        self.node.tick(&self.now);
+        self.turns += 1;
+        assert!(self.turns < 10_000, "the background work ends");
+        if self.turns.is_multiple_of(SYNC_TURNS) {
+            self.run_until_idle();
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.node.store().bytes()
+    }
+
+    fn is_busy(&self) -> bool {
+        let indexing = Indexing::of(self.node.store());
+        indexing.is_building() || indexing.lags() || self.bytes() > LIMIT
+    }
+
+    fn settle(&mut self) {
+        (0..4 * SYNC_TURNS).for_each(|_| self.turn());
+        while self.is_busy() {
+            self.turn();
+        }
+        assert_eq!(self.bytes(), self.node.store().bytes_from_scratch());
+    }
+
+    /// Appends a write to the log, and returns the turns that it has waited.
+    fn append(&mut self, database: u8, line: &str) -> usize {
+        let (mut bytes, first_turn) = (Vec::new(), self.turns);
+        Call::encode(database, words(line).into_iter().map(str::as_bytes), &mut bytes);
+        let command = Command::new(Op::Call(Call::written(&bytes)));
+        loop {
+            match self.node.write(&self.now, ReplyTo::new(0, 0), &command, &Options::default()) {
+                WriteOutcome::Waiting(_) => return self.turns - first_turn,
+                WriteOutcome::Later => self.turn(),
+                outcome => panic!("{line:.40}: {outcome:?}"),
+            }
+        }
+    }
+
+    fn write(&mut self, database: u8, line: &str) {
+        self.append(database, line);
+        self.run_until_idle();
+    }
+
+    /// Adds strings until the store has this size.
+    fn fill(&mut self, database: u8, bytes: usize) {
+        while self.bytes() < bytes {
+            let key = self.node.applied();
+            self.write(database, &format!("SET s{key} {}", "x".repeat(10_000)));
+        }
+    }
+
+    /// Stores documents in one entry. Each takes about 25 kB in an index.
+    fn store_documents(&mut self, count: usize) {
+        let text = "local t = {} for w = 1, 200 do t[w] = key .. 'w' .. w end";
+        let store = "redis.call('HSET', key, 't', table.concat(t, ' '))";
+        self.write(0, &format!("EVAL `for key = 1, {count} do {text} {store} end` 0"));
+    }
+
+    fn keys(&self, database: u8) -> usize {
+        self.node.store().database(database).count_with_expired().0
+    }
+
+    /// Writes in each turn until the indexes are complete, and checks the waits and the memory.
+    fn write_until_indexed(&mut self, database: u8) {
+        let first_turn = self.turns;
+        while self.is_busy() {
+            let turns = self.append(database, "SET small value");
+            assert!(turns <= WAIT_TURNS_MAX, "a write has waited for {turns} turns");
+            self.turn();
+            assert!(self.bytes() < LIMIT / 8 * 9, "{} bytes", self.bytes());
+        }
+        assert!(self.turns - first_turn > WAIT_TURNS_MAX, "the backlog outlasts a wait");
+        self.settle();
+        assert!(self.bytes() > LIMIT / 16 * 15, "eviction has left only {} bytes", self.bytes());
+    }
+}
+
+#[test]
+fn a_write_to_a_full_cache_does_not_wait_for_a_whole_backlog() {
+    for database in [1, 0] {
+        let mut cache = Cache::new(database);
+        cache.write(0, CREATE);
+        cache.settle();
+        cache.fill(database, LIMIT / 16 * 15);
+        cache.store_documents(220);
+        cache.write_until_indexed(database);
+        assert!(database == 0 || cache.keys(0) == 220);
+    }
+}
+
+#[test]
+fn a_cache_accepts_writes_during_a_backlog_that_cannot_fit() {
+    let mut cache = Cache::new(0);
+    cache.write(0, CREATE);
+    cache.settle();
+    cache.store_documents(900);
+    cache.write_until_indexed(0);
+    let status = Indexing::of(cache.node.store()).statuses().next().unwrap();
+    assert_eq!(status.documents + 1, cache.keys(0) as u64);
+}
+
+#[test]
+fn a_build_does_not_outpace_eviction() {
+    let mut cache = Cache::new(1);
+    cache.store_documents(220);
+    cache.fill(1, LIMIT / 16 * 15);
+    cache.write(0, CREATE);
+    cache.write_until_indexed(1);
+    assert_eq!(cache.keys(0), 220);
+}
+
+#[test]
+fn no_key_is_evicted_for_the_index_memory_of_deleted_documents() {
+    let mut cache = Cache::new(1);
+    cache.write(0, CREATE);
+    cache.store_documents(220);
+    cache.settle();
+    cache.fill(1, LIMIT / 16 * 15);
+    let keys = cache.keys(1);
+    cache.write(0, "EVAL `for key = 1, 220 do redis.call('DEL', key) end` 0");
+    for key in 0..40 {
+        let turns = cache.append(1, &format!("SET {key} {}", "x".repeat(100_000)));
+        assert!(turns <= WAIT_TURNS_MAX, "a write has waited for {turns} turns");
+        cache.run_until_idle();
+    }
+    cache.settle();
+    assert_eq!(cache.keys(1), keys + 40);
+}
