@@ -249,7 +249,7 @@ impl<'a> Eviction<'a> {
     pub fn is_reclaiming(self) -> bool {
         (!self.store.table.is_settled() || self.store.maintenance.is_sweeping())
             && self.store.walk.is_none()
-            || Indexing::of(self.store).has_deletions()
+            || Indexing::of(self.store).is_reclaiming()
     }
 
     /// Returns the evictable items of the lowest `rank` that together hold `goal_bytes` of a

@@ -1,13 +1,15 @@
 //! Eviction while the indexes have a backlog, on one node in virtual time.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use kvorum::core::state::store::search::Indexing;
+use kvorum::core::state::store::search::{Caller, Indexing, Progress, Search};
 use kvorum::core::{Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
+use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Command, Op};
 
-use super::words;
+use super::{reply_of, search, words};
 use crate::support::driver::{Driver, lone_config, start};
 
 const LIMIT: usize = 8 << 20;
@@ -26,6 +28,11 @@ struct Cache {
     now: Now,
     out: Output,
     turns: usize,
+    /// A search that takes a step in each turn, and its start.
+    search: Option<(Search, Now)>,
+    /// The reply of the last search.
+    found: String,
+    peak_bytes: usize,
 }
 
 impl Driver for Cache {
@@ -48,7 +55,15 @@ impl Cache {
             ..lone_config()
         };
         let now = Now { wall_ms: 1_700_000_000_000, ..Now::default() };
-        let mut cache = Cache { node: start(config, &[]), now, out: Output::default(), turns: 0 };
+        let mut cache = Cache {
+            node: start(config, &[]),
+            now,
+            out: Output::default(),
+            turns: 0,
+            search: None,
+            found: String::new(),
+            peak_bytes: 0,
+        };
         cache.settle();
         cache
     }
@@ -56,10 +71,25 @@ impl Cache {
     fn turn(&mut self) {
         self.now.monotonic = self.now.monotonic.after(TURN);
         self.node.tick(&self.now);
+        self.continue_search();
+        self.peak_bytes = self.peak_bytes.max(self.bytes());
         self.turns += 1;
         assert!(self.turns < 10_000, "the background work ends");
         if self.turns.is_multiple_of(SYNC_TURNS) {
             self.run_until_idle();
+        }
+    }
+
+    fn start_search(&mut self) {
+        self.search = Some((search("FT.SEARCH i * LIMIT 0 0"), self.now));
+    }
+
+    fn continue_search(&mut self) {
+        let Some((search, start)) = &mut self.search else { return };
+        let elapsed_ms = self.now.monotonic.since(start.monotonic).as_millis().try_into().unwrap();
+        let caller = Caller { connection: 1, user: None, elapsed_ms };
+        if self.node.machine_mut().search(search, caller) == Progress::Ready {
+            (self.found, self.search) = (reply_of(search, Version::Resp2), None);
         }
     }
 
@@ -69,7 +99,7 @@ impl Cache {
 
     fn is_busy(&self) -> bool {
         let indexing = Indexing::of(self.node.store());
-        indexing.is_building() || indexing.lags() || self.bytes() > LIMIT
+        indexing.is_building() || indexing.lags() || self.bytes() > LIMIT || self.search.is_some()
     }
 
     fn settle(&mut self) {
@@ -108,10 +138,10 @@ impl Cache {
     }
 
     /// Stores documents in one entry. Each takes about 25 kB in an index.
-    fn store_documents(&mut self, count: usize) {
+    fn store_documents(&mut self, Range { start, end }: Range<usize>) {
         let text = "local t = {} for w = 1, 200 do t[w] = key .. 'w' .. w end";
         let store = "redis.call('HSET', key, 't', table.concat(t, ' '))";
-        self.write(0, &format!("EVAL `for key = 1, {count} do {text} {store} end` 0"));
+        self.write(0, &format!("EVAL `for key = {start}, {end} - 1 do {text} {store} end` 0"));
     }
 
     fn keys(&self, database: u8) -> usize {
@@ -125,8 +155,8 @@ impl Cache {
             let turns = self.append(database, "SET small value");
             assert!(turns <= WAIT_TURNS_MAX, "a write has waited for {turns} turns");
             self.turn();
-            assert!(self.bytes() < LIMIT / 8 * 9, "{} bytes", self.bytes());
         }
+        assert!(self.peak_bytes < LIMIT / 8 * 9, "{} bytes", self.peak_bytes);
         assert!(self.turns - first_turn > WAIT_TURNS_MAX, "the backlog outlasts a wait");
         self.settle();
         assert!(self.bytes() > LIMIT / 16 * 15, "eviction has left only {} bytes", self.bytes());
@@ -140,9 +170,15 @@ fn a_write_to_a_full_cache_does_not_wait_for_a_whole_backlog() {
         cache.write(0, CREATE);
         cache.settle();
         cache.fill(database, LIMIT / 16 * 15);
-        cache.store_documents(220);
+        cache.store_documents(0..220);
+        cache.start_search();
         cache.write_until_indexed(database);
-        assert!(database == 0 || cache.keys(0) == 220);
+        let documents = if database == 0 { 150..=220 } else { 220..=220 };
+        assert!(
+            documents.contains(&cache.found["*1 :".len()..].parse().unwrap()),
+            "{}",
+            cache.found
+        );
     }
 }
 
@@ -151,7 +187,7 @@ fn a_cache_accepts_writes_during_a_backlog_that_cannot_fit() {
     let mut cache = Cache::new(0);
     cache.write(0, CREATE);
     cache.settle();
-    cache.store_documents(900);
+    cache.store_documents(0..900);
     cache.write_until_indexed(0);
     let status = Indexing::of(cache.node.store()).statuses().next().unwrap();
     assert_eq!(status.documents + 1, cache.keys(0) as u64);
@@ -160,7 +196,7 @@ fn a_cache_accepts_writes_during_a_backlog_that_cannot_fit() {
 #[test]
 fn a_build_does_not_outpace_eviction() {
     let mut cache = Cache::new(1);
-    cache.store_documents(220);
+    cache.store_documents(0..220);
     cache.fill(1, LIMIT / 16 * 15);
     cache.write(0, CREATE);
     cache.write_until_indexed(1);
@@ -168,19 +204,40 @@ fn a_build_does_not_outpace_eviction() {
 }
 
 #[test]
-fn no_key_is_evicted_for_the_index_memory_of_deleted_documents() {
-    let mut cache = Cache::new(1);
-    cache.write(0, CREATE);
-    cache.store_documents(220);
-    cache.settle();
-    cache.fill(1, LIMIT / 16 * 15);
-    let keys = cache.keys(1);
-    cache.write(0, "EVAL `for key = 1, 220 do redis.call('DEL', key) end` 0");
-    for key in 0..40 {
-        let turns = cache.append(1, &format!("SET {key} {}", "x".repeat(100_000)));
-        assert!(turns <= WAIT_TURNS_MAX, "a write has waited for {turns} turns");
-        cache.run_until_idle();
+fn no_key_is_evicted_for_the_index_memory_of_deleted_or_shortened_documents() {
+    for change in ["'DEL', key", "'HDEL', key, 't'", "'HSET', key, 't', 1", "'SET', key, 1"] {
+        let mut cache = Cache::new(1);
+        cache.write(0, CREATE);
+        cache.store_documents(0..220);
+        cache.settle();
+        cache.fill(1, LIMIT / 16 * 15);
+        let keys = cache.keys(1);
+        cache.write(0, &format!("EVAL `for key = 0, 219 do redis.call({change}) end` 0"));
+        for key in 0..40 {
+            let turns = cache.append(1, &format!("SET {key} {}", "x".repeat(100_000)));
+            assert!(turns <= WAIT_TURNS_MAX, "a write has waited for {turns} turns");
+            cache.run_until_idle();
+        }
+        cache.settle();
+        assert_eq!(cache.keys(1), keys + 40, "{change}");
     }
+}
+
+#[test]
+fn a_search_fails_if_writes_keep_outpacing_the_index_of_a_cache() {
+    let mut cache = Cache::new(0);
+    cache.write(0, CREATE);
     cache.settle();
-    assert_eq!(cache.keys(1), keys + 40);
+    cache.start_search();
+    let has_ended = (0..100).any(|round| {
+        cache.store_documents(400 * round..400 * (round + 1));
+        cache.turn();
+        assert!(cache.peak_bytes < LIMIT / 4 * 5, "{} bytes", cache.peak_bytes);
+        cache.search.is_none()
+    });
+    assert!(has_ended && cache.found.starts_with("-TRYAGAIN"), "{}", cache.found);
+    cache.settle();
+    cache.start_search();
+    cache.settle();
+    assert_eq!(cache.found, format!("*1 :{}", cache.keys(0)));
 }

@@ -48,6 +48,12 @@ fn search(line: &str) -> Search {
     Search::new(&Read::Call(Call::written(&encode(line))))
 }
 
+fn reply_of(search: &Search, version: Version) -> String {
+    let mut reply = search.reply().unwrap().to_vec();
+    convert_neutral(&mut reply, 0, version, &mut Vec::new());
+    compact(&String::from_utf8_lossy(&reply))
+}
+
 struct Node {
     replica: Replica,
     version: Version,
@@ -69,11 +75,7 @@ impl Node {
         state.store.do_maintenance();
         spill(&mut state.store);
         let caller = Caller { connection: 1, user: None, elapsed_ms: 2 };
-        (search.step(state, caller) == Progress::Ready).then(|| {
-            let mut reply = search.reply().unwrap().to_vec();
-            convert_neutral(&mut reply, 0, self.version, &mut Vec::new());
-            compact(&String::from_utf8_lossy(&reply))
-        })
+        (search.step(state, caller) == Progress::Ready).then(|| reply_of(search, self.version))
     }
 
     /// Returns the reply of a search, and the number of its steps.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kvorum_state::store::search::{ExceededLimit, Indexing, maintain_indexes, yield_to_eviction};
+use kvorum_state::store::search::{ExceededLimit, Indexing, maintain_indexes, set_headroom};
 
 use super::{Gauge, Gauges, Resource};
 use crate::machine::Machine;
@@ -49,6 +49,14 @@ impl IndexBuilds {
             Stage::Loading { since } => now.since(since) >= WRITE_DELAY_MAX,
             Stage::Loaded => self.initial_data_bytes.is_some(),
         }
+    }
+}
+
+impl Gauge {
+    /// Returns the growth at which the indexes pause. One `FT.CREATE` can need any amount of memory
+    /// on every node. The margin of 25 % lets an index that has fit before be rebuilt.
+    fn bytes_until_pause(self) -> u64 {
+        self.max.saturating_add((self.max / 4).max(2 * self.margin())).saturating_sub(self.used)
     }
 }
 
@@ -115,13 +123,10 @@ impl<'a> Gauges<'a> {
         expected >= headroom.max(gauge.margin())
     }
 
-    /// Returns the limit at which the indexes pause, if any. One `FT.CREATE` can need any amount of
-    /// memory on every node. The margin of 25 % lets an index that has fit before be rebuilt.
+    /// Returns the limit at which the indexes pause, if any.
     fn exceeded_limit(self) -> Option<ExceededLimit> {
-        let gauge = self.own().find(|it| {
-            it.resource != Resource::Disk
-                && it.used > it.max.saturating_add((it.max / 4).max(2 * it.margin()))
-        })?;
+        let gauge =
+            self.own().find(|it| it.resource != Resource::Disk && it.bytes_until_pause() == 0)?;
         Some(ExceededLimit { flag: gauge.resource.limit(), can_evict: self.can_evict(gauge) })
     }
 }
@@ -133,7 +138,7 @@ impl Machine {
         let indexing = self.gauges().indexing();
         match self.index_builds.stage {
             Stage::CatchingUp => indexing.is_building() || indexing.lags(),
-            Stage::Loading { .. } => indexing.is_building() || indexing.has_deletions(),
+            Stage::Loading { .. } => indexing.is_building() || indexing.is_reclaiming(),
             Stage::Loaded => false,
         }
     }
@@ -147,19 +152,21 @@ impl Machine {
         self.limit_write_delay();
     }
 
-    /// Makes the indexes wait for a running eviction from the same excess as the writes. A build
-    /// that outpaced eviction would keep the writes waiting until its end.
+    /// Suspends the growth of the indexes while writes wait for eviction. A build that outpaced
+    /// eviction would keep the writes waiting until its end.
     ///
-    /// The decision holds for the next turn's work. So the writes get the freed memory first, and
+    /// The headroom applies to the next turn's work. So the writes get the freed memory first, and
     /// the indexes advance whenever the writes could.
     #[inline(never)]
     pub(crate) fn throttle_indexes(&mut self, is_evicting: bool) {
-        let gauges = self.gauges();
-        let stops_writes = |it: Gauge| {
-            it.resource != Resource::Disk && gauges.can_evict(it) && !it.fits(true, 0, || 0)
-        };
-        let is_behind = is_evicting && gauges.checked().any(stops_writes);
-        yield_to_eviction(&mut self.state.store, is_behind);
+        let (gauges, is_memory) = (self.gauges(), |it: &Gauge| it.resource != Resource::Disk);
+        let until_wait = (gauges.checked().filter(|it| is_memory(it) && gauges.can_evict(*it)))
+            .map(|it| it.max.saturating_add(it.margin()).saturating_sub(it.used))
+            .filter(|bytes| *bytes > 0 || is_evicting);
+        // A search can read any number of keys in one step, which must not skip the pause.
+        let until_pause = gauges.own().filter(is_memory).map(Gauge::bytes_until_pause);
+        let headroom = until_wait.chain(until_pause.filter(|bytes| *bytes > 0)).min();
+        set_headroom(&mut self.state.store, headroom.unwrap_or(u64::MAX));
     }
 
     /// Ends a long wait of the writes, such as after one script has stored many documents.

@@ -229,10 +229,10 @@ pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<
     });
 }
 
-/// Suspends the builds and the large lags of the search indexes while eviction `is_behind`.
-pub fn yield_to_eviction(store: &mut Store, is_behind: bool) {
+/// Limits what the build or a large lag of each search index adds until the next call.
+pub fn set_headroom(store: &mut Store, bytes: u64) {
     let all = store.search.iter_mut().flat_map(|it| &mut it.all);
-    all.for_each(|index| index.yield_to_eviction(is_behind));
+    all.for_each(|index| index.headroom_bytes = bytes.try_into().unwrap_or(usize::MAX));
 }
 
 /// A view of the pending work and the memory of a store's indexes.
@@ -268,10 +268,10 @@ impl<'a> Indexing<'a> {
         self.maintained().any(|it| it.changed_keys() > 0)
     }
 
-    /// Whether a search index has yet to free the memory of a deleted key.
+    /// Whether a search index has yet to free the memory of deleted or shortened documents.
     #[must_use]
-    pub fn has_deletions(self) -> bool {
-        self.maintained().any(Maintained::has_deletions)
+    pub fn is_reclaiming(self) -> bool {
+        self.maintained().any(Maintained::is_reclaiming)
     }
 
     /// Estimates the memory that the applied writes have yet to add to the search indexes.

@@ -13,7 +13,7 @@ use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
 use kvorum_search::{Error, Job, Output, Progress, Result, put_info, shown};
 
-use super::upkeep::Documents;
+use super::upkeep::{Documents, Maintained};
 use super::{ExceededLimit, Indexes};
 use crate::State;
 use crate::store::Store;
@@ -25,6 +25,13 @@ const STEP_WORK: usize = 256;
 /// How long a search waits for eviction to resume its index. The leader evicts nothing for a
 /// follower whose limit is lower.
 const EVICTION_WAIT_MS: u64 = 2000;
+
+/// How long a search waits for a backlog that lacks memory and does not shrink. A cache refuses no
+/// writes, so they can outpace its index forever.
+const BACKLOG_WAIT_MS: u64 = 10_000;
+
+const BACKLOG_ERROR: &str = "TRYAGAIN eviction frees memory too slowly for the index to catch up; \
+                             write fewer documents, or raise the memory limit (see INFO search)";
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +69,8 @@ struct Part {
     forced: usize,
     /// The [`Caller::elapsed_ms`] at which it has found the index paused.
     paused_at_ms: Option<u64>,
+    /// The least [remaining work](Maintained::remaining_work) of the present wait, and its time.
+    least_work: Option<((usize, usize), u64)>,
     job: Option<Job>,
     /// The jobs for former indexes of that name, which may take long to free.
     replaced: Vec<Job>,
@@ -231,7 +240,7 @@ impl Part {
         if !is_info && self.job.as_ref().is_none_or(|job| !job.is_for(index)) {
             self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
-            (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
+            (self.timeout_ms, self.pending, self.least_work) = (job.timeout_ms(), None, None);
         }
         let pending = indexes.all[at].status().pending;
         let written = self.pending.map_or(0, |it| pending.saturating_sub(it));
@@ -241,8 +250,11 @@ impl Part {
             .update(at, store, |index, keys| index.advance(keys, forced, &mut { STEP_WORK }));
         let (index, status) = (&indexes.all[at], indexes.all[at].status());
         self.pending = index.is_built().then_some(status.pending);
+        let is_stalled = self.stalled_ms(index, caller) >= BACKLOG_WAIT_MS
+            && (index.is_throttled() || status.is_paused);
         match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {
-            Some(limit) => return self.await_memory(limit, caller),
+            Some(limit) => return self.await_memory(limit, is_stalled, caller),
+            None if is_stalled && !is_info => return Err(BACKLOG_ERROR.into()),
             None => self.paused_at_ms = None,
         }
         match &mut self.job {
@@ -251,7 +263,7 @@ impl Part {
                 job.step(&index.index, &Documents::new(store, indexes.database, waiter))
             }
             // `FT.INFO` counts all earlier writes, but reports a build without waiting for it.
-            None if progress == Progress::Ready || !index.is_built() => {
+            None if progress == Progress::Ready || !index.is_built() || is_stalled => {
                 self.reply.clear();
                 let reply = &mut Reply::neutral(&mut self.reply, REPLY_BYTES_MAX);
                 put_info(&index.name, &index.index, status.built, reply);
@@ -261,9 +273,25 @@ impl Part {
         }
     }
 
-    fn await_memory(&mut self, limit: ExceededLimit, caller: Caller<'_>) -> Result<Progress> {
+    /// Returns for how long the index has come no closer to being up to date.
+    fn stalled_ms(&mut self, index: &Maintained, caller: Caller<'_>) -> u64 {
+        let present = (index.remaining_work(), caller.elapsed_ms);
+        let (work, at_ms) = self.least_work.map_or(present, |least| least.min(present));
+        self.least_work = (work != (0, 0)).then_some((work, at_ms));
+        caller.elapsed_ms.saturating_sub(at_ms)
+    }
+
+    fn await_memory(
+        &mut self,
+        limit: ExceededLimit,
+        is_stalled: bool,
+        caller: Caller<'_>,
+    ) -> Result<Progress> {
         let paused_at_ms = *self.paused_at_ms.get_or_insert(caller.elapsed_ms);
-        if limit.can_evict && caller.elapsed_ms.saturating_sub(paused_at_ms) < EVICTION_WAIT_MS {
+        if limit.can_evict
+            && !is_stalled
+            && caller.elapsed_ms.saturating_sub(paused_at_ms) < EVICTION_WAIT_MS
+        {
             return Ok(Progress::Waiting);
         }
         Err(Error(format!(

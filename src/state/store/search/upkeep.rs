@@ -1,8 +1,8 @@
 //! Builds one index, and keeps it up to date.
 //!
 //! Invariant: for each key in a bucket before `next_bucket`, the index has the key's present state
-//! unless the key is dirty, deleted, deferred or expired. No key is in two of those three sets. The
-//! index has no deferred key, and no key of a later bucket.
+//! unless the key is dirty, deleted, deferred or expired. The index has no deferred key, and no key
+//! of a later bucket. `dirty`, `deleted` and `deferred` are disjoint.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,12 @@ use crate::store::{BUCKETS, Item, KeyHash, Store, Wanted, bucket_of};
 /// The memory of a dirty, deleted or deferred key beyond its name.
 const DIRTY_KEY_BYTES: usize = 40;
 
-/// A lag that adds less does not yield to eviction, so that searches of a busy cache do not wait.
-const YIELDING_BYTES_MIN: usize = 256 << 10;
+/// A lag that adds less than this is never throttled, so that searches of a busy cache do not wait.
+const THROTTLED_BYTES_MIN: usize = 256 << 10;
+
+/// An index counts as shrinking if it frees more for a unit of work. A deletion frees at least
+/// twice as much.
+const SHRINKING_BYTES_PER_WORK: usize = 7;
 
 /// The cold documents that are fetched together.
 const FETCHED_DOCUMENTS: usize = 64;
@@ -62,7 +66,7 @@ pub(super) struct Maintained {
     words: Vec<Box<[u8]>>,
     pub(super) index: Index,
     dirty: BTreeSet<Box<[u8]>>,
-    /// The keys whose last change was a removal. They are read first, because they free memory.
+    /// The deleted, expired and evicted keys. They are read first, because they free memory.
     deleted: BTreeSet<Box<[u8]>>,
     /// The documents that wait for memory.
     deferred: BTreeSet<Box<[u8]>>,
@@ -89,8 +93,10 @@ pub(super) struct Maintained {
     pub(super) former_bytes: usize,
     /// Whether the work of this turn has stopped for cold values or for memory.
     pub(super) is_waiting: bool,
-    /// Whether only deletions are read until eviction has caught up.
-    awaits_eviction: bool,
+    /// Whether the last dirty keys have freed memory, for example as shortened documents.
+    is_shrinking: bool,
+    /// How much a build or a large lag may still add in this turn.
+    pub(super) headroom_bytes: usize,
 }
 
 impl Maintained {
@@ -112,7 +118,8 @@ impl Maintained {
             growth_bytes: 0,
             former_bytes: 0,
             is_waiting: false,
-            awaits_eviction: false,
+            is_shrinking: false,
+            headroom_bytes: usize::MAX,
         }
     }
 
@@ -145,10 +152,22 @@ impl Maintained {
         self.bytes_max = bytes.map(|it| self.bytes_max.unwrap_or(self.index.bytes() + it));
     }
 
-    /// Suspends a build or a large lag while eviction `is_behind`.
-    pub(super) fn yield_to_eviction(&mut self, is_behind: bool) {
-        self.awaits_eviction =
-            is_behind && (self.is_building() || self.expected_bytes() >= YIELDING_BYTES_MIN);
+    /// Whether only deletions are read until there is new headroom. Eviction waits for a shrinking
+    /// index, so that must continue.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.headroom_bytes == 0
+            && !self.is_shrinking
+            && (self.is_building() || self.expected_bytes() >= THROTTLED_BYTES_MIN)
+    }
+
+    /// Whether the next work is likely to free memory.
+    pub(super) fn is_reclaiming(&self) -> bool {
+        self.has_deletions() || self.is_shrinking && self.written_keys() > 0
+    }
+
+    /// Returns the buckets and the keys that remain to be read.
+    pub(super) fn remaining_work(&self) -> (usize, usize) {
+        (BUCKETS - self.next_bucket, self.dirty.len() + self.deleted.len() + self.deferred.len())
     }
 
     /// Estimates the memory that the lag will add.
@@ -178,9 +197,7 @@ impl Maintained {
 
     pub(super) fn has_work(&self) -> bool {
         self.has_deletions()
-            || !(self.is_waiting
-                || self.awaits_eviction
-                || self.is_built() && self.dirty.is_empty())
+            || !(self.is_waiting || self.is_throttled() || self.is_built() && self.dirty.is_empty())
     }
 
     pub(super) fn has_deletions(&self) -> bool {
@@ -251,11 +268,14 @@ impl Maintained {
         work: &mut usize,
     ) -> Progress {
         for _ in 0..forced {
-            self.read_deleted(keys).or_else(|| self.read_dirty(keys, true));
+            if self.read_deleted(keys).is_none() && !self.is_throttled() {
+                self.read_dirty(keys, true);
+            }
         }
         self.read_deletions(keys, work);
+        let (initial_bytes, initial_work) = (self.index.bytes(), *work);
         while *work > 0 {
-            if self.awaits_eviction {
+            if self.is_throttled() {
                 return Progress::Waiting;
             }
             let may_build = !self.is_paused() && keys.store.table.is_settled();
@@ -272,8 +292,12 @@ impl Maintained {
                 None
             };
             self.is_waiting = done.is_none();
+            // Eviction must not wait for cold values, because their disk may hang.
+            self.is_shrinking &= !self.is_waiting;
             let Some(done) = done else { return Progress::Waiting };
             *work = work.saturating_sub(done);
+            let freed_bytes = initial_bytes.saturating_sub(self.index.bytes());
+            self.is_shrinking = freed_bytes > SHRINKING_BYTES_PER_WORK * (initial_work - *work);
         }
         Progress::Running
     }
@@ -346,8 +370,10 @@ impl Maintained {
             return Some(work);
         }
         self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
-        self.growth_bytes =
-            self.index.bytes().saturating_sub(before).max(self.growth_bytes / 16 * 15);
+        let growth_bytes = self.index.bytes().saturating_sub(before);
+        self.growth_bytes = growth_bytes.max(self.growth_bytes / 16 * 15);
+        self.headroom_bytes = self.headroom_bytes.saturating_sub(growth_bytes);
+        self.is_shrinking &= growth_bytes == 0;
         Some(work)
     }
 
