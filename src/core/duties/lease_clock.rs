@@ -11,6 +11,7 @@ use kvorum_protocol::command::Removed;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op};
 
 use crate::machine::Machine;
+use crate::machine::limits::full_log;
 use crate::time::Instant;
 
 /// How often a leader ticks at least while there are leases.
@@ -19,6 +20,9 @@ const TICK: Duration = Duration::from_millis(50);
 /// A longer time without serving renewals is a pause: a long command ran, the process or its
 /// machine slept, the clock was set, or the disk was full. It is half of the shortest TTL.
 const PAUSE_MS: u64 = 500;
+
+/// The log space that a renewal is assumed to need.
+const RENEWAL_BYTES: usize = 1024;
 
 /// The shortest time between the last entry and an empty one.
 const MARK_MS_MIN: u64 = 250;
@@ -56,7 +60,8 @@ impl LeaseClock {
             self.served_until = Some(if lags { since } else { time });
             return None;
         }
-        if !machine.may_remove(LogIndex(0)) {
+        // The pause of a full disk is recorded at its end, to keep the rest of the log for deletions.
+        if !machine.may_remove(LogIndex(0)) || !can_log_renewal(machine) {
             return None;
         }
         if time.0.saturating_sub(since.0) > PAUSE_MS {
@@ -64,7 +69,7 @@ impl LeaseClock {
             self.served_until = Some(time);
             return None;
         }
-        if lags || !machine.raft.log().capacity().holds(machine.raft.log().open_bytes()) {
+        if lags {
             return None;
         }
         self.served_until = Some(time);
@@ -96,6 +101,13 @@ pub(super) fn next_lease_tick(machine: &Machine, ticked_at: Instant) -> Instant 
         true => ticked_at.after(TICK),
         false => Instant::NEVER,
     }
+}
+
+fn can_log_renewal(machine: &Machine) -> bool {
+    let log = machine.raft.log();
+    log.capacity().holds(log.open_bytes() + RENEWAL_BYTES)
+        && !machine.awaits_disk()
+        && !full_log::refuses(machine, &Command::new(Op::Noop))
 }
 
 fn push_pause(machine: &mut Machine, since: LogTimeMs) -> Option<LogIndex> {

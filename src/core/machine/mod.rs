@@ -208,6 +208,12 @@ impl Machine {
         self.is_ready() && !self.raft.is_transferring() && last <= self.raft.log().applied()
     }
 
+    /// See [`Node::awaits_disk`](crate::Node::awaits_disk).
+    #[inline]
+    pub(crate) fn awaits_disk(&self) -> bool {
+        self.tier_pressure() == Some(Pressure::Lag) || self.raft.log().is_paused()
+    }
+
     /// Adds a leader-generated entry to the open batch, unless the log has no capacity.
     pub(crate) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
         let bytes = self.raft.log().open_bytes() + command.encoded_len();

@@ -140,10 +140,11 @@ impl Node {
         // The leader's duties follow the timers, which may have changed the role.
         self.machine.update_read_time(now);
         inject_bug!(self.machine, OwnClockEndsKeys, self.machine.expire_keys_by(now.wall_ms));
-        self.expiry.remove_expired(&mut self.machine, now);
         if Tier::is_enabled(self.store()) {
             self.maintain_values();
         }
+        // Leases pause while tiering lags, so this must see the progress of the present turn.
+        self.expiry.remove_expired(&mut self.machine, now);
         let has_indexes = Indexing::of(self.store()).is_active();
         if has_indexes {
             self.machine.maintain_indexes();

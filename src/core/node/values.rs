@@ -6,7 +6,7 @@ use kvorum_protocol::resp::Args;
 use kvorum_protocol::{LogIndex, LogTimeMs, Request};
 use kvorum_state::State;
 use kvorum_state::apply::Entry;
-use kvorum_state::store::tier::{self, Pressure, Tier, Waiter};
+use kvorum_state::store::tier::{self, Tier, Waiter};
 use kvorum_state::store::{Wanted, needed_items};
 
 use super::Node;
@@ -32,7 +32,7 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn awaits_disk(&self) -> bool {
-        self.machine.tier_pressure() == Some(Pressure::Lag) || self.raft().log().is_paused()
+        self.machine.awaits_disk()
     }
 
     /// Does the tiering work of a tick.

@@ -109,12 +109,26 @@ fn a_pause_adds_nothing_to_a_later_renewal() {
 
 #[test]
 fn a_full_disk_ends_no_lease() {
+    // Two pages hold the overhead of a record, but no entry.
+    for left_bytes in [0, 8192] {
+        let mut world = World::new();
+        let id = world.lease();
+        let written = world.records.last().expect("the grant").0;
+        world.node.set_log_capacity(written, left_bytes, NextSegment::Lacking);
+        world.run(10_000);
+        world.node.set_log_capacity(written, 1 << 30, NextSegment::Ready);
+        world.run(500);
+        assert_eq!(world.call(&format!("LEASE KEEPALIVE {id}")), "*1 :1000", "{left_bytes} bytes");
+    }
+}
+
+#[test]
+fn a_log_that_waits_for_a_snapshot_ends_no_lease() {
     let mut world = World::new();
     let id = world.lease();
-    let written = world.records.last().expect("the grant").0;
-    world.node.set_log_capacity(written, 0, NextSegment::Lacking);
-    world.run(10_000);
-    world.node.set_log_capacity(written, 1 << 30, NextSegment::Ready);
+    world.node.raft_mut().log_mut().set_paused(true);
+    world.run(3000);
+    world.node.raft_mut().log_mut().set_paused(false);
     world.run(500);
     assert_eq!(world.call(&format!("LEASE KEEPALIVE {id}")), "*1 :1000");
 }
