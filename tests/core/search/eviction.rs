@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kvorum::core::state::store::search::{Caller, Indexing, Progress, Search};
-use kvorum::core::{Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
+use kvorum::core::{NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Version;
-use kvorum_protocol::{Command, Op};
+use kvorum_protocol::{Command, Lsn, Op};
 
 use super::{reply_of, search, words};
 use crate::support::driver::{Driver, lone_config, start};
@@ -27,6 +27,7 @@ struct Cache {
     node: Node,
     now: Now,
     out: Output,
+    durable: Lsn,
     turns: usize,
     /// A search that takes a step in each turn, and its start.
     search: Option<(Search, Now)>,
@@ -38,6 +39,10 @@ struct Cache {
 impl Driver for Cache {
     fn parts(&mut self) -> (&mut Node, &Now, &mut Output) {
         (&mut self.node, &self.now, &mut self.out)
+    }
+
+    fn on_durable(&mut self, lsn: Lsn) {
+        self.durable = lsn;
     }
 
     fn on_polled(&mut self) {
@@ -59,6 +64,7 @@ impl Cache {
             node: start(config, &[]),
             now,
             out: Output::default(),
+            durable: Lsn(0),
             turns: 0,
             search: None,
             found: String::new(),
@@ -110,13 +116,18 @@ impl Cache {
         assert_eq!(self.bytes(), self.node.store().bytes_from_scratch());
     }
 
-    /// Appends a write to the log, and returns the turns that it has waited.
-    fn append(&mut self, database: u8, line: &str) -> usize {
-        let (mut bytes, first_turn) = (Vec::new(), self.turns);
+    fn try_append(&mut self, database: u8, line: &str) -> WriteOutcome {
+        let mut bytes = Vec::new();
         Call::encode(database, words(line).into_iter().map(str::as_bytes), &mut bytes);
         let command = Command::new(Op::Call(Call::written(&bytes)));
+        self.node.write(&self.now, ReplyTo::new(0, 0), &command, &Options::default())
+    }
+
+    /// Appends a write to the log, and returns the turns that it has waited.
+    fn append(&mut self, database: u8, line: &str) -> usize {
+        let first_turn = self.turns;
         loop {
-            match self.node.write(&self.now, ReplyTo::new(0, 0), &command, &Options::default()) {
+            match self.try_append(database, line) {
                 WriteOutcome::Waiting(_) => return self.turns - first_turn,
                 WriteOutcome::Later => self.turn(),
                 outcome => panic!("{line:.40}: {outcome:?}"),
@@ -240,4 +251,24 @@ fn a_search_fails_if_writes_keep_outpacing_the_index_of_a_cache() {
     cache.start_search();
     cache.settle();
     assert_eq!(cache.found, format!("*1 :{}", cache.keys(0)));
+}
+
+#[test]
+fn a_full_log_leaves_no_write_or_search_waiting_for_eviction() {
+    let mut cache = Cache::new(1);
+    cache.write(0, CREATE);
+    cache.fill(1, LIMIT / 16 * 15);
+    cache.store_documents(0..60);
+    // This holds a short write, but no eviction.
+    cache.node.set_log_capacity(cache.durable, 8192 + 100, NextSegment::Lacking);
+    cache.start_search();
+    while cache.search.is_some() {
+        cache.turn();
+    }
+    assert_eq!(cache.found, "*1 :60");
+    let outcome = cache.try_append(1, "SET small value");
+    assert!(matches!(outcome, WriteOutcome::Refused(_)), "{outcome:?}");
+    cache.node.set_log_capacity(cache.durable, 1 << 30, NextSegment::Ready);
+    cache.settle();
+    assert_eq!(cache.append(1, "SET small value"), 0);
 }

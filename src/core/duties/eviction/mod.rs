@@ -18,7 +18,7 @@ use kvorum_state::store::{Measure, Size};
 
 use crate::config::Evict;
 use crate::machine::Machine;
-use crate::machine::limits::Gauge;
+use crate::machine::limits::{Gauge, full_log};
 use crate::time::Instant;
 
 /// The progress of eviction on this node.
@@ -104,28 +104,31 @@ impl Evictor {
         }
     }
 
-    fn push(&mut self, machine: &mut Machine, op: Op<'_>) {
-        self.last_entry = machine.push_own(&Command::new(op)).unwrap_or(self.last_entry);
+    /// Tries to append an entry. Returns false if the log will have no space for a retry either.
+    fn push(&mut self, machine: &mut Machine, op: Op<'_>) -> bool {
+        let command = Command::new(op);
+        let index = machine.push_own(&command);
+        self.last_entry = index.unwrap_or(self.last_entry);
+        index.is_some() || !full_log::is_lasting(machine, &command)
     }
 
     /// Brings a database below its own limit.
     fn evict_from_database(&mut self, machine: &mut Machine, number: u8, gauge: Gauge) {
         self.searched_at = machine.raft.log().applied();
         let policy = machine.gauges().database(number).limit.policy;
-        let Machine { state, raft, limits, config, .. } = machine;
+        let Machine { state, raft, .. } = machine;
         let own = 1 << state.metadata.db_index(number);
         let Some(all) = self.cursors.candidates(&state.store, own, policy, || raft.random()) else {
             return;
         };
         // Pending writes do not count, because some store nothing, such as messages.
         let chosen = victims::take(all, gauge, 0, |item| Size::Data.of(item));
-        limits.databases.exhausted_until[usize::from(number)] =
-            chosen.is_empty().then(|| raft.now().after(config.heartbeat));
-        if !chosen.is_empty() {
-            let mut list = Vec::new();
-            let removal = Removal::encode(Reason::Evicted, chosen.into_iter(), &mut list);
-            self.push(machine, Op::Remove(removal));
-        }
+        let mut list = Vec::new();
+        let removal = Removal::encode(Reason::Evicted, chosen.into_iter(), &mut list);
+        let is_evicting =
+            removal.iter().next().is_some() && self.push(machine, Op::Remove(removal));
+        machine.limits.databases.exhausted_until[usize::from(number)] =
+            (!is_evicting).then(|| machine.raft.now().after(machine.config.heartbeat));
     }
 
     /// Brings the data below a limit that all databases share.
@@ -137,14 +140,12 @@ impl Evictor {
         self.searched_at = machine.raft.log().applied();
         let mut list = Vec::new();
         let Some(removal) = self.choose_victims(machine, gauge, &mut list) else { return };
-        let may_evict =
-            removal.iter().next().is_some() && machine.need_version(|| COMMANDS).is_ok();
-        let is_exhausted = !may_evict && is_over_limit(machine);
+        let is_evicting = removal.iter().next().is_some()
+            && machine.need_version(|| COMMANDS).is_ok()
+            && self.push(machine, Op::Remove(removal));
+        let is_exhausted = !is_evicting && is_over_limit(machine);
         machine.exhausted_until =
             is_exhausted.then(|| machine.raft.now().after(machine.config.heartbeat));
-        if may_evict {
-            self.push(machine, Op::Remove(removal));
-        }
     }
 
     /// Encodes the victims for a shared limit. The databases with a policy of their own go first,
