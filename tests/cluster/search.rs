@@ -117,6 +117,30 @@ fn a_build_or_a_long_lag_near_the_limit_leaves_no_write_waiting() {
 }
 
 #[test]
+fn a_bulk_load_at_a_follower_does_not_hold_up_its_other_writes() {
+    let cluster = Cluster::start_with(3, 0, &["--memory-max=4mb", "--evict=lru"]);
+    let (follower, text) = (cluster.leader() % 3 + 1, "word ".repeat(800));
+    let mut client = Resp::connect(cluster.address(follower));
+    assert_eq!(ask(&mut client, "FT.CREATE i SCHEMA t TEXT"), "+OK");
+    let writer = std::thread::spawn(move || {
+        let mut take_count =
+            || ask(&mut client, "GETDEL loaded").split_once(' ')?.1.parse::<usize>().ok();
+        Vec::from_iter((0..20).map(|_| until("documents are loaded", &mut take_count)))
+    });
+    let mut loader = Resp::connect(cluster.address(follower));
+    while !writer.is_finished() {
+        for key in 0..1000 {
+            loader.send(&["HSET", &(key % 100).to_string(), "t", &text]);
+            loader.send(&["INCR", "loaded"]);
+        }
+        (0..2000).for_each(|_| assert!(loader.next().starts_with(':')));
+    }
+    // The window holds about 25 documents. A descheduled thread can miss any number of windows.
+    let counts = writer.join().unwrap();
+    assert!(counts.iter().filter(|it| **it > 400).count() < 5, "{counts:?}");
+}
+
+#[test]
 fn a_node_is_ready_once_it_has_indexed_the_writes_that_it_missed() {
     let (mut places, http) = (Vec::from_iter((0..3).map(|_| Place::free())), free_address());
     places[0].arguments.push(format!("--http-listen={http}"));

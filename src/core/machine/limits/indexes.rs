@@ -15,6 +15,9 @@ use crate::time::Instant;
 /// A text of rare words takes this multiple of its size in a search index.
 const INDEX_FACTOR: u64 = 16;
 
+/// The text that an index reads in a fraction of a second.
+const FORWARDING_WINDOW_BYTES_MAX: u64 = 1 << 20;
+
 /// How long all writes wait for the first estimate, or for a lag, which then counts as a build.
 const WRITE_DELAY_MAX: Duration = Duration::from_millis(500);
 
@@ -121,6 +124,20 @@ impl<'a> Gauges<'a> {
         }
         let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes();
         expected >= headroom.max(gauge.margin())
+    }
+
+    /// Whether a follower with this many bytes in flight has sent all that the leader can admit
+    /// while it waits for its indexes. More would only delay the follower's other clients.
+    #[inline]
+    pub(crate) fn fills_index_window(self, forwarded_bytes: u64) -> bool {
+        let window = |it: Gauge| {
+            (it.margin().max(it.max.saturating_sub(it.used) / 2) / INDEX_FACTOR)
+                .min(FORWARDING_WINDOW_BYTES_MAX)
+        };
+        self.indexing().is_active()
+            && self
+                .checked()
+                .any(|it| it.resource != Resource::Disk && forwarded_bytes >= window(it))
     }
 
     /// Returns the limit at which the indexes pause, if any.

@@ -266,7 +266,10 @@ impl Forwarding {
         if machine.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
-        if self.writes.is_full() {
+        // Only pipelines wait for the window, so a single write such as a lease renewal passes them.
+        let is_throttled = machine.gauges().fills_index_window(self.writes.bytes as u64)
+            && self.writes.last_of(to.connection).is_some();
+        if is_throttled || self.writes.is_full() {
             return WriteOutcome::Later;
         }
         let voters = match quorum {
