@@ -60,16 +60,19 @@ impl LeaseClock {
             self.served_until = Some(if lags { since } else { time });
             return None;
         }
-        // The pause of a full disk is recorded at its end, to keep the rest of the log for deletions.
-        if !machine.may_remove(LogIndex(0)) || !can_log_renewal(machine) {
+        if !machine.may_remove(LogIndex(0)) {
             return None;
         }
-        if time.0.saturating_sub(since.0) > PAUSE_MS {
+        // A full log is kept for deletions, so a running pause is recorded only after other
+        // entries. The next leader would count the time before those as served.
+        let is_blocked = !can_log_renewal(machine);
+        let paused_until = if is_blocked { machine.raft.log().end().time } else { time };
+        if paused_until.0.saturating_sub(since.0) > PAUSE_MS {
             push_pause(machine, since)?;
             self.served_until = Some(time);
             return None;
         }
-        if lags {
+        if lags || is_blocked {
             return None;
         }
         self.served_until = Some(time);

@@ -143,7 +143,7 @@ impl Node {
         if Tier::is_enabled(self.store()) {
             self.maintain_values();
         }
-        // Leases pause while tiering lags, so this must see the progress of the present turn.
+        // Leases pause while tiering lags, so this must see the progress of this turn.
         self.expiry.remove_expired(&mut self.machine, now);
         let has_indexes = Indexing::of(self.store()).is_active();
         if has_indexes {

@@ -134,6 +134,18 @@ fn a_log_that_waits_for_a_snapshot_ends_no_lease() {
 }
 
 #[test]
+fn a_pause_survives_a_restart_although_keys_were_removed_meanwhile() {
+    let mut world = World::new();
+    let id = world.lease_of(60_000);
+    assert_eq!(world.call("SET key value PX 20000"), "+OK");
+    world.node.raft_mut().log_mut().set_paused(true);
+    world.run(30_000);
+    world.restart();
+    world.run(100);
+    assert!(world.left_ms(id) > 59_000, "{} ms", world.left_ms(id));
+}
+
+#[test]
 fn an_idle_leader_writes_rarely_with_a_lease_and_never_without() {
     let mut world = World::new();
     let id = world.lease_of(86_400_000);
