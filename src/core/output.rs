@@ -77,6 +77,9 @@ pub struct ReplyTo {
 }
 
 impl ReplyTo {
+    /// The first of the reserved connection IDs, which no client has.
+    pub const INTERNAL: u64 = u64::MAX << 17;
+
     /// Creates a destination without a latency stamp or forwarding.
     #[must_use]
     pub const fn new(connection: u64, tag: u32) -> ReplyTo {

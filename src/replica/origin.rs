@@ -3,8 +3,7 @@
 use kvorum_core::ReplyTo;
 use kvorum_protocol::{KeyList, Read};
 
-/// The first of the reserved ids, which no client connection has.
-const INTERNAL: u64 = u64::MAX << 17;
+const INTERNAL: u64 = ReplyTo::INTERNAL;
 
 /// The id of service 0.
 const SERVICES: u64 = INTERNAL + 5;

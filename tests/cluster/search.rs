@@ -1,5 +1,8 @@
 //! Search indexes on several nodes.
 
+use std::io::Write as _;
+use std::net::TcpStream;
+
 use crate::support::cluster::{Cluster, Place};
 use crate::support::http::get;
 use crate::support::ports::free_address;
@@ -138,6 +141,34 @@ fn a_bulk_load_at_a_follower_does_not_hold_up_its_other_writes() {
     // The window holds about 25 documents. A descheduled thread can miss any number of windows.
     let counts = writer.join().unwrap();
     assert!(counts.iter().filter(|it| **it > 400).count() < 5, "{counts:?}");
+}
+
+#[test]
+fn a_full_forwarding_window_holds_up_no_short_pipeline_and_no_other_frontend() {
+    let flags = ["--memory-max=4mb", "--quorum-timeout-ms=60000", "--election-timeout-ms=30000"];
+    let (mut cluster, consul) = (Cluster::prepare(1, 1, &flags), free_address());
+    cluster.start_node(1);
+    cluster.start_node_with(2, &["--consul-listen", &consul]);
+    assert_eq!(call(&cluster, 2, CREATE), "+OK");
+    let [mut loader, mut writer] = [(); 2].map(|()| Resp::connect(cluster.address(2)));
+    let await_forwarded = |count: usize| {
+        let field = format!("forwarded_writes_pending:{count}\r\n");
+        until(&field, || call(&cluster, 2, "INFO").find(&field));
+    };
+    cluster.pause(1);
+    loader.send(&["SET", "large", &"x".repeat(200_000)]);
+    loader.send(&["SET", "throttled", "1"]);
+    await_forwarded(1);
+    (0..50).for_each(|_| writer.send(&["INCR", "n"]));
+    await_forwarded(51);
+    let head = format!("PUT /v1/kv/key HTTP/1.1\r\nHost: {consul}\r\nContent-Length: 20000");
+    let clients = [(); 2].map(|()| TcpStream::connect(&consul).unwrap());
+    for mut client in &clients {
+        write!(client, "{head}\r\n\r\n{}", "x".repeat(20_000)).unwrap();
+    }
+    await_forwarded(53);
+    cluster.resume(1);
+    assert_eq!(loader.next() + &loader.next(), "+OK +OK ");
 }
 
 #[test]

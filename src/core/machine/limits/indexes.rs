@@ -15,7 +15,7 @@ use crate::time::Instant;
 /// A text of rare words takes this multiple of its size in a search index.
 const INDEX_FACTOR: u64 = 16;
 
-/// The text that an index reads in a fraction of a second.
+/// The largest forwarding window. An index reads this much text in a fraction of a second.
 const FORWARDING_WINDOW_BYTES_MAX: u64 = 1 << 20;
 
 /// How long all writes wait for the first estimate, or for a lag, which then counts as a build.
@@ -126,8 +126,9 @@ impl<'a> Gauges<'a> {
         expected >= headroom.max(gauge.margin())
     }
 
-    /// Whether a follower with this many bytes in flight has sent all that the leader can admit
-    /// while it waits for its indexes. More would only delay the follower's other clients.
+    /// Whether a follower with this many bytes in flight should hold back bulk loads. Under a
+    /// memory limit, they may have to wait for the leader's indexes, and would then delay the
+    /// follower's other clients.
     #[inline]
     pub(crate) fn fills_index_window(self, forwarded_bytes: u64) -> bool {
         let window = |it: Gauge| {

@@ -29,6 +29,16 @@ use crate::time::{Instant, Now};
 /// Commands are encoded into shared buffers of this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// A pipeline of this size counts as a bulk load.
+const BULK_BYTES_MIN: usize = 16 << 10;
+
+/// The writes of a connection since it last had none in flight.
+#[derive(Debug, Default)]
+struct Pipeline {
+    last_number: u64,
+    bytes: usize,
+}
+
 /// A write that is not applied yet.
 #[derive(Debug)]
 struct Write {
@@ -63,8 +73,8 @@ pub(super) struct Writes {
     next_sequence: u64,
     /// The number of the latest write.
     last_number: u64,
-    /// The number of each connection's latest write, while that awaits its reply.
-    last_of: BTreeMap<u64, u64>,
+    /// The connections whose latest write awaits its reply.
+    pipelines: BTreeMap<u64, Pipeline>,
     bytes: usize,
     buffer: BytesMut,
     /// When to ask whether the sent writes have arrived.
@@ -114,7 +124,13 @@ impl Writes {
     /// Returns the number of a connection's latest write, if that awaits its reply.
     #[inline]
     pub(super) fn last_of(&self, connection: u64) -> Option<u64> {
-        self.last_of.get(&connection).copied()
+        self.pipelines.get(&connection).map(|it| it.last_number)
+    }
+
+    /// Whether a client has a long pipeline in flight. An internal connection serves many clients.
+    fn is_bulk_load(&self, connection: u64) -> bool {
+        connection < ReplyTo::INTERNAL
+            && self.pipelines.get(&connection).is_some_and(|it| it.bytes >= BULK_BYTES_MIN)
     }
 
     /// Queues an unsent write.
@@ -142,7 +158,8 @@ impl Writes {
             voters,
             position: 0,
         });
-        self.last_of.insert(to.connection, number);
+        let pipeline = self.pipelines.entry(to.connection).or_default();
+        *pipeline = Pipeline { last_number: number, bytes: pipeline.bytes.saturating_add(length) };
         (self.last_number, self.bytes) = (number, self.bytes + length);
     }
 
@@ -159,7 +176,7 @@ impl Writes {
         let write = self.queue.remove(at).expect("the place is in the queue");
         self.sent -= usize::from(at < self.sent);
         self.bytes -= write.command.len();
-        release(&mut self.last_of, &write);
+        release(&mut self.pipelines, &write);
         write
     }
 
@@ -193,7 +210,7 @@ impl Writes {
                 && let Some(refusal) = refusal(at, write)
             {
                 replies.refuse(to, refusal);
-                release(&mut self.last_of, write);
+                release(&mut self.pipelines, write);
                 write.to = None;
             }
         }
@@ -217,11 +234,11 @@ impl Writes {
 }
 
 /// Forgets a write as the latest one of its connection.
-fn release(last_of: &mut BTreeMap<u64, u64>, write: &Write) {
+fn release(pipelines: &mut BTreeMap<u64, Pipeline>, write: &Write) {
     if let Some(to) = write.to
-        && last_of.get(&to.connection) == Some(&write.number)
+        && pipelines.get(&to.connection).is_some_and(|it| it.last_number == write.number)
     {
-        last_of.remove(&to.connection);
+        pipelines.remove(&to.connection);
     }
 }
 
@@ -266,9 +283,8 @@ impl Forwarding {
         if machine.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
-        // Only pipelines wait for the window, so a single write such as a lease renewal passes them.
         let is_throttled = machine.gauges().fills_index_window(self.writes.bytes as u64)
-            && self.writes.last_of(to.connection).is_some();
+            && self.writes.is_bulk_load(to.connection);
         if is_throttled || self.writes.is_full() {
             return WriteOutcome::Later;
         }
