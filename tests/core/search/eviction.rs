@@ -214,6 +214,20 @@ fn a_build_does_not_outpace_eviction() {
     assert_eq!(cache.keys(0), 220);
 }
 
+/// A small database among many keys is sampled in key order, which must first be built.
+#[test]
+fn a_backlog_waits_while_eviction_sorts_the_keys_of_a_sparse_cache() {
+    let mut cache = Cache::new(1);
+    cache.write(2, "EVAL `for key = 1, 33000 do redis.call('SET', key, '') end` 0");
+    cache.write(0, CREATE);
+    cache.settle();
+    cache.fill(1, LIMIT / 64 * 63);
+    assert!(cache.node.store().eviction().is_sparse(1 << 1));
+    cache.store_documents(0..80);
+    cache.settle();
+    assert!(cache.peak_bytes < LIMIT / 8 * 9, "{} bytes", cache.peak_bytes);
+}
+
 #[test]
 fn no_key_is_evicted_for_the_index_memory_of_deleted_or_shortened_documents() {
     for change in ["'DEL', key", "'HDEL', key, 't'", "'HSET', key, 't', 1", "'SET', key, 1"] {

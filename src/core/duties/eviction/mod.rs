@@ -32,6 +32,8 @@ pub struct Evictor {
     report_at: Instant,
     /// The memory for which key usage is tracked without `--memory-max`.
     tracked_bytes: u64,
+    /// Whether the search for victims in this tick had to wait for a key index.
+    awaits_key_index: bool,
     cursors: victims::Cursors,
 }
 
@@ -72,12 +74,14 @@ impl Evictor {
     pub(crate) fn is_running(&self, machine: &Machine) -> bool {
         machine.raft.is_leader()
             && (self.last_entry > machine.raft.log().applied()
+                || self.awaits_key_index
                 || machine.state.store.eviction().is_reclaiming())
     }
 
     /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
     pub(crate) fn evict(&mut self, machine: &mut Machine) {
         self.track_usage(machine);
+        self.awaits_key_index = false;
         if machine.exhausted_until.is_some() && !is_over_limit(machine) {
             machine.exhausted_until = None;
         }
@@ -139,7 +143,10 @@ impl Evictor {
         }
         self.searched_at = machine.raft.log().applied();
         let mut list = Vec::new();
-        let Some(removal) = self.choose_victims(machine, gauge, &mut list) else { return };
+        let Some(removal) = self.choose_victims(machine, gauge, &mut list) else {
+            self.awaits_key_index = true;
+            return;
+        };
         let is_evicting = removal.iter().next().is_some()
             && machine.need_version(|| COMMANDS).is_ok()
             && self.push(machine, Op::Remove(removal));
