@@ -70,11 +70,14 @@ fn one_thread_checks_all_other_groups_although_one_is_silent() {
     let names = threads.flatten().filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
     assert_eq!(names.filter(|name| name == "kvorum-verifier\n").count(), 1);
 
-    // Without its directory, the owner of the key cannot start again.
+    // Without its directory, the owner of the key cannot start again. It is stopped first, because
+    // it would otherwise exit by itself.
+    let owner = machines.member(1, 4).unwrap();
+    kill_process(owner, Signal::STOP).unwrap();
     let directory = machines.data(1).join("group-4");
     fs::rename(&directory, machines.data(1).with_extension("moved")).unwrap();
     fs::write(directory, "").unwrap();
-    kill_process(machines.member(1, 4).unwrap(), Signal::KILL).unwrap();
+    kill_process(owner, Signal::KILL).unwrap();
     until("it finds the owner down", || {
         (!ask(&mut client, "GET a").contains("MOVED")).then_some(())
     });
