@@ -371,3 +371,15 @@ fn only_an_altered_index_reserves_its_former_size() {
         maintain_within(&mut node, u64::MAX);
     }
 }
+
+/// Eviction and listings wait for a key index, which gets one slice in each turn.
+#[test]
+fn a_backlog_does_not_lengthen_the_turns_while_a_key_index_is_built() {
+    let mut node = with_documents(0);
+    (0..20_000).for_each(|key| _ = node.write(&format!("HSET {key} g tag")));
+    let store = &mut node.replica.state.store;
+    assert!(!store.order(0));
+    maintain_indexes(store, 0, None);
+    let documents = Indexing::of(store).statuses().next().unwrap().documents;
+    assert!((1..500).contains(&documents), "{documents} documents in one turn");
+}

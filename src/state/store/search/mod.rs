@@ -165,7 +165,9 @@ impl Indexes {
     fn maintain(&mut self, store: &Store) {
         self.dropped.pop_if(|index| index.free(2 * TURN_WORK));
         let changed = self.all.iter().map(Maintained::changed_keys).sum::<usize>();
-        let mut work = TURN_WORK * (1 + changed / 1024).min(WORK_FACTOR_MAX);
+        // Long turns would slow the build of a key index, for which eviction and listings wait.
+        let factor_max = if store.orders.needs_maintenance() { 1 } else { WORK_FACTOR_MAX };
+        let mut work = TURN_WORK * (1 + changed / 1024).min(factor_max);
         for index in &mut self.all {
             index.is_waiting = false;
             if !index.is_building() {
