@@ -67,7 +67,7 @@ impl<H: Host> Turn<'_, H> {
         self.host.receive(&self.now)?;
         let has_indexes = Indexing::of(self.node().store()).is_active();
         // Near a limit, writes wait for the indexes, which the tick and the searches advance.
-        let has_waited = self.node().awaits_disk()
+        let has_waited = self.node().machine().awaits_disk()
             || has_indexes && self.node().machine().gauges().are_checked();
         self.divide_disk();
         if self.node().has_queued_writes() || has_indexes {
@@ -75,7 +75,7 @@ impl<H: Host> Turn<'_, H> {
         } else {
             self.host.replica().node.tick(&self.now);
         }
-        if has_waited && !self.node().awaits_disk() {
+        if has_waited && !self.node().machine().awaits_disk() {
             self.retry_writes();
         }
         if !self.node().leads() && !self.host.replica().log.is_busy() {

@@ -208,9 +208,10 @@ impl Machine {
         self.is_ready() && !self.raft.is_transferring() && last <= self.raft.log().applied()
     }
 
-    /// See [`Node::awaits_disk`](crate::Node::awaits_disk).
+    /// Whether new writes wait until tiering or a snapshot has caught up.
     #[inline]
-    pub(crate) fn awaits_disk(&self) -> bool {
+    #[must_use]
+    pub fn awaits_disk(&self) -> bool {
         self.tier_pressure() == Some(Pressure::Lag) || self.raft.log().is_paused()
     }
 

@@ -28,13 +28,6 @@ pub(super) struct Lookahead {
 }
 
 impl Node {
-    /// Whether new writes wait until tiering or a snapshot has caught up.
-    #[inline]
-    #[must_use]
-    pub fn awaits_disk(&self) -> bool {
-        self.machine.awaits_disk()
-    }
-
     /// Does the tiering work of a tick.
     #[inline(never)]
     pub(super) fn maintain_values(&mut self) {

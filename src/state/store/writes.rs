@@ -348,6 +348,7 @@ impl Store {
     ) -> bool {
         assert!(!collection.is_empty(), "a collection disappears with its last element");
         self.note_use(hash, database);
+        // With `take`, the search indexes would count the write as a deletion, and not as lag.
         if self.watches_changes() {
             self.before_change(hash, database, key);
         }

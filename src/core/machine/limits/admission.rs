@@ -145,7 +145,7 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> MemoryLimit {
         can_evict &= evicts;
         // The second margin is for what writes store beyond their encoded size.
         let margin = if evicts { gauge.margin() } else { 0 };
-        let bound = if evicts { max.saturating_add(margin).max(used) } else { max };
+        let bound = if evicts { gauge.margin_end().max(used) } else { max };
         if gauge.resource != Resource::Floor {
             let limit = databases.data_bytes().saturating_add(bound).saturating_add(margin);
             data_max = data_max.min(limit.saturating_sub(used));

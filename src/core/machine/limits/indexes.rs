@@ -56,6 +56,11 @@ impl IndexBuilds {
 }
 
 impl Gauge {
+    /// Returns the expected growth of the indexes from which writes wait.
+    fn lag_bytes_max(self) -> u64 {
+        (self.max.saturating_sub(self.used) / 2).max(self.margin())
+    }
+
     /// Returns the growth at which the indexes pause. One `FT.CREATE` can need any amount of memory
     /// on every node. The margin of 25 % lets an index that has fit before be rebuilt.
     fn bytes_until_pause(self) -> u64 {
@@ -114,16 +119,16 @@ impl<'a> Gauges<'a> {
         if gauge.resource == Resource::Disk {
             return false;
         }
-        let mut headroom = gauge.max.saturating_sub(gauge.used) / 2;
+        let mut bytes_max = gauge.lag_bytes_max();
         if self.indexing().is_building() && !self.can_evict_documents(gauge) {
             if !self.0.index_builds.has_estimate(self.0.raft.now()) {
                 return true;
             }
             // The estimate follows new documents with a delay.
-            headroom = headroom.min(gauge.max / 16);
+            bytes_max = bytes_max.min(gauge.max / 16).max(gauge.margin());
         }
         let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes();
-        expected >= headroom.max(gauge.margin())
+        expected >= bytes_max
     }
 
     /// Whether a follower with this many bytes in flight should hold back bulk loads. Under a
@@ -131,10 +136,8 @@ impl<'a> Gauges<'a> {
     /// follower's other clients.
     #[inline]
     pub(crate) fn fills_index_window(self, forwarded_bytes: u64) -> bool {
-        let window = |it: Gauge| {
-            (it.margin().max(it.max.saturating_sub(it.used) / 2) / INDEX_FACTOR)
-                .min(FORWARDING_WINDOW_BYTES_MAX)
-        };
+        let window =
+            |it: Gauge| (it.lag_bytes_max() / INDEX_FACTOR).min(FORWARDING_WINDOW_BYTES_MAX);
         self.indexing().is_active()
             && self
                 .checked()
@@ -179,7 +182,7 @@ impl Machine {
     pub(crate) fn throttle_indexes(&mut self, is_evicting: bool) {
         let (gauges, is_memory) = (self.gauges(), |it: &Gauge| it.resource != Resource::Disk);
         let until_wait = (gauges.checked().filter(|it| is_memory(it) && gauges.can_evict(*it)))
-            .map(|it| it.max.saturating_add(it.margin()).saturating_sub(it.used))
+            .map(|it| it.margin_end().saturating_sub(it.used))
             .filter(|bytes| *bytes > 0 || is_evicting);
         // A search can read any number of keys in one step, which must not skip the pause.
         let until_pause = gauges.own().filter(is_memory).map(Gauge::bytes_until_pause);

@@ -137,6 +137,12 @@ impl Gauge {
         })
     }
 
+    /// Returns the use from which writers wait for eviction.
+    #[inline]
+    fn margin_end(self) -> u64 {
+        self.max.saturating_add(self.margin())
+    }
+
     /// Returns the size of the writes that may be in the log without being applied.
     #[inline]
     fn window(self) -> u64 {
@@ -157,7 +163,7 @@ impl Gauge {
     #[inline(always)]
     fn fits(self, can_evict: bool, pending_bytes: u64, bytes: impl Fn() -> u64) -> bool {
         match can_evict {
-            true => self.projected(pending_bytes) < self.max.saturating_add(self.margin()),
+            true => self.projected(pending_bytes) < self.margin_end(),
             false => self.projected(pending_bytes + bytes()) <= self.max,
         }
     }
