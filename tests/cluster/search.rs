@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 
 use crate::support::cluster::{Cluster, Place};
-use crate::support::http::get;
+use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
 use crate::support::relay::Relay;
 use crate::support::resp::{Resp, ask};
@@ -141,6 +141,36 @@ fn a_bulk_load_at_a_follower_does_not_hold_up_its_other_writes() {
     // The window holds about 25 documents. A descheduled thread can miss any number of windows.
     let counts = writer.join().unwrap();
     assert!(counts.iter().filter(|it| **it > 400).count() < 5, "{counts:?}");
+}
+
+#[test]
+fn a_search_on_any_node_ends_during_a_bulk_load_on_another() {
+    let http = [(); 2].map(|()| free_address());
+    let mut cluster = Cluster::prepare(1, 1, &[]);
+    (1..=2).for_each(|id| cluster.start_node_with(id, &["--http-listen", &http[id - 1]]));
+    let text = String::from_iter((0..1000).map(|word| format!("w{word} ")));
+    for (searcher, writer) in [(1, 2), (2, 1)] {
+        let mut loader = Resp::connect(cluster.address(writer));
+        assert_eq!(ask(&mut loader, "FLUSHALL"), "+OK");
+        assert_eq!(ask(&mut loader, "FT.CREATE i SCHEMA t TEXT"), "+OK");
+        assert_eq!(call(&cluster, searcher, "FT.SEARCH i *"), "*1 :0");
+        // Overwrites keep the backlog, and so the duration of the test, within bounds.
+        let mut load = || {
+            let text = format!("{text} {}", ask(&mut loader, "INCR round"));
+            (0..300).for_each(|key| loader.send(&["HSET", &key.to_string(), "t", &text]));
+            (0..300).for_each(|_| assert!(loader.next().starts_with(':')));
+        };
+        until("a search has throttled the load", || {
+            load();
+            let mut client = Resp::connect(cluster.address(searcher));
+            let search = std::thread::spawn(move || ask(&mut client, "FT.SEARCH i w7 LIMIT 0 0"));
+            while !search.is_finished() {
+                load();
+            }
+            assert_eq!(search.join().unwrap(), "*1 :300");
+            metric(&http[writer - 1], "kvorum_search_throttled_writes_total").filter(|it| *it > 0.0)
+        });
+    }
 }
 
 #[test]

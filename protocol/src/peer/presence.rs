@@ -37,7 +37,7 @@ pub struct Presence {
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Row {
     /// 0: channel, 1: pattern, 2: shard channel, 3: queue, 4: watchers, 5: memory limit,
-    /// 6: conditions. A receiver ignores others.
+    /// 6: conditions, 7: outpaced search indexes. A receiver ignores others.
     #[prost(uint32, tag = 1)]
     pub topic: u32,
     /// The name within the topic.

@@ -105,7 +105,7 @@ impl MemoryNeed {
 }
 
 /// Returns the command of a call. `ACL RUN user COMMAND ...` needs what COMMAND needs.
-fn effective<'a>(
+pub(super) fn effective<'a>(
     call: Call<'a>,
     cluster_version: u16,
     args: &'a mut Args,

@@ -242,6 +242,11 @@ impl Index {
         self.id(key).is_some()
     }
 
+    /// Returns the number of distinct terms and other values that it has for a key.
+    pub fn value_count(&self, key: &[u8]) -> usize {
+        self.id(key).map_or(0, |id| self.documents[id].cells.len())
+    }
+
     /// Prefetches documents into the CPU cache, so that their misses overlap.
     pub(crate) fn prefetch(&self, ids: &[u32]) {
         const CELLS_PER_LINE: usize = 64 / size_of::<Cell>();

@@ -75,6 +75,8 @@ pub struct Report {
     pub slowed_total: u64,
     /// How long writes have waited for lagging voters.
     pub throttled_time: Duration,
+    /// How many writes were delayed for searches.
+    pub search_throttled_total: u64,
     /// The numbers of the services.
     pub services: ServiceReport,
     /// The counters of the Memcached port, if any.
@@ -169,6 +171,7 @@ impl Report {
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
             throttled_time: turn.node.raft().throttle().closed_total(),
+            search_throttled_total: server.index_throttle.delayed_total,
             services,
             memcached: server.memcached.as_ref().map(|statistics| MemcachedReport {
                 connections: statistics.connections.get(),

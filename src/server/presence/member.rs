@@ -188,7 +188,9 @@ impl Member {
                 }
                 _ => {}
             }
-            let Some(&topic) = Topic::ALL.get(topic as usize) else { continue };
+            let Some(topic) = Topic::ALL.into_iter().find(|it| it.number() == topic) else {
+                continue;
+            };
             let name = Arc::from(name);
             if incoming.table.set(topic, &name, value) && topic == Topic::Queue {
                 changed.push(name);
@@ -244,8 +246,7 @@ impl Member {
         {
             bytes += ROW_OVERHEAD_BYTES + name.len();
             let value = own.get(topic, &name);
-            let topic = u32::try_from(topic.index()).expect("there are few topics");
-            frame.rows.push(Row { topic, name: name.to_vec(), value });
+            frame.rows.push(Row { topic: topic.number(), name: name.to_vec(), value });
         }
         outgoing.has_more = !outgoing.unsent.is_empty();
         if !outgoing.has_more && outgoing.sent_round < self.round {

@@ -22,6 +22,7 @@ use kvorum_core::{HealthReport, Instant, Node};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::peer::NamedClient;
+use kvorum_state::store::search::IndexSet;
 
 use crate::peer::Peers;
 use member::Member;
@@ -39,17 +40,24 @@ pub enum Topic {
     Queue,
     /// One row without a name, while the node has watches or clients with client-side caching.
     Watchers,
+    /// One row without a name, with the indexes whose writers outpace a search on the node.
+    OutpacedIndexes,
 }
 
 impl Topic {
-    /// All topics, by their number in a frame.
-    const ALL: [Topic; 5] = [
+    const ALL: [Topic; 6] = [
         Topic::Subscribers(SubscriptionKind::Channel),
         Topic::Subscribers(SubscriptionKind::Pattern),
         Topic::Subscribers(SubscriptionKind::ShardChannel),
         Topic::Queue,
         Topic::Watchers,
+        Topic::OutpacedIndexes,
     ];
+
+    /// Returns its number in a frame. The rows with the numbers 5 and 6 are in no table.
+    fn number(self) -> u32 {
+        [0, 1, 2, 3, 4, 7][self.index()]
+    }
 
     fn index(self) -> usize {
         Topic::ALL.iter().position(|topic| *topic == self).expect("all topics are listed")
@@ -158,8 +166,8 @@ impl Presence {
 
     /// Whether any node has a subscriber.
     pub fn has_subscribers(&self) -> bool {
-        let other_rows = |it: &Table| it.of(Topic::Queue).len() + it.of(Topic::Watchers).len();
-        self.tables(true).any(|table| table.len() > other_rows(table))
+        let mut topics = Topic::ALL.into_iter().filter(|it| matches!(it, Topic::Subscribers(_)));
+        topics.any(|topic| self.tables(true).any(|table| !table.of(topic).is_empty()))
     }
 
     /// Sets this node's row of [`Topic::Watchers`].
@@ -169,7 +177,19 @@ impl Presence {
         }
     }
 
-    /// Whether a member has clients that wait for commits, as those of every topic do.
+    /// Sets this node's row of [`Topic::OutpacedIndexes`].
+    pub fn set_outpaced_indexes(&mut self, indexes: IndexSet) {
+        if self.own.get(Topic::OutpacedIndexes, b"") != indexes.0 {
+            self.set(Topic::OutpacedIndexes, &Arc::default(), indexes.0);
+        }
+    }
+
+    /// Returns the indexes whose writers outpace a search on any node.
+    pub fn outpaced_indexes(&self) -> IndexSet {
+        IndexSet::union(self.tables(true).map(|it| IndexSet(it.get(Topic::OutpacedIndexes, b""))))
+    }
+
+    /// Whether a member has any row, and so has clients that may wait for commits.
     pub fn has_waiting_clients(&self, id: NodeId) -> bool {
         self.members.get(&id).and_then(Member::table).is_some_and(|table| table.len() > 0)
     }

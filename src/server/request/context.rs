@@ -13,6 +13,7 @@ use kvorum_protocol::{ClusterId, Limits, NodeId};
 use kvorum_storage::wal::Identity;
 
 use super::control::Control;
+use super::index_throttle::IndexThrottle;
 use super::lookahead::Lookahead;
 use super::search::Searches;
 use super::unaware::ClosedClients;
@@ -82,6 +83,8 @@ pub struct ServerContext {
     pub watched_writes: WatchedWrites,
     /// The pending searches.
     pub searches: Searches,
+    /// The limit on the writes that outpace a search.
+    pub index_throttle: IndexThrottle,
     /// Counts of connections, requests and bytes.
     pub counters: Counters,
     /// Request and turn latencies.
@@ -125,6 +128,7 @@ impl ServerContext {
             has_python_workers: false,
             watched_writes: WatchedWrites::default(),
             searches: Searches::default(),
+            index_throttle: IndexThrottle::default(),
             counters: Counters::default(),
             latencies: Latencies::default(),
             observers: Observers::new(audit),

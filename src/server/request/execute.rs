@@ -334,6 +334,11 @@ impl ClientState {
         options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
         let options = self.write_options(options);
+        if turn.server.index_throttle.is_on()
+            && self.awaits_throttle(turn, &command.op, options.timeout)
+        {
+            return Ok(Outcome::Later);
+        }
         let to = self.reply_to(turn, tag, Group::of(command));
         let outcome = match is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command)) {
             // Its entry could follow the one that splits the store, and then miss keys.

@@ -13,7 +13,7 @@ use kvorum_core::{Answer, Instant, Node, ReadOutcome, Refusal, Reply, ReplyTo, T
 use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::limits::SEARCH_BYTES_MAX;
 use kvorum_protocol::{Read, Request, Response};
-use kvorum_state::store::search::{Caller, Progress, Search};
+use kvorum_state::store::search::{Caller, IndexSet, Progress, Search};
 
 use super::execute::waits;
 use super::{ClientState, Outcome, RequestOptions, Turn};
@@ -53,6 +53,7 @@ pub struct Running {
     took: Duration,
     bytes: usize,
     progress: Progress,
+    outpaced_indexes: IndexSet,
     error: Option<&'static [u8]>,
 }
 
@@ -77,6 +78,7 @@ impl Running {
             let now = clock::monotonic();
             if self.progress != Progress::Running || now >= end {
                 self.took += now.since(began);
+                self.outpaced_indexes = self.search.outpaced_indexes(caller);
                 return self.progress == Progress::Ready;
             }
         }
@@ -129,6 +131,11 @@ impl Searches {
     #[inline]
     pub fn started(&self) -> usize {
         self.queue.len()
+    }
+
+    /// Returns the indexes whose writers outpace a search.
+    pub fn outpaced_indexes(&self) -> IndexSet {
+        IndexSet::union(self.queue.iter().map(|it| it.outpaced_indexes))
     }
 
     /// Returns the time of the next step.
@@ -229,6 +236,7 @@ impl ClientState {
             took: Duration::ZERO,
             bytes: 0,
             progress: Progress::Running,
+            outpaced_indexes: IndexSet::default(),
             error: None,
         };
         let end = turn.now.monotonic.after(SEARCH_SLICE);

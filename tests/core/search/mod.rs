@@ -4,6 +4,7 @@ mod beside_redis;
 mod eviction;
 mod limits;
 mod model;
+mod outpaced;
 mod under_writes;
 
 use kvorum::core::state::store::search::{Caller, ExceededLimit, Progress, Search};

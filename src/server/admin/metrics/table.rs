@@ -272,7 +272,7 @@ fn replicas<'a>(
     members.filter_map(|member| Some((member.id, member.copy?)))
 }
 
-const REQUESTS: [Metric; 16] = [
+const REQUESTS: [Metric; 17] = [
     counter("kvorum_requests_total", "Client requests received.", |source, out| {
         source.report().for_each(|report| out.one(report.stats.commands_total));
     }),
@@ -337,6 +337,11 @@ const REQUESTS: [Metric; 16] = [
         |source, out| {
             source.report().for_each(|report| out.one(report.throttled_time.as_secs_f64()));
         },
+    ),
+    counter(
+        "kvorum_search_throttled_writes_total",
+        "Writes of documents that this node delayed so that a search could catch up.",
+        |source, out| source.report().for_each(|report| out.one(report.search_throttled_total)),
     ),
     gauge("kvorum_watches", "Active key watches.", |source, out| {
         source.report().for_each(|report| out.one(report.watches));

@@ -1,10 +1,24 @@
-//! Continues the pending searches, and sends their replies.
+//! Continues the pending searches, sends their replies, and throttles writers that outpace them.
+
+use kvorum_core::{Node, Now};
+use kvorum_state::store::search::Indexing;
 
 use super::{Clients, Replica};
 use crate::clock;
 use crate::request::SEARCH_SLICE;
 
 impl Clients {
+    /// Exchanges the outpaced indexes with the other members, and updates the throttle.
+    #[inline]
+    pub(super) fn throttle_index_writers(&mut self, now: &Now, node: &Node) {
+        let throttle = &mut self.server.index_throttle;
+        if Indexing::of(node.store()).is_active() || throttle.is_on() {
+            let presence = &mut self.pubsub.subscribers.presence;
+            presence.set_outpaced_indexes(self.server.searches.outpaced_indexes());
+            throttle.update(now.monotonic, presence.outpaced_indexes());
+        }
+    }
+
     /// Runs the searches in turn, until their share of this turn is spent.
     #[inline(never)]
     pub(super) fn run_searches(&mut self, Replica { node, out, .. }: &mut Replica) {

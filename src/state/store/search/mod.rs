@@ -6,9 +6,12 @@
 
 mod request;
 mod upkeep;
+mod wait;
 
 use std::collections::BTreeMap;
 
+use kvorum_commands::bytes_to_index;
+use kvorum_protocol::Op;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_search::Schema;
 pub use kvorum_search::{Catalog, Progress};
@@ -27,6 +30,9 @@ const WORK_FACTOR_MAX: usize = 16;
 /// oversized index from pausing those that are small or hardly change.
 const INDEX_RESERVE_BYTES: usize = 256 << 10;
 const TOTAL_RESERVE_BYTES: usize = 4 << 20;
+
+/// The typical size of an indexed word or other value.
+const VALUE_BYTES: usize = 8;
 
 /// The indexes of a store that has or had any.
 #[derive(Default)]
@@ -52,6 +58,33 @@ pub struct ExceededLimit {
     pub flag: &'static str,
     /// Whether eviction may soon end the pause.
     pub can_evict: bool,
+}
+
+/// A set of indexes that members can exchange. An index has the bit of its position in the catalog
+/// modulo 64, so a set may include more indexes than were added.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IndexSet(pub u64);
+
+impl IndexSet {
+    fn of(position: usize) -> IndexSet {
+        IndexSet(1 << (position % 64))
+    }
+
+    fn contains(self, position: usize) -> bool {
+        self.0 & IndexSet::of(position).0 != 0
+    }
+
+    /// Whether it has no index.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns the union of some sets.
+    pub fn union(sets: impl Iterator<Item = IndexSet>) -> IndexSet {
+        IndexSet(sets.fold(0, |all, set| all | set.0))
+    }
 }
 
 /// The figures of one index on this node.
@@ -184,9 +217,7 @@ impl Indexes {
             if work > 0 {
                 self.cursor = (self.cursor + 1) % self.all.len();
                 if self.all[self.cursor].has_work() {
-                    self.update(self.cursor, store, |index, keys| {
-                        index.advance(keys, 0, &mut work)
-                    });
+                    self.update(self.cursor, store, |index, keys| index.advance(keys, &mut work));
                 }
             }
         }
@@ -312,6 +343,16 @@ impl<'a> Indexing<'a> {
         let all = self.0.iter().filter(|it| it.database == item.database());
         let all = all.flat_map(|it| &it.all).filter(|it| it.index.contains(item.key()));
         all.map(|it| it.index.bytes() as u64 / it.index.count()).sum()
+    }
+
+    /// Estimates the bytes that one of some indexes must read after a write.
+    #[must_use]
+    pub fn bytes_to_read(self, op: &Op<'_>, indexes: IndexSet) -> usize {
+        bytes_to_index(op, &|key| {
+            let selected = self.maintained().enumerate().filter(|(at, _)| indexes.contains(*at));
+            let covering = selected.map(|(_, it)| &it.index).filter(|it| it.schema().covers(key));
+            covering.map(|index| VALUE_BYTES * index.value_count(key)).max()
+        })
     }
 
     /// Whether [`maintain_indexes`] has work that waits for nothing.

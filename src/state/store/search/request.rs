@@ -13,8 +13,9 @@ use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
 use kvorum_search::{Error, Job, Output, Progress, Result, put_info, shown};
 
-use super::upkeep::{Documents, Maintained};
-use super::{ExceededLimit, Indexes};
+use super::upkeep::Documents;
+use super::wait::IndexWait;
+use super::{ExceededLimit, IndexSet, Indexes};
 use crate::State;
 use crate::store::Store;
 use crate::store::tier::Waiter;
@@ -22,16 +23,19 @@ use crate::store::tier::Waiter;
 /// The work that a step spends on its index.
 const STEP_WORK: usize = 256;
 
+/// The most further work of a step for twice the keys that were written since the last one. It lets
+/// a search overtake moderate writes without throttling them.
+const CATCH_UP_WORK: usize = 64 * STEP_WORK;
+
 /// How long a search waits for eviction to resume its index. The leader evicts nothing for a
 /// follower whose limit is lower.
 const EVICTION_WAIT_MS: u64 = 2000;
 
-/// How long a search waits for a backlog that lacks memory and does not shrink. A cache refuses no
-/// writes, so they can outpace its index forever.
-const BACKLOG_WAIT_MS: u64 = 10_000;
+const EVICTION_ERROR: &str = "TRYAGAIN eviction frees memory too slowly for the index to catch up; \
+                              write fewer documents, or raise the memory limit (see INFO search)";
 
-const BACKLOG_ERROR: &str = "TRYAGAIN eviction frees memory too slowly for the index to catch up; \
-                             write fewer documents, or raise the memory limit (see INFO search)";
+const OUTPACED_ERROR: &str = "TRYAGAIN documents change faster than the index can read them; write \
+                              fewer documents per script or transaction (see INFO search)";
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
@@ -63,14 +67,11 @@ struct Part {
     place: Option<usize>,
     /// The dirty keys of the built index after the last step.
     pending: Option<usize>,
-    /// The keys that were last read beyond the budget. The number doubles up to twice that of the
-    /// keys which are written between two steps, so that the search overtakes steady writes, and a
-    /// single large write causes no pause. A fixed bound would let writers starve the search.
-    forced: usize,
+    /// The position of its index in the catalog.
+    index_position: usize,
+    wait: IndexWait,
     /// The [`Caller::elapsed_ms`] at which it has found the index paused.
     paused_at_ms: Option<u64>,
-    /// The least [remaining work](Maintained::remaining_work) of the present wait, and its time.
-    least_work: Option<((usize, usize), u64)>,
     job: Option<Job>,
     /// The jobs for former indexes of that name, which may take long to free.
     replaced: Vec<Job>,
@@ -136,6 +137,13 @@ impl Search {
     pub fn reply(&self) -> Option<&[u8]> {
         let reply = if self.transaction.is_some() { &self.reply } else { &self.parts[0].reply };
         Some(&reply[..]).filter(|it| !it.is_empty())
+    }
+
+    /// Returns the indexes whose writers must be throttled for it to end.
+    #[must_use]
+    pub fn outpaced_indexes(&self, caller: Caller<'_>) -> IndexSet {
+        let parts = self.parts.iter().filter(|it| it.wait.is_outpaced(caller.elapsed_ms));
+        IndexSet::union(parts.map(|it| IndexSet::of(it.index_position)))
     }
 
     /// Takes a step on a state that corresponds to a log index.
@@ -240,21 +248,28 @@ impl Part {
         if !is_info && self.job.as_ref().is_none_or(|job| !job.is_for(index)) {
             self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
-            (self.timeout_ms, self.pending, self.least_work) = (job.timeout_ms(), None, None);
+            (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
+            self.wait = IndexWait::default();
         }
         let pending = indexes.all[at].status().pending;
         let written = self.pending.map_or(0, |it| pending.saturating_sub(it));
-        let forced = (2 * written).min(2 * self.forced + 1);
-        (written > 0).then(|| self.forced = forced);
-        let progress = indexes
-            .update(at, store, |index, keys| index.advance(keys, forced, &mut { STEP_WORK }));
+        let progress = indexes.update(at, store, |index, keys| {
+            index.catch_up(keys, 2 * written, CATCH_UP_WORK);
+            index.advance(keys, &mut { STEP_WORK })
+        });
         let (index, status) = (&indexes.all[at], indexes.all[at].status());
         self.pending = index.is_built().then_some(status.pending);
-        let is_stalled = self.stalled_ms(index, caller) >= BACKLOG_WAIT_MS
-            && (index.is_throttled() || status.is_paused);
+        self.index_position = at;
+        self.wait.update(index, progress, caller.elapsed_ms);
+        // Writes are not the cause while the index waits for cold values.
+        let is_stalled = self.wait.is_stalled()
+            && (progress == Progress::Running || index.is_throttled() || status.is_paused);
         match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {
             Some(limit) => return self.await_memory(limit, is_stalled, caller),
-            None if is_stalled && !is_info => return Err(BACKLOG_ERROR.into()),
+            None if is_stalled && !is_info => {
+                let error = if index.is_throttled() { EVICTION_ERROR } else { OUTPACED_ERROR };
+                return Err(error.into());
+            }
             None => self.paused_at_ms = None,
         }
         match &mut self.job {
@@ -271,14 +286,6 @@ impl Part {
             }
             _ => Ok(progress),
         }
-    }
-
-    /// Returns for how long the index has come no closer to being up to date.
-    fn stalled_ms(&mut self, index: &Maintained, caller: Caller<'_>) -> u64 {
-        let present = (index.remaining_work(), caller.elapsed_ms);
-        let (work, at_ms) = self.least_work.map_or(present, |least| least.min(present));
-        self.least_work = (work != (0, 0)).then_some((work, at_ms));
-        caller.elapsed_ms.saturating_sub(at_ms)
     }
 
     fn await_memory(

@@ -27,6 +27,9 @@ const SHRINKING_BYTES_PER_WORK: usize = 7;
 const FETCHED_DOCUMENTS: usize = 64;
 const FETCHED_BYTES_SOFT: u64 = 1 << 20;
 
+/// The work of blocking for a cold value.
+const COLD_READ_WORK: usize = 256;
+
 /// The keys of database 0, for one waiter.
 pub(super) struct Documents<'a> {
     store: &'a Store,
@@ -72,6 +75,8 @@ pub(super) struct Maintained {
     deferred: BTreeSet<Box<[u8]>>,
     /// The memory of the dirty, the deleted and the deferred keys.
     dirty_bytes: usize,
+    /// The number of dirty and deleted keys that it has read.
+    pub(super) read_keys: usize,
     /// The size that the index may reach while a memory limit is exceeded.
     bytes_max: Option<usize>,
     /// The size below which the deferred documents are tried again, although the limit is still
@@ -109,6 +114,7 @@ impl Maintained {
             deleted: BTreeSet::new(),
             deferred: BTreeSet::new(),
             dirty_bytes: 0,
+            read_keys: 0,
             bytes_max: None,
             retry_bytes: 0,
             next_bucket: 0,
@@ -260,18 +266,20 @@ impl Maintained {
         bytes
     }
 
-    /// Reads the first `forced` changed keys without a budget, and then spends `work`.
-    pub(super) fn advance(
-        &mut self,
-        keys: &Documents<'_>,
-        forced: usize,
-        work: &mut usize,
-    ) -> Progress {
-        for _ in 0..forced {
-            if self.read_deleted(keys).is_none() && !self.is_throttled() {
-                self.read_dirty(keys, true);
-            }
+    /// Reads up to `count` changed keys within `work`, and blocks for cold values.
+    pub(super) fn catch_up(&mut self, keys: &Documents<'_>, count: usize, mut work: usize) {
+        for _ in 0..count {
+            let done = match self.read_deleted(keys) {
+                None if !self.is_throttled() => self.read_dirty(keys, true),
+                done => done,
+            };
+            let Some(rest) = done.and_then(|done| work.checked_sub(done)) else { break };
+            work = rest;
         }
+    }
+
+    /// Spends `work` on the build and on the changed keys.
+    pub(super) fn advance(&mut self, keys: &Documents<'_>, work: &mut usize) -> Progress {
         self.read_deletions(keys, work);
         let (initial_bytes, initial_work) = (self.index.bytes(), *work);
         while *work > 0 {
@@ -320,6 +328,7 @@ impl Maintained {
             return Some(1);
         }
         self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
+        self.read_keys += 1;
         Some(self.index.remove(&key))
     }
 
@@ -352,7 +361,8 @@ impl Maintained {
     fn read_dirty(&mut self, keys: &Documents<'_>, blocks: bool) -> Option<usize> {
         let kind = Some(self.index.schema().kind);
         let item = keys.item(self.dirty.first()?).filter(|item| item.form().kind() == kind);
-        if !blocks && item.is_some_and(Item::is_absent) && !self.fetch(keys) {
+        let is_cold = item.is_some_and(Item::is_absent);
+        if is_cold && !blocks && !self.fetch(keys) {
             return None;
         }
         let key = self.pop_dirty()?;
@@ -364,6 +374,7 @@ impl Maintained {
             }
             None => Put { work: self.index.remove(&key), lacks_memory: false },
         };
+        let work = work + if is_cold && blocks { COLD_READ_WORK } else { 0 };
         if lacks_memory {
             self.deferred.insert(key);
             self.retry_bytes = self.index.bytes() / 8 * 7;
@@ -379,6 +390,7 @@ impl Maintained {
 
     /// Takes the first dirty key, and counts it towards the bucket, the backlog or the lag.
     fn pop_dirty(&mut self) -> Option<Box<[u8]>> {
+        self.read_keys += 1;
         self.prefers_lag = !self.prefers_lag;
         if self.bucket_keys > 0 {
             self.bucket_keys -= 1;

@@ -1,0 +1,118 @@
+//! Searches while documents are written faster than their index reads them.
+
+use std::ops::RangeFrom;
+
+use kvorum::core::state::store::search::{Caller, IndexSet, Indexing, Progress, Search};
+use kvorum_protocol::Op;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::resp::Version;
+
+use super::{Node, encode, reply_of, search};
+
+/// A search of the second of two indexes, whose steps are 100 ms apart.
+struct Load {
+    node: Node,
+    search: Search,
+    caller: Caller<'static>,
+    keys: RangeFrom<usize>,
+}
+
+impl Load {
+    fn new() -> Load {
+        let mut node = Node::new();
+        node.write("FT.CREATE a PREFIX 1 other: SCHEMA t TEXT");
+        node.write("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT NOSTEM");
+        assert_eq!(node.ask("FT.SEARCH i *"), "*1 :0");
+        let caller = Caller { connection: 1, user: None, elapsed_ms: 0 };
+        Load { node, search: search("FT.SEARCH i * LIMIT 0 0"), caller, keys: 0.. }
+    }
+
+    /// Writes new documents, and takes a step. Returns the reply after the last step.
+    fn step(&mut self, documents: usize) -> Option<String> {
+        let text = "w ".repeat(4000);
+        for key in self.keys.by_ref().take(documents) {
+            self.node.write(&format!("HSET d:{key} t `{text}`"));
+        }
+        self.caller.elapsed_ms += 100;
+        let progress = self.search.step(&mut self.node.replica.state, self.caller);
+        (progress == Progress::Ready).then(|| reply_of(&self.search, Version::Resp2))
+    }
+
+    fn indexing(&self) -> Indexing<'_> {
+        Indexing::of(&self.node.replica.state.store)
+    }
+
+    fn outpaced(&self) -> IndexSet {
+        self.search.outpaced_indexes(self.caller)
+    }
+}
+
+#[test]
+fn a_step_reads_few_documents_however_many_are_written() {
+    let mut load = Load::new();
+    for steps in 1..=10 {
+        assert_eq!(load.step(50), None);
+        let documents = load.indexing().statuses().map(|it| it.documents).sum::<u64>();
+        assert!(documents <= 6 * steps, "{documents} documents after {steps} steps");
+    }
+}
+
+#[test]
+fn a_search_ends_if_the_writers_follow_its_throttle() {
+    let mut load = Load::new();
+    assert_eq!(load.step(100), None);
+    let reply = (0..300).find_map(|_| load.step(if load.outpaced().is_empty() { 20 } else { 0 }));
+    assert_eq!(reply, Some(format!("*1 :{}", load.keys.start)));
+    assert!(load.keys.start > 150, "the writers continue");
+}
+
+#[test]
+fn a_backlog_does_not_throttle_moderate_writers() {
+    let mut load = Load::new();
+    assert_eq!(load.step(200), None);
+    let reply = (0..300).find_map(|_| {
+        assert!(load.outpaced().is_empty());
+        load.step(1)
+    });
+    assert_eq!(reply, Some(format!("*1 :{}", load.keys.start)));
+}
+
+#[test]
+fn a_search_fails_if_its_backlog_keeps_growing_but_not_after_one_large_write() {
+    let mut load = Load::new();
+    let reply = (0..110).find_map(|_| load.step(10)).unwrap();
+    assert!(reply.starts_with("-TRYAGAIN documents change faster"), "{reply}");
+
+    let mut load = Load::new();
+    assert_eq!((load.step(5), load.step(300)), (None, None));
+    assert_eq!((0..400).find_map(|_| load.step(0)).as_deref(), Some("*1 :305"));
+}
+
+#[test]
+fn only_writes_to_the_documents_of_an_outpaced_index_are_throttled() {
+    let mut load = Load::new();
+    let text = String::from_iter((0..1000).map(|word| format!("w{word} ")));
+    load.node.write(&format!("HSET d:large t `{text}`"));
+    assert_eq!(load.node.ask("FT.SEARCH i w7 LIMIT 0 0"), "*1 :1");
+    assert_eq!((load.step(20), load.step(20)), (None, None));
+    for (line, expected) in [
+        ("HSET d:new t word", 1..100),
+        (&format!("JSON.SET d:new $ `\"{text}\"`"), 4000..6000),
+        ("RESTORE d:new 0 payload", 1..100),
+        ("HINCRBY d:large views 1", 8000..9000),
+        ("EVAL script 1 d:new", 1..100),
+        ("EVAL script 0", 100_000..1_000_000),
+        ("EVAL script 1 lock", 0..1),
+        ("SCRIPT LOAD script", 0..1),
+        ("HSET other:1 t word", 0..1),
+        ("SET d:new word", 0..1),
+        ("EXPIRE d:new 10", 0..1),
+        ("DEL d:large", 0..1),
+        ("LEASE KEEPALIVE 1", 0..1),
+        ("FT.DROPINDEX i", 0..1),
+    ] {
+        let call = encode(line);
+        let bytes = load.indexing().bytes_to_read(&Op::Call(Call::written(&call)), load.outpaced());
+        assert!(expected.contains(&bytes), "{line:.40}: {bytes}");
+    }
+}
