@@ -23,6 +23,7 @@ use kvorum_commands::CLIENT_ID_BITS;
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::LogIndex;
 use kvorum_replica::RETRIED_BYTES_MIN;
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::{Tier, Waiter};
 use mio::event::Event;
 use mio::net::TcpStream;
@@ -288,6 +289,10 @@ impl Clients {
         self.server.tls.iter_mut().for_each(|tls| tls.handshakes.begin_turn());
         let script_steps_end =
             group.replica.node.state().script_steps() + group.replica.node.config().slice_steps;
+        // Indexing may have used up the turn's time. With one connection served per turn, each
+        // request would wait for as many long turns as there are busy connections.
+        let is_indexing = Indexing::of(group.replica.node.store()).has_work();
+        let began = if is_indexing { clock::monotonic() } else { now.monotonic };
         let ready = self.connections.ready().len();
         for served in 0..ready {
             if self.read_ahead.is_empty() {
@@ -311,7 +316,7 @@ impl Clients {
                 || writes_max.is_some_and(|max| group.replica.node.writers().open >= max)
                 || group.replica.node.state().script_steps() >= script_steps_end
                 || group.activity.is_long()
-                || reads_clock && clock::monotonic().since(now.monotonic) > TURN_MAX
+                || reads_clock && clock::monotonic().since(began) > TURN_MAX
             {
                 break;
             }
