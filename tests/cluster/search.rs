@@ -164,12 +164,14 @@ fn a_search_on_any_node_ends_during_a_bulk_load_on_another() {
             load();
             let mut client = Resp::connect(cluster.address(searcher));
             let search = std::thread::spawn(move || ask(&mut client, "FT.SEARCH i w7 LIMIT 0 0"));
-            while !search.is_finished() {
+            until("the search ends", || {
                 load();
-            }
+                search.is_finished().then_some(())
+            });
             assert_eq!(search.join().unwrap(), "*1 :300");
             metric(&http[writer - 1], "kvorum_search_throttled_writes_total").filter(|it| *it > 0.0)
         });
+        until("the throttle ends", || call(&cluster, writer, "INFO search").find("throttled=0"));
     }
 }
 

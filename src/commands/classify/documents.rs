@@ -5,29 +5,31 @@ use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::resp::Args;
 
 use super::memory::effective;
-use crate::spec::key_spec::KeyUse;
 use crate::spec::traits::Role;
 
-/// The least cost of a script that declares no key, and so may store any number of documents.
-const KEYLESS_SCRIPT_BYTES: usize = 256 << 10;
+/// A script call of this size may carry documents for keys that it does not declare. The scripts of
+/// locks and rate limiters are smaller.
+const LOADING_SCRIPT_BYTES_MIN: usize = 2 << 10;
 
-/// Estimates the bytes that a write gives the search indexes to read. `indexed_bytes` returns the
-/// present size of a key's document, or `None` if no index covers the key. Deleting keys is free.
+/// Estimates the bytes that a write gives the search indexes to read. `rewrite_bytes` returns the
+/// cost of a key's present document, or `None` if no index covers the key. Deleting keys and
+/// setting their TTLs is free.
 #[must_use]
-pub fn bytes_to_index(op: &Op<'_>, indexed_bytes: &dyn Fn(&[u8]) -> Option<usize>) -> usize {
+pub fn bytes_to_index(op: &Op<'_>, rewrite_bytes: &dyn Fn(&[u8]) -> Option<usize>) -> usize {
     let of_call = |call: Call<'_>| {
         let (mut args, bytes) = (Args::new(), call.as_bytes().len());
-        let (row, args) = effective(call, NEWEST, &mut args)
-            .filter(|(row, _)| call.database() == 0 && !row.reads())?;
-        let is_script = row.about.role == Role::WritingScript;
-        if is_script && !row.about.keys.is_empty() && row.keys(args).count() == 0 {
-            return Some(bytes.max(KEYLESS_SCRIPT_BYTES));
+        let (row, args) = effective(call, NEWEST, &mut args).filter(|_| call.database() == 0)?;
+        let is_script = row.about.role == Role::WritingScript && !row.about.keys.is_empty();
+        let may_store = match row.about.group {
+            "hash" | "json" => !row.reads(),
+            "generic" => row.grows_data(),
+            _ => is_script,
+        };
+        let covered = row.keys(args).filter_map(|(at, _)| rewrite_bytes(args.get(at)));
+        match may_store.then(|| covered.reduce(usize::saturating_add))? {
+            Some(former) => Some(former + bytes),
+            None => (is_script && bytes >= LOADING_SCRIPT_BYTES_MIN).then_some(bytes),
         }
-        let kept = row.keys(args).filter(|(_, usage)| *usage != KeyUse::Remove);
-        let former = kept.filter_map(|(at, _)| indexed_bytes(args.get(at))).reduce(|a, b| a + b)?;
-        let may_store =
-            is_script || row.grows_data() && matches!(row.about.group, "hash" | "json" | "generic");
-        Some(former + if may_store { bytes } else { 0 })
     };
     match *op {
         Op::Call(call) => of_call(call).unwrap_or(0),

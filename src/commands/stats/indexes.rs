@@ -18,6 +18,8 @@ pub struct IndexFacts {
     pub built: f64,
     /// Whether it has paused for lack of memory.
     pub is_paused: bool,
+    /// Whether its writers are throttled for a search on any node.
+    pub throttles_writes: bool,
     /// The changed keys that it has yet to read.
     pub pending: u64,
     /// How often a document could not be indexed.

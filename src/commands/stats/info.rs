@@ -300,10 +300,11 @@ fn search(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "search_used_memory_indexes:{}\r\n", sum(|it| it.bytes))?;
     write!(text, "search_errors_indexing_failures:{}\r\n", sum(|it| it.failures))?;
     for (number, index) in all.iter().enumerate() {
-        let IndexFacts { label, documents, bytes, built, is_paused, pending, failures } = index;
+        let IndexFacts { label, documents, bytes, built, pending, failures, .. } = index;
         write!(text, "search_index{number}:name={label},documents={documents},memory={bytes},")?;
         write!(text, "progress={built},pending={pending},failures={failures},")?;
-        write!(text, "paused={}\r\n", u8::from(*is_paused))?;
+        let [paused, throttled] = [index.is_paused, index.throttles_writes].map(u8::from);
+        write!(text, "paused={paused},throttled={throttled}\r\n")?;
     }
     Ok(())
 }

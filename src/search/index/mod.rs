@@ -242,9 +242,10 @@ impl Index {
         self.id(key).is_some()
     }
 
-    /// Returns the number of distinct terms and other values that it has for a key.
+    /// Estimates the number of words and other values in a key's document.
     pub fn value_count(&self, key: &[u8]) -> usize {
-        self.id(key).map_or(0, |id| self.documents[id].cells.len())
+        let document = self.id(key).map(|id| &self.documents[id]);
+        document.map_or(0, |it| it.cells.len().max(it.length as usize))
     }
 
     /// Prefetches documents into the CPU cache, so that their misses overlap.

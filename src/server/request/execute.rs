@@ -371,6 +371,7 @@ impl ClientState {
             },
             WriteOutcome::Refused(refusal) => refusal,
         };
+        self.admission_deadline = None;
         Err(match refusal {
             Refusal::OldMembers => {
                 cluster_version_error(turn, kvorum_commands::cluster_version_of(&command.op))

@@ -280,12 +280,14 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
 
 /// Returns the figures of the search indexes.
 pub fn index_facts(turn: &Turn<'_>) -> Vec<IndexFacts> {
-    let indexes = Indexing::of(turn.node.store()).statuses().map(|it| IndexFacts {
+    let statuses = Indexing::of(turn.node.store()).statuses().enumerate();
+    let indexes = statuses.map(|(position, it)| IndexFacts {
         label: IndexFacts::label_of(it.name),
         documents: it.documents,
         bytes: it.bytes as u64,
         built: it.built,
         is_paused: it.is_paused,
+        throttles_writes: turn.server.index_throttle.indexes.contains(position),
         pending: it.pending as u64,
         failures: it.failures,
     });

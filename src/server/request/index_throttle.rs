@@ -27,7 +27,8 @@ const DELAY_MAX: Duration = Duration::from_secs(2);
 /// The throttle of one node.
 #[derive(Debug, Default)]
 pub struct IndexThrottle {
-    indexes: IndexSet,
+    /// The indexes whose writers it throttles.
+    pub(super) indexes: IndexSet,
     /// When the light writers' allowance is complete again.
     refilled_at: Instant,
     /// The heavy writers, by connection.

@@ -287,7 +287,7 @@ fn an_index_that_hardly_grows_stays_available_beyond_a_limit() {
 
 #[test]
 fn a_write_that_changes_no_indexed_field_does_not_reindex_its_document() {
-    let (mut node, text) = (with_documents(0), "w ".repeat(300));
+    let (mut node, text) = (with_documents(0), "w ".repeat(1500));
     (0..20).for_each(|key| _ = node.write(&format!("HSET {key} t `{text}`")));
     let bytes = maintain_within(&mut node, u64::MAX);
     for line in ["HINCRBY # views 1", "EXPIRE # 1000", "EXPIRE # 2000", "PERSIST #"] {

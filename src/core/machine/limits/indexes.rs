@@ -184,7 +184,7 @@ impl Machine {
         let until_wait = (gauges.checked().filter(|it| is_memory(it) && gauges.can_evict(*it)))
             .map(|it| it.margin_end().saturating_sub(it.used))
             .filter(|bytes| *bytes > 0 || is_evicting);
-        // A search can read any number of keys in one step, which must not skip the pause.
+        // A search can read many keys in one step, which must not skip the pause.
         let until_pause = gauges.own().filter(is_memory).map(Gauge::bytes_until_pause);
         let headroom = until_wait.chain(until_pause.filter(|bytes| *bytes > 0)).min();
         set_headroom(&mut self.state.store, headroom.unwrap_or(u64::MAX));

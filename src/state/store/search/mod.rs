@@ -31,8 +31,9 @@ const WORK_FACTOR_MAX: usize = 16;
 const INDEX_RESERVE_BYTES: usize = 256 << 10;
 const TOTAL_RESERVE_BYTES: usize = 4 << 20;
 
-/// The typical size of an indexed word or other value.
-const VALUE_BYTES: usize = 8;
+/// The cost of each word or other value of a document that is written again. It is a quarter of
+/// their typical size, because many writes change no indexed field.
+const REWRITTEN_VALUE_BYTES: usize = 2;
 
 /// The indexes of a store that has or had any.
 #[derive(Default)]
@@ -70,7 +71,9 @@ impl IndexSet {
         IndexSet(1 << (position % 64))
     }
 
-    fn contains(self, position: usize) -> bool {
+    /// Whether it has the index at a position of [`Indexing::statuses`].
+    #[must_use]
+    pub fn contains(self, position: usize) -> bool {
         self.0 & IndexSet::of(position).0 != 0
     }
 
@@ -351,7 +354,7 @@ impl<'a> Indexing<'a> {
         bytes_to_index(op, &|key| {
             let selected = self.maintained().enumerate().filter(|(at, _)| indexes.contains(*at));
             let covering = selected.map(|(_, it)| &it.index).filter(|it| it.schema().covers(key));
-            covering.map(|index| VALUE_BYTES * index.value_count(key)).max()
+            covering.map(|index| REWRITTEN_VALUE_BYTES * index.value_count(key)).max()
         })
     }
 

@@ -20,13 +20,6 @@ use crate::State;
 use crate::store::Store;
 use crate::store::tier::Waiter;
 
-/// The work that a step spends on its index.
-const STEP_WORK: usize = 256;
-
-/// The most further work of a step for twice the keys that were written since the last one. It lets
-/// a search overtake moderate writes without throttling them.
-const CATCH_UP_WORK: usize = 64 * STEP_WORK;
-
 /// How long a search waits for eviction to resume its index. The leader evicts nothing for a
 /// follower whose limit is lower.
 const EVICTION_WAIT_MS: u64 = 2000;
@@ -34,8 +27,8 @@ const EVICTION_WAIT_MS: u64 = 2000;
 const EVICTION_ERROR: &str = "TRYAGAIN eviction frees memory too slowly for the index to catch up; \
                               write fewer documents, or raise the memory limit (see INFO search)";
 
-const OUTPACED_ERROR: &str = "TRYAGAIN documents change faster than the index can read them; write \
-                              fewer documents per script or transaction (see INFO search)";
+const OUTPACED_ERROR: &str = "TRYAGAIN documents change faster than the index can read them; load \
+                              them in smaller batches or on fewer connections (see INFO search)";
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +58,6 @@ struct Part {
     call: Box<[u8]>,
     /// The offset of its reply in the frame, if the command has run.
     place: Option<usize>,
-    /// The dirty keys of the built index after the last step.
-    pending: Option<usize>,
     /// The position of its index in the catalog.
     index_position: usize,
     wait: IndexWait,
@@ -248,22 +239,13 @@ impl Part {
         if !is_info && self.job.as_ref().is_none_or(|job| !job.is_for(index)) {
             self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
-            (self.timeout_ms, self.pending) = (job.timeout_ms(), None);
-            self.wait = IndexWait::default();
+            (self.timeout_ms, self.wait) = (job.timeout_ms(), IndexWait::default());
         }
-        let pending = indexes.all[at].status().pending;
-        let written = self.pending.map_or(0, |it| pending.saturating_sub(it));
-        let progress = indexes.update(at, store, |index, keys| {
-            index.catch_up(keys, 2 * written, CATCH_UP_WORK);
-            index.advance(keys, &mut { STEP_WORK })
-        });
-        let (index, status) = (&indexes.all[at], indexes.all[at].status());
-        self.pending = index.is_built().then_some(status.pending);
         self.index_position = at;
-        self.wait.update(index, progress, caller.elapsed_ms);
-        // Writes are not the cause while the index waits for cold values.
-        let is_stalled = self.wait.is_stalled()
-            && (progress == Progress::Running || index.is_throttled() || status.is_paused);
+        let progress =
+            indexes.update(at, store, |index, keys| self.wait.step(index, keys, caller.elapsed_ms));
+        let (index, status) = (&indexes.all[at], indexes.all[at].status());
+        let is_stalled = self.wait.is_stalled();
         match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {
             Some(limit) => return self.await_memory(limit, is_stalled, caller),
             None if is_stalled && !is_info => {
@@ -275,7 +257,12 @@ impl Part {
         match &mut self.job {
             Some(job) if progress == Progress::Ready => {
                 let waiter = Waiter::Search(caller.connection);
-                job.step(&index.index, &Documents::new(store, indexes.database, waiter))
+                let documents = Documents::new(store, indexes.database, waiter);
+                let progress = job.step(&index.index, &documents)?;
+                if progress != Progress::Ready {
+                    self.wait.note_running_query();
+                }
+                Ok(progress)
             }
             // `FT.INFO` counts all earlier writes, but reports a build without waiting for it.
             None if progress == Progress::Ready || !index.is_built() || is_stalled => {

@@ -27,6 +27,16 @@ const SHRINKING_BYTES_PER_WORK: usize = 7;
 const FETCHED_DOCUMENTS: usize = 64;
 const FETCHED_BYTES_SOFT: u64 = 1 << 20;
 
+/// The work that each step of a search spends on its index.
+const STEP_WORK: usize = 256;
+
+/// The initial extra budget of a step for newly written keys. Each overrun adds as much again.
+const CATCH_UP_WORK: usize = 64 * STEP_WORK;
+const OVERRUNS_MAX: usize = 15;
+
+/// The budget is reset after this long without an overrun.
+const OVERRUN_PERIOD_MS: u64 = 1000;
+
 /// The work of blocking for a cold value.
 const COLD_READ_WORK: usize = 256;
 
@@ -77,6 +87,11 @@ pub(super) struct Maintained {
     dirty_bytes: usize,
     /// The number of dirty and deleted keys that it has read.
     pub(super) read_keys: usize,
+    /// The numbers of dirty and deleted keys of the built index after the last step of any search.
+    pending_after_step: Option<(usize, usize)>,
+    /// How often searches have recently used up their budget, and the log time of the last one.
+    overruns: usize,
+    overrun_at_ms: u64,
     /// The size that the index may reach while a memory limit is exceeded.
     bytes_max: Option<usize>,
     /// The size below which the deferred documents are tried again, although the limit is still
@@ -115,6 +130,9 @@ impl Maintained {
             deferred: BTreeSet::new(),
             dirty_bytes: 0,
             read_keys: 0,
+            pending_after_step: None,
+            overruns: 0,
+            overrun_at_ms: 0,
             bytes_max: None,
             retry_bytes: 0,
             next_bucket: 0,
@@ -266,15 +284,43 @@ impl Maintained {
         bytes
     }
 
-    /// Reads up to `count` changed keys within `work`, and blocks for cold values.
-    pub(super) fn catch_up(&mut self, keys: &Documents<'_>, count: usize, mut work: usize) {
-        for _ in 0..count {
+    /// Does the work of one step of a search. Only one that `is_outpaced` raises the budget, and
+    /// blocks for cold values.
+    pub(super) fn advance_for_search(
+        &mut self,
+        keys: &Documents<'_>,
+        is_outpaced: bool,
+    ) -> Progress {
+        if let Some(former) = self.pending_after_step {
+            self.catch_up(keys, former, is_outpaced);
+        }
+        let progress = self.advance(keys, &mut { STEP_WORK });
+        self.pending_after_step = self.is_built().then_some((self.dirty.len(), self.deleted.len()));
+        progress
+    }
+
+    /// Reads twice the keys that have changed since the last step, within a budget. All searches
+    /// share the growth of the budget, because they take their steps in turn.
+    fn catch_up(&mut self, keys: &Documents<'_>, former: (usize, usize), is_outpaced: bool) {
+        let (dirty, deleted) = former;
+        let mut count = 2 * (self.dirty.len() + self.deleted.len()).saturating_sub(dirty + deleted);
+        // Deletions end by themselves. In a cache, the index's own growth causes them.
+        let may_grow = is_outpaced && self.dirty.len() > dirty;
+        let now_ms = keys.store.time().0;
+        if now_ms.saturating_sub(self.overrun_at_ms) > OVERRUN_PERIOD_MS {
+            self.overruns = 0;
+        }
+        let mut work = CATCH_UP_WORK * (1 + self.overruns);
+        while count > 0 && work > 0 {
             let done = match self.read_deleted(keys) {
-                None if !self.is_throttled() => self.read_dirty(keys, true),
+                None if !self.is_throttled() => self.read_dirty(keys, is_outpaced),
                 done => done,
             };
-            let Some(rest) = done.and_then(|done| work.checked_sub(done)) else { break };
-            work = rest;
+            let Some(done) = done else { break };
+            (count, work) = (count - 1, work.saturating_sub(done));
+        }
+        if work == 0 && may_grow {
+            (self.overruns, self.overrun_at_ms) = (OVERRUNS_MAX.min(self.overruns + 1), now_ms);
         }
     }
 
