@@ -148,11 +148,12 @@ fn a_search_on_any_node_ends_during_a_bulk_load_on_another() {
     let http = [(); 2].map(|()| free_address());
     let mut cluster = Cluster::prepare(1, 1, &[]);
     (1..=2).for_each(|id| cluster.start_node_with(id, &["--http-listen", &http[id - 1]]));
-    let text = String::from_iter((0..1000).map(|word| format!("w{word} ")));
+    // Even an unoptimized index reads a repeated word much faster than the throttle admits it.
+    let text = "word ".repeat(1000);
     for (searcher, writer) in [(1, 2), (2, 1)] {
         let mut loader = Resp::connect(cluster.address(writer));
         assert_eq!(ask(&mut loader, "FLUSHALL"), "+OK");
-        assert_eq!(ask(&mut loader, "FT.CREATE i SCHEMA t TEXT"), "+OK");
+        assert_eq!(ask(&mut loader, "FT.CREATE i STOPWORDS 0 SCHEMA t TEXT NOSTEM"), "+OK");
         assert_eq!(call(&cluster, searcher, "FT.SEARCH i *"), "*1 :0");
         // Overwrites keep the backlog, and so the duration of the test, within bounds.
         let mut load = || {
@@ -163,7 +164,7 @@ fn a_search_on_any_node_ends_during_a_bulk_load_on_another() {
         until("a search has throttled the load", || {
             load();
             let mut client = Resp::connect(cluster.address(searcher));
-            let search = std::thread::spawn(move || ask(&mut client, "FT.SEARCH i w7 LIMIT 0 0"));
+            let search = std::thread::spawn(move || ask(&mut client, "FT.SEARCH i word LIMIT 0 0"));
             until("the search ends", || {
                 load();
                 search.is_finished().then_some(())
