@@ -249,7 +249,7 @@ impl Part {
         match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {
             Some(limit) => return self.await_memory(limit, is_stalled, caller),
             None if is_stalled && !is_info => {
-                let error = if index.is_throttled() { EVICTION_ERROR } else { OUTPACED_ERROR };
+                let error = if index.lacks_headroom() { EVICTION_ERROR } else { OUTPACED_ERROR };
                 return Err(error.into());
             }
             None => self.paused_at_ms = None,

@@ -16,8 +16,8 @@ use crate::store::{BUCKETS, Item, KeyHash, Store, Wanted, bucket_of};
 /// The memory of a dirty, deleted or deferred key beyond its name.
 const DIRTY_KEY_BYTES: usize = 40;
 
-/// A lag that adds less than this is never throttled, so that searches of a busy cache do not wait.
-const THROTTLED_BYTES_MIN: usize = 256 << 10;
+/// A lag that adds less than this needs no headroom, so that searches of a busy cache do not wait.
+const LIMITED_LAG_BYTES_MIN: usize = 256 << 10;
 
 /// An index counts as shrinking if it frees more for a unit of work. A deletion frees at least
 /// twice as much.
@@ -178,10 +178,10 @@ impl Maintained {
 
     /// Whether only deletions are read until there is new headroom. Eviction waits for a shrinking
     /// index, so that must continue.
-    pub(super) fn is_throttled(&self) -> bool {
+    pub(super) fn lacks_headroom(&self) -> bool {
         self.headroom_bytes == 0
             && !self.is_shrinking
-            && (self.is_building() || self.expected_bytes() >= THROTTLED_BYTES_MIN)
+            && (self.is_building() || self.expected_bytes() >= LIMITED_LAG_BYTES_MIN)
     }
 
     /// Whether the next work is likely to free memory.
@@ -221,7 +221,9 @@ impl Maintained {
 
     pub(super) fn has_work(&self) -> bool {
         self.has_deletions()
-            || !(self.is_waiting || self.is_throttled() || self.is_built() && self.dirty.is_empty())
+            || !(self.is_waiting
+                || self.lacks_headroom()
+                || self.is_built() && self.dirty.is_empty())
     }
 
     pub(super) fn has_deletions(&self) -> bool {
@@ -313,7 +315,7 @@ impl Maintained {
         let mut work = CATCH_UP_WORK * (1 + self.overruns);
         while count > 0 && work > 0 {
             let done = match self.read_deleted(keys) {
-                None if !self.is_throttled() => self.read_dirty(keys, is_outpaced),
+                None if !self.lacks_headroom() => self.read_dirty(keys, is_outpaced),
                 done => done,
             };
             let Some(done) = done else { break };
@@ -329,7 +331,7 @@ impl Maintained {
         self.read_deletions(keys, work);
         let (initial_bytes, initial_work) = (self.index.bytes(), *work);
         while *work > 0 {
-            if self.is_throttled() {
+            if self.lacks_headroom() {
                 return Progress::Waiting;
             }
             let may_build = !self.is_paused() && keys.store.table.is_settled();

@@ -115,7 +115,7 @@ impl IndexWait {
         let has_advanced = now.remaining_buckets < start.remaining_buckets
             || now.remaining_keys + read_keys / 16 < start.remaining_keys;
         // Writes are not the cause while the index waits for cold values.
-        let is_blocked = read_keys == 0 && !index.is_throttled() && !index.status().is_paused;
+        let is_blocked = read_keys == 0 && !index.lacks_headroom() && !index.status().is_paused;
         self.stalled_periods =
             if has_advanced || is_blocked { 0 } else { self.stalled_periods + 1 };
         self.period_start = Some(now);
