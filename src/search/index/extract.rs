@@ -16,6 +16,12 @@ use crate::{Result, shown};
 /// As in Redis, a stem counts with this part of its field's weight.
 const STEM_WEIGHT: f64 = 0.2;
 
+/// As in Redis, the frequency of an occurrence is the whole part of its weight, but at least 1.
+#[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
+pub(super) fn frequency_of(weight: f64) -> u16 {
+    (weight as u16).max(1)
+}
+
 #[derive(Default)]
 pub(super) struct Extract {
     /// The key of each occurrence of a term, and its cell without the term's id.
@@ -130,10 +136,8 @@ impl Extract {
         self.check_count()
     }
 
-    /// As in Redis, the frequency of an occurrence is the whole part of its weight, but at least 1.
-    #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
     fn term(&mut self, slot: Slot, text: &[u8], ordinal: u16, weight: f64) -> Result {
-        let value = (weight as u16).max(1).into();
+        let value = frequency_of(weight).into();
         self.terms.push((slot.key(text), Cell { slot, ordinal, value }));
         self.check_count()
     }

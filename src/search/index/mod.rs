@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use extract::Extract;
+use extract::{Extract, frequency_of};
 use hashbrown::HashTable;
 use kvorum_collections::{CollectionRef, prefetch};
 use roaring::RoaringBitmap;
@@ -18,7 +18,7 @@ use terms::Terms;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::content::Content;
-use crate::schema::{Field, Schema};
+use crate::schema::{Field, FieldKind, Schema};
 use crate::vector::Vector;
 
 /// The table of keys grows in this many parts, which keeps each pause short.
@@ -244,8 +244,14 @@ impl Index {
 
     /// Estimates the number of words and other values in a key's document.
     pub fn value_count(&self, key: &[u8]) -> usize {
-        let document = self.id(key).map(|id| &self.documents[id]);
-        document.map_or(0, |it| it.cells.len().max(it.length as usize))
+        let Some(document) = self.id(key).map(|id| &self.documents[id]) else { return 0 };
+        // The length counts each word with the weight of its field. Long texts usually have
+        // the lowest one.
+        let weights = self.schema().fields.iter().filter_map(|field| match field.kind {
+            FieldKind::Text { weight, .. } => Some(usize::from(frequency_of(weight))),
+            _ => None,
+        });
+        document.cells.len().max(document.length as usize / weights.min().unwrap_or(1))
     }
 
     /// Prefetches documents into the CPU cache, so that their misses overlap.

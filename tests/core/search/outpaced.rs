@@ -23,7 +23,9 @@ impl Load {
     fn new() -> Load {
         let mut node = Node::new();
         node.write("FT.CREATE a PREFIX 1 other: SCHEMA t TEXT");
-        node.write("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT NOSTEM");
+        node.write(
+            "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT NOSTEM WEIGHT 5 title TEXT WEIGHT 50 g TAG",
+        );
         assert_eq!(node.ask("FT.SEARCH i *"), "*1 :0");
         let caller = Caller { connection: 1, user: None, elapsed_ms: 0 };
         Load { node, search: search("FT.SEARCH i * LIMIT 0 0"), caller, keys: 0.. }

@@ -3,7 +3,7 @@
 use kvorum_core::{Node, Now};
 use kvorum_state::store::search::Indexing;
 
-use super::{Clients, Replica};
+use super::{Clients, RETRIED_BYTES_MIN, Replica};
 use crate::clock;
 use crate::request::SEARCH_SLICE;
 
@@ -12,10 +12,14 @@ impl Clients {
     #[inline]
     pub(super) fn throttle_index_writers(&mut self, now: &Now, node: &Node) {
         let throttle = &mut self.server.index_throttle;
-        if Indexing::of(node.store()).is_active() || throttle.is_on() {
+        let was_on = throttle.is_on();
+        if Indexing::of(node.store()).is_active() || was_on {
             let presence = &mut self.pubsub.subscribers.presence;
             presence.set_outpaced_indexes(self.server.searches.outpaced_indexes());
             throttle.update(now.monotonic, presence.outpaced_indexes());
+            if was_on && !throttle.is_on() {
+                self.retry_backlog(node.write_capacity_bytes().max(RETRIED_BYTES_MIN));
+            }
         }
     }
 
