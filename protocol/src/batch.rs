@@ -356,6 +356,25 @@ const MEMORY_LIMIT_OFFSET: usize = 44;
 
 const MANTISSA_BITS: u32 = 24;
 
+/// In a limit of the disks, this many low bits are zero, and the mantissa is that much shorter.
+const DISK_PREFIX_BITS: u32 = 4;
+
+/// With a floor, this flag takes the place of the lowest bit of the limit for all data.
+const DISK_FLAG: u32 = 1 << 4;
+
+/// Encodes a limit without a floor, rounded down.
+#[inline]
+fn to_long(bytes: u64, when_full: WhenFull, mantissa_bits: u32) -> u32 {
+    let exponent = (u64::BITS - bytes.leading_zeros()).saturating_sub(mantissa_bits);
+    let mantissa = u32::try_from(bytes >> exponent).expect("it has at most 24 bits");
+    mantissa << 8 | exponent << 2 | when_full as u32
+}
+
+#[inline]
+fn from_long(long: u32) -> u64 {
+    u64::from(long >> 8).saturating_mul(1 << (long >> 2 & 63))
+}
+
 /// A short limit is a floating-point number of 256-byte units, with five bits for its exponent.
 const SHORT_BITS: u32 = 14;
 const SHORT_MAX: u32 = (1 << SHORT_BITS) - 1;
@@ -394,10 +413,12 @@ pub enum WhenFull {
 /// bits 0..2: action, 0 for no limit    bits 2..8: exponent    bits 8..32: mantissa
 /// ```
 ///
-/// From cluster version 10 on, it can also limit the floor: the data that cannot be cold.
+/// Cluster version 10 adds two forms. The first is for a limit that the disks set. The second also
+/// limits the floor: the data that cannot be cold.
 ///
 /// ```text
-/// bits 0..2: 0    bits 2..4: action    bits 4..18: all data    bits 18..32: the floor
+/// bits 0..4: 0    4..6: action    6..12: exponent    12..32: mantissa
+/// bits 0..2: 0    2..4: action    4: set by the disks    5..18: all data    18..32: the floor
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryLimit(u32);
@@ -406,17 +427,35 @@ impl MemoryLimit {
     /// A limit of `bytes`, rounded down to 24 significant bits.
     #[must_use]
     pub fn new(bytes: u64, when_full: WhenFull) -> MemoryLimit {
-        let exponent = (u64::BITS - bytes.leading_zeros()).saturating_sub(MANTISSA_BITS);
-        let mantissa = u32::try_from(bytes >> exponent).expect("it has 24 bits");
-        MemoryLimit(mantissa << 8 | exponent << 2 | when_full as u32)
+        MemoryLimit(to_long(bytes, when_full, MANTISSA_BITS))
     }
 
-    /// Limits for all data and for its floor, each rounded down by less than its
-    /// [`rounding_error`](Self::rounding_error), and to less than 256 TiB.
+    /// Limits for all data and for its floor, rounded down to less than 256 TiB. The floor loses
+    /// less than its [`rounding_error`](Self::rounding_error), and all data less than twice that.
     #[must_use]
     pub fn with_floor(bytes: u64, floor_bytes: u64, when_full: WhenFull) -> MemoryLimit {
         let limits = to_short(floor_bytes) << SHORT_BITS | to_short(bytes);
-        MemoryLimit(limits << 4 | (when_full as u32) << 2)
+        MemoryLimit(limits << 4 & !DISK_FLAG | (when_full as u32) << 2)
+    }
+
+    /// Records that the disks set the limit for all data. It keeps at most 20 significant bits.
+    #[inline]
+    #[must_use]
+    pub fn for_disk(self) -> MemoryLimit {
+        let Some((when_full, bytes)) = self.get() else { return self };
+        MemoryLimit(match self.floor() {
+            Some(_) => self.0 | DISK_FLAG,
+            None => to_long(bytes, when_full, MANTISSA_BITS - DISK_PREFIX_BITS) << DISK_PREFIX_BITS,
+        })
+    }
+
+    /// Whether the disks set the limit for all data.
+    #[must_use]
+    pub fn is_for_disk(self) -> bool {
+        match self.floor() {
+            Some(_) => self.0 & DISK_FLAG != 0,
+            None => self.get().is_some() && self.0.trailing_zeros() >= DISK_PREFIX_BITS,
+        }
     }
 
     /// Returns the precision of [`with_floor`](Self::with_floor).
@@ -445,11 +484,12 @@ impl MemoryLimit {
     #[must_use]
     pub fn get(self) -> Option<(WhenFull, u64)> {
         let (action, bytes) = match self.0 & 15 {
-            0 => return None,
-            4 | 8 | 12 => (self.0 >> 2, from_short(self.0 >> 4 & SHORT_MAX)),
-            _ => (self.0, u64::from(self.0 >> 8).saturating_mul(1 << (self.0 >> 2 & 63))),
+            0 => (self.0 >> DISK_PREFIX_BITS, from_long(self.0 >> DISK_PREFIX_BITS)),
+            4 | 8 | 12 => (self.0 >> 2, from_short((self.0 & !DISK_FLAG) >> 4 & SHORT_MAX)),
+            _ => (self.0, from_long(self.0)),
         };
         let when_full = match action & 3 {
+            0 => return None,
             1 => WhenFull::Refuse,
             2 => WhenFull::EvictVolatile,
             _ => WhenFull::EvictAny,
@@ -526,14 +566,36 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_of_the_disks_keeps_its_action_and_sizes() {
+        assert!(!MemoryLimit::default().for_disk().is_for_disk());
+        for action in [WhenFull::Refuse, WhenFull::EvictVolatile, WhenFull::EvictAny] {
+            for bytes in (0..64).map(|bits| u64::MAX >> bits).chain([0]) {
+                for limit in [
+                    MemoryLimit::new(bytes, action),
+                    MemoryLimit::with_floor(bytes, bytes / 3, action),
+                ] {
+                    let disk = limit.for_disk();
+                    assert!(disk.is_for_disk() && !limit.is_for_disk(), "{limit:?}");
+                    let ((_, exact), (kept_action, kept)) =
+                        (limit.get().unwrap(), disk.get().unwrap());
+                    assert_eq!((kept_action, disk.floor()), (action, limit.floor()));
+                    assert!(exact - kept <= exact >> 19, "{kept} for {exact}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn two_limits_are_rounded_down_within_their_error() {
         for bytes in (0..47).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (5 << bits) / 3]) {
             let limit = MemoryLimit::with_floor(bytes, bytes / 3, WhenFull::EvictVolatile);
             let ((action, data), floor) = (limit.get().unwrap(), limit.floor().unwrap());
             assert_eq!(action, WhenFull::EvictVolatile);
-            for (kept, exact) in [(data, bytes), (floor, bytes / 3)] {
-                assert!(exact - kept < MemoryLimit::rounding_error(exact), "{kept} for {exact}");
-            }
+            assert!(bytes - data < 2 * MemoryLimit::rounding_error(bytes), "{data} for {bytes}");
+            assert!(
+                bytes / 3 - floor < MemoryLimit::rounding_error(bytes / 3),
+                "{floor} for {bytes}"
+            );
         }
         let limit = MemoryLimit::with_floor(u64::MAX, 0, WhenFull::Refuse);
         assert_eq!((limit.get().unwrap().1 >> 40, limit.floor()), (255, Some(0)));

@@ -204,6 +204,8 @@ rules! {
     RELEASE_0_1_4 {
         /// An entry carries the limit of the floor, which is checked when it is applied.
         checks_floor_on_apply,
+        /// A batch records whether the disks set its limit, and a script's error names the limit.
+        names_reached_limit,
         /// A command that replaces values by shorter ones runs although the memory is full.
         accepts_shorter_values,
         /// A group of a store can be rebuilt from a minority.

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::error::{DecodeError, ErrorCode};
 use kvorum_protocol::limits::{REPLY_BYTES_MAX, RESP_NAME_BYTES_MAX};
-use kvorum_protocol::resp::{Arguments, OUT_OF_MEMORY, Reply, WRONG_TYPE};
+use kvorum_protocol::resp::{Arguments, Reply, WRONG_TYPE};
 
 use crate::denials::Refusal;
 
@@ -302,8 +302,6 @@ fn unknown_command(args: Arguments<'_>) -> Vec<u8> {
     }
     text
 }
-
-pub(crate) const OOM: CommandError<'static> = CommandError::Words(OUT_OF_MEMORY);
 
 pub(crate) const SEARCH_IN_WRITE: CommandError<'static> = CommandError::Words(
     "ERR a transaction that writes cannot read a search index; send the search after EXEC, or use \

@@ -22,12 +22,12 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{Args, OUT_OF_MEMORY};
+use kvorum_protocol::resp::Args;
 use rustix::io::Errno;
 
 use lua::{Ended, Machine, Start};
 use overlay::{Base, OverlayBuffers, PATTERN, WriteOverlay};
-use shebang::{LibraryHead, Shebang};
+use shebang::{AtLimit, LibraryHead, Shebang};
 
 /// The directory of the patched Lua source, for the test that compiles it for other machines.
 #[doc(hidden)]
@@ -188,9 +188,12 @@ impl Scripts {
         out: &mut Vec<u8>,
     ) -> bool {
         let Some(head @ Shebang { source, .. }) = shebang(script, out) else { return false };
-        let Some(writes) = head.writes(keys.is_memory_full()) else {
-            lua::put_error(out, &[OUT_OF_MEMORY.as_bytes()]);
-            return false;
+        let writes = match head.writes(keys.reached_limit()) {
+            Ok(writes) => writes,
+            Err(limit) => {
+                lua::put_error(out, &[limit.error().as_bytes()]);
+                return false;
+            }
         };
         let is_restricted = writes != Writes::None && keys.is_read_only();
         let writes = if is_restricted { Writes::DuringImport } else { writes };
@@ -291,8 +294,7 @@ fn shebang<'a>(script: &Script<'a>, out: &mut Vec<u8>) -> Option<Shebang<'a>> {
     if script.is_function {
         let head = LibraryHead::read(script.source).expect("it was read when it was loaded");
         // FCALL has checked the function's flags.
-        let when_full = Some(Writes::All);
-        return Some(Shebang { source: head.source, may_write: true, when_full });
+        return Some(Shebang { source: head.source, may_write: true, at_limit: AtLimit::Allow });
     }
     let read = Shebang::read(script.source);
     read.map_err(|why| lua::put_error(out, &[b"ERR ", &why])).ok()

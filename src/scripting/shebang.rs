@@ -2,6 +2,7 @@
 //! function library (`#!lua name=mylib`).
 
 use kvorum_commands::Writes;
+use kvorum_commands::keyspace::DataLimit;
 
 /// A script's source and the flags from its shebang.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,8 +11,15 @@ pub struct Shebang<'a> {
     pub source: &'a [u8],
     /// False if the script has the `no-writes` flag.
     pub may_write: bool,
-    /// The writes allowed at the memory limit. `None` if the script is rejected there.
-    pub when_full: Option<Writes>,
+    pub at_limit: AtLimit,
+}
+
+/// The policy for a script that may write, once the data has reached a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AtLimit {
+    RefuseScript,
+    RefuseGrowth,
+    Allow,
 }
 
 /// Flags that are accepted and have no effect.
@@ -23,9 +31,9 @@ impl Shebang<'_> {
     /// # Errors
     /// Returns Redis's error message for an invalid shebang.
     pub fn read(source: &[u8]) -> Result<Shebang<'_>, Vec<u8>> {
-        let mut shebang = Shebang { source, may_write: true, when_full: None };
+        let mut shebang = Shebang { source, may_write: true, at_limit: AtLimit::RefuseScript };
         if !source.starts_with(b"#!") {
-            return Ok(Shebang { when_full: Some(Writes::WithoutMemory), ..shebang });
+            return Ok(Shebang { at_limit: AtLimit::RefuseGrowth, ..shebang });
         }
         let refuse = |words: &str, word: &[u8]| [words.as_bytes(), word].concat();
         let end = memchr::memchr(b'\n', source).ok_or(&b"Invalid script shebang"[..])?;
@@ -46,7 +54,7 @@ impl Shebang<'_> {
                 if flag == b"no-writes" {
                     shebang.may_write = false;
                 } else if flag == b"allow-oom" {
-                    shebang.when_full = Some(Writes::All);
+                    shebang.at_limit = AtLimit::Allow;
                 } else if !OTHER_FLAGS.contains(&flag) {
                     return Err(refuse("Unexpected flag in script shebang: ", flag));
                 }
@@ -56,12 +64,16 @@ impl Shebang<'_> {
         Ok(shebang)
     }
 
-    /// Returns which writes the script may make, or `None` if it is refused for lack of memory.
-    pub fn writes(&self, is_memory_full: bool) -> Option<Writes> {
-        match (self.may_write, is_memory_full) {
-            (false, _) => Some(Writes::None),
-            (true, false) => Some(Writes::All),
-            (true, true) => self.when_full,
+    /// Returns which writes the script may make.
+    ///
+    /// # Errors
+    /// Returns the reached limit if the whole script is refused.
+    pub fn writes(&self, reached: Option<DataLimit>) -> Result<Writes, DataLimit> {
+        match (reached, self.at_limit) {
+            _ if !self.may_write => Ok(Writes::None),
+            (None, _) | (_, AtLimit::Allow) => Ok(Writes::All),
+            (Some(limit), AtLimit::RefuseGrowth) => Ok(Writes::WithoutMemory(limit)),
+            (Some(limit), AtLimit::RefuseScript) => Err(limit),
         }
     }
 }

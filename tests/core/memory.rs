@@ -7,7 +7,7 @@ use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::Applied;
 use kvorum::core::state::sessions::SessionBounds;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit, WhenFull};
-use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
+use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, RELEASE_0_1_4};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
 };
@@ -101,6 +101,30 @@ fn a_refused_write_of_a_session_can_be_sent_again_and_is_applied_once() {
     assert_eq!(replica.call("INCR n"), Applied::RepliedNumber(1));
     replica.limit = full;
     assert_eq!(replica.call("INCR n"), Applied::RepliedNumber(1));
+}
+
+#[test]
+fn a_script_names_its_limit_from_version_10_on_and_again_in_a_retry() {
+    let memory = MemoryLimit::new(0, WhenFull::Refuse);
+    let with_floor = |data, floor| MemoryLimit::with_floor(data, floor, WhenFull::Refuse);
+    for (version, limit, cause) in [
+        (RELEASE_0_1_4 - 1, memory.for_disk(), "'maxmemory'"),
+        (RELEASE_0_1_4, memory, "'maxmemory'"),
+        (RELEASE_0_1_4, memory.for_disk(), "-MISCONF the disk"),
+        (RELEASE_0_1_4, with_floor(0, 1 << 20), "'maxmemory'"),
+        (RELEASE_0_1_4, with_floor(0, 1 << 20).for_disk(), "-MISCONF the disk"),
+        (RELEASE_0_1_4, with_floor(1 << 20, 0).for_disk(), "--resident-max;"),
+    ] {
+        let mut replica = Replica::new(version, 1, 0, WhenFull::Refuse);
+        replica.apply(Op::OpenSession { window: 4 });
+        replica.session = Some(SessionSequence { session: 2, sequence: 1 });
+        for limit in [limit, MemoryLimit::default()] {
+            replica.limit = limit;
+            replica.call("EVAL redis.call('INCR','n') 0");
+            let reply = String::from_utf8_lossy(&replica.state.reply);
+            assert!(reply.contains(cause) && !replica.has("n"), "{cause}: {reply}");
+        }
+    }
 }
 
 #[test]

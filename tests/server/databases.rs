@@ -85,7 +85,7 @@ fn a_full_database_refuses_only_its_own_growth() {
     assert_eq!(repeat(&mut full, "SETRANGE # 600000 x", 0..50), 48);
     for (line, reply) in [
         ("SET k v", "-OOM"),
-        ("EVAL redis.call('SET','k','v') 0", "-OOM"),
+        ("EVAL redis.call('SET','k','v') 0", "-OOM the limit of the database"),
         ("ACL SETUSER ada", "+OK"),
         ("EVAL return(redis.call('DEL','0')) 0", ":1"),
         ("SET k v", "+OK"),

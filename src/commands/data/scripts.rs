@@ -19,7 +19,7 @@ use sha1::{Digest, Sha1};
 
 use super::functions::{self};
 use crate::admin::unsupported::SCRIPT_DEBUG;
-use crate::command_error::{Checked, CommandError, OOM};
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, Script, SharedString, within};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -302,7 +302,7 @@ pub(crate) fn eval_as(
 
 /// With full memory only short scripts are cached, which bounds what they can add.
 fn may_cache(keys: &dyn KeyspaceMut, source: &[u8]) -> bool {
-    !keys.is_memory_full() || source.len() <= SCRIPT_BYTES_MAX_WHEN_FULL
+    keys.reached_limit().is_none() || source.len() <= SCRIPT_BYTES_MAX_WHEN_FULL
 }
 
 /// Adds a script to the `EVAL` cache, and evicts the oldest one if the cache is full.
@@ -367,19 +367,19 @@ fn load(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     let source = args.get(2);
     if keys.compiles(source, reply.out) {
         let name = name_of(source);
-        if !keys.is_memory_full() {
-            within(keys, LIBRARY, |library| {
+        match keys.reached_limit() {
+            None => within(keys, LIBRARY, |library| {
                 if library.find(&key(b'l', &name)).is_none() {
                     library.set(&key(b'l', &name), source, None);
                 }
-            });
-        } else if !is_kept(keys, &name) {
+            }),
+            Some(_) if is_kept(keys, &name) => {}
             // Clients load the script that releases a lock on first use, so this has to work. It
             // goes into the bounded cache of EVAL.
-            if !may_cache(keys, source) {
-                return Err(OOM);
+            Some(_) if may_cache(keys, source) => {
+                within(keys, LIBRARY, |library| keep_evaluated(library, &name, source));
             }
-            within(keys, LIBRARY, |library| keep_evaluated(library, &name, source));
+            Some(limit) => return Err(CommandError::Words(limit.error())),
         }
         reply.bulk(&name);
     }

@@ -6,6 +6,7 @@
 
 mod changes;
 mod leases;
+mod limit;
 mod scripts;
 mod transient;
 mod value;
@@ -25,6 +26,7 @@ use crate::key_order::{Visit, position};
 
 pub use changes::{ChangesRefusal, ChangesRequest, RoundEnd};
 pub use leases::{Lease, LeaseDirectory, LeaseOwner, Leases};
+pub use limit::{DataLimit, FLOOR_EXCEEDED};
 pub use scripts::{Function, Library, Script};
 pub(crate) use transient::Transient;
 pub use value::{
@@ -361,9 +363,9 @@ pub trait KeyspaceMut: Keyspace {
         let _ = (channel, message, is_sharded);
     }
 
-    /// Returns whether the memory was full when this entry began, by the limit in the log.
-    fn is_memory_full(&self) -> bool {
-        false
+    /// Returns the limit that the data had reached when this entry began.
+    fn reached_limit(&self) -> Option<DataLimit> {
+        None
     }
 
     /// Returns by how much this entry may still grow the floor: the data that cannot be cold.
@@ -487,7 +489,3 @@ pub const COLD_VALUE_BYTES_MIN: usize = 128;
 
 /// The size up to which a large collection can be cold as a whole.
 pub const COLD_COLLECTION_BYTES_MAX: u64 = 64 << 10;
-
-/// The error of a script or a command that exceeds [`KeyspaceMut::floor_headroom`].
-pub const FLOOR_EXCEEDED: &str = "OOM the data would far exceed --resident-max or another \
-    limit, not applied; delete keys, or write less at once";

@@ -13,7 +13,7 @@ use crate::classify::reach;
 use crate::classify::read_only::changes_data;
 use crate::command_error::CommandError;
 use crate::data::string::extended::Extended;
-use crate::keyspace::{Found, Keyspace, KeyspaceMut, Permissions, Transient};
+use crate::keyspace::{DataLimit, Found, Keyspace, KeyspaceMut, Permissions, Transient};
 use crate::spec::traits::{Role, ScriptWork};
 use crate::spec::{CommandSpec, StateHandler};
 use crate::table::resolve_in;
@@ -34,9 +34,9 @@ pub enum Writes {
     None,
     /// Only those that change no key, such as `PUBLISH`, because an import follows a Redis.
     DuringImport,
-    /// Only those that need no memory, because the memory is full. After its first write the script
+    /// Only those that need no memory, because a limit is reached. After its first write the script
     /// may call all, as in Redis: an error would leave its work half done.
-    WithoutMemory,
+    WithoutMemory(DataLimit),
     /// All.
     All,
 }
@@ -257,10 +257,12 @@ fn run_on_state<'a>(
             run(args, &Transient::new(*keys), reply)
         }
         (StateHandler::Write(run), ScriptKeys::Write(keys, Writes::All)) => run(args, *keys, reply),
-        (StateHandler::Write(run), ScriptKeys::Write(keys, writes @ Writes::WithoutMemory)) => {
-            if row.grows_data() {
-                return Err(crate::command_error::OOM);
-            }
+        (StateHandler::Write(_), ScriptKeys::Write(_, Writes::WithoutMemory(limit)))
+            if row.grows_data() =>
+        {
+            Err(CommandError::Words(limit.error()))
+        }
+        (StateHandler::Write(run), ScriptKeys::Write(keys, writes @ Writes::WithoutMemory(_))) => {
             if row.is_in("@write") {
                 *writes = Writes::All;
             }

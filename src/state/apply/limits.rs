@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_commands::keyspace::Keyspace;
+use kvorum_commands::keyspace::{DataLimit, Keyspace};
 use kvorum_commands::{DatabaseLimit, EvictionPolicy, MemoryNeed, has_database};
 use kvorum_protocol::Op;
 use kvorum_protocol::batch::WhenFull;
@@ -72,7 +72,7 @@ fn refuses_in_databases(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
         policies[usize::from(metadata.db_index(number))] = limit.policy;
         evict(parts, entry, policies, Size::Data, excess(parts, database).unwrap_or(0) + 1);
         if excess(parts, database).is_some() {
-            parts.store.fullness.is_full = true;
+            parts.store.fullness.reached = Some(DataLimit::Database);
             if need == MemoryNeed::Always {
                 return true;
             }
@@ -141,8 +141,15 @@ fn refuses_at_limit(parts: &mut Parts<'_>, entry: &Entry<'_>, need: MemoryNeed) 
         }
     }
     let (databases, fullness) = (&parts.store.databases, &mut parts.store.fullness);
-    fullness.is_full = limits.iter().any(|(size, limit, _)| databases.size(*size) >= *limit);
     let is_exhausted = databases.size(Size::Floor).saturating_sub(floor) >= floor_reserve(floor);
+    let is_disk = entry.memory_limit.is_for_disk() && parts.metadata.rules().names_reached_limit;
+    let reached = limits.iter().find(|(size, limit, _)| databases.size(*size) >= *limit);
+    fullness.reached = reached.map(|(size, ..)| match size {
+        _ if is_exhausted => DataLimit::Floor,
+        Size::Data if is_disk => DataLimit::Disk,
+        Size::Data => DataLimit::Memory,
+        Size::Floor => DataLimit::Floor,
+    });
     match need {
         MemoryNeed::None => {
             fullness.floor_end = None;
@@ -154,7 +161,7 @@ fn refuses_at_limit(parts: &mut Parts<'_>, entry: &Entry<'_>, need: MemoryNeed) 
             false
         }
         MemoryNeed::Reserve | MemoryNeed::Script => is_exhausted,
-        MemoryNeed::Always => fullness.is_full,
+        MemoryNeed::Always => fullness.reached.is_some(),
     }
 }
 

@@ -15,8 +15,8 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::key_order::{Visit, pick};
 use kvorum_commands::keyspace::{
-    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
-    ShardGroup, SharedString, Target,
+    Attributes, DataLimit, Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases,
+    Library, Script, ShardGroup, SharedString, Target,
 };
 use kvorum_commands::{HELD_HASH_SUFFIX, IMPORT_RECORD};
 use kvorum_protocol::hash::mix;
@@ -603,8 +603,8 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         self.write_consul(write)
     }
 
-    fn is_memory_full(&self) -> bool {
-        self.store.fullness.is_full
+    fn reached_limit(&self) -> Option<DataLimit> {
+        self.store.reached_limit()
     }
 
     fn floor_headroom(&self) -> Option<u64> {

@@ -2,6 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
+use kvorum_commands::keyspace::DataLimit;
 use kvorum_commands::keyspace::KEY_OVERHEAD_BYTES;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS, LEASES};
@@ -41,8 +42,8 @@ impl Size {
 /// The limits of the entry that is being applied.
 #[derive(Default)]
 pub(crate) struct Fullness {
-    /// The memory was full when it began.
-    pub(crate) is_full: bool,
+    /// The limit that the data had reached when it began.
+    pub(crate) reached: Option<DataLimit>,
     /// The [`Size::Floor`] from which its commands fail.
     pub(crate) floor_end: Option<u64>,
     /// With a `floor_end`, the same for [`Size::Data`]. Values stay in memory on a full disk.

@@ -12,6 +12,7 @@
 
 use kvorum_collections::Kind;
 use kvorum_commands::DatabaseLimits;
+use kvorum_commands::keyspace::DataLimit;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -286,6 +287,13 @@ impl Store {
     #[must_use]
     pub fn time(&self) -> LogTimeMs {
         self.clock.time
+    }
+
+    /// Returns the limit that the data had reached, as of the last entry that was checked.
+    #[inline]
+    #[must_use]
+    pub fn reached_limit(&self) -> Option<DataLimit> {
+        self.fullness.reached
     }
 
     /// Returns the index of the entry being applied, or else of the last applied one.

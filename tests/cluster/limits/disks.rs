@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use super::{VALUE_BYTES, run_until_refused, set_large};
+use super::{VALUE_BYTES, pipeline, run_until_refused, set_large};
 use crate::support::disk::{self, SmallDisk};
 use crate::support::process::succeeds;
 use crate::support::resp::{Resp, ask};
@@ -79,6 +79,32 @@ fn a_node_at_its_disk_limit_restarts_and_takes_what_shrinks_the_data() {
         assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
         server.wait_for_status("disk_free", |now| now > free - (30 << 20));
     }
+}
+
+#[test]
+fn the_error_of_a_script_names_the_full_disk() {
+    const FULL: &str = "-MISCONF the disk is full";
+    let Some((_disk, _server, mut client)) = start(2 * DISK_MIB, &[]) else { return };
+    client.send(&["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f',function() end)"]);
+    assert_eq!(client.next(), "$1 l ");
+    fill(&mut client, 0);
+    // The excess keeps the data above the limit, which varies slightly with the free space.
+    let exceed = "#!lua flags=allow-oom\nreturn redis.call('SETRANGE','excess',999999,'x')";
+    client.send(&["EVAL", exceed, "0"]);
+    assert_eq!(client.next(), ":1000000 ");
+
+    let script = "EVAL redis.call('SET','k','v') 0";
+    let load = format!("SCRIPT LOAD {}", "-".repeat(20_000));
+    let lines =
+        [script, "EVAL return(redis.pcall('INCR','k')) 0", "EVAL #!lua\n 0", "FCALL f 0", &load];
+    for reply in pipeline(&mut client, lines.map(str::to_owned)) {
+        assert!(reply.starts_with(FULL), "{reply}");
+    }
+    let caught = ask(&mut client, "EVAL return(redis.pcall('INCR','k').err) 0");
+    assert!(caught.contains(&FULL[1..]), "{caught}");
+    let replies = pipeline(&mut client, ["MULTI", "DEL 0", script, "EXEC"].map(str::to_owned));
+    assert!(replies[3].starts_with(&format!("*2 :1 {FULL}")), "{replies:?}");
+    assert_eq!(ask(&mut client, "EVAL return(redis.call('DEL','excess','k')) 0"), ":1");
 }
 
 #[test]

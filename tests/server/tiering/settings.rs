@@ -52,8 +52,9 @@ fn a_refusal_names_the_resident_limit() {
     until("the condition begins", || server.text().ask("STATUS").find("floor_full"));
     let status = kvorum().args(["--servers", server.address(), "status"]).output().unwrap();
     assert!(String::from_utf8_lossy(&status.stderr).contains("--resident-max"), "{status:?}");
+    let refusal = ask(client, "EVAL return(redis.call('set',KEYS[1],1)) 1 key");
+    assert!(refusal.starts_with("-OOM") && refusal.contains("--resident-max;"), "{refusal}");
     // As under --memory-max, a script can still release a lock.
-    assert!(ask(client, "EVAL return(redis.call('set',KEYS[1],1)) 1 key").starts_with("-OOM"));
     assert_eq!(ask(client, "EVAL return(redis.call('del',KEYS[1])) 1 lock"), ":1");
 
     ask(client, "FLUSHALL");

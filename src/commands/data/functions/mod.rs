@@ -20,7 +20,7 @@ use kvorum_protocol::limits::FUNCTIONS;
 use kvorum_protocol::resp::{Arguments, Reply, Token, Tokenizer};
 
 use super::scripts::{self, EVAL, EVAL_RO, Source, check_key_count, flush_internal_database, kill};
-use crate::command_error::{Checked, CommandError, OOM};
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Permissions, Script, within};
 use crate::spec::flag::Flag;
 use crate::spec::traits::{Growth, Role};
@@ -182,8 +182,12 @@ pub(crate) fn fcall_as(
 ) -> Checked {
     let called = called(keys, args)?;
     match called.may_write {
-        true if keys.is_memory_full() && !allows_oom(keys, args.get(1)) => return Err(OOM),
         true => {
+            if let Some(limit) = keys.reached_limit()
+                && !allows_oom(keys, args.get(1))
+            {
+                return Err(CommandError::Words(limit.error()));
+            }
             keys.evaluate_mut(&script(user, args, &called), reply.out);
         }
         false => keys.evaluate(&script(user, args, &called), reply.out),

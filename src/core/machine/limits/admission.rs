@@ -125,21 +125,25 @@ pub(crate) fn needs_no_memory(machine: &Machine, command: &Command<'_>) -> bool 
 #[inline]
 pub(crate) fn batch_limit(machine: &Machine) -> MemoryLimit {
     let rules = Rules::of(machine.versions().proposed());
-    match machine.limits.disk {
-        _ if !rules.checks_memory_on_apply => MemoryLimit::default(),
+    let (limit, resource) = match machine.limits.disk {
+        _ if !rules.checks_memory_on_apply => return MemoryLimit::default(),
         _ if machine.gauges().are_checked() => {
             limit_of_gauges(machine, rules.checks_floor_on_apply)
         }
         // Copies can reach even a distant limit within one batch.
-        Some(max) => MemoryLimit::new(max, WhenFull::Refuse),
-        None => MemoryLimit::default(),
-    }
+        Some(max) => (MemoryLimit::new(max, WhenFull::Refuse), Resource::Disk),
+        None => return MemoryLimit::default(),
+    };
+    // The batch that raises the cluster version may also have entries of the former one.
+    let may_name = machine.state.metadata.rules().names_reached_limit;
+    if resource == Resource::Disk && may_name { limit.for_disk() } else { limit }
 }
 
-fn limit_of_gauges(machine: &Machine, has_floor: bool) -> MemoryLimit {
+/// Returns the limits, and the resource that sets the one for all data.
+fn limit_of_gauges(machine: &Machine, has_floor: bool) -> (MemoryLimit, Resource) {
     let (gauges, databases) = (machine.gauges(), &machine.state.store.databases);
     let mut data_max = machine.limits.disk.filter(|_| !machine.limits.is_near).unwrap_or(u64::MAX);
-    let (mut floor_max, mut can_evict) = (None, true);
+    let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
     for (gauge, evicts) in gauges.checked().map(|it| gauges.with_build(it)) {
         let Gauge { used, max, .. } = gauge;
         can_evict &= evicts;
@@ -148,7 +152,10 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> MemoryLimit {
         let bound = if evicts { gauge.margin_end().max(used) } else { max };
         if gauge.resource != Resource::Floor {
             let limit = databases.data_bytes().saturating_add(bound).saturating_add(margin);
-            data_max = data_max.min(limit.saturating_sub(used));
+            let limit = limit.saturating_sub(used);
+            if limit < data_max {
+                (data_max, resource) = (limit, gauge.resource);
+            }
         } else if has_floor {
             // New data is assumed to need as much memory for its size as the present data.
             let size = databases.size(Size::Floor);
@@ -169,11 +176,15 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> MemoryLimit {
         Evict::Ttl => WhenFull::EvictVolatile,
         _ => WhenFull::EvictAny,
     };
-    let Some(floor_max) = floor_max else { return MemoryLimit::new(data_max, when_full) };
+    let Some(floor_max) = floor_max else {
+        return (MemoryLimit::new(data_max, when_full), resource);
+    };
     // Rounding must not make a limit appear reached.
-    let padded = |max: u64, size| match max > databases.size(size) {
-        true => max.saturating_add(MemoryLimit::rounding_error(max)),
+    let padded = |max: u64, size, errors: u64| match max > databases.size(size) {
+        true => max.saturating_add(errors * MemoryLimit::rounding_error(max)),
         false => max,
     };
-    MemoryLimit::with_floor(padded(data_max, Size::Data), padded(floor_max, Size::Floor), when_full)
+    let (data_max, floor_max) =
+        (padded(data_max, Size::Data, 2), padded(floor_max, Size::Floor, 1));
+    (MemoryLimit::with_floor(data_max, floor_max, when_full), resource)
 }

@@ -12,6 +12,7 @@ mod majority;
 
 use std::fmt;
 
+use kvorum_commands::keyspace::DataLimit;
 use kvorum_state::apply::floor_reserve;
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
@@ -296,15 +297,21 @@ impl Gauges<'_> {
         window.map_or(u64::MAX, |window| window.saturating_sub(self.pending_bytes()))
     }
 
-    /// Returns the reason why an entry was refused while it was applied. The entry records none,
-    /// so it is the limit that this node has nearly reached, or else the leader's `--memory-max`.
+    /// Returns the reason why the last entry was refused while it was applied.
     #[cold]
     pub(crate) fn refusal(self) -> Refusal {
-        if self.of_databases().any(|(.., it)| it.used >= it.max)
-            && self.checked().all(|it| it.percent() < 90)
-        {
-            return Refusal::DatabaseLimit;
+        let state = &self.0.state;
+        match state.store.reached_limit().filter(|_| state.metadata.rules().names_reached_limit) {
+            Some(DataLimit::Memory) => Refusal::MemoryLimit,
+            Some(DataLimit::Floor) => Refusal::ResidentLimit,
+            Some(DataLimit::Disk) => Refusal::DiskFull,
+            Some(DataLimit::Database) => Refusal::DatabaseLimit,
+            None => self.likely_refusal(),
         }
+    }
+
+    /// Returns the limit that this node has nearly reached, or else the leader's `--memory-max`.
+    fn likely_refusal(self) -> Refusal {
         let is_likely = |it: &Gauge| it.resource != Resource::Disk || it.percent() >= 90;
         Gauge::nearest(Resource::ALL.into_iter().filter_map(|it| self.get(it)).filter(is_likely))
             .map_or(Resource::Memory, |it| it.resource)
