@@ -3,10 +3,15 @@
 //! Only a snapshot lets the log shrink. The budget keeps space for one, but cannot stop other
 //! programs from taking it. The reserve holds the log entries that delete nine tenths of the data,
 //! and then the snapshot of the rest.
+//!
+//! A snapshot that uses the reserve refills it with the space of its predecessor. If that is small
+//! or missing, the snapshot must leave a *remainder*. Otherwise no later snapshot would fit, even
+//! of an empty store.
 
 use std::io;
 
 use crate::disk::Disk;
+use crate::snapshot::{self, SnapshotInfo};
 
 /// The name of the file in the data directory.
 pub const RESERVE_NAME: &str = "reserve";
@@ -18,17 +23,26 @@ const SMALL_BYTES: u64 = 8 << 20;
 /// The reserve leaves this much space for small files.
 const LEFT_BYTES: u64 = 64 << 10;
 
+/// The snapshot of a nearly empty store takes at most this much. It may use the last space.
+const EMPTY_BYTES: u64 = 128 << 10;
+
+/// Returns the remainder for a snapshot of `bytes`, whose predecessors take `replaced` bytes.
+fn remainder(bytes: u64, replaced: u64) -> u64 {
+    (bytes / RESERVED_PART + EMPTY_BYTES + LEFT_BYTES).saturating_sub(replaced)
+}
+
 /// Returns the part of the reserve that is kept for a snapshot, if the data has had `bytes`.
 pub(crate) fn snapshot_part(bytes: u64) -> u64 {
     (bytes / RESERVED_PART).max(bytes.min(SMALL_BYTES))
 }
 
-/// Returns the size of the reserve for data of `bytes`, whose deletion takes `log_bytes`. It
-/// changes in steps.
-pub(crate) fn bytes_for(bytes: u64, log_bytes: u64) -> u64 {
+/// Returns the size of the reserve for data of `bytes`, whose deletion takes `log_bytes`, and
+/// whose newest snapshot takes `replaced` bytes. It changes in steps.
+pub(crate) fn bytes_for(bytes: u64, log_bytes: u64, replaced: u64) -> u64 {
     // It lies within the space of the next snapshot.
     let bytes = snapshot_part(bytes).max((snapshot_part(bytes) + log_bytes).min(bytes / 4 * 3));
-    bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(8))
+    let bytes = bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(8));
+    bytes + remainder(bytes.min(SMALL_BYTES), replaced)
 }
 
 fn size(disk: &dyn Disk) -> u64 {
@@ -68,11 +82,63 @@ pub(crate) fn claim(disk: &dyn Disk, bytes: u64) -> Result<bool, u64> {
     if free / 4 > bytes.max(SMALL_BYTES) {
         return Ok(false);
     }
-    match size(disk) {
-        size if free + size < bytes => return Err(free + size),
-        0 => {}
+    let size = size(disk);
+    let replaced = snapshot::list(disk).iter().flatten().map(SnapshotInfo::file_bytes).sum();
+    let kept = kept_bytes(bytes, free + size, replaced)?;
+    // A full copy-on-write file system may refuse to truncate a file.
+    let has_remainder = kept > 0 && resize(disk, kept).is_ok();
+    if !has_remainder && size > 0 {
         // If this fails, the snapshot fails with the same cause or does not need the space.
-        _ => _ = disk.remove(RESERVE_NAME),
+        _ = disk.remove(RESERVE_NAME);
     }
     Ok(true)
+}
+
+/// Returns how much of `space` stays reserved during a snapshot of `bytes`.
+///
+/// # Errors
+/// The size of a snapshot that would fit.
+fn kept_bytes(bytes: u64, space: u64, replaced: u64) -> Result<u64, u64> {
+    let kept = remainder(bytes.min(space), replaced);
+    let available = space.saturating_sub(kept).max(space.min(EMPTY_BYTES));
+    if bytes <= available { Ok(kept.min(space - bytes)) } else { Err(available) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The estimate for the snapshot of an empty store.
+    const FRAME: u64 = 64 << 10;
+
+    fn sizes() -> impl Iterator<Item = u64> {
+        (12..36).flat_map(|bits| [16, 17, 19, 24, 31].map(|it| it << bits >> 4)).chain([0])
+    }
+
+    #[test]
+    fn after_any_snapshot_one_of_a_tenth_of_the_data_fits() {
+        for data in sizes().filter(|data| data + FRAME > EMPTY_BYTES) {
+            for (space, replaced) in sizes().flat_map(|space| sizes().map(move |it| (space, it))) {
+                let next = match kept_bytes(data + FRAME, space, replaced) {
+                    // Another program takes all space outside the refilled reserve.
+                    Ok(kept) => kept_bytes(data / 10 + FRAME, kept + replaced - LEFT_BYTES, data),
+                    Err(available) => kept_bytes(available, space, replaced),
+                };
+                assert!(next.is_ok(), "{data} bytes in {space}, replacing {replaced}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_reserve_holds_a_small_snapshot_or_a_tenth_of_a_large_one() {
+        for (bytes, replaced) in sizes().flat_map(|it| [(it + FRAME, 0), (it + FRAME, it)]) {
+            let snapshot = bytes.min(SMALL_BYTES).max(bytes / 10);
+            let reserve = bytes_for(bytes, 0, replaced);
+            assert!(
+                kept_bytes(snapshot, reserve, replaced).is_ok(),
+                "{bytes}, replacing {replaced}"
+            );
+        }
+        assert_eq!(kept_bytes(FRAME, FRAME, 0), Ok(0), "an empty store may use the last space");
+    }
 }

@@ -260,7 +260,7 @@ impl SnapshotWork {
     }
 
     fn shortage(&self, available: u64, needed: u64) -> SnapshotError {
-        let text = format!("{available} bytes are free, {needed} are needed");
+        let text = format!("{available} bytes are available for a snapshot, {needed} are needed");
         let source = io::Error::new(io::ErrorKind::StorageFull, text);
         SnapshotError::Io { action: "write", path: self.disk.path(""), source }
     }

@@ -25,8 +25,17 @@ impl Snapshots {
         self.log_bytes + self.kept.iter().map(SnapshotInfo::file_bytes).sum::<u64>()
     }
 
+    fn newest_bytes(&self) -> u64 {
+        self.kept.first().map_or(0, SnapshotInfo::file_bytes)
+    }
+
     pub(super) fn log_allowance(&self) -> u64 {
-        self.space.allowance(self.kept.first().map_or(0, SnapshotInfo::file_bytes))
+        self.space.allowance(self.newest_bytes())
+    }
+
+    pub(super) fn resize_reserve(&mut self, now: Instant) {
+        let bytes = self.space.next_reserve(now, self.newest_bytes());
+        self.jobs.extend(bytes.map(SnapshotJob::Reserve));
     }
 
     /// Returns the most that a key file takes, if the next snapshot is incremental. `is_disk_small`
@@ -87,7 +96,7 @@ impl Snapshots {
         }
         if !self.is_taking() {
             self.is_wanted |= self.stopped.resume(now, node, self.kept.first());
-            self.jobs.extend(self.space.next_reserve(now).map(SnapshotJob::Reserve));
+            self.resize_reserve(now);
         }
         let reserve_bytes_min = match node.raft().log().capacity().last_bytes() {
             _ if !is_over_limit => None,

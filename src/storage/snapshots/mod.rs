@@ -309,7 +309,7 @@ impl Snapshots {
                 }
                 self.succeed(now);
                 self.add(snapshot, node);
-                self.jobs.extend(self.space.next_reserve(now.monotonic).map(SnapshotJob::Reserve));
+                self.resize_reserve(now.monotonic);
                 self.compaction.at = now.monotonic;
             }
             SnapshotDone::NoSpace { index, available, error } if self.is_current(index) => {
@@ -527,7 +527,7 @@ impl Snapshots {
             }
             self.fail(now.after(pause), node, replies);
         }
-        self.jobs.extend(self.space.next_reserve(now).map(SnapshotJob::Reserve));
+        self.resize_reserve(now);
     }
 
     fn fail_with(&mut self, now: &Now, cause: &dyn Display, node: &mut Node, out: &mut Vec<Reply>) {

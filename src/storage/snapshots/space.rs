@@ -135,12 +135,13 @@ impl Space {
         (now < self.deletes_until).then(|| reserve::snapshot_part(self.peak_bytes))
     }
 
-    /// Returns the size that the reserve should be given now, if any.
-    pub fn next_reserve(&mut self, now: Instant) -> Option<u64> {
+    /// Returns the size that the reserve should be given now, if any, beside a snapshot of
+    /// `snapshot_bytes`.
+    pub fn next_reserve(&mut self, now: Instant, snapshot_bytes: u64) -> Option<u64> {
         let Figures { deletions, segment, .. } = self.figures?;
         // The log has a segment to begin with, and takes whole ones.
         let log_bytes = if deletions > segment / 2 { deletions + segment } else { 0 };
-        let bytes = reserve::bytes_for(self.peak_bytes, log_bytes);
+        let bytes = reserve::bytes_for(self.peak_bytes, log_bytes, snapshot_bytes);
         // On a full disk, it shrinks only for the log or for a snapshot.
         let is_full = self.shortage.is_some() || now < self.deletes_until;
         let bytes = if is_full { bytes.max(self.reserve.0) } else { bytes };

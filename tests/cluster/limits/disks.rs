@@ -119,6 +119,26 @@ fn deletions_free_a_disk_that_another_program_has_filled() {
 }
 
 #[test]
+fn a_snapshot_that_frees_nothing_leaves_space_for_a_smaller_one() {
+    for has_small_predecessor in [false, true] {
+        let Some((disk, _server, mut client)) = start(2 * DISK_MIB, &[]) else { return };
+        if has_small_predecessor {
+            assert_eq!(ask(&mut client, "SAVE"), "+OK");
+        }
+        // One command, so that the reserve grows in one step.
+        let pairs = (0..30).map(|key| set_large(key).split_off("SET".len()));
+        assert_eq!(ask(&mut client, &format!("MSET{}", String::from_iter(pairs))), "+OK");
+        let reserve = disk.path().join("data/reserve");
+        until("the reserve exists", || reserve.metadata().ok().filter(|it| it.len() >= 3 << 20));
+        let _ballast = disk.fill_completely();
+        assert_eq!(ask(&mut client, "SAVE"), "+OK");
+        assert_eq!(run_until_refused(&mut client, 30, (3..30).map(|it| format!("DEL {it}"))), None);
+        until("a snapshot fits", || ask(&mut client, "SAVE").find("+OK"));
+        until("writes resume", || ask(&mut client, "SET k v").find("+OK"));
+    }
+}
+
+#[test]
 fn writes_that_free_nothing_leave_the_end_of_the_log_to_deletions() {
     let Some((disk, _server, mut client)) = start(3 * DISK_MIB, &[]) else { return };
     assert_eq!(run_until_refused(&mut client, 10, (0..1000).map(set_large)), None);
