@@ -35,7 +35,7 @@ fn change_and_kill(cluster: &mut Cluster, chance: &mut SmallRng, words: &[&str])
 #[test]
 fn membership_changes_survive_killed_voters() {
     let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
-    write_ballast(cluster.text(cluster.leader()));
+    write_ballast(&cluster);
     let mut chance = SmallRng::seed_from_u64(4);
     under_load(&mut cluster, |cluster| {
         for _ in 0..rounds() {

@@ -26,7 +26,7 @@ enum End {
 /// Writes until these nodes have compacted their logs beyond `index`.
 fn compact_log(cluster: &Cluster, ids: &[usize], index: u64) {
     until("the log is given up", || {
-        write_ballast(cluster.text(cluster.leader()));
+        write_ballast(cluster);
         let is_gone = |id: &usize| cluster.node(*id).status_number("log_from") > index + 1;
         ids.iter().all(is_gone).then_some(())
     });
@@ -60,7 +60,7 @@ fn has_snapshot(data: &Path) -> bool {
 
 fn is_cut_off_at(end: End) {
     let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
-    write_ballast(cluster.text(cluster.leader()));
+    write_ballast(&cluster);
     let mut chance = SmallRng::seed_from_u64(end as u64);
     let mut cut_off = 0;
     under_load(&mut cluster, |cluster| {

@@ -15,10 +15,10 @@ use std::path::Path;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
-use crate::support::client::Text;
 use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;
 use crate::support::server::kvorum;
+use crate::support::until;
 
 /// Frequent snapshots and a short election timeout, which also limits how long the log is retained
 /// for an offline node.
@@ -34,15 +34,23 @@ fn rounds() -> u64 {
 }
 
 /// Writes or overwrites the ballast, which advances the log.
-fn write_ballast(mut leader: Text) {
+fn write_ballast(cluster: &Cluster) {
+    // With the short election timeout, a busy machine can change the leader at any time.
+    const ELECTION_REPLIES: [&str; 3] =
+        ["ERROR LEADER_CHANGED ", "ERROR NO_LEADER ", "NOT_LEADER "];
     let value = "x".repeat(BALLAST_VALUE_BYTES);
     for keys in (0..BALLAST_KEYS).collect::<Vec<_>>().chunks(100) {
         let lines: Vec<String> =
             keys.iter().map(|key| format!("SET ballast{key} {value}\n")).collect();
-        leader.raw().send(lines.concat().as_bytes());
-        for _ in keys {
-            assert_eq!(leader.reply(), "OK");
-        }
+        until("the ballast is written", || {
+            let mut leader = cluster.text(cluster.leader());
+            leader.raw().send(lines.concat().as_bytes());
+            let Some(error) = keys.iter().map(|_| leader.reply()).find(|it| it != "OK") else {
+                return Some(());
+            };
+            assert!(ELECTION_REPLIES.iter().any(|it| error.starts_with(it)), "{error}");
+            None
+        });
     }
 }
 

@@ -12,7 +12,7 @@ use crate::support::until;
 #[test]
 fn a_node_recovers_from_a_kill_during_a_snapshot() {
     let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
-    write_ballast(cluster.text(cluster.leader()));
+    write_ballast(&cluster);
     let mut chance = SmallRng::seed_from_u64(1);
     let mut cut_off = 0;
     under_load(&mut cluster, |cluster| {
@@ -49,7 +49,7 @@ fn nodes_recover_from_kills_during_log_compaction() {
             let from = node.status_number("log_from");
             // Two snapshots are kept, so it takes two to compact the log.
             for _ in 0..2 {
-                write_ballast(cluster.text(cluster.leader()));
+                write_ballast(cluster);
                 assert!(cluster.text(victim).ask("SNAPSHOT").starts_with("SNAPSHOT"));
             }
             node.wait_for_status("log_from", |now| now > from);
