@@ -78,6 +78,17 @@ fn libraries_follow_the_leader() {
 }
 
 #[test]
+fn libraries_leave_a_former_leader_that_refuses_writes() {
+    let mut nodes = Nodes::start(&["--follower-writes", "redirect"]);
+    let modes = [("sentinel", nodes.sentinel_ports.join(","))];
+    writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, |cluster, id| {
+        let mut client = Resp::connect(cluster.address(id));
+        until("the failover starts", || ask(&mut client, "SENTINEL failover mymaster").find("+OK"));
+        until("another node is the leader", || (cluster.leader() != id).then_some(()));
+    });
+}
+
+#[test]
 fn libraries_leave_a_leader_that_is_cut_off() {
     let mut nodes = Nodes::prepare(&[]);
     let relays = nodes.cluster.relay_peers();
