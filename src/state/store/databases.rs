@@ -2,8 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use kvorum_commands::keyspace::DataLimit;
-use kvorum_commands::keyspace::KEY_OVERHEAD_BYTES;
+use kvorum_commands::keyspace::{DataLimit, KEY_OVERHEAD_BYTES};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS, LEASES};
 
