@@ -233,7 +233,7 @@ fn ping_help_leader_and_status_are_answered() {
 
 #[test]
 fn quorum_is_set_for_this_connection_only() {
-    let server = Server::start(&["--quorum-timeout-ms", "100"]);
+    let server = Server::start(&[]);
     let mut client = server.text();
     for line in ["QUORUM w=1 r=1", "QUORUM w=majority", "QUORUM r=majority", "quorum w=all"] {
         expect(&mut client, line, "OK");

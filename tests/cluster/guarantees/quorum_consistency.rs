@@ -12,6 +12,9 @@ use crate::support::until;
 /// A quorum timeout above the test's own, so that a write that waits for it fails the test.
 const NO_TIMEOUT: [&str; 2] = ["--quorum-timeout-ms", "600000"];
 
+/// For tests in which some writes time out. The others need time for an fsync on a busy disk.
+const SHORT_TIMEOUT: [&str; 2] = ["--quorum-timeout-ms", "2000"];
+
 /// The default of `--quorum-timeout-ms`.
 const TIMEOUT_MS: u16 = 5000;
 
@@ -138,7 +141,7 @@ fn a_replica_with_a_full_disk_counts_as_no_acknowledgement() {
         return;
     }
     let disk = SmallDisk::new(256);
-    let mut cluster = Cluster::prepare(3, 0, &["--quorum-timeout-ms", "1000"]);
+    let mut cluster = Cluster::prepare(3, 0, &SHORT_TIMEOUT);
     cluster.keep_data_in(3, disk.path().join("data"));
     // The other two nodes start first, so that the node on the small disk becomes a follower.
     (1..=2).for_each(|id| cluster.start_node(id));
@@ -170,7 +173,7 @@ fn a_replica_with_a_full_disk_counts_as_no_acknowledgement() {
 /// A replica whose log is damaged does not even start.
 #[test]
 fn a_replica_with_bad_data_counts_as_no_acknowledgement() {
-    let mut cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "500"]);
+    let mut cluster = Cluster::start_with(3, 0, &SHORT_TIMEOUT);
     let leader = cluster.leader();
     let bad = cluster.followers()[0];
     let mut client = cluster.text(leader);
@@ -195,7 +198,7 @@ fn a_replica_with_bad_data_counts_as_no_acknowledgement() {
 /// everywhere.
 #[test]
 fn errors_report_the_outcome_accurately() {
-    let mut cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "500"]);
+    let mut cluster = Cluster::start_with(3, 0, &SHORT_TIMEOUT);
     let leader = cluster.leader();
     let followers = cluster.followers();
     assert_eq!(cluster.text(leader).ask("SET k before"), "OK");
