@@ -6,7 +6,7 @@
 //!
 //! A snapshot that uses the reserve refills it with the space of its predecessor. If that is small
 //! or missing, the snapshot must leave a *remainder*. Otherwise no later snapshot would fit, even
-//! of an empty store.
+//! of an empty store. The log that it replaces does not count, because segments may be recycled.
 
 use std::io;
 

@@ -89,10 +89,23 @@ impl Resp {
         self.stream.get_mut().write_all(encode_text(words).as_bytes()).expect("it reads");
     }
 
-    /// Returns the next reply or push with a space for each CRLF, or `None` if the read fails.
+    /// Sends commands in one write, and returns their replies. Spaces separate the arguments.
+    pub fn pipeline(&mut self, lines: &[&str]) -> Vec<String> {
+        let encoded = |line: &&str| encode_text(&line.split(' ').collect::<Vec<_>>());
+        let requests: String = lines.iter().map(encoded).collect();
+        self.stream.get_mut().write_all(requests.as_bytes()).expect("it reads");
+        lines.iter().map(|_| self.next()).collect()
+    }
+
+    /// Returns the next reply or push with a space for each CRLF, or `None` after a disconnect.
     pub fn try_next(&mut self) -> Option<String> {
         let mut text = String::new();
-        Reply::read(&mut self.stream).ok()?.flatten_into(&mut text);
+        Reply::read(&mut self.stream)
+            .inspect_err(|error| {
+                assert_ne!(error.kind(), ErrorKind::WouldBlock, "no reply in time")
+            })
+            .ok()?
+            .flatten_into(&mut text);
         Some(text)
     }
 

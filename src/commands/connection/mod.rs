@@ -288,6 +288,12 @@ impl ConnectionState {
         self.queue.as_ref().map_or(0, |queue| queue.bytes())
     }
 
+    /// Whether the connection has watched keys or an unfinished transaction.
+    #[must_use]
+    pub fn has_transaction_state(&self) -> bool {
+        self.queue.is_some()
+    }
+
     /// Returns the queued commands that are not part of the request that `EXEC` makes.
     #[must_use]
     pub fn local_commands(&self) -> &[LocalCommand] {

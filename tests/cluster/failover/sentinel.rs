@@ -185,3 +185,46 @@ fn any_node_starts_a_failover() {
         until("another node is the leader", || (nodes.cluster.leader() != old).then_some(()));
     }
 }
+
+#[test]
+fn a_former_leader_closes_ioredis_only_after_a_refused_write_and_outside_a_transaction() {
+    // A busy machine must not cause another election.
+    let flags = ["--follower-writes", "redirect", "--election-timeout-ms", "3000"];
+    let cluster = Cluster::start_with(3, 0, &flags);
+    let old = cluster.leader();
+    let connect = |library: &str| {
+        let mut client = Resp::connect(cluster.address(old));
+        assert_eq!(ask(&mut client, &format!("CLIENT SETINFO lib-name {library}")), "+OK");
+        client
+    };
+    let [mut reader, mut writer, mut watcher, mut queuer, mut quitter] =
+        ["ioredis"; 5].map(connect);
+    let mut other = connect("redis-py");
+    assert_eq!(ask(&mut watcher, "WATCH k"), "+OK");
+    assert_eq!(ask(&mut queuer, "MULTI"), "+OK");
+    until("another node is the leader", || {
+        ask(&mut other, "FAILOVER");
+        ask(&mut other, "DEL absent").find("-READONLY ")
+    });
+
+    let mut late = connect("ioredis");
+    for client in [&mut quitter, &mut watcher, &mut late] {
+        assert_contains(&ask(client, "SET k v"), "-READONLY ");
+    }
+    assert_eq!(ask(&mut quitter, "quit"), "+OK");
+    // `ROLE` pauses the pipeline until the read is answered.
+    let replies = writer.pipeline(&["SET k v", "GET k", "ROLE", "SET k v"]);
+    assert_contains(&replies[3], "-READONLY ");
+    assert_eq!(ask(&mut watcher, "MULTI"), "+OK");
+    for client in [&mut watcher, &mut queuer] {
+        assert_eq!(ask(client, "SET k v"), "+QUEUED");
+        assert_contains(&ask(client, "EXEC"), "READONLY ");
+    }
+    for mut client in [writer, watcher, queuer] {
+        client.send(&["SET", "k", "v"]);
+        assert_eq!(client.try_next(), None);
+    }
+    for client in [&mut reader, &mut other, &mut late] {
+        assert_eq!(ask(client, "GET k"), "$-1");
+    }
+}

@@ -6,9 +6,13 @@ use kvorum_protocol::Response;
 use kvorum_protocol::resp::{Shape, Tokenizer, Version, elements, encode};
 use memchr::memchr;
 
-/// The errors that are not counted yet.
+/// A connection's error replies.
 #[derive(Debug, Default)]
-pub struct Errors(Vec<ErrorReply>);
+pub struct Errors {
+    uncounted: Vec<ErrorReply>,
+    /// Whether a write got `READONLY` since this node last served the connection as the leader.
+    pub has_refused_write: bool,
+}
 
 /// Whether a response is an error, or may have one in a transaction or among alternatives.
 #[inline]
@@ -22,7 +26,7 @@ pub fn may_have_errors(response: &Response<'_>) -> bool {
 impl Errors {
     /// Records an encoded reply if it is an error.
     pub fn note_reply(&mut self, command: CommandNumber, reply: &[u8]) {
-        self.0.extend(ErrorReply::of(command, reply, false));
+        self.uncounted.extend(ErrorReply::of(command, reply, false));
     }
 
     /// Records the errors in a response. A transaction with errors is one failed call.
@@ -46,13 +50,18 @@ impl Errors {
                     .map(chosen)
                     .filter(|it| it.starts_with(b"-"));
                 for error in errors {
-                    self.0.extend(ErrorReply::of(std::mem::take(&mut command), error, true));
+                    self.uncounted.extend(ErrorReply::of(
+                        std::mem::take(&mut command),
+                        error,
+                        true,
+                    ));
                 }
             }
             Response::Reply { reply, .. } => {
-                self.0.extend(ErrorReply::of(command, chosen(reply), true))
+                self.uncounted.extend(ErrorReply::of(command, chosen(reply), true))
             }
             _ => {
+                self.has_refused_write |= matches!(response, Response::NotLeader { .. });
                 let mut reply = Vec::new();
                 encode(&mut reply, Version::Resp2, shape, response);
                 self.note_reply(command, &reply);
@@ -63,8 +72,8 @@ impl Errors {
     /// Moves the errors to the statistics.
     #[inline]
     pub fn report(&mut self, stats: &mut CommandStats) {
-        if !self.0.is_empty() {
-            std::mem::take(&mut self.0).iter().for_each(|error| stats.note_error(error, 1));
+        if !self.uncounted.is_empty() {
+            std::mem::take(&mut self.uncounted).iter().for_each(|error| stats.note_error(error, 1));
         }
     }
 }

@@ -8,6 +8,7 @@ mod modes;
 mod observation;
 mod plain;
 mod receivers;
+mod reconnect;
 mod transaction;
 
 use std::net::SocketAddr;
@@ -39,6 +40,7 @@ use kvorum_config::{FollowerWrites, Fsync};
 use errors::{Errors, may_have_errors};
 use modes::error_in_mode;
 use receivers::Receivers;
+use reconnect::Reconnect;
 use transaction::{OpenExec, encode_reply};
 
 /// How a GET begins.
@@ -75,6 +77,7 @@ pub struct RespFrontend {
     /// Whether the current `CLIENT LIST` has asked the other members for their clients.
     has_asked_members: bool,
     receivers: Receivers,
+    reconnect: Reconnect,
     /// The size of the open transaction in the server's totals.
     counted_queue_bytes: usize,
 }
@@ -91,6 +94,9 @@ impl Protocol for RespFrontend {
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {
+        if self.must_reconnect(turn.node.leads(), input) {
+            return Served { consumed: input.len(), pause: Pause::Close };
+        }
         let mut consumed = 0;
         client.forwards = turn.server.config.follower_writes == FollowerWrites::Forward
             || self.state.mode() == Mode::Cluster;
@@ -160,6 +166,7 @@ impl Protocol for RespFrontend {
         (turn.server.scratch.args, turn.server.scratch.lookahead) = (args, ahead);
         turn.server.scratch.lists.clear();
         turn.server.scratch.lists.shrink_to(KEPT_LIST_BYTES);
+        self.reconnect.is_in_pipeline = consumed < input.len();
         Served { consumed, pause }
     }
 
@@ -297,6 +304,7 @@ impl RespFrontend {
             is_blocked: false,
             has_asked_members: false,
             receivers: Receivers::default(),
+            reconnect: Reconnect::default(),
             counted_queue_bytes: 0,
         }
     }

@@ -1,7 +1,6 @@
 //! Passes the changes of the cluster on to Sentinel clients and cluster clients.
 
-use kvorum_commands::{ConnectionState, Mode};
-use kvorum_config::FollowerWrites;
+use kvorum_commands::Mode;
 use kvorum_core::Now;
 
 use super::{Clients, RETRIED_BYTES_MIN};
@@ -21,8 +20,8 @@ impl Clients {
     #[cold]
     fn check_cluster(&mut self, now: &Now, group: &mut RaftGroup) {
         let was_leaderless = self.server.discovery.is_leaderless();
-        let own_id = Some(group.replica.node.config().id);
-        let was_leader = self.server.discovery.last_leader() == own_id;
+        let was_leader =
+            self.server.discovery.last_leader() == Some(group.replica.node.config().id);
         let events = discovery::check(&mut self.turn(now, group).recorder().0);
         if !events.is_empty() || was_leaderless && group.replica.node.leader().is_some() {
             // Queries for the leader wait in the backlog, and so do writes during a transfer.
@@ -34,24 +33,17 @@ impl Clients {
         self.disconnect(disconnected, &mut group.replica);
         if group.is_leader() && (was_leaderless || !was_leader) && !self.server.redis.reports_master
         {
-            // StackExchange.Redis sends no write to a server that it knows as a replica.
-            self.close_clients_that_cache_roles(|it| it.uses_library("SE.Redis"));
-        }
-        let is_demoted = was_leader && self.server.discovery.last_leader() != own_id;
-        if is_demoted && self.server.config.follower_writes == FollowerWrites::Redirect {
-            // ioredis would keep writing here despite `READONLY`.
-            self.close_clients_that_cache_roles(|it| {
-                it.uses_library("ioredis") && !it.is_subscribed()
-            });
+            self.close_clients_that_cache_roles();
         }
     }
 
-    /// Some libraries read a server's role again only when their connection closes, which Sentinel
-    /// causes whenever it changes that role.
-    fn close_clients_that_cache_roles(&mut self, is_affected: fn(&ConnectionState) -> bool) {
+    /// StackExchange.Redis sends no write to a server that it knows as a replica. It reads the role
+    /// again when its connection closes, which Sentinel causes on a promoted server.
+    fn close_clients_that_cache_roles(&mut self) {
         self.connections.enqueue_if(|connection| {
             let state = connection.frontend().resp().map(|resp| resp.state());
-            let closes = state.is_some_and(|it| it.mode() == Mode::Standalone && is_affected(it));
+            let closes = state
+                .is_some_and(|it| it.mode() == Mode::Standalone && it.uses_library("SE.Redis"));
             if closes {
                 connection.close();
             }
