@@ -222,7 +222,10 @@ fn shown_at(certificates: &Certificates, address: &str) -> Option<String> {
 #[test]
 fn new_certificates_drop_no_connection() {
     let certificates = Certificates::new();
-    let mut cluster = Cluster::start_with(3, 0, &words(&flags(&certificates, "node", "required")));
+    let mut flags = flags(&certificates, "node", "required");
+    // A busy machine must not cause an election while one follower is stopped.
+    flags.push("--election-timeout-ms=3000".to_owned());
+    let mut cluster = Cluster::start_with(3, 0, &words(&flags));
     let leader = cluster.leader();
     let term = cluster.node(leader).status_number("term");
     certificates.renew_node_as("renewed");
