@@ -11,7 +11,7 @@ use super::RespFrontend;
 /// ioredis reports an error if this command gets no reply.
 const QUIT: &[u8] = b"*1\r\n$4\r\nquit\r\n";
 
-/// What decides whether a connection is closed after `READONLY`.
+/// The state that determines whether a connection is closed after `READONLY`.
 #[derive(Debug, Default)]
 pub struct Reconnect {
     /// Whether this node has served the connection as the leader.
