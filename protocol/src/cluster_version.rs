@@ -42,8 +42,11 @@ pub const RELEASE_0_1_3: u16 = 9;
 /// All changes of release 0.1.4.
 pub const RELEASE_0_1_4: u16 = 10;
 
+/// All changes of release 0.1.5.
+pub const RELEASE_0_1_5: u16 = 11;
+
 /// The highest version that this release supports.
-pub const NEWEST: u16 = RELEASE_0_1_4;
+pub const NEWEST: u16 = RELEASE_0_1_5;
 
 /// Each release, with the highest version that it supports.
 pub const RELEASES: &[(&str, u16)] = &[
@@ -52,6 +55,7 @@ pub const RELEASES: &[(&str, u16)] = &[
     ("0.1.2", SHARDS),
     ("0.1.3", RELEASE_0_1_3),
     ("0.1.4", RELEASE_0_1_4),
+    ("0.1.5", RELEASE_0_1_5),
 ];
 
 /// Defines [`Rules`] from a list of versions, each with the rules that hold from it on.
@@ -230,6 +234,22 @@ rules! {
         /// JSON documents and Bloom filters exist.
         has_modules,
     }
+    RELEASE_0_1_5 {
+        /// The checksum of a record in a value file covers its file and its key.
+        binds_cold_records,
+        /// The state has an ID, which tells two clusters of the same name apart.
+        has_history_id,
+        /// `FT.DROPINDEX DD` deletes the indexed documents only, which the leader names.
+        drops_indexed_documents,
+        /// A comparison in a JSON filter holds if any of its matches satisfies it.
+        filters_on_any_match,
+        /// `FPHA` and `RESTORE` store the shortest digits of a float of reduced precision.
+        shortens_floats,
+        /// `PUBLISH` in a script returns the number of subscribers, which the leader records.
+        records_subscribers,
+        /// The placement lists the members that machines have set aside after a rebuild.
+        lists_set_aside_members,
+    }
 }
 
 impl Rules {
@@ -257,7 +277,7 @@ pub fn first_release(version: u16) -> Option<&'static str> {
 /// Lists the features that need a version above `held`, or returns "no feature".
 #[must_use]
 pub fn features_above(held: u16) -> String {
-    const FEATURES: [(u16, &str); 9] = [
+    const FEATURES: [(u16, &str); 10] = [
         (COMMANDS, "all writes but SET, MSET and DEL"),
         (COUNTED_LOOPS, "permission checks in scripts"),
         (HARDENED, "lease owners, replicated settings"),
@@ -281,6 +301,12 @@ pub fn features_above(held: u16) -> String {
              or services, flush_all with key patterns, etcdctl auth enable and disable, the \
              protection of sessions and service instances, host names, gRPC checks, \
              --read-lease-ms, incremental snapshots, JSON, Bloom filters, search",
+        ),
+        (
+            RELEASE_0_1_5,
+            "the detection of foreign value files, FT.DROPINDEX DD of indexed documents only, JSON \
+             filters with several matches, short floats, the count of PUBLISH in scripts, machine \
+             discard",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

@@ -10,6 +10,7 @@ mod formats;
 mod groups;
 mod log_fetch;
 mod log_files;
+mod release10;
 mod release9;
 mod repair;
 mod restore;

@@ -5,7 +5,8 @@ use kvorum_commands::{
     ScriptKeys, Writes, cluster_version_of, run, run_for_script, run_transaction,
 };
 use kvorum_protocol::cluster_version::{
-    COLLECTIONS, COMMANDS, COUNTED_LOOPS, ETCD, HARDENED, NEWEST, RELEASE_0_1_3, SHARDS, STREAMS,
+    COLLECTIONS, COMMANDS, COUNTED_LOOPS, ETCD, HARDENED, NEWEST, RELEASE_0_1_3, RELEASE_0_1_4,
+    SHARDS, STREAMS,
 };
 use kvorum_protocol::command::{Call, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::Args;
@@ -69,7 +70,8 @@ const OWN: &str =
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = include_str!("../../table/released.txt");
-    assert_eq!(listed(RELEASE_0_1_3), released.lines().collect::<Vec<_>>());
+    assert_eq!(listed(RELEASE_0_1_4), released.lines().collect::<Vec<_>>());
+    assert_eq!(listed(RELEASE_0_1_3), include_str!("version9.txt").lines().collect::<Vec<_>>());
     assert_eq!(listed(SHARDS), include_str!("version8.txt").lines().collect::<Vec<_>>());
     for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS, STREAMS, ETCD, SHARDS] {
         let (known, mut newer) = (listed(version), listed(NEWEST));
