@@ -152,7 +152,7 @@ impl Large {
     pub fn page_out(
         &mut self,
         ranks: Range<usize>,
-        store: impl FnOnce(&[u8]) -> Arc<dyn PageSource>,
+        store: impl FnOnce(&[u8], &PageContents) -> Arc<dyn PageSource>,
     ) {
         let is_stream = self.stream().is_some();
         self.pageable_mut().page_out_run(ranks, is_stream, store);
@@ -191,7 +191,7 @@ impl Tree {
         &mut self,
         ranks: Range<usize>,
         is_stream: bool,
-        store: impl FnOnce(&[u8]) -> Arc<dyn PageSource>,
+        store: impl FnOnce(&[u8], &PageContents) -> Arc<dyn PageSource>,
     ) {
         let mut bytes = Vec::new();
         let mut contents = PageContents { summary: Summary::default(), entries: 0, first: [0; 16] };
@@ -208,7 +208,7 @@ impl Tree {
                 contents.summary += Element::Item(record).summary();
             }
         }
-        self.page_out(ranks.start, Page { source: store(&bytes), contents });
+        self.page_out(ranks.start, Page { source: store(&bytes, &contents), contents });
     }
 
     /// Moves the long resident runs into pages again once many pages were thawed. One command or
@@ -224,7 +224,8 @@ impl Tree {
             let run = self.run(rank, usize::MAX, PAGE_BYTES);
             rank = run.ranks.end;
             if run.resident_bytes >= PAGE_BYTES / 2 {
-                self.page_out_run(run.ranks, page.contents.entries > 0, |it| page.source.store(it));
+                let store = |bytes: &[u8], contents: &_| page.source.store(bytes, contents);
+                self.page_out_run(run.ranks, page.contents.entries > 0, store);
             }
         }
     }

@@ -69,7 +69,7 @@ pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
 pub use classify::values::each_needed_value;
 pub use classify::{counts_as_write, each_read_key};
-pub use classify::{may_need_all_keys, runs_keyless_script};
+pub use classify::{may_need_all_keys, may_run_script, runs_keyless_script};
 pub use command_error::{code_of_refusal, host_and_port};
 pub use connection::push::{NEW_REPLICA, Push, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER};
 pub use connection::queue::{LocalCommand, TransactionLimits};
@@ -87,7 +87,7 @@ pub use data::keys::delete_one;
 pub use data::memcached;
 pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
-pub use data::search::reads_index;
+pub use data::search::{deletion_step, drops_index, reads_index};
 pub use data::shards::{PLACEMENT_RECORD, load_command};
 pub use database_limits::{DatabaseLimit, DatabaseLimits, DatabaseUse, EvictionPolicy};
 pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
@@ -100,6 +100,7 @@ pub use run::{
     is_forwardable, is_message, run, run_around_searches, run_long_read, run_read,
     run_read_transaction, run_slice, run_transaction,
 };
+pub use script::subscribers::encode_subscribers;
 pub use script::trace::{ScriptCalls, ScriptTrace};
 pub use script::{ScriptKeys, Writes, run_for_script, table_work};
 pub use spec::needed::{Needed, Part};

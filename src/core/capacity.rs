@@ -20,7 +20,7 @@ pub struct Capacity {
     pub log: Option<u64>,
 }
 
-/// The limits that all members of a machine share, in bytes.
+/// The limits that all members of a machine share, in bytes, and the print of its secret.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct HostLimits {
     /// The free space on its fullest disk.
@@ -32,4 +32,7 @@ pub struct HostLimits {
     /// Its `--resident-max`.
     #[prost(uint64, optional, tag = 3)]
     pub floor: Option<u64>,
+    /// A few bits of a hash of its secret, by which machines with different secrets are found.
+    #[prost(uint32, optional, tag = 4)]
+    pub secret_print: Option<u32>,
 }

@@ -35,6 +35,9 @@ pub enum Condition {
     Outdated,
     NotFormed,
     Leaving,
+    CommitStalled,
+    ReplicationPaused,
+    ForwardingStalled,
 }
 
 /// The requests for keys that a member serves. Each level includes the ones before it.
@@ -70,7 +73,7 @@ pub struct Row {
 
 impl Condition {
     /// All conditions, in the order of their bits. Members exchange the bits, so append new ones.
-    pub const ALL: [Condition; 20] = [
+    pub const ALL: [Condition; 23] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
         Condition::ValueDiskFull,
@@ -91,6 +94,9 @@ impl Condition {
         Condition::Outdated,
         Condition::NotFormed,
         Condition::Leaving,
+        Condition::CommitStalled,
+        Condition::ReplicationPaused,
+        Condition::ForwardingStalled,
     ];
 
     /// Returns the condition's row of the table.
@@ -249,6 +255,31 @@ impl Condition {
                 is_fit: false,
                 serves: Serves::Nothing,
             },
+            Condition::CommitStalled => Row {
+                name: "commit_stalled",
+                problem: "the leader has entries, and has committed none within \
+                          --quorum-timeout-ms",
+                remedy: "check the other voters' conditions, and that large packets reach their \
+                         peer ports (MTU)",
+                is_fit: false,
+                serves: Serves::Reads,
+            },
+            // The members of a group often pause together, and another leader would not help.
+            Condition::ReplicationPaused => Row {
+                name: "replication_paused",
+                problem: "the node has stored none of the leader's entries within \
+                          --quorum-timeout-ms",
+                remedy: "check that its disks respond and have free space",
+                is_fit: true,
+                serves: Serves::Reads,
+            },
+            Condition::ForwardingStalled => Row {
+                name: "forwarding_stalled",
+                problem: "the node's writes do not reach the leader",
+                remedy: "check that large packets reach the leader's peer port (MTU)",
+                is_fit: false,
+                serves: Serves::LocalReads,
+            },
         }
     }
 }
@@ -336,7 +367,7 @@ mod tests {
         let names = "log_disk_full log_disk_stalled value_disk_full value_disk_stalled \
             archive_failing archive_stalled indexes_large memory_full floor_full index_paused \
             disk_limit disk_too_small secret_differs settings_differ no_leader no_data behind \
-            outdated not_formed leaving";
+            outdated not_formed leaving commit_stalled replication_paused forwarding_stalled";
         let names = Vec::from_iter(names.split(' '));
         for (bit, condition) in Condition::ALL.into_iter().enumerate() {
             let set = Conditions::parse(&format!("of_a_later_release,{}", names[bit]));

@@ -339,6 +339,18 @@ impl Recovery {
         Some(self.base)
     }
 
+    /// Returns the history ID of the snapshot, if the log does not pass through the snapshot.
+    #[must_use]
+    pub fn detached_history_id(&self) -> Option<u64> {
+        (!self.reached).then_some(self.state.metadata.history_id)
+    }
+
+    /// Whether the log has committed other entries than those of the snapshot.
+    #[must_use]
+    pub fn contradicts_snapshot(&self) -> bool {
+        !self.reached && self.commit_hint.min(self.log.end.index) > self.base.index
+    }
+
     /// Applies the entries up to `commit`, which are known to be committed.
     pub fn committed(&mut self, commit: LogIndex) {
         self.commit_hint = self.commit_hint.max(commit);

@@ -6,6 +6,7 @@
 use kvorum_collections::stream::Stream;
 use kvorum_commands::rdb::{self, Budget, CollectionType, ModuleData, Reader, Version};
 use kvorum_protocol::Limits;
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::limits::{COMBINED_ELEMENTS_MAX, DATABASES};
 
 use super::error::{FileError, Problem};
@@ -320,9 +321,9 @@ impl<'i, 'a> RdbReader<'i, 'a> {
     fn whole_value<'r>(&mut self, type_byte: u8) -> Result<Value<'r>, Problem> {
         let (name, value) = match type_byte {
             rdb::STRING => return self.decode(string).map(Value::String),
-            rdb::MODULE => {
-                self.decode(|it| ModuleData::read(it).map(|it| (it.name(), it.value())))?
-            }
+            rdb::MODULE => self.decode(|it| {
+                ModuleData::read(it).map(|it| (it.name(), it.value(Rules::of(NEWEST))))
+            })?,
             unknown => return Err(self.unknown("value type", unknown)),
         };
         match value {

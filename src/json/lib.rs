@@ -14,6 +14,7 @@ mod edit;
 mod number;
 mod parse;
 mod path;
+mod precision;
 mod print;
 mod value;
 
@@ -24,6 +25,7 @@ use kvorum_protocol::limits::{
 pub use number::Number;
 pub use parse::{Document, put_string};
 pub use path::{Match, Path, Patterns};
+pub use precision::Precision;
 pub use print::Layout;
 pub use value::{Json, Type};
 
@@ -39,6 +41,9 @@ pub enum Error {
     /// A regular expression exceeds a limit.
     #[error("{0}")]
     Pattern(&'static str),
+    /// A number does not fit the float type of this name.
+    #[error("value out of range for {0}")]
+    OutOfRange(&'static str),
     /// The document would have too many levels.
     #[error("the document is over the limit of {JSON_DEPTH_MAX} levels")]
     TooDeep,

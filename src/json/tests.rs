@@ -1,3 +1,5 @@
+use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_4, Rules};
+
 use super::*;
 
 fn canonical(text: &str) -> String {
@@ -7,7 +9,12 @@ fn canonical(text: &str) -> String {
 
 fn select<'a>(document: &'a str, path: &str) -> Result<Vec<Match<'a>>> {
     let root = Json::new(document.as_bytes());
-    Path::parse(path.as_bytes())?.select(root, &mut Work::default(), &mut |_, _, _| Ok(false))
+    Path::parse(path.as_bytes())?.select(
+        root,
+        Rules::of(NEWEST),
+        &mut Work::default(),
+        &mut |_, _, _| Ok(false),
+    )
 }
 
 /// Snapshots and the state hash contain these bytes.
@@ -113,5 +120,26 @@ fn a_container_ends_at_its_bracket_at_any_offset() {
             let children = Json::new(outer.as_bytes()).children().map(Json::text);
             assert!(children.eq([inner.as_bytes(); 2]), "{inner}");
         }
+    }
+}
+
+#[test]
+fn a_filter_holds_for_any_match_of_its_operands() {
+    let document = r#"[{"id":1,"t":["a"]},{"id":2,"t":["a","b"]},{"id":3,"t":["c","b"]},{"id":4}]"#;
+    for (path, new, old) in [
+        ("$[?(@.t[*]=='a')].id", "1 2", "1"),
+        ("$[?(@.t[*]!='a')].id", "3 4", "2 3 4"),
+        ("$[?(@.t[*]>'a')].id", "2 3", ""),
+        ("$[?(@.t[*])].id", "1 2 3", "1"),
+        ("$[?(@.t[*]==$[2].t[*])].id", "2 3", ""),
+        ("$..[?(@>=4)]", "4", "4 4"),
+    ] {
+        let (path, root) = (Path::parse(path.as_bytes()).unwrap(), Json::new(document.as_bytes()));
+        let found = [NEWEST, RELEASE_0_1_4].map(|version| {
+            let (rules, work) = (Rules::of(version), &mut Work::default());
+            let matches = path.select(root, rules, work, &mut |_, _, _| Ok(false)).unwrap();
+            Vec::from_iter(matches.iter().map(|it| it.value.text())).join(&b' ')
+        });
+        assert_eq!(found, [new, old].map(str::as_bytes));
     }
 }

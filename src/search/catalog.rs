@@ -64,15 +64,9 @@ impl<'a> Catalog<'a> {
 
     /// Decodes a record up to its first invalid definition.
     pub fn decode(record: &'a [u8]) -> Catalog<'a> {
-        let mut tokens = Tokenizer::new(record);
-        let mut list = || -> Option<Vec<&[u8]>> {
-            let Token::Array(count @ 1..) = tokens.token()? else { return None };
-            let word =
-                |_| if let Token::Bulk(len) = tokens.token()? { tokens.string(len) } else { None };
-            (0..count).map(word).collect()
-        };
+        let mut lists = lists(record);
         Catalog(Vec::from_iter(std::iter::from_fn(|| {
-            let (mut aliases, words) = (list()?, list()?);
+            let (mut aliases, words) = (lists.next()?, lists.next()?);
             Some(Definition { name: aliases.remove(0), aliases, words })
         })))
     }
@@ -109,4 +103,15 @@ impl<'a> Catalog<'a> {
         let by_alias = || self.0.iter().position(|it| it.aliases.contains(&name));
         self.0.iter().position(|it| it.name == name).or_else(by_alias)
     }
+}
+
+/// Yields the RESP arrays of bulk strings in a record, up to the first invalid or empty one.
+pub(crate) fn lists(record: &[u8]) -> impl Iterator<Item = Vec<&[u8]>> {
+    let mut tokens = Tokenizer::new(record);
+    std::iter::from_fn(move || {
+        let Token::Array(count @ 1..) = tokens.token()? else { return None };
+        let word =
+            |_| if let Token::Bulk(len) = tokens.token()? { tokens.string(len) } else { None };
+        (0..count).map(word).collect()
+    })
 }

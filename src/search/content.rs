@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use kvorum_collections::{CollectionRef, Kind};
 use kvorum_json::{Json, Type, Work};
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 
 use crate::schema::Place;
 use crate::value::Value;
@@ -45,7 +46,8 @@ impl<'a> Content<'a> {
         };
         let refusal =
             kvorum_json::Error::Pattern("=~ in a path is not supported by kvorum's search");
-        let matches = path.select(json, &mut self.work, &mut |_, _, _| Err(refusal))?;
+        let matches =
+            path.select(json, Rules::of(NEWEST), &mut self.work, &mut |_, _, _| Err(refusal))?;
         Ok(matches.iter().map(|found| Datum::Json(found.value)).collect())
     }
 

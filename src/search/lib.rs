@@ -27,6 +27,7 @@ macro_rules! fail {
 
 mod catalog;
 mod content;
+mod deletions;
 mod geo;
 mod index;
 mod info;
@@ -41,7 +42,8 @@ mod vector;
 mod words;
 
 pub use catalog::{Catalog, Definition};
-pub use index::{Index, Put};
+pub use deletions::{Deletion, Deletions};
+pub use index::{Index, Put, is_indexable};
 pub use info::{put_info, put_word};
 pub use job::{Job, Output, Progress, Source};
 pub use schema::Schema;

@@ -49,6 +49,9 @@ pub struct Schema {
     pub kind: Kind,
     /// Their names start with one of these.
     pub prefixes: Vec<Vec<u8>>,
+    /// Whether `FT.DROPINDEX DD` spares the keys from before the index. Searches find them, because
+    /// each start builds the index from all keys.
+    pub skips_initial_scan: bool,
     pub(crate) score: f64,
     pub(crate) stopwords: BTreeSet<Vec<u8>>,
     pub(crate) has_own_stopwords: bool,
@@ -105,6 +108,7 @@ impl Schema {
             score: 1.0,
             stopwords: STOPWORDS.split(' ').map(Vec::from).collect(),
             has_own_stopwords: false,
+            skips_initial_scan: false,
             tuning: Vec::new(),
             fields: Vec::new(),
         };
@@ -137,8 +141,7 @@ impl Schema {
             "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
                 self.tuning.push(option.into())
             }
-            // Each start builds the index from all keys.
-            "SKIPINITIALSCAN" => {}
+            "SKIPINITIALSCAN" => self.skips_initial_scan = true,
             "FILTER" | "TEMPORARY" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" => {
                 return unsupported(&format!("{option} in FT.CREATE"));
             }

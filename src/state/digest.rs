@@ -36,17 +36,12 @@
 //!
 //! The hash values are part of the snapshot format and the peer protocol, and must never change.
 
-use kvorum_protocol::hash::mix;
+pub(crate) use kvorum_protocol::hash::PI;
+pub use kvorum_protocol::hash::of_value as value;
+use kvorum_protocol::hash::{mix, of_ends};
 use kvorum_protocol::{LogIndex, SessionSequence};
 
 use crate::outcome::{Applied, Outcome};
-
-/// Number of leading bytes of a value that are hashed. A lookup has already cached them.
-const SAMPLE_BYTES: usize = 16;
-
-/// Odd numbers without a pattern: the first digits of pi, in hexadecimal, made odd.
-pub(crate) const PI: [u64; 4] =
-    [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7345, 0xa409_3822_299f_31d1, 0x082e_fa98_ec4e_6c89];
 
 /// A sum of terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,19 +92,13 @@ pub struct KeyPrint(pub(crate) u64);
 /// The part of an item's term that only depends on its key.
 #[inline(always)]
 pub fn key(key: &[u8]) -> KeyPrint {
-    KeyPrint(print(key))
+    KeyPrint(of_ends(key))
 }
 
 /// The term of an item.
 #[inline(always)]
 pub fn item(key: KeyPrint, version: LogIndex, bytes: &[u8]) -> u64 {
     of_prints(key, version, value(bytes))
-}
-
-/// The part of an item's term that depends only on its value.
-#[inline(always)]
-pub fn value(value: &[u8]) -> u64 {
-    print(&value[..value.len().min(SAMPLE_BYTES)]) ^ (value.len() as u64).wrapping_mul(PI[3])
 }
 
 /// The term of an item, from the results of [`key`] and [`value`].
@@ -123,36 +112,6 @@ pub fn of_prints(key: KeyPrint, version: LogIndex, value: u64) -> u64 {
 #[inline]
 pub fn elements(key: KeyPrint, sum: u64) -> u64 {
     sum.wrapping_mul(key.0 << 1 | 1)
-}
-
-/// Hashes the first 8 bytes, the last 8 bytes and the length.
-#[inline(always)]
-fn print(bytes: &[u8]) -> u64 {
-    let (first, last) = match (bytes.first_chunk::<8>(), bytes.last_chunk::<8>()) {
-        (Some(first), Some(last)) => (u64::from_le_bytes(*first), u64::from_le_bytes(*last)),
-        _ => short(bytes),
-    };
-    let ends = first.wrapping_mul(PI[1]) ^ last.rotate_left(32).wrapping_mul(PI[3]);
-    ends.wrapping_add((bytes.len() as u64).wrapping_mul(PI[1]))
-}
-
-/// Returns the two words to hash for an input shorter than 8 bytes.
-#[inline]
-fn short(bytes: &[u8]) -> (u64, u64) {
-    match (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {
-        (Some(first), Some(last)) => {
-            (u32::from_le_bytes(*first).into(), u32::from_le_bytes(*last).into())
-        }
-        _ => {
-            let number = u64::from(u32::from_be_bytes(match *bytes {
-                [a, b, c] => [0, a, b, c],
-                [a, b] => [0, 0, a, b],
-                [a] => [0, 0, 0, a],
-                _ => [0; 4],
-            }));
-            (number, number)
-        }
-    }
 }
 
 /// The term of a session without its outcomes. Its last log time is that of its last use.

@@ -1,12 +1,14 @@
-//! Replicated metadata of the state: the cluster version and the database mapping.
+//! Replicated metadata of the state: the cluster version, the database mapping and the history ID.
 
-use kvorum_protocol::DecodeError;
 use kvorum_protocol::cluster_version::{self, Rules};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::{DecodeError, LogTimeMs};
 
-/// Encoded size in a snapshot: `u16` version, a `u8` for each database, six zeros.
+/// Encoded size in a snapshot: `u16` version, a `u8` for each database, `u48` history ID.
 pub const METADATA_BYTES: usize = 24;
+
+const HISTORY_ID_BYTES: usize = 6;
 
 /// The metadata of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,11 +18,15 @@ pub struct StateMetadata {
     /// Maps each client-visible database number to its index in the store. `SWAPDB` swaps two
     /// entries.
     pub places: [u8; DATABASES as usize],
+    /// Distinguishes clusters that were created with the same member list, and so have the same
+    /// cluster ID. It is the log time at which the first term with a history ID began, or 0 before.
+    pub history_id: u64,
 }
 
 impl Default for StateMetadata {
     fn default() -> StateMetadata {
-        StateMetadata { version: cluster_version::OLDEST, places: std::array::from_fn(db_index) }
+        let places = std::array::from_fn(db_index);
+        StateMetadata { version: cluster_version::OLDEST, places, history_id: 0 }
     }
 }
 
@@ -35,6 +41,13 @@ impl StateMetadata {
     #[must_use]
     pub const fn rules(&self) -> Rules {
         Rules::of(self.version)
+    }
+
+    /// Sets the history ID at the start of a term, unless the state has one.
+    pub(crate) fn begin_history(&mut self, time: LogTimeMs) {
+        if self.history_id == 0 && self.rules().has_history_id {
+            self.history_id = time.0 % (1 << (8 * HISTORY_ID_BYTES));
+        }
     }
 
     /// Returns the store index of a database. Internal databases map to themselves.
@@ -52,8 +65,8 @@ impl StateMetadata {
         (0..).zip(self.places).find_map(|(number, at)| (at == db_index).then_some(number))
     }
 
-    /// Returns the state hash, given the hash of the keys and sessions. The metadata is included
-    /// from cluster version 2 on.
+    /// Returns the state hash, given the hash of the keys and sessions. The version and the
+    /// database mapping are included from cluster version 2 on.
     #[must_use]
     pub fn hash(&self, contents: u64) -> u64 {
         if !self.rules().has_commands {
@@ -67,7 +80,7 @@ impl StateMetadata {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.version.to_le_bytes());
         out.extend_from_slice(&self.places);
-        out.extend_from_slice(&[0; METADATA_BYTES - 2 - DATABASES as usize]);
+        out.extend_from_slice(&self.history_id.to_le_bytes()[..HISTORY_ID_BYTES]);
     }
 
     /// Reads what [`encode`](StateMetadata::encode) has written.
@@ -76,17 +89,21 @@ impl StateMetadata {
     /// Invalid input, or the oldest cluster version, whose snapshots have no metadata.
     pub fn decode(bytes: &[u8; METADATA_BYTES]) -> Result<StateMetadata, DecodeError> {
         let (version, rest) = bytes.split_first_chunk::<2>().expect("it is longer");
-        let (places, zeros) = rest.split_first_chunk().expect("it is longer");
+        let (places, history_id) = rest.split_first_chunk().expect("it is longer");
         let version = u16::from_le_bytes(*version);
         if !Rules::of(version).has_commands || !cluster_version::is_supported(version) {
             return Err(DecodeError::Invalid("cluster version"));
         }
         let mut sorted = *places;
         sorted.sort_unstable();
-        if sorted != StateMetadata::default().places || zeros.iter().any(|byte| *byte != 0) {
+        if sorted != StateMetadata::default().places {
             return Err(DecodeError::Invalid("database mapping"));
         }
-        Ok(StateMetadata { version, places: *places })
+        let history_id = history_id.iter().rfold(0, |id, byte| id << 8 | u64::from(*byte));
+        if history_id != 0 && !Rules::of(version).has_history_id {
+            return Err(DecodeError::Invalid("history ID"));
+        }
+        Ok(StateMetadata { version, places: *places, history_id })
     }
 }
 

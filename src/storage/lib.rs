@@ -14,6 +14,7 @@
 //! - [`budget`]: divides the disk among all these files.
 //! - [`archive`]: copies snapshots and the log for point-in-time recovery, and restores from them.
 //! - [`hash_secret`]: persists the secret that determines the key order.
+//! - [`history_id`]: recognizes a snapshot of another cluster with the same cluster ID.
 
 pub mod archive;
 pub mod budget;
@@ -21,6 +22,7 @@ pub mod disk;
 mod group_commit;
 mod group_writer;
 pub mod hash_secret;
+pub mod history_id;
 mod log_queue;
 mod on_demand;
 pub mod replacement;

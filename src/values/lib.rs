@@ -7,6 +7,7 @@
 //! because only the store's items and these snapshots refer to them.
 //!
 //! A file is a *segment*: a sequence of records, each of which is a value and its checksum.
+//! The checksum also covers the record's [`Owner`], so no file can return another key's value.
 //! [`ValueFiles::append`] adds a record to a block in memory, from which it can be read until the
 //! block is written. A failed write is repeated, so it loses nothing. A segment is deleted with the
 //! last [`Extent`] that refers to it. The store moves the values out of a *sparse* segment.
@@ -24,8 +25,9 @@ mod volume;
 
 pub use directory::Directory;
 pub use files::{Completed, Sizes, Statistics, ValueFiles};
-pub use links::{LinkError, LinkedSegments, Linker, link_name, linked_segment};
+pub use links::{LinkError, LinkedSegments, Linker, OpenLink, link_name, linked_segment};
 pub use segment::{
-    Extent, LoadedPage, LoadedPages, Location, PageRecord, Place, Record, WeakExtent, read_all,
+    Extent, LoadedPage, LoadedPages, Location, Owner, PageRecord, Place, Record, Salt, WeakExtent,
+    read_all,
 };
 pub use volume::{ALIGNMENT, Damage, Host, SegmentFile, Volume};

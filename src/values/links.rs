@@ -6,11 +6,15 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
-use crate::segment::{CHECKSUM_BYTES, Extent, Place, Record, Segment, Shared};
+use crate::queue::lock;
+use crate::segment::{CHECKSUM_BYTES, Extent, Owner, Place, Record, Salt, Segment, Shared};
 use crate::volume::{Damage, Host, SegmentFile};
+
+/// A link is not the snapshot's own if this many of its records fail their checks, and none passes.
+const SAMPLES_MAX: usize = 8;
 
 /// Returns the name of a segment's link. Its extension is not that of the value files, which
 /// operators delete and leave out of backups.
@@ -60,9 +64,9 @@ impl Linker {
         Ok(Some(place))
     }
 
-    /// Returns the numbers of the linked segments.
-    pub fn segments(&self) -> impl Iterator<Item = u32> {
-        self.0.keys().copied()
+    /// Returns the number and the salt of each linked segment.
+    pub fn segments(&self) -> impl Iterator<Item = (u32, Salt)> {
+        self.0.values().map(|segment| (segment.number, segment.salt))
     }
 
     /// Makes the linked records durable. The caller must sync the directory.
@@ -83,39 +87,82 @@ pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
 
 /// The segments that a snapshot refers to, while it is being read.
 #[derive(Default)]
-pub struct LinkedSegments(pub(crate) BTreeMap<u32, Arc<Segment>>);
+pub struct LinkedSegments(pub(crate) BTreeMap<u32, Linked>);
+
+pub(crate) struct Linked {
+    segment: Arc<Segment>,
+    /// The first records that the store has taken.
+    samples: Mutex<Vec<Extent>>,
+}
+
+impl From<Arc<Segment>> for Linked {
+    fn from(segment: Arc<Segment>) -> Linked {
+        Linked { segment, samples: Mutex::default() }
+    }
+}
+
+/// A link with its length.
+pub type OpenLink = ((u32, Salt), Box<dyn SegmentFile>, usize);
 
 impl LinkedSegments {
-    /// Reads files that belong to no [`ValueFiles`](crate::ValueFiles), given with their numbers
-    /// and lengths.
-    pub fn detached(files: Vec<(u32, Box<dyn SegmentFile>, usize)>) -> LinkedSegments {
+    /// Reads files that belong to no [`ValueFiles`](crate::ValueFiles).
+    #[must_use]
+    pub fn detached(files: Vec<OpenLink>) -> LinkedSegments {
         let shared = Shared::new(Arc::new(Detached));
         shared.jobs.close();
-        let segment = |(number, file, len)| (number, Segment::adopted(&shared, number, file, len));
-        LinkedSegments(files.into_iter().map(segment).collect())
+        let segments = files.into_iter().map(|it| Segment::adopted(&shared, it.0, it.1, it.2));
+        LinkedSegments(segments.map(|segment| (segment.number, segment.into())).collect())
+    }
+
+    fn find(&self, Place { segment: number, offset, len }: Place) -> Result<&Linked, Damage> {
+        let damage =
+            |path, cause: &str| Damage { path, offset: offset as usize, cause: cause.into() };
+        let missing = || damage(link_name(number).into(), "the snapshot does not list this file");
+        let linked = self.0.get(&number).ok_or_else(missing)?;
+        match offset as usize + len as usize + CHECKSUM_BYTES <= linked.segment.len.load(Relaxed) {
+            true => Ok(linked),
+            false => Err(damage(linked.segment.file().path(), "the file is truncated")),
+        }
     }
 
     /// Returns a reference for reading a record.
     ///
     /// # Errors
     /// Its file is missing or too short.
-    pub fn extent(&self, Place { segment: number, offset, len }: Place) -> Result<Extent, Damage> {
-        let damage =
-            |path, cause: &str| Damage { path, offset: offset as usize, cause: cause.into() };
-        let missing = || damage(link_name(number).into(), "the snapshot does not list this file");
-        let segment = Arc::clone(self.0.get(&number).ok_or_else(missing)?);
-        match offset as usize + len as usize + CHECKSUM_BYTES <= segment.len.load(Relaxed) {
-            true => Ok(Extent { segment, offset, len }),
-            false => Err(damage(segment.file().path(), "the file is truncated")),
-        }
+    pub fn extent(&self, place: Place, owner: Owner) -> Result<Extent, Damage> {
+        let segment = Arc::clone(&self.find(place)?.segment);
+        Ok(Extent { segment, offset: place.offset, len: place.len, owner })
     }
 
     /// Like [`extent`](Self::extent), for the store's own reference.
     ///
     /// # Errors
     /// Those of `extent`.
-    pub fn record(&self, place: Place) -> Result<Record, Damage> {
-        self.extent(place).map(Record::new)
+    pub fn record(&self, place: Place, owner: impl FnOnce() -> Owner) -> Result<Record, Damage> {
+        let Linked { segment, samples } = self.find(place)?;
+        let (record, mut samples) =
+            (Record::new(Arc::clone(segment), place.offset, place.len), lock(samples));
+        if samples.len() < SAMPLES_MAX {
+            samples.push(record.extent(owner()));
+        }
+        Ok(record)
+    }
+
+    /// Reads a few of the store's [records](Self::record) from each file, so that a node finds a
+    /// foreign file at its start. Single damaged records do not keep it from serving the others.
+    ///
+    /// # Errors
+    /// None of the records of a file is valid.
+    pub fn verify_origin(&self) -> Result<(), Damage> {
+        for Linked { segment, samples } in self.0.values() {
+            let samples = lock(samples);
+            if let Some(first) = samples.first().filter(|_| !samples.iter().any(Extent::is_valid)) {
+                let cause = "the file is damaged, or comes from another node or an earlier time";
+                let (path, offset) = (segment.file().path(), first.start());
+                return Err(Damage { path, offset, cause: cause.into() });
+            }
+        }
+        Ok(())
     }
 }
 

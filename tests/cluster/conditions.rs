@@ -15,6 +15,7 @@ use crate::support::http::{get, metric, try_send};
 use crate::support::machines::Machines;
 use crate::support::ports::free_address;
 use crate::support::process::{Process, Run as _, succeeds};
+use crate::support::relay::Relay;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
 use crate::support::{poll, tool, until};
@@ -55,6 +56,9 @@ rows! {
     Outdated => outdated,
     NotFormed => not_formed,
     Leaving => leaving,
+    CommitStalled => commit_stalled,
+    ReplicationPaused => replication_paused,
+    ForwardingStalled => forwarding_stalled,
 }
 
 /// Three nodes with the ports of all protocols. Node 1 is the one that gets a condition.
@@ -156,7 +160,10 @@ impl Ward {
         };
         assert!(String::from_utf8_lossy(&status.stderr).contains(&warning), "{status:?}");
 
-        if row.serves < Serves::Reads {
+        if condition == Condition::ForwardingStalled {
+            // It sends its clients away for the sake of their writes.
+            assert_eq!(self.ask_memcached("version"), None);
+        } else if row.serves < Serves::Reads {
             assert_eq!(self.ask_memcached("version"), None);
             assert!(ask(&mut self.resp(1), "GET key").starts_with('-'));
             assert_eq!(get(&self.consul, "/v1/kv/key").status, 500);
@@ -327,15 +334,62 @@ impl Waiting {
 
 #[test]
 fn a_node_that_is_cut_off_sends_its_clients_away() {
-    let mut ward = Ward::prepare(&[], &[]);
-    let relays = ward.cluster.relay_peers();
-    let ward = ward.start();
+    let (ward, relays) = with_relays();
     let waiting = Waiting::start(&ward);
     relays[0].cut();
     waiting.check_end();
     ward.check_handover(Condition::NoLeader);
     relays[0].heal();
     ward.check_end(Condition::NoLeader);
+}
+
+/// Starts nodes with a relay in front of each peer port.
+fn with_relays() -> (Ward, Vec<Relay>) {
+    let mut ward = Ward::prepare(&[], &[]);
+    let relays = ward.cluster.relay_peers();
+    (ward.start(), relays)
+}
+
+fn commit_stalled(condition: Condition) {
+    let (mut ward, relays) = with_relays();
+    // Without node 3, no other node could lead.
+    ward.cluster.kill(3);
+    relays[1..].iter().for_each(Relay::hold_large_packets);
+    assert!(ask(&mut ward.resp(1), &format!("SET large {}", "v".repeat(500_000))).starts_with('-'));
+    ward.check(condition);
+    assert_eq!(ask(&mut ward.resp(1), "EXISTS large"), ":0");
+    ward.cluster.start_node(3);
+    ward.cluster.leader_of(&[2, 3]);
+    until("the others write", || (ask(&mut ward.resp(2), "SET key 1") == "+OK").then_some(()));
+    relays.iter().for_each(Relay::heal);
+    ward.check_end(condition);
+}
+
+fn forwarding_stalled(condition: Condition) {
+    let (ward, relays) = with_relays();
+    until("node 2 is the leader", || {
+        kvorum().args(["transfer", "--to=2", "-u", &ward.cluster.servers()]).run();
+        (ward.cluster.leader() == 2).then_some(())
+    });
+    assert_eq!(ask(&mut ward.resp(1), "SET key 1"), "+OK");
+    relays[1].hold_large_packets();
+    let mut client = ward.resp(1);
+    client.send(&["SET", "large", &"v".repeat(500_000)]);
+    until(condition.row().name, || {
+        ask(&mut ward.resp(2), "SET key 1");
+        ward.conditions().has(condition).then_some(())
+    });
+    ward.check(condition);
+    relays[1].heal();
+    ward.check_end(condition);
+}
+
+fn replication_paused(condition: Condition) {
+    let Some((ward, disk)) = with_value_disk() else { return };
+    let frozen = disk.freeze();
+    ward.write_until(condition);
+    drop(frozen);
+    ward.check_end(condition);
 }
 
 fn log_disk_stalled(condition: Condition) {

@@ -121,3 +121,39 @@ fn client_side_caches_are_invalidated_on_every_node_and_after_a_failover() {
         assert_eq!(answer, [format!("${} {value} ", value.len())]);
     }
 }
+
+#[test]
+fn a_script_on_any_node_counts_the_subscribers_of_all_nodes() {
+    let mut cluster = Cluster::start(3);
+    let count = |cluster: &Cluster, id, channel: &str| {
+        let script =
+            "local n = redis.call('PUBLISH', ARGV[1], 'x') redis.call('SET', 'n', n) return n";
+        Resp::connect(cluster.address(id)).ask(&["EVAL", script, "0", channel]).concat()
+    };
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    assert_eq!(count(&cluster, leader, "news"), ":0 ");
+    let [mut direct, mut by_pattern] =
+        [0, 1].map(|at| Resp::connect(cluster.address(followers[at])));
+    direct.ask(&["SUBSCRIBE", "news"]);
+    by_pattern.ask(&["PSUBSCRIBE", "n*"]);
+    for id in 1..=3 {
+        assert_eq!(
+            ["news", "night", "other"].map(|it| count(&cluster, id, it)),
+            [":2 ", ":1 ", ":0 "]
+        );
+    }
+    cluster.terminate(leader);
+    cluster.leader();
+    assert_eq!(count(&cluster, followers[0], "news"), ":2 ");
+    direct.ask(&["UNSUBSCRIBE"]);
+    assert_eq!(count(&cluster, followers[1], "news"), ":1 ");
+    // Beyond the size of the record, the count is an upper bound.
+    let names = Vec::from_iter((0..1000).map(|it| format!("channel{it}")));
+    direct.ask(&[&["SUBSCRIBE"], &Vec::from_iter(names.iter().map(String::as_str))[..]].concat());
+    assert_eq!(count(&cluster, followers[0], "channel999"), ":2 ");
+    // A replay has no subscribers, and gets the same result.
+    cluster.start_node(leader);
+    cluster.wait_until_applied(&[leader]);
+    let mut text = cluster.text(leader);
+    assert_eq!([text.ask("QUORUM r=1"), text.ask("GET n")], ["OK", "VALUE 2"]);
+}

@@ -271,7 +271,7 @@ fn a_single_watch_of_too_many_keys_is_refused() {
     let watch = (0..=65_536).fold("WATCH".to_owned(), |line, key| line + &format!(" {key}"));
     let replies = [&watch, "MULTI", "SET k v", "EXEC"].map(|line| ask(&mut client, line));
     assert!(replies[0].contains("over the limit of 65536 watched keys"), "{replies:?}");
-    assert_eq!(replies[3], "*1 +OK");
+    assert!(replies[3].starts_with("-EXECABORT"), "{replies:?}");
 }
 
 #[test]

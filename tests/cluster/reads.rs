@@ -74,6 +74,21 @@ fn send_transaction(client: &mut Resp, key: &str) {
 }
 
 #[test]
+fn exec_is_aborted_after_a_watch_without_a_leader_unless_that_is_repeated() {
+    let mut cluster = Cluster::start_with(2, 0, &["--quorum-timeout-ms", "300"]);
+    let mut clients = [(); 2].map(|()| Resp::connect(cluster.address(1)));
+    cluster.kill(2);
+    clients.iter_mut().for_each(|client| assert!(ask(client, "WATCH k").starts_with('-')));
+    cluster.start_node(2);
+    cluster.leader();
+    let [unguarded, repeating] = &mut clients;
+    let replies = unguarded.pipeline(&["MULTI", "INCR k", "EXEC"]);
+    assert!(replies[2].starts_with("-EXECABORT"), "{replies:?}");
+    until("it watches", || (ask(repeating, "WATCH k") == "+OK").then_some(()));
+    assert_eq!(repeating.pipeline(&["MULTI", "INCR k", "EXEC"])[2], "*1 :1 ");
+}
+
+#[test]
 fn pipelined_transactions_on_other_keys_reach_the_log_without_a_round() {
     let flags = ["--election-timeout-ms", "4000", "--quorum-timeout-ms", "60000"];
     let cluster = Cluster::start_with(3, 0, &flags);

@@ -255,3 +255,25 @@ fn indexes_and_sharding_exclude_each_other() {
     store.join(2);
     assert!(call(store.root(), 1, CREATE).contains("sharded store"));
 }
+
+#[test]
+fn a_new_leader_ends_the_deletion_of_a_dropped_index() {
+    let mut cluster = Cluster::start(3);
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let mut client = Resp::connect(cluster.address(follower));
+    for is_killed in [false, true] {
+        let script = "for i = 1, 30000 do redis.call('HSET', 'd:' .. i, 'n', i) end";
+        client.ask(&["EVAL", script, "0"]);
+        let replies = client.pipeline(&["HSET d:kept n text", "FT.CREATE i SCHEMA n NUMERIC"]);
+        assert_eq!(replies[1], "+OK ");
+        client.send(&["FT.DROPINDEX", "i", "DD"]);
+        if is_killed {
+            until("it is dropped", || (call(&cluster, follower, "FT._LIST") == "*0").then_some(()));
+            cluster.kill(leader);
+        }
+        assert_eq!(client.next(), "+OK ");
+        let mut is_deleted = || (ask(&mut client, "DBSIZE") == ":1").then_some(());
+        assert!(is_killed || is_deleted().is_some());
+        until("the documents are deleted", is_deleted);
+    }
+}

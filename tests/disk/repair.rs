@@ -5,10 +5,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use kvorum_protocol::LogIndex;
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::{snapshot, wal};
+
 use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;
+use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
-use crate::support::until;
+use crate::support::{tool, until};
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -218,4 +223,51 @@ fn an_unrepairable_directory_is_left_unchanged() {
     assert_eq!(code, Some(1), "{words}");
     assert!(words.contains("nowhere: not a kvorum data directory"), "{words}");
     assert!(!nowhere.exists());
+}
+
+#[test]
+fn the_plan_of_a_completed_repair_truncates_nothing() {
+    let mut cluster = Cluster::start(3);
+    let (leader, damaged) = (cluster.leader(), cluster.followers()[0]);
+    write_keys(&cluster, leader, 0, 100);
+    cluster.wait_until_applied(&[1, 2, 3]);
+    cluster.kill(damaged);
+    let (data, none) = (cluster.data(damaged), LogIndex(0));
+    damage(&segments(&data)[0], 30);
+    let disk = FileDisk::open(&data, false).unwrap();
+    wal::diagnose(&disk, none, none).unwrap().unwrap().order(&disk).unwrap();
+    drop(disk);
+    let plan = fs::read(data.join("repair")).unwrap();
+    cluster.start_node(damaged);
+    write_keys(&cluster, cluster.leader(), 100, 110);
+    cluster.wait_until_applied(&[1, 2, 3]);
+    cluster.terminate(damaged);
+    fs::write(data.join("repair"), plan).unwrap();
+    assert!(cluster.start_and_fail(damaged).error_line().contains("a completed repair"));
+}
+
+/// Clusters with the same member list have the same cluster ID.
+#[test]
+fn a_snapshot_of_another_cluster_with_the_same_members_is_refused() {
+    let mut cluster = Cluster::prepare(2, 0, &[]);
+    let (data, aside) = (cluster.data(1), tempfile::tempdir().unwrap());
+    let lives = [20, 100].map(|keys| {
+        [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+        write_keys(&cluster, cluster.leader(), 0, keys);
+        cluster.wait_until_applied(&[1, 2]);
+        assert_eq!(ask(&mut Resp::connect(cluster.address(1)), "SAVE"), "+OK");
+        [1, 2].into_iter().for_each(|id| _ = cluster.terminate(id));
+        let life = aside.path().join(keys.to_string());
+        fs::rename(&data, &life).unwrap();
+        fs::remove_dir_all(cluster.data(2)).unwrap();
+        (snapshot::list(&FileDisk::open_read_only(&life)).unwrap().remove(0), life)
+    });
+    for ((own, life), (foreign, _)) in [(&lives[0], &lives[1]), (&lives[1], &lives[0])] {
+        tool("cp", &["-r", life.to_str().unwrap(), data.to_str().unwrap()]);
+        fs::remove_file(data.join(own.name())).unwrap();
+        fs::copy(&foreign.path, data.join(foreign.name())).unwrap();
+        let exit = cluster.start_and_fail(1);
+        assert!(exit.error_line().contains("cluster with the same member list"), "{exit:?}");
+        fs::remove_dir_all(&data).unwrap();
+    }
 }

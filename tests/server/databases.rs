@@ -167,12 +167,13 @@ fn an_import_reports_the_keys_that_its_database_has_evicted() {
 }
 
 /// Commands of a user with `db=1,2`, and whether each is denied.
-const AS_IN_VALKEY: [(&str, bool); 23] = [
+const AS_IN_VALKEY: [(&str, bool); 24] = [
     ("PING", false),
     ("PUBLISH a b", false),
     ("GET k", true),
     ("SCAN 0", true),
     ("WATCH k", true),
+    ("UNWATCH", false),
     ("FLUSHDB", true),
     ("SELECT 3", true),
     ("MULTI", false),

@@ -255,3 +255,34 @@ fn a_long_search_delays_no_other_request_and_ends_with_its_client_or_its_permiss
     assert_eq!(ask(client, "ACL SETUSER ada resetkeys"), "+OK");
     assert!(revoked.next().starts_with("-NOPERM"));
 }
+
+#[test]
+fn dropping_an_index_deletes_only_its_documents() {
+    for flags in [&[][..], &["--spill-everything=true"]] {
+        let server = Server::start(flags);
+        let mut client = expect(
+            &server,
+            "HSET d:older n 1 -> :1
+            FT.CREATE all PREFIX 1 d: SCHEMA n NUMERIC -> +OK
+            FT.CREATE later PREFIX 1 d: SKIPINITIALSCAN SCHEMA n NUMERIC -> +OK
+            HSET d:invalid n text -> :1
+            HSET other n 1 -> :1
+            SET d:string 1 -> +OK",
+        );
+        let writes = Vec::from_iter((0..5000).map(|it| format!("HSET d:{it} n {it}")));
+        client.pipeline(&Vec::from_iter(writes.iter().map(String::as_str)));
+        // The next command of a pipeline sees the result.
+        assert_eq!(client.pipeline(&["FT.DROPINDEX later DD", "DBSIZE"]), ["+OK ", ":4 "]);
+        let replies = client.pipeline(&[
+            "MULTI",
+            "FT.DROPINDEX all DD",
+            "HSET d:new n 1",
+            "SWAPDB 0 1",
+            "EXEC",
+            "SELECT 1",
+            "EXISTS d:older",
+            "DBSIZE",
+        ]);
+        assert_eq!(replies[4..], ["*3 +OK :1 +OK ", "+OK ", ":0 ", ":4 "]);
+    }
+}

@@ -7,6 +7,7 @@
 //! - [`cluster`]: the clients, faults and invariants of a store of one group.
 //! - [`shards`]: those of several groups that move slots.
 //! - [`limits`]: those of a group that fills its disks.
+//! - [`links`]: those of a group whose links are slow, or drop large messages.
 //! - [`search`]: those of a group with a search index.
 //!
 //! # Running it
@@ -23,6 +24,7 @@
 
 mod cluster;
 mod limits;
+mod links;
 mod runner;
 mod search;
 mod seeded_bugs;
@@ -76,7 +78,8 @@ fn seeds(text: &str) -> Range<u64> {
 /// The bug that the environment asks for.
 fn bug() -> Option<Bug> {
     let name = variable("KVORUM_SIM_BUG")?;
-    let all = [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS].concat();
+    let all =
+        [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS, &Bug::OF_LINKS].concat();
     let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS, &Bug::OF_READ_LEASES].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kvorum::core::state::store::search::{Caller, Progress, Search};
+use kvorum::core::state::store::search::{Caller, DocumentWalk, Progress, Search};
 use kvorum::core::{Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds};
 use kvorum::crash::injected_bugs::Bug;
 use kvorum::storage::{SnapshotSizes, Trigger};
@@ -95,6 +95,9 @@ impl Test for Searches {
             }
             world.run_for(5 * MILLISECOND)?;
         }
+        let is_deleting = |node: &Node| DocumentWalk::is_needed(node.store());
+        world.run_for(SECOND)?;
+        world.require(!world.nodes().any(is_deleting), "a leader ends every deletion")?;
         world.require(!world.test.found.contains(&0), "every node rebuilds its index")
     }
 
@@ -153,7 +156,7 @@ fn draw_write(chance: &mut Chance) -> String {
     match chance.below(1000) {
         0 => "FLUSHALL".into(),
         1 => "SWAPDB 0 1".into(),
-        2 => "FT.DROPINDEX i".into(),
+        2 => chance.one_of(&["FT.DROPINDEX i", "FT.DROPINDEX i DD"]).into(),
         3..50 => "FT.CREATE i SCHEMA n NUMERIC".into(),
         50..150 => format!("DEL {key}"),
         150..250 => format!("RENAME {key} {other}"),

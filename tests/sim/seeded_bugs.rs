@@ -46,6 +46,11 @@ fn every_seeded_bug_of_limits_is_found() {
 }
 
 #[test]
+fn every_seeded_bug_of_links_is_found() {
+    find_all(&Bug::OF_LINKS, "sim/link_witnesses.txt");
+}
+
+#[test]
 fn every_seeded_bug_of_a_read_lease_is_found() {
     find_all(&Bug::OF_READ_LEASES, "sim/cluster/lease_witnesses.txt");
 }
@@ -59,6 +64,7 @@ fn first_seed(bug: Bug) -> u64 {
         _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
         _ if Bug::OF_READ_LEASES.contains(&bug) => LEASE_SEEDS,
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
+        _ if Bug::OF_LINKS.contains(&bug) => crate::links::SEEDS.start,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,
         _ if Bug::OF_REBUILDS.contains(&bug) => shards::REBUILD_SEEDS.start,

@@ -191,6 +191,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("ft._alterifnx", -6, Write, true, 10, &[]),
     entry("ft._createifnx", -5, Write, true, 10, &[]),
     entry("ft._definitions", 1, Read, false, 10, &[]),
+    entry("ft._dropdocs", -2, Write, false, 11, &[]),
     entry("ft._dropifx", -2, Write, false, 10, &[]),
     entry("ft._dropindexifx", -2, Write, false, 10, &[]),
     entry("ft._list", 1, Read, false, 10, &[]),

@@ -1,11 +1,12 @@
-//! `kvorum recover`: copies chosen keys from a backup or an archive into a running cluster.
+//! `kvorum recover`: copies chosen keys from a backup, an archive or a data directory into a
+//! running cluster.
 //!
 //! A first pass checks the keys and finds the missing ones, and a second one writes.
 
 use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kvorum_client::{self as client, CallOptions};
@@ -16,6 +17,7 @@ use kvorum_commands::rdb::{self, Dialect};
 use kvorum_config::parse_resident_max;
 use kvorum_core::SalvagedState;
 use kvorum_formats::{Bytes, Name, Record};
+use kvorum_machine::directory;
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::Indexes;
 use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
@@ -25,13 +27,15 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::Map;
 use kvorum_state::store::ColdItems;
 use kvorum_storage::archive::ArchiveError;
+use kvorum_storage::disk::FileDisk;
 use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
+use kvorum_storage::wal;
 
 use super::import_redis::kept;
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use crate::Error;
 use crate::output::{Listing, Progress, Stdout, counted, warn};
-use crate::restore::{History, PointFlags, RestoreError, Spill, map_of};
+use crate::restore::{History, PointFlags, RestoreError, Spill, Stopped, map_of};
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::open_catalog;
@@ -48,7 +52,7 @@ const KEPT_NAMES_MAX: usize = 20;
 /// The approximate memory of a key beside its name and its value.
 const KEY_OVERHEAD_BYTES: usize = 56;
 
-/// Copy keys from a backup or an archive into a running cluster
+/// Copy keys from a backup, an archive or a data directory into a running cluster
 ///
 /// Adds the keys that are missing, with their expiry times, and keeps those that exist. Expired and
 /// leased keys are skipped. Without --key, --database and --functions, it selects all keys and all
@@ -58,7 +62,8 @@ const KEY_OVERHEAD_BYTES: usize = 56;
 pub(crate) struct RecoverFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// A backup file. With --to-time or --to-version: one or more archives or data directories
+    /// A backup file, or the data directory of a stopped node or machine. With --to-time or
+    /// --to-version: one or more archives or data directories
     #[arg(value_name = "FILE|DIR", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
@@ -86,8 +91,8 @@ pub(crate) struct RecoverFlags {
     #[arg(long)]
     ignore_memory_max: bool,
 
-    /// Memory for the keys and values of an archive; other values move to temporary files in
-    /// $TMPDIR, or else /var/tmp. A backup file needs no limit [default: none]
+    /// Memory for the keys and values of an archive or a data directory; other values move to
+    /// temporary files in $TMPDIR, or else /var/tmp. A backup file needs no limit [default: none]
     #[arg(long, value_name = "SIZE", value_parser = parse_resident_max)]
     resident_max: Option<usize>,
 }
@@ -156,6 +161,13 @@ enum Source {
     Point(Box<SalvagedState>),
     /// Each pass rebuilds the groups again, so that only one is in memory at a time.
     Groups(History),
+    /// The members of a stopped machine, which are read in the same way.
+    Members {
+        paths: Vec<PathBuf>,
+        spill: Spill,
+        /// Whether the next pass is the first.
+        is_first: bool,
+    },
 }
 
 impl Source {
@@ -167,12 +179,12 @@ impl Source {
                 ));
             }
         };
+        kvorum_crash::install(false);
+        // /tmp is often in memory.
+        let directory = env::var_os("TMPDIR").unwrap_or("/var/tmp".into()).into();
+        let spill = Spill { resident_max: flags.resident_max, directory };
         match (flags.at.point(), &flags.sources[..]) {
             (Some(point), sources) => {
-                kvorum_crash::install(false);
-                // /tmp is often in memory.
-                let directory = env::var_os("TMPDIR").unwrap_or("/var/tmp".into()).into();
-                let spill = Spill { resident_max: flags.resident_max, directory };
                 let (history, first) = History::open(sources, point, flags.at.cluster, spill)?;
                 let map = map_of(&first.remains);
                 if history.clusters.len() == 1 {
@@ -189,6 +201,16 @@ impl Source {
                     }
                 }
                 Ok(Source::Groups(history))
+            }
+            (None, [path]) if path.is_dir() && is_stopped_node(path) => {
+                let paths = Vec::from_iter(directory::members(path).into_values());
+                let [only] = &paths[..] else {
+                    return Ok(Source::Members { paths, spill, is_first: true });
+                };
+                let stopped = Stopped::read(only, &spill, &[], false)?;
+                stopped.print()?;
+                warn_if_partial(map_of(&stopped.remains));
+                Ok(Source::Point(Box::new(stopped.remains)))
             }
             (None, [path]) if path.is_dir() => {
                 let available = open_catalog(&flags.sources)?.coverage();
@@ -246,9 +268,21 @@ impl Source {
                     walk(&mut history.read(history.point, *cluster)?.remains)?;
                 }
             }
+            Source::Members { paths, spill, is_first } => {
+                for path in paths {
+                    let mut stopped = Stopped::read(path, spill, &[], false)?;
+                    is_first.then(|| stopped.print()).transpose()?;
+                    walk(&mut stopped.remains)?;
+                }
+                *is_first = false;
+            }
         }
         Ok(all)
     }
+}
+
+fn is_stopped_node(directory: &Path) -> bool {
+    FileDisk::open_stopped(directory).is_ok_and(|disk| wal::owner(&disk).is_some())
 }
 
 /// Passes a key or a library to the target. Returns the reason if it is unsupported.

@@ -2,14 +2,13 @@
 
 use std::path::PathBuf;
 
-use kvorum_config::LISTEN_DEFAULT;
 use kvorum_core::SalvagedState;
 use kvorum_protocol::shards::{Group, Map};
-use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId};
+use kvorum_protocol::{ClusterId, LogIndex};
 use kvorum_state::store::HashSecret;
 use kvorum_storage::archive::{ArchiveError, Catalog, Point, Rebuilt, Rfc3339};
 
-use super::{Spill, load_threads};
+use super::{Spill, load_threads, placeholder_members};
 use crate::Error;
 use crate::output::Progress;
 use crate::wal::{open_catalog, warn_of_ignored};
@@ -47,7 +46,7 @@ impl Archived {
         let mut progress = Progress::new("replaying the log", "MiB");
         let mut report = |bytes: u64| progress.at(bytes >> 20, None);
         let secret = HashSecret(rand::random());
-        let members = MemberList::lone(NodeId(1), LISTEN_DEFAULT).expect("it is valid");
+        let members = placeholder_members();
         let Rebuilt { remains, avoided } =
             range.rebuild(point, members, secret, load_threads(), spill.start()?, &mut report)?;
         progress.end();

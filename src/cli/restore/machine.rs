@@ -238,7 +238,8 @@ impl Sources {
         });
         let skipped = if flags.group.unwrap_or(ROOT) == number { &flags.skipped[..] } else { &[] };
         let stopped = self.stopped.iter().filter(|it| it.0 == number).map(|(_, path)| {
-            let stopped = Stopped::read(path, machine, skipped, flags.skip_damaged_values)?;
+            let stopped =
+                Stopped::read(path, &machine.spill(), skipped, flags.skip_damaged_values)?;
             stopped.print()?;
             let origin = Origin::new(stopped.cluster, &stopped.remains.head, margin)?;
             Ok(Contents::of_state(origin, stopped.remains))

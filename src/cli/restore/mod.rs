@@ -14,12 +14,12 @@ use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use kvorum_config::parse_resident_max;
+use kvorum_config::{LISTEN_DEFAULT, parse_resident_max};
 use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_machine::directory;
 use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::shards::{GROUPS_MAX, Map, ROOT};
-use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Member, Role};
+use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Member, MemberList, NodeId, Role};
 use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
 use kvorum_storage::snapshot::{self, Reader, Section};
 
@@ -28,13 +28,13 @@ use crate::output::Stdout;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::{TIME_HELP, open_catalog, parse_time};
 use node::NewNode;
-use stopped::Stopped;
 use target::Target;
 use write::{Origin, Restored, restore_snapshot, restore_state};
 
 pub(super) use error::RestoreError;
 pub(super) use history::{Archived, History, map_of};
 pub(super) use spill::Spill;
+pub(super) use stopped::Stopped;
 
 /// Create a data directory for a new cluster from a backup or an archive
 ///
@@ -189,7 +189,8 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
     })?;
     let target = Target::lock(&node.data)?;
     kvorum_crash::install(false);
-    let mut stopped = Stopped::read(source, node, &flags.skipped, flags.skip_damaged_values)?;
+    let mut stopped =
+        Stopped::read(source, &node.spill(), &flags.skipped, flags.skip_damaged_values)?;
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;
     let restored = restore_state(node, &target, &origin, &mut stopped.remains)?;
@@ -207,6 +208,11 @@ fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<()
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
     let restored = restore_snapshot(node, &target, &origin, reader)?;
     finish(flags, node, target, &origin, restored)
+}
+
+/// Returns the member list of a state that belongs to no cluster yet.
+fn placeholder_members() -> MemberList {
+    MemberList::lone(NodeId(1), LISTEN_DEFAULT).expect("it is valid")
 }
 
 /// Returns the number of threads that load a snapshot.

@@ -8,16 +8,17 @@ use kvorum_protocol::{ClusterId, LogIndex, Lsn};
 use kvorum_state::store::HashSecret;
 use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::{Disk, DiskError, FileDisk};
+use kvorum_storage::history_id;
 use kvorum_storage::snapshot::{self, LoadOptions, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
 
-use super::{NewNode, RestoreError, load_threads};
+use super::{RestoreError, Spill, load_threads, placeholder_members};
 use crate::Error;
 use crate::output::Progress;
 use crate::output::Stdout;
 
-/// The state salvaged from a stopped node.
-pub(super) struct Stopped {
+/// The state salvaged from a stopped node. Its member list is a placeholder.
+pub(crate) struct Stopped {
     directory: PathBuf,
     pub cluster: ClusterId,
     pub remains: SalvagedState,
@@ -30,9 +31,9 @@ pub(super) struct Stopped {
 impl Stopped {
     /// Reads the newest valid snapshot and the log after it, up to the first damage. The entries at
     /// the `skipped` indexes are not applied.
-    pub(super) fn read(
+    pub(crate) fn read(
         directory: &Path,
-        node: &NewNode,
+        spill: &Spill,
         skipped: &[u64],
         skips_damaged_values: bool,
     ) -> Result<Stopped, Error> {
@@ -41,7 +42,7 @@ impl Stopped {
             error => RestoreError::Disk(error),
         })?;
         let owner = wal::owner(&disk);
-        let (mut notes, tiering) = (Vec::new(), node.spill().start()?);
+        let (mut notes, tiering) = (Vec::new(), spill.start()?);
         let snapshot = load_newest(
             &disk,
             owner.map(|owner| owner.cluster),
@@ -49,10 +50,10 @@ impl Stopped {
             skips_damaged_values,
             &mut notes,
         )?;
-        let (snapshot_index, mut recovery) = match snapshot {
-            Some((info, recovery)) => (info.index, recovery),
-            None => (LogIndex(0), Recovery::new(HashSecret(rand::random())).with_tiering(tiering)),
-        };
+        let (snapshot, recovery) = snapshot.unzip();
+        let snapshot_index = snapshot.as_ref().map_or(LogIndex(0), |info| info.index);
+        let mut recovery = recovery
+            .unwrap_or_else(|| Recovery::new(HashSecret(rand::random())).with_tiering(tiering));
         recovery = recovery.skipping(skipped.iter().copied().map(LogIndex));
         let mut last = None;
         if let Some(owner) = &owner {
@@ -62,11 +63,12 @@ impl Stopped {
             let salvaged = wal::salvage(&disk, owner, snapshot_index, &mut replay)?;
             replay.progress.end();
             recovery = replay.recovery;
+            snapshot.map_or(Ok(()), |info| history_id::check(&disk, &info, &recovery))?;
             last = salvaged.last;
             note_damage(&salvaged, &mut notes);
         }
         let was_alone = recovery.members().is_some_and(|list| list.members().len() == 1);
-        let remains = recovery.into_remains(node.members.clone());
+        let remains = recovery.into_remains(placeholder_members());
         let index = remains.head.end.index;
         if index == LogIndex(0) {
             return Err(RestoreError::Nothing { path: directory.to_owned(), notes }.into());
@@ -101,7 +103,7 @@ impl Stopped {
     }
 
     /// Prints what was recovered and what is missing.
-    pub(super) fn print(&self) -> Result<(), Error> {
+    pub(crate) fn print(&self) -> Result<(), Error> {
         let path = self.directory.display();
         let SalvagedState { head, state, .. } = &self.remains;
         let (index, term, keys) = (head.end.index, head.end.term, state.store.keys());

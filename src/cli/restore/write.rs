@@ -75,6 +75,7 @@ pub(super) fn restore_snapshot(
             head.end = origin.end;
             head.members = node.members.clone();
             head.members_index = LogIndex(0);
+            head.metadata.history_id = 0;
         };
         let mut progress = Progress::new("restore", "MiB");
         let report = |bytes: u64| progress.at(bytes >> 20, Some(total_bytes >> 20));
@@ -97,6 +98,7 @@ pub(super) fn restore_state(
     let SalvagedState { head, state, .. } = remains;
     head.end = origin.end;
     head.members = node.members.clone();
+    head.metadata.history_id = 0;
     restore(node, target, origin, |disk, cluster| {
         let mut progress = Progress::new("restore", "keys");
         let report = |keys| progress.at(keys, Some(head.keys));

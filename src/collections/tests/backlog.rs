@@ -14,7 +14,7 @@ impl PageSource for Counted {
         Arc::clone(&self.0)
     }
 
-    fn store(&self, bytes: &[u8]) -> Arc<dyn PageSource> {
+    fn store(&self, bytes: &[u8], _: &PageContents) -> Arc<dyn PageSource> {
         Arc::new(Counted(Arc::new(bytes.to_vec()), 0.into()))
     }
 }
@@ -33,7 +33,7 @@ fn page_out(large: &mut Large, mut rank: usize, count: usize, bytes: usize) {
     for _ in 0..count {
         let run = large.backlog().unwrap().run(rank, usize::MAX, bytes);
         if run.resident_bytes > 0 {
-            let store = |it: &[u8]| Arc::new(Counted(Arc::new(it.to_vec()), 0.into())) as _;
+            let store = |it: &[u8], _: &_| Arc::new(Counted(Arc::new(it.to_vec()), 0.into())) as _;
             large.page_out(run.ranks.clone(), store);
         }
         rank = run.ranks.end;

@@ -31,7 +31,7 @@ pub trait PageSource: Any + Send + Sync {
     fn read(&self) -> PageBytes;
 
     /// Stores the bytes of another page in the same way, and waits for space if necessary.
-    fn store(&self, bytes: &[u8]) -> Arc<dyn PageSource>;
+    fn store(&self, bytes: &[u8], contents: &PageContents) -> Arc<dyn PageSource>;
 }
 
 /// The metadata of a page, which stays in memory.

@@ -3,7 +3,9 @@
 
 use std::fmt;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD, RELEASE_0_1_3, RELEASE_0_1_4, Rules};
+use kvorum_protocol::cluster_version::{
+    COMMANDS, ETCD, RELEASE_0_1_3, RELEASE_0_1_4, RELEASE_0_1_5, Rules,
+};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -18,6 +20,9 @@ use crate::spec::{CommandSpec, Handler, Kind, Secrets, argument, row};
 
 /// The longest value of a record.
 const VALUE_BYTES_MAX: usize = 1024;
+
+/// That of [`Record::Subscribers`], which a busy store may log in every turn.
+pub(crate) const SUBSCRIBERS_BYTES_MAX: usize = 4 << 10;
 
 pub(super) const CONFIG_RECORD: CommandSpec = row("config|record", 4, Handler::Alone(store), ADMIN)
     .growth(Growth::Never)
@@ -42,13 +47,16 @@ pub enum Record {
     MemberRefusal,
     /// The leader's `--database-limits`.
     DatabaseLimits,
+    /// The subscribers of all members, for scripts.
+    Subscribers,
 }
 
 impl Record {
     /// Encodes the entry that stores `value` into `scratch`, which must be empty.
-    pub fn call<'a>(self, value: &str, scratch: &'a mut Vec<u8>) -> Call<'a> {
-        let words = ["CONFIG", "RECORD", &self.to_string(), value];
-        Call::encode(0, words.into_iter().map(str::as_bytes), scratch);
+    pub fn call<'a>(self, value: impl AsRef<[u8]>, scratch: &'a mut Vec<u8>) -> Call<'a> {
+        let name = self.to_string();
+        let words = [b"CONFIG", b"RECORD", name.as_bytes(), value.as_ref()];
+        Call::encode(0, words.into_iter(), scratch);
         Call::written(scratch)
     }
 
@@ -62,6 +70,7 @@ impl Record {
                 Record::MemberChange,
                 Record::MemberRefusal,
                 Record::DatabaseLimits,
+                Record::Subscribers,
             ]
             .into_iter()
             .find(|record| record.to_string() == name),
@@ -75,6 +84,7 @@ impl Record {
             Record::TokenKey(_) => ETCD,
             Record::MemberChange | Record::MemberRefusal => RELEASE_0_1_3,
             Record::DatabaseLimits => RELEASE_0_1_4,
+            Record::Subscribers => RELEASE_0_1_5,
         }
     }
 }
@@ -89,6 +99,7 @@ impl fmt::Display for Record {
             Record::MemberChange => f.write_str("member-change"),
             Record::MemberRefusal => f.write_str("member-refusal"),
             Record::DatabaseLimits => f.write_str("database-limits"),
+            Record::Subscribers => f.write_str("subscribers"),
         }
     }
 }
@@ -98,14 +109,15 @@ fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     let record = Record::parse(args.get(2))
         .filter(|it| Rules::of(keys.cluster_version()).includes(it.version()));
     let record = record.ok_or(CommandError::Syntax)?;
-    if args.get(3).len() > VALUE_BYTES_MAX {
+    let is_setting = record != Record::Subscribers;
+    if args.get(3).len() > if is_setting { VALUE_BYTES_MAX } else { SUBSCRIBERS_BYTES_MAX } {
         return Err(CommandError::Words(
             "ERR the value of a record is over the limit of 1024 bytes",
         ));
     }
     let key = record.to_string();
     within(keys, SETTINGS, |records| records.set(key.as_bytes(), args.get(3), None));
-    keys.reload_settings();
+    is_setting.then(|| keys.reload_settings());
     reply.simple("OK");
     Ok(())
 }

@@ -68,6 +68,16 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
     })
 }
 
+/// Whether a write may run a script or a function, judged by the names of its commands alone.
+#[must_use]
+pub fn may_run_script(command: &Command<'_>) -> bool {
+    any_call(&Request::Write(*command), |call| {
+        let start = call.iter().next().map(|name| &name[..name.len().min(4)]);
+        start
+            .is_some_and(|it| ["EVAL", "FCAL", "ACL"].iter().any(|name| crate::words::is(it, name)))
+    })
+}
+
 /// Whether a request runs a script or a function that declares no key.
 #[must_use]
 pub fn runs_keyless_script(request: &Request<'_>) -> bool {

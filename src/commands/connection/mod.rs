@@ -10,7 +10,7 @@ use kvorum_protocol::resp::{Arguments, Version};
 use kvorum_protocol::response::Response;
 
 use crate::command_error::{CommandError, NameError};
-use crate::connection::queue::{Exec, LocalCommand, Queue, TransactionLimits};
+use crate::connection::queue::{Exec, FailedWatch, LocalCommand, Queue, TransactionLimits};
 use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::connection::tracking::{Caching, Tracking};
 use queue::Queued;
@@ -42,7 +42,7 @@ pub struct ConnectionState {
     database: u8,
     names: Option<Box<Names>>,
     /// The queued commands and watched keys for the next `EXEC`.
-    queue: Option<Box<Queue>>,
+    pub(crate) queue: Option<Box<Queue>>,
     /// `None` without subscriptions.
     subscriptions: Option<Box<Subscriptions>>,
     /// The `CLIENT TRACKING` options.
@@ -323,8 +323,14 @@ impl ConnectionState {
     /// The command in `args` was refused.
     #[cold]
     pub(crate) fn note_refusal(&mut self, args: Arguments<'_>, refusal: &CommandError<'_>) {
-        let Some(queue) = &mut self.queue else { return };
         let is = |name: &[u8]| args.get(0).eq_ignore_ascii_case(name);
+        if is(b"WATCH") && args.len() > 1 && !self.is_in_transaction() {
+            let slot =
+                if let CommandError::Moved { slot, .. } = refusal { Some(*slot) } else { None };
+            let failed = FailedWatch::new(args.from(1), slot);
+            return self.queue.get_or_insert_default().note_failed_watch(failed);
+        }
+        let Some(queue) = &mut self.queue else { return };
         if matches!(refusal, CommandError::NoMulti(_)) {
             // Keep the watched keys.
             return;

@@ -11,7 +11,9 @@ use kvorum_protocol::limits::{
 };
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::response::Response;
+use kvorum_protocol::shards::hash_slot;
 use kvorum_protocol::types::LogIndex;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::command_error::{CommandError, SEARCH_IN_WRITE};
 
@@ -107,6 +109,21 @@ struct Watched {
     version: Option<LogIndex>,
 }
 
+/// A `WATCH` that has failed. Its transaction would run unguarded, so `EXEC` discards it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FailedWatch {
+    /// A hash of its keys, by which a repetition is recognized; 0 for several different commands.
+    keys: u64,
+    /// The slot for which it was redirected. A pooled connection goes on to serve other slots.
+    slot: Option<u16>,
+}
+
+impl FailedWatch {
+    pub(crate) fn new<'k>(keys: impl Iterator<Item = &'k [u8]>, slot: Option<u16>) -> FailedWatch {
+        FailedWatch { keys: keys.fold(0, |hash, key| xxh3_64_with_seed(key, hash)), slot }
+    }
+}
+
 /// A connection's state for its next `EXEC`.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
@@ -115,6 +132,7 @@ pub(crate) struct Queue {
     watched: Vec<Watched>,
     /// The tag of each pending `WATCH`, and its keys in `watched`. Replies can arrive in any order.
     asked: VecDeque<(u32, Range<usize>)>,
+    failed_watch: Option<FailedWatch>,
     /// The database that becomes selected if the pending `EXEC` executes. The other fields are
     /// empty while this is set.
     chosen: Option<u8>,
@@ -181,12 +199,13 @@ impl Queue {
         self.commands.is_none()
             && self.watched.is_empty()
             && self.asked.is_empty()
+            && self.failed_watch.is_none()
             && self.chosen.is_none()
     }
 
     /// Discards the queued commands and watched keys. Replies to `WATCH` may still arrive.
     pub(crate) fn forget(&mut self) {
-        self.commands = None;
+        (self.commands, self.failed_watch) = (None, None);
         self.watched.clear();
         self.asked.iter_mut().for_each(|(_, keys)| *keys = 0..0);
     }
@@ -287,6 +306,23 @@ impl Queue {
         self.watched.extend(keys.map(|key| Watched { database, key: key.into(), version: None }));
     }
 
+    pub(crate) fn note_failed_watch(&mut self, failed: FailedWatch) {
+        let is_first = self.failed_watch.is_none_or(|it| it.keys == failed.keys);
+        let is_redirect =
+            failed.slot.is_some() && self.failed_watch.is_some_and(|it| it.slot.is_some());
+        let several = FailedWatch { keys: 0, slot: None };
+        self.failed_watch = Some(if is_first || is_redirect { failed } else { several });
+    }
+
+    /// Forgets a redirected `WATCH` if the transaction is for another slot.
+    pub(crate) fn note_slot(&mut self, slot: u16) {
+        self.failed_watch.take_if(|failed| failed.slot.is_some_and(|it| it != slot));
+    }
+
+    pub(crate) fn has_failed_watch(&self) -> bool {
+        self.failed_watch.is_some()
+    }
+
     /// Undoes the last `watch`.
     pub(crate) fn forget_last(&mut self) {
         let (_, keys) = self.asked.pop_back().expect("they were asked for");
@@ -298,12 +334,23 @@ impl Queue {
     }
 
     /// Stores the versions for the pending `WATCH` with `tag`. Returns false for any other
-    /// response, and its keys are then not watched.
+    /// response.
     pub(crate) fn watched(&mut self, tag: u32, response: &Response<'_>) -> bool {
         let at = self.asked.iter().position(|(asked, _)| *asked == tag);
         let (_, asked) = at.and_then(|at| self.asked.remove(at)).expect("each WATCH has one reply");
-        let Response::Reply { reply, .. } = response else { return false };
-        let Some(versions) = versions(reply) else { return false };
+        let keys = self.watched[asked.clone()].iter().map(|it| &*it.key);
+        let is_moved =
+            matches!(response, Response::Error { message, .. } if message.starts_with("MOVED "));
+        let slot = keys.clone().next().filter(|_| is_moved).map(hash_slot);
+        let failed = FailedWatch::new(keys, slot);
+        let reply = if let Response::Reply { reply, .. } = response { reply } else { &b""[..] };
+        let Some(versions) = versions(reply) else {
+            if !asked.is_empty() {
+                self.note_failed_watch(failed);
+            }
+            return false;
+        };
+        self.failed_watch.take_if(|it| it.keys == failed.keys && !asked.is_empty());
         for (watched, version) in self.watched[asked].iter_mut().zip(versions) {
             watched.version = Some(version);
         }
@@ -315,7 +362,7 @@ impl Queue {
 fn versions(reply: &[u8]) -> Option<Vec<LogIndex>> {
     let text = std::str::from_utf8(reply.strip_prefix(b"*")?).ok()?;
     let mut lines = text.lines();
-    let count = lines.next()?.parse().ok()?;
+    let count: usize = lines.next()?.parse().ok()?;
     let version = |line: &str| line.strip_prefix(':')?.parse().ok().map(LogIndex);
     let versions = lines.map(version).collect::<Option<Vec<_>>>()?;
     (versions.len() == count).then_some(versions)

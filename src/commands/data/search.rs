@@ -1,16 +1,17 @@
 //! The commands of RediSearch. Log entries change only the [`Catalog`] of definitions. A command
 //! that [reads an index](Role::ReadsIndex) runs in steps outside the table, on its node's index.
 
-use kvorum_protocol::cluster_version::RELEASE_0_1_4;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_4, RELEASE_0_1_5, Rules};
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::SETTINGS;
-use kvorum_protocol::resp::{Arguments, Reply};
-use kvorum_search::{Catalog, Definition, Error, Result, Schema, shown};
+use kvorum_protocol::limits::{DATABASES, SETTINGS};
+use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
+use kvorum_protocol::{LogIndex, Op};
+use kvorum_search::{Catalog, Definition, Deletion, Deletions, Error, Result, Schema, shown};
 
 use super::keys::delete_one;
 use crate::command_error::{Checked, CommandError, SEARCH_IN_WRITE};
 use crate::keyspace::{Keyspace, KeyspaceMut, within};
-use crate::spec::flag::Flag::{DenyOom, NoScript, ReadOnly, Write};
+use crate::spec::flag::Flag::{Admin, DenyOom, NoScript, ReadOnly, Write};
 use crate::spec::traits::{Growth, Role};
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, Kind, argument, many, optional, row, token, word,
@@ -67,6 +68,19 @@ const DROP_INDEX: About = About {
 const DROP: About =
     About { arguments: &[INDEX, optional(word("keepdocs", "KEEPDOCS"))], ..DROP_INDEX };
 
+const DROP_DOCUMENTS: About = About {
+    flags: &[Write, Admin, NoScript],
+    categories: &["@write", "@admin", "@search", "@slow", "@dangerous"],
+    complexity: "O(N) where N is the number of keys",
+    arguments: &[
+        argument("entry", Kind::Integer),
+        optional(many(argument("key-and-version", Kind::String))),
+    ],
+    growth: Growth::Never,
+    cluster_version: RELEASE_0_1_5,
+    ..READ
+};
+
 const DEFINE: Handler = Handler::Write(|args, keys, reply| define(&|_, _| true, args, keys, reply));
 const IN_ENTRY: Handler = Handler::Read(|_, _, _| Err(SEARCH_IN_WRITE));
 
@@ -101,6 +115,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Deletes an index and its documents if it exists."),
     row("ft._aliasaddifnx", 3, DEFINE, ADD).summary("Adds an alias unless the index has it."),
     row("ft._aliasdelifx", 2, DEFINE, REMOVE).summary("Deletes an alias if it exists."),
+    row("ft._dropdocs", -2, Handler::Write(drop_documents), DROP_DOCUMENTS)
+        .summary("Deletes documents of a dropped index. Internal."),
     unsupported("ft.config"),
     unsupported("ft.cursor"),
     unsupported("ft.dictadd"),
@@ -132,13 +148,87 @@ pub fn reads_index(call: Call<'_>) -> bool {
     rows.any(|row| row.name.as_bytes().eq_ignore_ascii_case(name) && row.takes(call.len()))
 }
 
+/// Whether a write drops an index, and so may have to wait for the deletion of its documents.
+#[inline]
+#[must_use]
+pub fn drops_index(op: &Op<'_>) -> bool {
+    let drops = |call: Call<'_>| {
+        let Some([_, _, b'.', name @ ..]) = call.iter().next() else { return false };
+        name.strip_prefix(b"_").unwrap_or(name).get(..4).is_some_and(|it| is(it, "DROP"))
+    };
+    match op {
+        Op::Call(call) => drops(*call),
+        Op::Transaction(all) => all.calls(true).chain(all.calls(false)).any(drops),
+        _ => false,
+    }
+}
+
+/// Encodes the step of the deletion that the entry `until` has requested. A step without keys ends
+/// the deletion.
+pub fn deletion_step<'s>(
+    until: LogIndex,
+    documents: &[(Box<[u8]>, LogIndex)],
+    scratch: &'s mut Vec<u8>,
+) -> Call<'s> {
+    let number = |index: LogIndex| index.to_string().into_bytes();
+    let mut words = vec![b"FT._DROPDOCS".to_vec(), number(until)];
+    words.extend(documents.iter().flat_map(|(key, version)| [key.to_vec(), number(*version)]));
+    Call::encode(0, words.iter().map(Vec::as_slice), scratch);
+    Call::written(scratch)
+}
+
+fn drop_documents(
+    args: Arguments<'_>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Checked {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let is = |word, version: LogIndex| parse_integer(word) == version.0.try_into().ok();
+    let record = setting(keys, Deletions::KEY);
+    let mut deletions = Deletions::decode(&record);
+    match deletions.pending.first().filter(|it| is(args.get(1), it.versions.end)) {
+        None => {}
+        Some(_) if args.len() == 2 => {
+            deletions.pending.remove(0);
+            put_setting(keys, Deletions::KEY, &deletions.encode().unwrap_or_default());
+        }
+        Some(deletion) => {
+            let has_them = |it: &u8| keys.of(*it).key_set() == deletion.key_set;
+            let database = (0..DATABASES).find(has_them).ok_or(CommandError::Syntax)?;
+            within(keys, database, |keys| {
+                for (key, at) in (2..args.len()).step_by(2).map(|at| (args.get(at), at + 1)) {
+                    if keys.find(key).is_some_and(|found| is(args.get(at), found.version)) {
+                        delete_one(keys, key);
+                    }
+                }
+            });
+        }
+    }
+    reply.simple("OK");
+    Ok(())
+}
+
 fn refuse(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.error(Error::unsupported(&shown(args.get(0)).to_ascii_uppercase()).0.as_bytes());
     Ok(())
 }
 
 fn record(keys: &dyn Keyspace) -> Vec<u8> {
-    keys.of(SETTINGS).find(Catalog::KEY).and_then(|it| it.value.as_string()).unwrap_or(b"").into()
+    setting(keys, Catalog::KEY)
+}
+
+fn setting(keys: &dyn Keyspace, name: &[u8]) -> Vec<u8> {
+    keys.of(SETTINGS).find(name).and_then(|it| it.value.as_string()).unwrap_or(b"").into()
+}
+
+fn put_setting(keys: &mut dyn KeyspaceMut, name: &[u8], record: &[u8]) {
+    within(keys, SETTINGS, |settings| match record.is_empty() {
+        true => _ = settings.remove(name),
+        false => settings.set(name, record, None),
+    });
+    keys.reload_settings();
 }
 
 /// Whether an index has this name or alias.
@@ -175,8 +265,9 @@ pub(crate) fn define(
     let (record, words) = (record(keys), Vec::from_iter(args.from(1)));
     let command = args.get(0).to_ascii_lowercase();
     let is_repeatable = command.starts_with(b"ft._");
-    let mut change =
-        Change { catalog: Catalog::decode(&record), permits, is_repeatable, deleted: None };
+    let (catalog, former_deletions) = (Catalog::decode(&record), setting(keys, Deletions::KEY));
+    let deletions = Deletions::decode(&former_deletions);
+    let mut change = Change { catalog, deletions, permits, is_repeatable, deleted: None };
     let (name, rest) = (words[0], &words[1..]);
     let result = match (&command[3..], rest) {
         (b"create" | b"_createifnx", _) => change.create(name, rest, keys),
@@ -204,11 +295,12 @@ pub(crate) fn define(
 /// A change of the catalog, which has no effect until it is applied.
 struct Change<'a> {
     catalog: Catalog<'a>,
+    deletions: Deletions<'a>,
     permits: Permits<'a>,
     /// Whether a change that was made before succeeds.
     is_repeatable: bool,
-    /// The documents to delete.
-    deleted: Option<Schema>,
+    /// The index whose documents are to be deleted.
+    deleted: Option<Definition<'a>>,
 }
 
 impl<'a> Change<'a> {
@@ -241,7 +333,10 @@ impl<'a> Change<'a> {
             Some(false) => return Err("Index already exists under this alias".into()),
             None => {}
         }
-        self.permitted(words, false)?;
+        let skips_initial_scan = self.permitted(words, false)?.skips_initial_scan;
+        // A flush deletes the catalog, and leaves the starts.
+        self.deletions.starts.retain(|(other, _)| *other != name);
+        self.deletions.starts.extend(skips_initial_scan.then(|| (name, keys.version())));
         self.catalog.0.push(Definition { name, aliases: Vec::new(), words: words.into() });
         Ok(())
     }
@@ -264,8 +359,9 @@ impl<'a> Change<'a> {
         let Some(at) = self.catalog.position(name) else {
             return self.repeated("Unknown Index name");
         };
-        let words = self.catalog.0.remove(at).words;
-        self.deleted = deletes_documents.then_some(self.permitted(&words, deletes_documents)?);
+        let definition = self.catalog.0.remove(at);
+        self.permitted(&definition.words, deletes_documents)?;
+        self.deleted = deletes_documents.then_some(definition);
         Ok(())
     }
 
@@ -289,25 +385,36 @@ impl<'a> Change<'a> {
         }
     }
 
-    fn apply(self, keys: &mut dyn KeyspaceMut) -> Result {
+    fn apply(mut self, keys: &mut dyn KeyspaceMut) -> Result {
         if self.deleted.is_some() && keys.database() != 0 {
             return Err("ERR the documents of an index are in database 0; select it first".into());
         }
         let record = self.catalog.encode()?;
-        within(keys, SETTINGS, |settings| match record.is_empty() {
-            true => _ = settings.remove(Catalog::KEY),
-            false => settings.set(Catalog::KEY, &record, None),
-        });
-        keys.reload_settings();
-        let Some(schema) = self.deleted else { return Ok(()) };
-        let mut names = Vec::new();
-        keys.of(0).each(&mut |key| names.extend(schema.covers(key).then(|| key.to_vec())));
-        names.sort_unstable();
-        for key in names {
-            if keys.find(&key).is_some_and(|it| it.value.kind() == Some(schema.kind)) {
-                delete_one(keys, &key);
-            }
+        if !Rules::of(keys.cluster_version()).drops_indexed_documents {
+            put_setting(keys, Catalog::KEY, &record);
+            return self.deleted.map_or(Ok(()), |it| legacy_delete_documents(keys, &it));
         }
+        let Deletions { starts, pending } = &mut self.deletions;
+        pending.extend(self.deleted.map(|Definition { name, words, .. }| {
+            let since = starts.iter().find(|it| it.0 == name).map_or(LogIndex(0), |it| it.1);
+            Deletion { key_set: keys.key_set(), versions: since..keys.version(), words }
+        }));
+        starts.retain(|(name, _)| self.catalog.0.iter().any(|it| it.name == *name));
+        put_setting(keys, Deletions::KEY, &self.deletions.encode()?);
+        put_setting(keys, Catalog::KEY, &record);
         Ok(())
     }
+}
+
+/// Deletes all keys of an index's type and prefixes, even those that it has left out.
+fn legacy_delete_documents(keys: &mut dyn KeyspaceMut, index: &Definition<'_>) -> Result {
+    let (schema, mut names) = (Schema::parse(&index.words)?, Vec::new());
+    keys.of(0).each(&mut |key| names.extend(schema.covers(key).then(|| key.to_vec())));
+    names.sort_unstable();
+    for key in names {
+        if keys.find(&key).is_some_and(|it| it.value.kind() == Some(schema.kind)) {
+            delete_one(keys, &key);
+        }
+    }
+    Ok(())
 }

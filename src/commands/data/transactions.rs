@@ -100,6 +100,11 @@ fn exec<'a>(
         Exec::Read(transaction) => Request::Read(Read::Transaction(transaction)),
         Exec::Later => return Ok(Action::Later),
     };
+    if session.queue.as_ref().is_some_and(|queue| queue.has_failed_watch()) {
+        return Err(CommandError::Words(
+            "EXECABORT Transaction discarded because WATCH has failed.",
+        ));
+    }
     Ok(Action::Request { request, shape: Shape::Exec })
 }
 

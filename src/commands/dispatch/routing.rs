@@ -55,6 +55,11 @@ pub fn reject_by_mode<'m>(
         _ if is_unknown => (CommandNumber::default(), CommandError::UnknownCommand(args)),
         Ok((number, row)) if !super::is_forbidden(session, row) => {
             let keys = if number == EXEC { Keys::of_exec(session) } else { Keys::of(row, args) };
+            if let Some((queue, slot)) =
+                session.queue.as_mut().zip(keys.slot.filter(|_| number == EXEC))
+            {
+                queue.note_slot(slot);
+            }
             let Some(error) = keys.error(session.is_read_only(), destination) else { return false };
             (number, error)
         }

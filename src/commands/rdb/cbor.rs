@@ -2,7 +2,8 @@
 //! can be little-endian typed arrays (RFC 8746).
 
 use half::{bf16, f16};
-use kvorum_json::{Number, put_string};
+use kvorum_json::{Number, Precision, put_string};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{JSON_DEPTH_MAX, VALUE_BYTES_MAX};
 
 use super::{Error, Result, check_limit, ensure};
@@ -11,9 +12,9 @@ use super::{Error, Result, check_limit, ensure};
 const BFLOAT16: u64 = 65_536;
 
 /// The parser must still check the text: a name may be repeated, or not be a string.
-pub(super) fn to_json(mut input: &[u8]) -> Result<Vec<u8>> {
+pub(super) fn to_json(mut input: &[u8], rules: Rules) -> Result<Vec<u8>> {
     let mut out = Vec::new();
-    convert(&mut input, 0, &mut out)?;
+    convert(&mut input, 0, rules, &mut out)?;
     ensure(input.is_empty()).map(|()| out)
 }
 
@@ -44,7 +45,7 @@ fn float(width: u8, bits: u64) -> Option<Number> {
     })
 }
 
-fn convert(input: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result {
+fn convert(input: &mut &[u8], depth: usize, rules: Rules, out: &mut Vec<u8>) -> Result {
     if depth > JSON_DEPTH_MAX {
         return Err(kvorum_json::Error::TooDeep.into());
     }
@@ -57,15 +58,15 @@ fn convert(input: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result {
             out.push(open);
             for at in 0..count {
                 out.extend((at > 0).then_some(b','));
-                convert(input, depth + 1, out)?;
+                convert(input, depth + 1, rules, out)?;
                 if major == 5 {
                     out.push(b':');
-                    convert(input, depth + 1, out)?;
+                    convert(input, depth + 1, rules, out)?;
                 }
             }
             out.push(close);
         }
-        (6, _, tag) => convert_typed(input, tag, out)?,
+        (6, _, tag) => convert_typed(input, tag, rules, out)?,
         (7, 0, 20) => out.extend(b"false"),
         (7, 0, 21) => out.extend(b"true"),
         (7, 0, 22) => out.extend(b"null"),
@@ -75,7 +76,7 @@ fn convert(input: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result {
     check_limit("document", out.len(), VALUE_BYTES_MAX)
 }
 
-fn convert_typed(input: &mut &[u8], tag: u64, out: &mut Vec<u8>) -> Result {
+fn convert_typed(input: &mut &[u8], tag: u64, rules: Rules, out: &mut Vec<u8>) -> Result {
     let width: u8 = match tag {
         64 | 68..=72 | 77..=79 => 1 << (tag & 3),
         84..=86 | BFLOAT16 => 2 << (tag & 3),
@@ -83,17 +84,33 @@ fn convert_typed(input: &mut &[u8], tag: u64, out: &mut Vec<u8>) -> Result {
     };
     let ((major, _, len), unused) = (head(input)?, 64 - 8 * width);
     ensure(major == 2 && len.is_multiple_of(width.into()))?;
-    out.push(b'[');
-    for (at, bytes) in take(input, len)?.chunks(width.into()).enumerate() {
+    let numbers = take(input, len)?.chunks(width.into()).map(|bytes| {
         let bits = big_endian(bytes.iter().rev());
-        let number = match tag {
+        match tag {
             ..72 => Number::integer(bits.into()),
             72..80 => Number::integer(((bits << unused).cast_signed() >> unused).into()),
             BFLOAT16 => Number::float(bf16::from_le_bytes([bytes[0], bytes[1]]).to_f64()),
             _ => float(width, bits),
-        };
+        }
+    });
+    // Redis also chooses a short type by itself if that loses nothing. The client has then written
+    // all digits of numbers such as 100.25, which the shortest ones would change.
+    let is_plain = |it: f64| (it * 16.0).fract() == 0.0 && it.abs() < f64::from(1 << 24);
+    let shortens =
+        rules.shortens_floats && !numbers.clone().flatten().all(|it| is_plain(it.to_f64()));
+    let precision = match tag {
+        BFLOAT16 if shortens => Precision::Bf16,
+        84 if shortens => Precision::F16,
+        85 if shortens => Precision::F32,
+        _ => Precision::F64,
+    };
+    out.push(b'[');
+    for (at, number) in numbers.enumerate() {
         out.extend((at > 0).then_some(b','));
-        number.ok_or(Error::Malformed)?.put(out);
+        match number.ok_or(Error::Malformed)? {
+            Number::Float(exact) => Number::Float(precision.shorten(exact)).put(out),
+            integer => integer.put(out),
+        }
         check_limit("document", out.len(), VALUE_BYTES_MAX)?;
     }
     out.push(b']');
@@ -102,7 +119,22 @@ fn convert_typed(input: &mut &[u8], tag: u64, out: &mut Vec<u8>) -> Result {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_4};
+
     use super::*;
+
+    fn to_json(cbor: &[u8]) -> Result<Vec<u8>> {
+        super::to_json(cbor, Rules::of(NEWEST))
+    }
+
+    #[test]
+    fn short_floats_have_the_digits_that_redis_prints() {
+        let cbor = b"\xd8\x54\x44\xcd\x34\x66\x2e";
+        assert_eq!(to_json(cbor), Ok("[0.3,0.1]".into()));
+        let old = super::to_json(cbor, Rules::of(RELEASE_0_1_4));
+        assert_eq!(old, Ok("[0.300048828125,0.0999755859375]".into()));
+        assert_eq!(to_json(b"\xd8\x54\x42\x44\x56"), Ok("[100.25]".into()));
+    }
 
     #[test]
     fn all_types_are_converted_and_every_truncation_is_rejected() {

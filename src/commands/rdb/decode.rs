@@ -22,8 +22,9 @@ pub fn decode(payload: &[u8], budget: &mut Budget, cluster_version: u16) -> Resu
     reader.cluster_version = cluster_version;
     let type_byte = reader.byte()?;
     if type_byte == MODULE && Rules::of(cluster_version).has_modules {
-        let value =
-            ModuleData::read(&mut reader)?.value().ok_or(Error::Unsupported(OTHER_TYPE))??;
+        let value = ModuleData::read(&mut reader)?
+            .value(Rules::of(cluster_version))
+            .ok_or(Error::Unsupported(OTHER_TYPE))??;
         return reader.finish().map(|()| OwnedValue::Collection(value));
     }
     let value = match Type::of(type_byte, version)? {

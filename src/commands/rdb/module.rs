@@ -15,6 +15,7 @@ use std::borrow::Cow;
 use kvorum_collections::bloom::{Bloom, Header, Layer};
 use kvorum_collections::{Collection, Kind, check_packed};
 use kvorum_json::Document;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{BLOOM_LAYERS_MAX, VALUE_BYTES_MAX};
 
 use super::reader::Reader;
@@ -109,13 +110,13 @@ impl<'a> ModuleData<'a> {
 
     /// Returns the document or the filter, or `None` for another type.
     #[must_use]
-    pub fn value(&self) -> Option<Result<Collection>> {
+    pub fn value(&self, rules: Rules) -> Option<Result<Collection>> {
         let document =
             |text: &[u8]| Ok(Collection::Packed(Kind::Json, Document::parse(text)?.text));
         let value = match (&*self.name(), self.id % (1 << VERSION_BITS), &self.fields[..]) {
             ("ReJSON-RL", 2 | 3, [Field::String(text), ..]) => document(text),
             ("ReJSON-RL", 4, [Field::String(cbor)]) => {
-                cbor::to_json(cbor).and_then(|it| document(&it))
+                cbor::to_json(cbor, rules).and_then(|it| document(&it))
             }
             ("MBbloom--", 4, _) => {
                 let bytes = self.filter().filter(|it| check_packed(Kind::Bloom, it).is_ok());

@@ -1,5 +1,6 @@
 //! Executes the commands that a script calls, and enforces the restrictions on them.
 
+pub(crate) mod subscribers;
 pub(crate) mod trace;
 
 use kvorum_collections::Kind;
@@ -15,7 +16,7 @@ use crate::command_error::CommandError;
 use crate::data::string::extended::Extended;
 use crate::keyspace::{DataLimit, Found, Keyspace, KeyspaceMut, Permissions, Transient};
 use crate::spec::traits::{Role, ScriptWork};
-use crate::spec::{CommandSpec, StateHandler};
+use crate::spec::{CommandSpec, Handler, StateHandler};
 use crate::table::resolve_in;
 use crate::words::{database, integer, is};
 
@@ -222,10 +223,33 @@ fn run<'a>(
                 *work_done = work;
                 return Ok(());
             }
-            let outcome = run_on_state(row, keys, args, reply);
+            let outcome = match row.run {
+                Handler::Publish(_) => publish(row, keys, args, reply),
+                _ => run_on_state(row, keys, args, reply),
+            };
             *work_done = work_max - reply.work_left;
             outcome?;
         }
+    }
+    Ok(())
+}
+
+/// Sends a message, and replaces the count of 0 in its reply by the recorded one.
+fn publish<'a>(
+    row: &CommandSpec,
+    keys: &mut ScriptKeys<'_>,
+    args: Arguments<'a>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError<'a>> {
+    let (start, is_sharded) = (reply.out.len(), row.about.role == Role::PublishesToShard);
+    let count = match Rules::of(reply.cluster_version).records_subscribers {
+        true => subscribers::receivers(keys.state(), args.get(1), is_sharded, reply)?,
+        false => 0,
+    };
+    run_on_state(row, keys, args, reply)?;
+    if reply.out[start..] == *b":0\r\n" {
+        reply.out.truncate(start);
+        reply.signed(count);
     }
     Ok(())
 }

@@ -4,11 +4,13 @@
 //!   leases.
 //! - `eviction` evicts keys at the memory limit.
 //! - `compaction` compacts and purges the history of the etcd keyspace.
+//! - `documents` deletes the documents of a dropped index.
 //! - `hash_check` compares the states of the members, and proposes nothing.
 //!
 //! The duties of a sharded store are in [`shards`](crate::shards).
 
 pub(crate) mod compaction;
+pub(crate) mod documents;
 pub(crate) mod eviction;
 pub(crate) mod expiry;
 pub(crate) mod hash_check;

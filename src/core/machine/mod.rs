@@ -7,6 +7,7 @@ mod injected_bugs;
 pub mod limits;
 mod reported_users;
 mod snapshots;
+mod subscribers;
 mod versions;
 
 use kvorum_commands::{DatabaseLimits, lists_keys};
@@ -53,6 +54,7 @@ pub struct Machine {
     pub(crate) refused: Option<Refused>,
     index_builds: IndexBuilds,
     pub(crate) reported_users: ReportedUsers,
+    pub(crate) subscribers: subscribers::Subscribers,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub(crate) bug: Option<kvorum_crash::injected_bugs::Bug>,
@@ -79,6 +81,7 @@ impl Machine {
             exhausted_until: None,
             refused: None,
             index_builds: IndexBuilds::default(),
+            subscribers: subscribers::Subscribers::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         };

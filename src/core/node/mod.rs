@@ -18,8 +18,10 @@ use kvorum_protocol::{LogIndex, Lsn};
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
+use crate::conditions::Condition;
 use crate::config::{Evict, NodeConfig};
 use crate::duties::compaction::Compactor;
+use crate::duties::documents::DocumentDeleter;
 use crate::duties::eviction::Evictor;
 use crate::duties::expiry::Expiry;
 use crate::duties::hash_check::{Disagreement, StateHashes};
@@ -63,6 +65,7 @@ pub struct Node {
     expiry: Expiry,
     evictor: Evictor,
     compactor: Compactor,
+    documents: DocumentDeleter,
     hashes: StateHashes,
     shards: Shards,
     lookahead: values::Lookahead,
@@ -93,6 +96,7 @@ impl Node {
             expiry: Expiry::default(),
             evictor: Evictor::default(),
             compactor: Compactor::default(),
+            documents: DocumentDeleter::default(),
             hashes: StateHashes::new(config.checkpoint_entries, applied),
             shards: Shards::default(),
             lookahead: values::Lookahead::default(),
@@ -130,6 +134,8 @@ impl Node {
         // Health comes first, because Raft's timers act on it: an unfit leader hands over.
         if self.machine.raft.health().is_due(now.monotonic) {
             self.probe.run(&mut self.machine, &mut self.shards);
+            let is_stalled = self.requests.forwarding.is_stalled(&self.machine);
+            self.machine.raft.health_mut().set_cause(Condition::ForwardingStalled, is_stalled);
             self.requests.refuse_stalled_reads(&self.machine);
         }
         self.machine.raft.tick(now);
@@ -154,6 +160,7 @@ impl Node {
             self.machine.throttle_indexes(self.evictor.is_running(&self.machine));
         }
         self.compactor.compact_etcd(&mut self.machine);
+        self.documents.delete_documents(&mut self.machine);
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
         self.machine.state.store.do_maintenance();
@@ -254,7 +261,10 @@ impl Node {
         }
         let duties =
             self.expiry.deadline(&self.machine).min(self.compactor.deadline(&self.machine));
-        first.min(duties).min(self.shards.deadline(&self.machine))
+        first
+            .min(duties)
+            .min(self.documents.deadline(&self.machine))
+            .min(self.shards.deadline(&self.machine))
     }
 
     /// Takes the last jump of the local clock, if log time follows that clock.
@@ -267,7 +277,7 @@ impl Node {
     /// still be applying the same entry.
     pub fn note_long_command(&mut self, now: &Now, took: Duration) {
         self.requests.suspend_timeouts(now.monotonic.after(took));
-        self.machine.raft.note_long_command();
+        self.machine.raft.note_long_command(now.monotonic, took);
     }
 
     /// Changes the eviction policy.

@@ -5,6 +5,7 @@ use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_state::State;
 
+use crate::duties::documents::DocumentDeleter;
 use crate::legacy::forwards::{NOBODY, on_publish_request};
 use crate::node::Node;
 use crate::options::Options;
@@ -142,9 +143,11 @@ impl Node {
             }
             Transition::Elected => {
                 let first_index = self.machine.push_first_entry();
+                self.machine.subscribers.begin_leadership();
                 self.expiry.begin_leadership();
                 self.evictor.begin_leadership(&mut self.machine);
                 self.compactor.begin_leadership();
+                self.documents = DocumentDeleter::default();
                 self.shards.begin_leadership(&mut self.machine, first_index);
                 self.requests.begin_leadership(&self.machine);
             }

@@ -273,7 +273,10 @@ impl Local {
             RepairedNodeStands,
             return self.election.may_campaign() && !self.log.is_loading()
         );
-        self.election.may_campaign() && !self.log.lacks_former_end() && !self.log.is_loading()
+        self.election.may_campaign()
+            && !self.log.lacks_former_end()
+            && !self.log.is_loading()
+            && self.now >= self.abstains_until
     }
 
     fn record_pre_vote(&mut self, is_leader_dead: bool) {

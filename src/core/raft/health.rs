@@ -33,8 +33,9 @@ const ISOLATION_TIMEOUTS: u32 = 8;
 /// at nearly the same time, and then no transfer helps.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// Leadership is not balanced towards a member for this long after its disk stalled while it was
-/// the leader. A disk that stalls only under a leader's load would make the leadership circle.
+/// Leadership is not balanced towards a member for this long after its disk or its commits stalled
+/// while it was the leader. A disk that stalls only under a leader's load would make the
+/// leadership circle.
 const PROBATION: Duration = Duration::from_secs(10 * 60);
 
 /// Returns how long a cause must last.
@@ -47,8 +48,12 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
         LogDiskStalled | MemoryFull | FloorFull | DiskLimit | IndexesLarge | IndexPaused => {
             Duration::from_secs(1)
         }
+        // Its cause has lasted for a request timeout already.
+        ForwardingStalled => Duration::from_secs(1),
         // By then, the requests that wait for the member have failed anyway.
-        ValueDiskStalled | Behind => config.request_timeout,
+        ValueDiskStalled | Behind | ReplicationPaused => config.request_timeout,
+        // A short request timeout must not cause elections.
+        CommitStalled => config.request_timeout.max(config.election_timeout * ISOLATION_TIMEOUTS),
         // These also occur briefly at a start, or while a secret is rotated.
         NoLeader | NoData | Outdated | NotFormed | SecretDiffers => {
             config.election_timeout * ISOLATION_TIMEOUTS
@@ -84,6 +89,8 @@ pub struct Health {
     outage_at: Option<Instant>,
     /// The last durable record at the last check.
     durable: Lsn,
+    /// The end of the log at the last check.
+    end: LogIndex,
     /// The commit index that the member has to reach next, and when that was the leader's.
     target: Option<(LogIndex, Instant)>,
     /// The time of the last target that the member has reached.
@@ -121,7 +128,11 @@ impl Health {
         self.reports.get(&member).is_some_and(|it| it.is_fit())
     }
 
-    /// Whether a disk of this member has recently stalled while it was the leader.
+    pub(super) fn begin_probation(&mut self, now: Instant) {
+        self.probation_end = now.after(PROBATION);
+    }
+
+    /// Whether this member has recently stalled while it was the leader.
     #[must_use]
     pub fn is_on_probation(&self) -> bool {
         self.checked_at < self.probation_end
@@ -188,14 +199,22 @@ impl Health {
         if self.causes.is_empty() { Instant::NEVER } else { self.checked_at.after(CHECK_GAP_MAX) }
     }
 
-    /// Returns the condition because of which a leader should step down now, if any.
+    /// Returns the condition because of which a leader should start a transfer now, if any.
     pub(super) fn reason_to_step_down(&self, config: &RaftConfig) -> Option<Condition> {
-        self.conditions.iter().filter(|it| !it.row().is_fit).find(|&condition| {
+        let unfit = self.conditions.iter().filter(|it| !it.row().is_fit);
+        unfit.filter(|it| *it != Condition::CommitStalled).find(|&condition| {
             // The acknowledgements show at once whether the other logs have stalled too, and a disk
             // is only too small if the others have reported more space.
             matches!(condition, Condition::LogDiskStalled | Condition::DiskTooSmall)
-                || self.duration(condition) >= delay(condition, config) + REPORT_DELAY
+                || self.has_outlasted_reports(condition, config)
         })
+    }
+
+    /// Whether a condition has lasted so long that the other members would have reported theirs.
+    #[inline]
+    pub(super) fn has_outlasted_reports(&self, condition: Condition, config: &RaftConfig) -> bool {
+        self.conditions.has(condition)
+            && self.duration(condition) >= delay(condition, config) + REPORT_DELAY
     }
 
     /// Advances the timers of the causes.
@@ -224,10 +243,13 @@ impl Raft {
     }
 
     /// Notes a long command. Slow reads must not hide that a member applies nothing.
-    pub(crate) fn note_long_command(&mut self) {
+    pub(crate) fn note_long_command(&mut self, ended_at: Instant, took: Duration) {
         let (applied, health) = (self.local.log.applied(), &mut self.local.health);
         if std::mem::replace(&mut health.applied_at_long_command, applied) != applied {
             health.excuse_lag();
+            self.leading
+                .iter_mut()
+                .for_each(|it| it.stall.excused_until = ended_at.after(2 * took));
         }
     }
 
@@ -305,6 +327,7 @@ impl Raft {
     pub(super) fn check_health(&mut self) {
         let (is_lagging, has_data, commit) =
             (self.check_lag(), self.has_data(), self.known_commit());
+        let is_stalled = self.leading.as_mut().is_some_and(|it| it.check_stall(&self.local));
         let local = &mut self.local;
         let (log, health) = (&local.log, &mut local.health);
         let is_waiting = log.staged_bytes() > 0 || local.election.vote_lsn() > log.durable_lsn();
@@ -323,11 +346,15 @@ impl Raft {
         health.set_cause(Condition::NoLeader, has_peers && !has_leader);
         health.set_cause(Condition::NoData, has_peers && !has_data);
         health.set_cause(Condition::Behind, has_peers && has_leader && is_lagging);
+        let is_paused = std::mem::replace(&mut health.end, log.end().index) == log.end().index
+            && self.following.parked.first().is_some();
+        health.set_cause(Condition::ReplicationPaused, is_paused && !is_full && !is_too_small);
+        health.set_cause(Condition::CommitStalled, is_stalled);
         health.set_cause(Condition::Leaving, local.election.is_retired());
         health.update(local.now, &local.config);
         let stalls = [Condition::LogDiskStalled, Condition::ValueDiskStalled];
         if local.election.is_leader() && stalls.into_iter().any(|it| health.conditions.has(it)) {
-            health.probation_end = local.now.after(PROBATION);
+            health.begin_probation(local.now);
         }
         local.update_evacuation();
     }

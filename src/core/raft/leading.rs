@@ -16,6 +16,7 @@ use crate::raft::progress::Progress;
 use crate::raft::quorum::{majority, reached_by};
 use crate::raft::read_lease::LeaderLease;
 use crate::raft::receive::Violation;
+use crate::raft::stall::Stall;
 use crate::raft::transfer::Transfer;
 use crate::raft::{Raft, Transition};
 use crate::time::{Instant, Now};
@@ -45,6 +46,7 @@ pub struct Leading {
     pub sent_commit: LogIndex,
     /// The earliest time at which this leader tries again to step down because it is unfit.
     pub step_down_at: Instant,
+    pub(super) stall: Stall,
 }
 
 impl Leading {
@@ -67,6 +69,7 @@ impl Leading {
             check_quorum_at: now.after(election_timeout),
             sent_commit: LogIndex(0),
             step_down_at: now,
+            stall: Stall::new(now),
         }
     }
 
@@ -101,6 +104,7 @@ impl Leading {
             self.check_responses(local)?;
         }
         self.tick_transfer(local)?;
+        self.end_stall(local)?;
         if now >= self.next_heartbeat() {
             self.send_heartbeats(local);
         }

@@ -26,6 +26,8 @@ pub(super) struct Local {
     pub(super) election_timer: ElectionTimer,
     /// The end of the last promise for a read lease; see [`Local::promised_until`].
     pub(super) promise_end: Option<Instant>,
+    /// A leader that has stalled does not campaign before this time.
+    pub(super) abstains_until: Instant,
     pub(super) log: Log,
     pub(super) membership: Membership,
     pub(super) clocks: Clocks,

@@ -1,7 +1,7 @@
 //! Raft, without I/O and without the state machine. Apart from member lists, entries are opaque.
 //!
 //! - `role`: term, vote and role; `election`: campaigning, voting and stepping down, with the
-//!   `election_timer`; `transfer`: leadership transfer.
+//!   `election_timer`; `transfer`: leadership transfer; `stall`: a leader that commits nothing.
 //! - `log`: the in-memory log tail, with its `terms` and its disk `capacity`.
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
 //!   follower's side; `local`: the state that both borrow.
@@ -39,6 +39,7 @@ mod receive;
 mod recorder;
 mod role;
 mod space;
+mod stall;
 mod terms;
 mod throttle;
 mod transfer;
@@ -46,6 +47,7 @@ mod transfer;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Quorum, Term};
@@ -82,6 +84,7 @@ pub use read_lease::ReadLease;
 pub use receive::Violation;
 pub use role::{Election, RaftRole};
 pub(crate) use space::Excessive;
+pub(crate) use stall::BYTES_PER_TIMEOUT;
 pub use terms::Terms;
 pub use transfer::TransferError;
 
@@ -161,6 +164,7 @@ impl Raft {
             log: Log::new(stored.log, 0),
             membership: Membership::new(config.id, stored.lists),
             promise_end: None,
+            abstains_until: Instant::default(),
             clocks: Clocks::default(),
             throttle: Throttle::default(),
             now: Instant::default(),
@@ -369,14 +373,14 @@ impl Raft {
 
     /// Returns the replication progress of the other members. Empty unless this node is the leader.
     pub fn progress(&self) -> impl Iterator<Item = MemberProgress> {
-        self.leading.iter().flat_map(|leading| leading.members.iter()).map(|member| {
-            MemberProgress {
-                id: member.id,
-                matched: member.matched,
-                durable: member.durable,
-                heard_at: member.last_contact,
-                acked_at: member.acked_at,
-            }
+        self.leading.iter().flat_map(|leading| &leading.members).map(|member| {
+            let summary = member.summary();
+            inject_bug!(
+                self.local,
+                OutrunsLaggingMember,
+                return MemberProgress { acked_bytes: 0, ..summary }
+            );
+            summary
         })
     }
 }

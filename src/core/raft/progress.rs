@@ -96,8 +96,10 @@ pub struct Progress {
     pub last_contact: Option<Instant>,
     /// When it last acknowledged new entries or a part of a snapshot.
     pub acked_at: Option<Instant>,
-    /// The bytes that it has acknowledged in the [throttle](super::throttle)'s current cycle.
+    /// The bytes that it has acknowledged, in all and before the [throttle](super::throttle)'s
+    /// current cycle.
     pub acked_bytes: u64,
+    pub acked_before_cycle: u64,
     /// Its connection broke and has not been re-established.
     pub is_disconnected: bool,
     /// The commit index in the last Append sent to it.
@@ -133,6 +135,7 @@ impl Progress {
             last_contact: None,
             acked_at: None,
             acked_bytes: 0,
+            acked_before_cycle: 0,
             is_disconnected: false,
             sent_commit: LogIndex(0),
             next,
@@ -301,6 +304,21 @@ impl Progress {
         }
     }
 
+    /// Returns the part that other crates may see.
+    pub fn summary(&self) -> MemberProgress {
+        let sending = if let Mode::Install(sending) = self.mode { Some(sending) } else { None };
+        MemberProgress {
+            id: self.id,
+            matched: self.matched,
+            durable: self.durable,
+            spares: self.spares(),
+            heard_at: self.last_contact,
+            acked_at: self.acked_at,
+            acked_bytes: self.acked_bytes,
+            snapshot_bytes_left: sending.map(|it| it.total_bytes - it.acked),
+        }
+    }
+
     /// Records an acknowledgement. Reordered ones never move the progress back.
     pub fn acknowledge(&mut self, matched: LogIndex, durable: LogIndex, now: Instant) {
         if matched > self.matched || durable > self.durable {
@@ -381,6 +399,12 @@ pub struct MemberProgress {
     pub heard_at: Option<Instant>,
     /// When it last acknowledged new entries or a part of a snapshot.
     pub acked_at: Option<Instant>,
+    /// The size of all of those.
+    pub acked_bytes: u64,
+    /// The last index that can be compacted without affecting it.
+    pub spares: LogIndex,
+    /// The unacknowledged part of the snapshot that it is being sent, if any.
+    pub snapshot_bytes_left: Option<u64>,
 }
 
 #[cfg(test)]

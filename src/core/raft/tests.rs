@@ -297,7 +297,7 @@ fn long_commands_do_not_hide_that_a_member_is_behind() {
     cluster.propose(leader);
     cluster.member(follower).local.config.request_timeout = Duration::from_secs(10);
     for _ in 0..3 {
-        cluster.member(follower).note_long_command();
+        cluster.member(follower).note_long_command(Instant::default(), Duration::ZERO);
         cluster.run();
     }
     assert!(!cluster.member(follower).receives_changes());

@@ -114,10 +114,11 @@ impl Raft {
                 && member.durable.next() < self.local.log.first_in_memory()
                 && member.acked_at.is_some_and(|at| now.since(at) < timeout)
         });
-        let acked_bytes = lagging.map(|member| member.acked_bytes).min();
+        let acked_bytes =
+            lagging.map(|member| member.acked_bytes - member.acked_before_cycle).min();
         let is_committed = self.local.log.uncommitted_bytes() + self.local.log.open_bytes() == 0;
         if self.local.throttle.update(now, acked_bytes, is_committed) {
-            members.iter_mut().for_each(|member| member.acked_bytes = 0);
+            members.iter_mut().for_each(|member| member.acked_before_cycle = member.acked_bytes);
         }
     }
 }

@@ -128,7 +128,7 @@ impl Leading {
     }
 
     /// Returns the other voters that have responded within an election timeout.
-    fn live_voters(&self, local: &Local) -> impl Iterator<Item = &Progress> + use<'_> {
+    pub(super) fn live_voters(&self, local: &Local) -> impl Iterator<Item = &Progress> + use<'_> {
         let (now, timeout) = (local.now, local.config.election_timeout);
         let is_recent = move |last_contact: Instant| now.since(last_contact) < timeout;
         self.members

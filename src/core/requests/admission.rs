@@ -100,6 +100,7 @@ impl Admission {
         if shards.checks_slots(machine) && !shards.admit_to_slots(machine, now, command)? {
             return Ok(None);
         }
+        machine.log_subscribers_for(command);
         // Seal before checking the capacity: each record needs its own header and padding.
         if machine.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
             machine.seal_open(now);

@@ -184,6 +184,10 @@ pub enum Bug {
     UnfitLeaderStays,
     /// An unfit leader transfers its leadership to a voter that is unfit too.
     LeadershipCircles,
+    /// A leader that commits nothing keeps its leadership while its heartbeats are answered.
+    StalledLeaderStays,
+    /// The leader does not slow its writers for a member that gets a snapshot.
+    OutrunsLaggingMember,
     /// The leader admits as much data as its own disk holds.
     AdmitsByOwnDisk,
     /// A member that has stopped for lack of space is left to replay the log.
@@ -323,6 +327,9 @@ impl Bug {
         Bug::LeaseIgnoresSuspension,
         Bug::RefusalEndsPromise,
     ];
+
+    /// The bugs that need links which are slow, or drop large messages.
+    pub const OF_LINKS: [Bug; 2] = [Bug::StalledLeaderStays, Bug::OutrunsLaggingMember];
 
     /// The bugs that need small, unequal disks.
     pub const OF_LIMITS: [Bug; 2] = [Bug::AdmitsByOwnDisk, Bug::StoppedMemberGetsNoSnapshot];

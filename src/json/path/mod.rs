@@ -3,6 +3,7 @@
 mod parse;
 mod select;
 
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{JSON_DEPTH_MAX, JSON_MATCHES_MAX};
 
 use crate::parse::Document;
@@ -117,12 +118,15 @@ impl Path {
     pub fn select<'a>(
         &self,
         root: Json<'a>,
+        rules: Rules,
         work: &mut Work,
         patterns: Patterns<'_>,
     ) -> Result<Vec<Match<'a>>> {
         let root = Match { name: Json::new(&root.text()[..0]), value: root, depth: 0 };
         let mut matches = Vec::new();
-        select::Selector { root, work, patterns }.walk(&self.steps, root, &mut |found| {
+        let filters_on_any_match = rules.filters_on_any_match;
+        let mut selector = select::Selector { root, work, patterns, filters_on_any_match };
+        selector.walk(&self.steps, root, &mut |found| {
             if matches.len() == JSON_MATCHES_MAX {
                 return Err(Error::TooManyMatches);
             }

@@ -2,9 +2,11 @@
 
 use std::cmp::Ordering;
 
+use kvorum_protocol::limits::JSON_MATCHES_MAX;
+
 use super::{Filter, Match, Operand, Operator, Patterns, Step};
 use crate::value::{Json, Type};
-use crate::{Result, Work};
+use crate::{Error, Result, Work};
 
 type Emit<'e, 'a> = &'e mut dyn FnMut(Match<'a>) -> Result;
 
@@ -12,6 +14,22 @@ pub(super) struct Selector<'a, 's> {
     pub root: Match<'a>,
     pub work: &'s mut Work,
     pub patterns: Patterns<'s>,
+    /// Without this, an operand with several matches has no value, and a filter on a scalar tests
+    /// the scalar itself.
+    pub filters_on_any_match: bool,
+}
+
+/// The values of an operand. Most have only one, which needs no allocation.
+#[derive(Default)]
+struct Values<'o> {
+    first: Option<Json<'o>>,
+    rest: Vec<Json<'o>>,
+}
+
+impl<'o> Values<'o> {
+    fn iter(&self) -> impl Iterator<Item = Json<'o>> {
+        self.first.iter().chain(&self.rest).copied()
+    }
 }
 
 impl<'a> Selector<'a, '_> {
@@ -39,8 +57,9 @@ impl<'a> Selector<'a, '_> {
             (Step::Descendants, _) => self.walk(rest, at, emit)?,
             (Step::Name(_), Type::Object) => {}
             (Step::Children | Step::Filter(_), Type::Array | Type::Object) => {}
-            // As in Redis, a filter tests a scalar itself.
-            (Step::Filter(filter), _) if self.holds(filter, at)? => {
+            (Step::Filter(filter), _)
+                if !self.filters_on_any_match && self.holds(filter, at)? =>
+            {
                 return self.walk(rest, at, emit);
             }
             _ => return self.work.spend(0),
@@ -83,32 +102,45 @@ impl<'a> Selector<'a, '_> {
                 }
                 Ok(!decisive)
             }
-            Filter::Exists(operand) => Ok(self.value(operand, at)?.is_some()),
+            Filter::Exists(operand) => Ok(self.values(operand, at)?.first.is_some()),
             Filter::Compare(left, operator, right) => {
-                match self.value(left, at)?.zip(self.value(right, at)?) {
-                    Some((left, right)) => self.compare(left, *operator, right),
-                    None => Ok(*operator == Operator::NotEqual),
+                let (left, right) = (self.values(left, at)?, self.values(right, at)?);
+                // `!=` holds if no pair is equal, and another operator if any pair satisfies it.
+                let is_negated = *operator == Operator::NotEqual;
+                for (one, other) in
+                    left.iter().flat_map(|one| right.iter().map(move |it| (one, it)))
+                {
+                    if self.compare(one, *operator, other)? != is_negated {
+                        return Ok(!is_negated);
+                    }
                 }
+                Ok(is_negated)
             }
         }
     }
 
-    /// Returns the value of an operand. A path has one only if it has exactly one match.
-    fn value<'o>(&mut self, operand: &'o Operand, at: Match<'a>) -> Result<Option<Json<'o>>>
+    fn values<'o>(&mut self, operand: &'o Operand, at: Match<'a>) -> Result<Values<'o>>
     where
         'a: 'o,
     {
+        let mut values = Values::default();
         let (steps, start) = match operand {
-            Operand::Literal(text) => return Ok(Some(Json::new(text))),
+            Operand::Literal(text) => return Ok(Values { first: Some(Json::new(text)), ..values }),
             Operand::Current(steps) => (steps, at),
             Operand::Root(steps) => (steps, self.root),
         };
-        let (mut last, mut count) = (None, 0_usize);
+        let (keeps_all, mut count) = (self.filters_on_any_match, 0_usize);
         self.walk(steps, start, &mut |found| {
-            (last, count) = (Some(found.value), count + 1);
+            count += 1;
+            match count {
+                1 => values.first = Some(found.value),
+                _ if !keeps_all => values.first = None,
+                ..=JSON_MATCHES_MAX => values.rest.push(found.value),
+                _ => return Err(Error::TooManyMatches),
+            }
             Ok(())
         })?;
-        Ok(last.filter(|_| count == 1))
+        Ok(values)
     }
 
     fn compare(&mut self, left: Json<'_>, operator: Operator, right: Json<'_>) -> Result<bool> {

@@ -360,6 +360,10 @@ impl Keyspace for WriteOverlay<'_> {
     }
 
     fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
+        // A script changes no internal database.
+        if database >= DATABASES {
+            return self.state.of(database);
+        }
         let db_index = self.open(database);
         Box::new(OtherDatabase { overlay: self, database, state: self.state.of(db_index) })
     }

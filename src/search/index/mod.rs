@@ -306,11 +306,8 @@ impl Index {
             return Put { work, lacks_memory: false };
         }
         let work = id.map_or(1, |id| self.remove_id(id));
-        let (mut extract, mut content) = (Extract::new(self.seed), Content::new(value));
-        let mut fields = self.schema.fields.iter();
-        let failure = fields
-            .find_map(|it| Some((it.number, extract.add(&self.schema, it, &mut content).err()?)));
-        let work = work + 2 + extract.count() + (4 * extract.bytes + content.work.done()) / 512;
+        let (mut extract, extraction, failure) = extract(&self.schema, self.seed, value);
+        let work = work + extraction;
         if let Some((field, error)) = failure {
             for at in [field.into(), self.schema.fields.len()] {
                 self.failures[at].count += 1;
@@ -462,6 +459,27 @@ impl Index {
     pub fn remove_any(&mut self) -> Option<usize> {
         self.all.max().map(|id| self.remove_id(id))
     }
+}
+
+/// Extracts the fields of a document up to the first invalid one. Also returns the work, and that
+/// field with its error.
+fn extract(
+    schema: &Schema,
+    seed: u64,
+    value: CollectionRef<'_>,
+) -> (Extract, usize, Option<(u16, crate::Error)>) {
+    let (mut extract, mut content) = (Extract::new(seed), Content::new(value));
+    let mut fields = schema.fields.iter();
+    let failure =
+        fields.find_map(|it| Some((it.number, extract.add(schema, it, &mut content).err()?)));
+    let work = 2 + extract.count() + (4 * extract.bytes + content.work.done()) / 512;
+    (extract, work, failure)
+}
+
+/// Whether an index would have a document. Also returns the work, as [`Put`] counts it.
+pub fn is_indexable(schema: &Schema, value: CollectionRef<'_>) -> (bool, usize) {
+    let (_, work, failure) = extract(schema, 0, value);
+    (failure.is_none(), work)
 }
 
 #[cfg(test)]

@@ -14,6 +14,9 @@ use kvorum_protocol::{LogIndex, MemberList, NodeId, Role, Term};
 
 const FIRST_LINE: &str = "kvorum peers 2";
 
+/// The id of a node, and the incarnation of its data directory.
+pub type Owner = (NodeId, u64);
+
 /// The table of known voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
@@ -170,6 +173,18 @@ impl Known {
     /// Returns the incarnations of current and former voters, which identify the cluster.
     pub fn all_incarnations(&self) -> BTreeMap<NodeId, u64> {
         self.former.clone().into_iter().chain(self.incarnations()).collect()
+    }
+
+    /// Returns the table with a line for the node that stores it.
+    pub fn with_owner(&self, (id, incarnation): Owner) -> Known {
+        let mut owned = self.clone();
+        owned.voters.insert(id, Voter::new(incarnation));
+        owned
+    }
+
+    /// Removes the owner's line. Returns `None` if that names another data directory.
+    pub fn without_owner(mut self, (id, incarnation): Owner) -> Option<Known> {
+        self.voters.remove(&id).is_none_or(|it| it.incarnation == incarnation).then_some(self)
     }
 
     /// Encodes the table as readable text, with its version number and a checksum.

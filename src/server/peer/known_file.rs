@@ -14,7 +14,7 @@ use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
 use kvorum_storage::{OnDemand, ThreadOptions};
 use mio::Waker;
 
-use super::known::Known;
+use super::known::{Known, Owner};
 
 const NAME: &str = "peers";
 
@@ -30,38 +30,53 @@ const FILE_BYTES: usize = 2 * SLOT_BYTES;
 #[derive(Debug)]
 pub struct KnownError {
     path: PathBuf,
-    /// `None` if the contents are corrupt.
-    source: Option<io::Error>,
+    cause: Cause,
+}
+
+#[derive(Debug)]
+enum Cause {
+    Io(io::Error),
+    Corrupt,
+    Foreign,
 }
 
 impl fmt::Display for KnownError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
-        match &self.source {
-            Some(source) => write!(f, "cannot read {path}: {source}; {}", advice(source)),
-            None => write!(
-                f,
-                "{path}: the peer table is corrupt; delete the file to start without it (this \
-                 node then cannot detect that another member has already lost data)"
-            ),
-        }
+        let finding = match &self.cause {
+            Cause::Io(source) => {
+                return write!(f, "cannot read {path}: {source}; {}", advice(source));
+            }
+            Cause::Corrupt => "is corrupt",
+            Cause::Foreign => "belongs to another data directory",
+        };
+        write!(
+            f,
+            "{path}: the peer table {finding}; delete the file to start without it (this node \
+             then cannot detect that another member has already lost data)"
+        )
     }
 }
 
 impl std::error::Error for KnownError {}
 
-/// Reads the table. Returns an empty one if there is no file.
+/// Reads the table. Returns an empty one if there is no file. A log that `is_new` replaces the
+/// table that its predecessor has left.
 ///
 /// # Errors
-/// The file is unreadable or corrupt.
-pub fn load(disk: &dyn Disk) -> Result<Known, KnownError> {
-    match newest(disk) {
-        Ok(newest) => Ok(newest.map(|(_, known)| known).unwrap_or_default()),
-        Err(source) => {
-            let is_damage = source.kind() == io::ErrorKind::InvalidData;
-            Err(KnownError { path: disk.path(NAME), source: (!is_damage).then_some(source) })
-        }
-    }
+/// The file is unreadable, corrupt or another node's. Such a table would reject healthy voters.
+pub fn load(disk: &dyn Disk, owner: Owner, is_new: bool) -> Result<Known, KnownError> {
+    let cause = match newest(disk).map(|it| it.unwrap_or_default().1.without_owner(owner)) {
+        Ok(Some(known)) => return Ok(known),
+        Ok(None) if is_new => match disk.remove(NAME) {
+            Ok(()) => return Ok(Known::default()),
+            Err(source) => Cause::Io(source),
+        },
+        Ok(None) => Cause::Foreign,
+        Err(source) if source.kind() == io::ErrorKind::InvalidData => Cause::Corrupt,
+        Err(source) => Cause::Io(source),
+    };
+    Err(KnownError { path: disk.path(NAME), cause })
 }
 
 /// Returns the newest valid version and its number, or `None` without a file. A crash can tear the
@@ -94,13 +109,14 @@ pub struct KnownFile {
 
 impl KnownFile {
     /// Creates the file if needed. `waker` interrupts the reactor's poll after each write.
-    pub fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> KnownFile {
+    pub fn start(disk: Arc<dyn Disk>, owner: Owner, waker: Arc<Waker>) -> KnownFile {
         // Start empty: the previous process may not have synced its last write.
         let durable = Arc::new(Mutex::new(Known::default()));
         let (theirs, mut file) = (Arc::clone(&durable), None);
         let versions =
-            OnDemand::new(ThreadOptions::named("kvorum-peers"), move |known: Option<_>| {
-                if let Err(error) = write(&*disk, &mut file, known.as_ref()) {
+            OnDemand::new(ThreadOptions::named("kvorum-peers"), move |known: Option<Known>| {
+                let owned = known.as_ref().map(|known| known.with_owner(owner));
+                if let Err(error) = write(&*disk, &mut file, owned.as_ref()) {
                     // Pending handshakes keep waiting; the next one retries the write.
                     let path = disk.path(NAME);
                     log::error!("cannot write {}: {error}; {}", path.display(), advice(&error));
@@ -189,6 +205,10 @@ mod tests {
         Known::of([(NodeId(2), 100, Term(term)), (NodeId(3), 300, Term(1))])
     }
 
+    fn load(disk: &dyn Disk) -> Result<Known, KnownError> {
+        super::load(disk, (NodeId(1), 10), false)
+    }
+
     fn open(directory: &std::path::Path) -> Arc<dyn Disk> {
         Arc::new(FileDisk::open(directory, false).unwrap())
     }
@@ -244,8 +264,20 @@ mod tests {
     }
 
     #[test]
-    fn all_voters_fit() {
-        let ids = (1..=u16::from(VOTERS_MAX)).map(|n| NodeId(u16::MAX - n));
+    fn the_table_of_another_directory_is_refused_unless_the_log_is_new() {
+        let temp = tempfile::tempdir().unwrap();
+        let (disk, owner) = (open(temp.path()), (NodeId(1), 11));
+        File::open(&*disk).unwrap().write(&table(1).with_owner(owner)).unwrap();
+        assert_eq!(super::load(&*disk, owner, false).unwrap(), table(1));
+        let error = load(&*disk).unwrap_err().to_string();
+        assert!(error.contains("/peers: the peer table belongs to another data dir"), "{error}");
+        assert_eq!(super::load(&*disk, (NodeId(1), 10), true).unwrap(), Known::default());
+        assert_eq!(load(&*disk).unwrap(), Known::default());
+    }
+
+    #[test]
+    fn all_voters_and_the_owner_fit() {
+        let ids = (0..=u16::from(VOTERS_MAX)).map(|n| NodeId(u16::MAX - n));
         let longest = Known::of(ids.map(|id| (id, u64::MAX, Term(u64::MAX))));
         assert!(longest.encode(u64::MAX).len() <= SLOT_BYTES);
     }

@@ -180,7 +180,11 @@ impl Peers {
             http_port: config.http_port,
             checked_version: 0,
             known: config.known,
-            known_file: KnownFile::start(config.disk, Arc::clone(&waker)),
+            known_file: KnownFile::start(
+                config.disk,
+                (config.id, config.incarnation),
+                Arc::clone(&waker),
+            ),
             fatal_rejection: None,
             election_at: None,
             trace: config.trace,

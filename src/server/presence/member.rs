@@ -316,7 +316,7 @@ mod tests {
         }
 
         fn is_copied(&self) -> bool {
-            self.receiver.table().is_some_and(|table| table.0 == self.own.0)
+            self.receiver.table().is_some_and(|table| table.rows == self.own.rows)
         }
     }
 

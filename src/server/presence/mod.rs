@@ -1,5 +1,5 @@
 //! Shares this node's subscribers and blocked clients with the other members, so that a cluster
-//! answers as one Redis server does. Nothing here enters the log.
+//! answers as one Redis server does. Only the counts that scripts need enter the log.
 //!
 //! Each node has a table of rows, and keeps a copy of every other member's table. It sends the rows
 //! that change, and all of them on a new connection. A copy is dropped with its connection, and is
@@ -14,10 +14,11 @@ mod audience;
 mod member;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_commands::{SubscriptionKind, matches};
+use kvorum_commands::{SubscriptionKind, encode_subscribers, matches};
 use kvorum_core::{HealthReport, Instant, Node};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
@@ -66,11 +67,18 @@ impl Topic {
 
 /// The rows of one node, by topic and name. No value is 0.
 #[derive(Debug, Default)]
-struct Table([HashMap<Arc<[u8]>, u64>; Topic::ALL.len()]);
+struct Table {
+    rows: [HashMap<Arc<[u8]>, u64>; Topic::ALL.len()],
+    /// The sum of a hash of each row of subscribers, times its value.
+    subscribers_print: u64,
+    /// The most subscribers that a channel has had, and the subscribers of all patterns.
+    channel_subscribers_max: u64,
+    pattern_subscribers: u64,
+}
 
 impl Table {
     fn of(&self, topic: Topic) -> &HashMap<Arc<[u8]>, u64> {
-        &self.0[topic.index()]
+        &self.rows[topic.index()]
     }
 
     fn get(&self, topic: Topic, name: &[u8]) -> u64 {
@@ -79,13 +87,24 @@ impl Table {
 
     /// Returns whether the row has changed.
     fn set(&mut self, topic: Topic, name: &Arc<[u8]>, value: u64) -> bool {
-        let rows = &mut self.0[topic.index()];
+        let rows = &mut self.rows[topic.index()];
         let former = if value == 0 { rows.remove(name) } else { rows.insert(name.clone(), value) };
-        former.unwrap_or(0) != value
+        let growth = value.wrapping_sub(former.unwrap_or(0));
+        if let Topic::Subscribers(kind) = topic {
+            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((topic.number(), name));
+            self.subscribers_print = self.subscribers_print.wrapping_add(hash.wrapping_mul(growth));
+            match kind {
+                SubscriptionKind::Pattern => {
+                    self.pattern_subscribers = self.pattern_subscribers.wrapping_add(growth);
+                }
+                _ => self.channel_subscribers_max = self.channel_subscribers_max.max(value),
+            }
+        }
+        growth != 0
     }
 
     fn len(&self) -> usize {
-        self.0.iter().map(HashMap::len).sum()
+        self.rows.iter().map(HashMap::len).sum()
     }
 }
 
@@ -109,6 +128,8 @@ pub struct Presence {
     known_until: audience::KnownUntil,
     /// The queues whose tickets at other members have changed.
     changed_queues: Vec<Arc<[u8]>>,
+    /// The print of the subscribers that the core has.
+    reported_print: u64,
 }
 
 impl Presence {
@@ -162,6 +183,27 @@ impl Presence {
             matching.fold(direct, |sum, (_, count)| sum.saturating_add(*count))
         };
         u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
+    /// Passes the subscribers of all members to the core, if they have changed.
+    #[inline]
+    pub fn report_subscribers(&mut self, node: &mut Node) {
+        let print = self.tables(true).fold(0, |sum, it| it.subscribers_print.wrapping_add(sum));
+        if std::mem::replace(&mut self.reported_print, print) != print {
+            node.machine_mut().set_subscribers(self.encode_subscribers());
+        }
+    }
+
+    #[cold]
+    fn encode_subscribers(&self) -> Vec<u8> {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        let rows = [Channel, Pattern, ShardChannel].into_iter().flat_map(|kind| {
+            let rows = self.tables(true).flat_map(move |table| table.of(Topic::Subscribers(kind)));
+            rows.map(move |(name, count)| (kind, &**name, *count))
+        });
+        let bounds =
+            self.tables(true).flat_map(|it| [it.channel_subscribers_max, it.pattern_subscribers]);
+        encode_subscribers(rows, bounds.fold(0, u64::saturating_add))
     }
 
     /// Whether any node has a subscriber.

@@ -396,7 +396,7 @@ impl Host for Reactor {
     }
 
     fn volumes(&mut self) -> Option<kvorum_storage::budget::Volumes> {
-        self.group.measure_disks()
+        self.group.measure_disks(self.clients.server.shards.logins.machine_secret_print())
     }
 
     fn receive(&mut self, now: &Now) -> Result<(), Fatal> {
@@ -447,6 +447,7 @@ impl Host for Reactor {
         admin.report_events(now, &mut group.replica.node);
         clients.follow_cluster(now, group);
         clients.maintain_store(now, group);
+        clients.release_replies(&group.replica.node);
         if !group.replica.watchers.is_empty() {
             // A watch that lags may read cold values.
             group.run_commands(|group| clients.notify_watchers(now, &mut group.replica));

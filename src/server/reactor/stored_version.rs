@@ -1,4 +1,4 @@
-//! Reacts when the node's data begins to need a higher cluster version.
+//! Records the cluster version and the history ID of the node's data in files of their own.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use kvorum_protocol::cluster_version::{OLDEST, features_above, first_release};
 
 use kvorum_core::Node;
 use kvorum_storage::disk::Disk;
-use kvorum_storage::wal;
+use kvorum_storage::{history_id, wal};
 
 use crate::threads;
 
@@ -16,14 +16,15 @@ use crate::threads;
 pub struct StoredVersion {
     disk: Arc<dyn Disk>,
     version: u16,
-    /// The thread that writes the guard file.
-    writer: Option<JoinHandle<()>>,
+    history_id: u64,
+    /// The threads that write the files.
+    writers: Vec<JoinHandle<()>>,
 }
 
 impl StoredVersion {
     /// Starts at the version of an empty directory.
     pub fn new(disk: Arc<dyn Disk>) -> StoredVersion {
-        StoredVersion { disk, version: OLDEST, writer: None }
+        StoredVersion { disk, version: OLDEST, history_id: 0, writers: Vec::new() }
     }
 
     /// Logs a new version, and guards the directory against older releases.
@@ -33,11 +34,21 @@ impl StoredVersion {
             self.version = node.machine().versions().stored();
             self.on_raise(node.config().held_version);
         }
+        if node.state().metadata.history_id > self.history_id {
+            self.on_history_id(node);
+        }
+    }
+
+    #[cold]
+    fn on_history_id(&mut self, node: &Node) {
+        let (id, index) = (node.state().metadata.history_id, node.applied());
+        self.history_id = id;
+        self.write("the history ID is not stored", move |disk| history_id::keep(disk, id, index));
     }
 
     #[cold]
     fn on_raise(&mut self, held: Option<u16>) {
-        let (disk, version) = (Arc::clone(&self.disk), self.version);
+        let version = self.version;
         let release = first_release(version).unwrap_or_default();
         let state = format!("cluster version {version}: the data needs release {release} or later");
         match held {
@@ -50,19 +61,25 @@ impl StoredVersion {
                 features_above(held)
             ),
         }
-        let warn = |error: &dyn Display| {
-            log::warn!(
-                "older releases are not locked out of the data until the next start: {error}"
-            );
-        };
-        let guard = move || wal::guard(&*disk, version).unwrap_or_else(|error| warn(&error));
-        let spawned = threads::spawn("kvorum-guard", guard);
-        self.writer = spawned.inspect_err(|error| warn(error)).ok();
+        let loss = "older releases are not locked out of the data";
+        self.write(loss, move |disk| wal::guard(disk, version));
     }
 
-    /// Waits until the guard file is written. A destructor must not wait, because the shutdown time
+    /// Starts to write a file. `loss` describes the consequence of a failure.
+    fn write<E: Display>(
+        &mut self,
+        loss: &'static str,
+        write: impl FnOnce(&dyn Disk) -> Result<(), E> + Send + 'static,
+    ) {
+        let disk = Arc::clone(&self.disk);
+        let warn = move |error: &dyn Display| log::warn!("{loss} until the next start: {error}");
+        let write = move || write(&*disk).unwrap_or_else(|error| warn(&error));
+        self.writers.extend(threads::spawn("kvorum-guard", write).inspect_err(|it| warn(it)));
+    }
+
+    /// Waits until the files are written. A destructor must not wait, because the shutdown time
     /// limit no longer applies when it runs.
     pub fn finish(&mut self) {
-        _ = self.writer.take().map(JoinHandle::join);
+        self.writers.drain(..).for_each(|writer| _ = writer.join());
     }
 }

@@ -34,6 +34,8 @@ pub struct ClientState {
     pub waiting_bytes: usize,
     /// Whether its next request waits until nothing else does.
     is_paused_until_answered: bool,
+    /// Whether it waits for a write that drops a search index.
+    pub awaits_deletion: bool,
     /// Error code of the last rejected request, read by the request observers.
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
@@ -80,6 +82,7 @@ impl ClientState {
             unapplied_value_bytes: 0,
             waiting_bytes: 0,
             is_paused_until_answered: false,
+            awaits_deletion: false,
             refusal: None,
             admission_deadline: None,
             write_quorum: None,
@@ -149,5 +152,6 @@ impl ClientState {
     #[inline]
     pub fn on_all_answered(&mut self) {
         (self.waiting_bytes, self.is_paused_until_answered) = (0, false);
+        self.awaits_deletion = false;
     }
 }

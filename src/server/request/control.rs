@@ -167,6 +167,7 @@ pub fn apply_effect(
             turn.pubsub.trackers.disable(client.id);
         }
     }
+    turn.pubsub.subscribers.presence.report_subscribers(turn.node);
     // In a store, the leader accepts the messages of other groups once it knows of the subscriber.
     let is_in_store = mode == Mode::Cluster && turn.server.shards.is_sharded();
     if changes_counts && (mode == Mode::Standalone || is_in_store) {

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use kvorum_commands::acl::{DEFAULT, uses_leases};
+use kvorum_commands::drops_index;
 use kvorum_commands::{CommandNumber, ExportCommand};
 use kvorum_core::{Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome};
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
@@ -81,10 +82,18 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        if self.access.is_checked || self.user() != DEFAULT && uses_leases(request) {
-            return self.check_and_execute(turn, tag, request, options, emit);
+        let outcome = match self.access.is_checked || self.user() != DEFAULT && uses_leases(request)
+        {
+            true => self.check_and_execute(turn, tag, request, options, emit),
+            false => self.execute_authorized(turn, tag, request, options, emit),
+        };
+        // The next requests must not see the documents that are still being deleted.
+        let is_waiting = outcome == Outcome::Waiting;
+        if matches!(request, Request::Write(it) if is_waiting && drops_index(&it.op)) {
+            self.awaits_deletion = true;
+            self.pause_until_answered();
         }
-        self.execute_authorized(turn, tag, request, options, emit)
+        outcome
     }
 
     #[inline]

@@ -125,6 +125,11 @@ impl GroupLogins {
         self.machine_password.is_some()
     }
 
+    /// Returns 16 bits of a hash of the machines' password, which are too few to help guess it.
+    pub fn machine_secret_print(&self) -> Option<u32> {
+        self.machine_password.as_ref().map(|it| crc32fast::hash(it.as_bytes()) >> 16)
+    }
+
     /// Whether this is the password of the machines.
     pub fn is_machine(&self, password: &[u8]) -> bool {
         self.machine_password.as_ref().is_some_and(|it| is_same_secret(it.as_bytes(), password))

@@ -148,6 +148,9 @@ impl Prepared {
         let Some(listener) = self.ports.peers.take() else { return Ok(None) };
         let Opened { disk, data, start, .. } = &self.opened;
         let identity = data.writer.identity();
+        let (owner, is_new) =
+            ((config.id, identity.incarnation), data.recovery.members().is_none());
+        let known = load_known(&**disk, owner, is_new).map_err(ServeError::Known)?;
         Ok(Some(PeersConfig {
             id: config.id,
             members: start.members.clone(),
@@ -164,7 +167,7 @@ impl Prepared {
             incarnation: identity.incarnation,
             durable: LogTail { term: data.recovery.term(), last: data.recovery.claimed_index() },
             listener,
-            known: load_known(&**disk).map_err(ServeError::Known)?,
+            known,
             secret: self.credentials.cluster_secret.take(),
             security: self.credentials.tls.peers.take(),
             trace: config.trace_peers,

@@ -26,7 +26,7 @@ use crate::outcome::{Applied, Outcome};
 use crate::replies::Replies;
 use crate::sessions::{Known, Sessions};
 use crate::shards::{Route, route};
-use crate::store::{HashSecret, Store};
+use crate::store::{HashSecret, Store, tier};
 
 pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
@@ -314,6 +314,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
                 !parts.metadata.rules().protects_locks && Rules::of(version).protects_locks;
             parts.metadata.version = parts.metadata.version.max(version);
             parts.store.keeps_creation = true;
+            tier::set_format(parts.store, parts.metadata.rules());
             parts.store.rekey(HashSecret(u128::from_le_bytes(*secret)));
             if upgrades_locks {
                 parts.writer(index).upgrade_locks();
@@ -327,6 +328,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
+    parts.metadata.begin_history(parts.store.time());
     let since = parts.store.clock.previous_time();
     parts.writer(index).record_outage(since);
     Steps::of(&mut parts.writer(index)).lift_fence();

@@ -147,7 +147,7 @@ impl<'a> KeyspaceWriter<'a> {
                 return self.note_collection(key, kind, true);
             }
             if let Some(extent) = item.absent_extent() {
-                return self.history.note_cold(self.version, self.database, key, extent);
+                return self.history.note_cold(self.version, self.database, key, &extent);
             }
             let shared = || may_share.then_some(item);
             self.history.note_set(self.version, self.database, key, item.value(), shared);

@@ -182,6 +182,12 @@ impl Databases {
         self.all[..DATABASES.into()].iter().map(|database| database.data_bytes).sum()
     }
 
+    /// Returns the part of [`data_bytes`](Databases::data_bytes) at one store index.
+    #[must_use]
+    pub fn data_bytes_in(&self, database: u8) -> u64 {
+        self[database].data_bytes
+    }
+
     /// Returns a fingerprint of a database that changes with its keys and values.
     #[inline]
     #[must_use]

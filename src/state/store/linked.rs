@@ -12,7 +12,7 @@
 use kvorum_collections::{Kind, PageContents, Summary};
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::limits::DATABASES;
-use kvorum_values::Place;
+use kvorum_values::{Owner, Place};
 
 use super::item::{CollectionFacts, ValueFacts};
 use super::{EncodedItem, Fields, Form};
@@ -30,6 +30,17 @@ pub struct Link {
     /// The place of the record.
     pub place: Place,
     pub(super) facts: Facts,
+}
+
+impl Link {
+    /// Returns the owner of the record, given the item that has this link.
+    #[must_use]
+    pub fn owner(&self, item: &EncodedItem<'_>) -> Owner {
+        match &self.facts {
+            Facts::Value(facts) => facts.owner(item.key, item.fields.form),
+            Facts::Page(contents) => Owner::of_page(contents),
+        }
+    }
 }
 
 /// An item of an incremental snapshot.

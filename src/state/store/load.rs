@@ -3,7 +3,7 @@
 use kvorum_collections::{CollectionRef, Large, Page};
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::limits::DB_SLOTS;
-use kvorum_values::{PageRecord, Record};
+use kvorum_values::{Owner, PageRecord, Record};
 
 use super::databases::Database;
 use super::field_expiry::FieldExpiry;
@@ -103,7 +103,8 @@ fn extend(large: &mut Large, encoded: &EncodedItem<'_>, stored: Stored) -> Optio
     match stored {
         None => large.extend(encoded.piece()?).ok(),
         Some((record, Facts::Page(contents))) => {
-            large.push_page(Page { source: PageRecord::new(record), contents }).ok()
+            let source = PageRecord::new(record, Owner::of_page(&contents));
+            large.push_page(Page { source, contents }).ok()
         }
         Some((_, Facts::Value(_))) => None,
     }

@@ -109,6 +109,8 @@ pub struct Store {
     /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
     search: Option<Box<search::Indexes>>,
+    /// Whether the documents of a dropped index have yet to be deleted.
+    has_pending_deletions: bool,
     /// The indexes of leases and locks.
     pub leases: Leases,
     /// The indexes of the etcd keyspace.
@@ -159,6 +161,7 @@ impl Store {
             scratch: Scratch::default(),
             orders: Orders::default(),
             search: None,
+            has_pending_deletions: false,
             leases: Leases::default(),
             etcd: kvorum_etcd::Keyspace::default(),
             registry: registry::Registry::default(),

@@ -51,7 +51,9 @@ impl<'a> Wanted<'a> {
     #[must_use]
     pub fn absent_bytes(&self) -> usize {
         match self {
-            Wanted::Value(item) => item.absent_extent().map_or(0, |it| it.value_len()),
+            Wanted::Value(item) => {
+                item.record().filter(|_| item.is_absent()).map_or(0, |it| it.value_len())
+            }
             Wanted::Page(page) if page.is_absent() => page.extent().value_len(),
             Wanted::Page(_) | Wanted::Ahead { .. } => 0,
         }

@@ -102,6 +102,15 @@ pub enum SnapshotError {
         /// The expected cluster ID.
         expected: ClusterId,
     },
+    /// The snapshot has the cluster ID of the log, but another history.
+    #[error(
+        "{path} does not belong to the log in its directory: it comes from another or an earlier \
+         cluster with the same member list; move it out of the directory"
+    )]
+    OtherHistory {
+        /// The file.
+        path: PathBuf,
+    },
     /// The snapshot's index differs from the one in its name or announced by its sender.
     #[error(
         "{path} is the snapshot at index {found}, not at {expected}; move it out of the directory"

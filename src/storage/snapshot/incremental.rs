@@ -10,7 +10,9 @@ use kvorum_core::SnapshotHead;
 use kvorum_core::snapshot::u64_at;
 use kvorum_core::state::store::{Body, LinkedItem};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
-use kvorum_values::{Damage, LinkedSegments, SegmentFile, ValueFiles, link_name, linked_segment};
+use kvorum_values::{
+    Damage, LinkedSegments, Salt, SegmentFile, ValueFiles, link_name, linked_segment,
+};
 
 use super::error::SnapshotError;
 use super::layout::{
@@ -22,26 +24,46 @@ use super::sequence::{ChunkLocation, Sequence};
 use super::{DAMAGED_SUFFIX, io_error, read_unaligned};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, PRESERVED_NAME, ReadFile};
 
+/// Separates the numbers of the segments from their salts.
+const NO_SEGMENT: [u8; 4] = [0; 4];
+
 /// The contents of the LINKS chunk.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Links {
     /// The length of the equivalent full snapshot.
     pub full_bytes: u64,
-    /// The numbers of the linked segments.
-    pub segments: Vec<u32>,
+    /// The number and the salt of each linked segment.
+    pub segments: Vec<(u32, Salt)>,
 }
 
 impl Links {
     pub fn encode(&self) -> Vec<u8> {
-        let numbers = self.segments.iter().flat_map(|number| number.to_le_bytes());
-        self.full_bytes.to_le_bytes().into_iter().chain(numbers).collect()
+        let mut body = self.full_bytes.to_le_bytes().to_vec();
+        body.extend(self.numbers().flat_map(u32::to_le_bytes));
+        if self.segments.iter().any(|(_, salt)| *salt != Salt::LEGACY) {
+            body.extend(NO_SEGMENT);
+            body.extend(self.segments.iter().flat_map(|(_, salt)| salt.0.to_le_bytes()));
+        }
+        body
     }
 
     fn decode(body: &[u8]) -> Option<Links> {
-        let (full_bytes, numbers) = body.split_first_chunk()?;
-        let (numbers, []) = numbers.as_chunks() else { return None };
-        let segments = numbers.iter().copied().map(u32::from_le_bytes).collect();
+        let (full_bytes, rest) = body.split_first_chunk()?;
+        let (words, []) = rest.as_chunks() else { return None };
+        let numbers = words.split(|it| *it == NO_SEGMENT).next()?;
+        let salts = match words.get(numbers.len() + 1..).map(|it| it.as_flattened().as_chunks()) {
+            None => vec![Salt::LEGACY; numbers.len()],
+            Some((salts, [])) if salts.len() == numbers.len() => {
+                salts.iter().map(|it| Salt(u64::from_le_bytes(*it))).collect()
+            }
+            Some(_) => return None,
+        };
+        let segments = numbers.iter().copied().map(u32::from_le_bytes).zip(salts).collect();
         Some(Links { full_bytes: u64::from_le_bytes(*full_bytes), segments })
+    }
+
+    pub fn numbers(&self) -> impl Iterator<Item = u32> {
+        self.segments.iter().map(|(number, _)| *number)
     }
 
     /// Reads the links of a key file, to which its last block leads.
@@ -84,11 +106,11 @@ impl Links {
     /// Opens all links for reading. They then stay readable if the snapshot is removed.
     pub fn open(&self, disk: &dyn Disk, name: &str) -> Result<LinkedSegments, SnapshotError> {
         let mut files = Vec::new();
-        self.for_each(disk, name, |number| {
+        self.for_each(disk, name, |(number, salt)| {
             let (path, file) =
                 (disk.path(&link_name(number)), disk.open_to_read(&link_name(number))?);
             let len = usize::try_from(file.bytes()?).unwrap_or(usize::MAX);
-            files.push((number, Box::new(LinkFile { path, file: file.into() }) as _, len));
+            files.push(((number, salt), Box::new(LinkFile { path, file: file.into() }) as _, len));
             Ok(())
         })?;
         Ok(LinkedSegments::detached(files))
@@ -102,7 +124,7 @@ impl Links {
         files: &ValueFiles,
     ) -> Result<LinkedSegments, SnapshotError> {
         let mut segments = LinkedSegments::default();
-        self.for_each(disk, name, |number| files.adopt(number, &mut segments))?;
+        self.for_each(disk, name, |segment| files.adopt(segment, &mut segments))?;
         Ok(segments)
     }
 
@@ -111,10 +133,10 @@ impl Links {
         &self,
         disk: &dyn Disk,
         name: &str,
-        mut open: impl FnMut(u32) -> io::Result<()>,
+        mut open: impl FnMut((u32, Salt)) -> io::Result<()>,
     ) -> Result<(), SnapshotError> {
-        for &number in &self.segments {
-            let (Err(error), link) = (open(number), link_name(number)) else { continue };
+        for &segment in &self.segments {
+            let (Err(error), link) = (open(segment), link_name(segment.0)) else { continue };
             if error.kind() == io::ErrorKind::NotFound && Links::of(disk, name)? == *self {
                 let cause = "the file is missing".to_owned();
                 let damage = Damage { path: disk.path(&link), offset: 0, cause };
@@ -177,8 +199,9 @@ impl<'a> Portion<'a> {
     /// Reads the values, and returns the body of the full chunk. `path` is that of the key file.
     pub fn expand(&self, segments: &LinkedSegments, path: &Path) -> Result<Vec<u8>, SnapshotError> {
         let damaged = |damage| SnapshotError::Values { path: path.to_owned(), damage };
-        let extents =
-            self.0.iter().map(|it| it.link.map(|it| segments.extent(it.place)).transpose());
+        let extents = self.0.iter().map(|LinkedItem { item, link, .. }| {
+            link.map(|link| segments.extent(link.place, link.owner(item))).transpose()
+        });
         let extents: Vec<_> = extents.collect::<Result<_, _>>().map_err(damaged)?;
         let mut body = Body::default();
         body.bytes.reserve(self.full_len());
@@ -245,7 +268,7 @@ fn listed_and_linked(disk: &dyn Disk) -> Result<[BTreeSet<u32>; 2], SnapshotErro
     let mut listed = BTreeSet::new();
     for name in names.iter().filter(|name| keys_index(name).is_some()) {
         match Links::of(disk, name) {
-            Ok(links) => listed.extend(links.segments),
+            Ok(links) => listed.extend(links.numbers()),
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
         }
@@ -305,7 +328,7 @@ pub fn remove_unused_links(
         }
     }
     for name in names.iter().filter(has_links) {
-        Links::of(disk, name)?.segments.iter().for_each(|number| _ = unused.remove(number));
+        Links::of(disk, name)?.numbers().for_each(|number| _ = unused.remove(&number));
     }
     if !unused.is_empty() {
         // A power failure must not bring back a key file without its links.

@@ -1,11 +1,12 @@
 //! Converts a snapshot to an older cluster version, for the command line of a release that
 //! supports no later one. Its `export` and `backup` parse the snapshot that they download.
 //!
-//! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
-//! as if they had expired. Before version 9, there is no position of a followed export, no class of
-//! events for arrays, and no count of repeated Lock calls. A snapshot cannot be converted if it has
-//! a type that the version lacks, a pending entry without a consumer, attributes, a scheduled
-//! flush, a search index, a Consul session or a catalog, or if the etcd keyspace has been used.
+//! Sessions are left out, and so is an unfinished `FT.DROPINDEX DD`. Version 3 also loses the
+//! replicated settings, and leases and leased keys as if they had expired. Before version 9, there
+//! is no position of a followed export, no class of events for arrays, and no count of repeated
+//! Lock calls. A snapshot cannot be converted if it has a type that the version lacks, a pending
+//! entry without a consumer, attributes, a scheduled flush, a search index, a Consul session or a
+//! catalog, or if the etcd keyspace has been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
@@ -13,14 +14,14 @@
 
 use kvorum_collections::Piece;
 use kvorum_collections::stream::Part;
-use kvorum_commands::NOTIFY_KEYSPACE_EVENTS;
 use kvorum_commands::changes::EXPORT_RECORD;
+use kvorum_commands::{NOTIFY_KEYSPACE_EVENTS, Record};
 use kvorum_core::state::consul::is_registered;
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::settings::SWAP_PREFIX;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_core::state::store::leases::{CONSUL_TIMER, id_of};
-use kvorum_core::state::store::search::Catalog;
+use kvorum_core::state::store::search::{Catalog, Deletions};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{
     CONSUL, DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS,
@@ -76,6 +77,7 @@ impl<'a> Downgrade<'a> {
         count_chunk(size_of::<Totals>(), 0);
         let mut head = reader.head().clone();
         head.metadata.version = head.metadata.version.min(version);
+        head.metadata.history_id = 0;
         head.keys = totals.keys;
         head.state_hash = head.metadata.hash(digest::state(sum, Sum::default()));
         body.clear();
@@ -145,6 +147,7 @@ fn kept_items<'a>(
     let rules = Rules::of(version);
     let items = items(chunk).filter(move |item| rules.has_shards || record_in(item).is_none());
     let items = items.filter_map(move |item| match item.fields.database {
+        SETTINGS if !rules.drops_indexed_documents && is_new_setting(item.key) => None,
         SETTINGS if !rules.follows_exports => former_setting(item),
         ETCD if !rules.counts_etcd_locks && kvorum_core::state::counts_repetitions(item.key) => {
             None
@@ -158,6 +161,11 @@ fn kept_items<'a>(
             || matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
                 && item.fields.lease.is_none()
     })
+}
+
+/// Whether cluster version 11 adds this item of [`SETTINGS`].
+fn is_new_setting(key: &[u8]) -> bool {
+    key == Deletions::KEY || key == Record::Subscribers.to_string().as_bytes()
 }
 
 /// Removes what cluster version 9 adds to an item of [`SETTINGS`].

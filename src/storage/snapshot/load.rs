@@ -96,10 +96,15 @@ pub fn load_with(
     }
     let mut state = State::with_metadata(head.metadata, secret, bounds);
     tier::enable(&mut state.store, tiering);
+    tier::set_format(&state.store, head.metadata.rules());
     // Advance the clock first, so that expired keys do not reappear.
     state.store.clock.advance(head.end.index, head.end.time);
     source.load_sessions(&head, &locations, &mut state)?;
     source.load_items(&head, &locations, threads, &mut state)?;
+    if let Some(Values::Adopted(segments)) = values {
+        let foreign = |damage| SnapshotError::Values { path: disk.path(&name), damage };
+        segments.verify_origin().map_err(foreign)?;
+    }
     if state.hash() != head.state_hash && omitted.is_none() {
         return Err(corrupt(disk, &name, &last, Fault::StateHash));
     }
@@ -348,7 +353,9 @@ impl<'a> Source<'a> {
                 while !body.is_empty() {
                     let (LinkedItem { item, link, .. }, rest) =
                         LinkedItem::decode(body).map_err(|it| corrupt(Fault::Body(it)))?;
-                    let record = link.map(|link| segments.record(link.place)).transpose();
+                    let record = link
+                        .map(|link| segments.record(link.place, || link.owner(&item)))
+                        .transpose();
                     let record = record
                         .map_err(|damage| SnapshotError::Values { path: path.clone(), damage })?;
                     let is_new = match link.zip(record) {

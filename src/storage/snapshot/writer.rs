@@ -97,7 +97,7 @@ impl SnapshotWriter {
 
     /// Returns the numbers of the segments that it has linked.
     pub(crate) fn linked_segments(&self) -> impl Iterator<Item = u32> {
-        self.linker.iter().flat_map(Linker::segments)
+        self.linker.iter().flat_map(Linker::segments).map(|(number, _)| number)
     }
 
     /// Claims disk space for a file of up to `bytes`, before other files take it.

@@ -82,6 +82,7 @@ impl Snapshots {
             Some(_) => limit.min(reached_by_members(node)),
             None => limit,
         };
+        let limit = self.catch_up.claimed().map_or(limit, |claimed| limit.min(claimed));
         let upto = node.raft_mut().compact(limit, has_space);
         if upto <= self.compaction.released {
             return None;

@@ -5,8 +5,8 @@ use kvorum_core::state::store::Size;
 use kvorum_core::state::store::tier::Tier;
 use kvorum_core::{Instant, Node};
 
-use super::Snapshots;
 use super::space::Figures;
+use super::{Snapshots, catch_up};
 use crate::SnapshotJob;
 use crate::budget::{Budget, scale};
 use crate::snapshot::SnapshotInfo;
@@ -78,8 +78,16 @@ impl Snapshots {
             (node.raft().log().capacity().is_last(), self.compaction.archived.is_some());
         let values = Tier::of(node.store()).map_or(u64::MAX, |it| it.files().quota() as u64);
         self.incremental.scrub(now, node);
+        let newest_full = self.kept.first().map_or(0, |newest| newest.bytes);
+        self.undo
+            .update(node, if self.is_taking() { 0 } else { newest_full.saturating_sub(snapshot) });
+        self.borrows = self.catch_up.claimed().is_some() || self.borrows && files > share;
+        // The budget has space for a full snapshot from a leader, which a leader does not need.
+        let spare = snapshot.saturating_sub(self.next_file_bytes(node) + self.retired_bytes(node));
         let figures = Figures {
-            share,
+            share: share + if self.borrows { spare / 2 } else { 0 },
+            full_files: files.max(self.log_bytes + newest_full),
+            is_incremental: self.incremental.tier(node).is_some(),
             segment,
             snapshot,
             deletions,
@@ -90,6 +98,7 @@ impl Snapshots {
             has_archive,
         };
         self.space.update(now, figures);
+        self.update_claims(now, node, newest_full);
         if self.space.is_exceeded_by(files) {
             self.keep_newest(1);
             self.compaction.at = now;
@@ -111,6 +120,20 @@ impl Snapshots {
         }
     }
 
+    fn update_claims(&mut self, now: Instant, node: &Node, snapshot: u64) {
+        let (appended, log) = (self.appended_bytes, self.log_bytes);
+        let figures =
+            catch_up::Figures { appended, log, allowance: self.log_allowance(), snapshot };
+        let (floor, newest) = (node.raft().log().floor(), self.newest());
+        let lagging = node.raft().progress().filter(|member| {
+            member.durable < newest
+                && member.spares >= floor
+                && !self.space.is_short()
+                && !node.machine().report_of(member.id).conditions.lack_space()
+        });
+        self.catch_up.update(now, figures, lagging);
+    }
+
     /// Returns the size to which the data must shrink, while its snapshot does not fit.
     #[must_use]
     pub fn data_bytes_max(&self, node: &Node) -> u64 {
@@ -120,10 +143,14 @@ impl Snapshots {
         (bytes - bytes / 32).saturating_sub(FRAME_BYTES + session_bytes(node))
     }
 
-    /// Whether the log must not grow now, because it would take the space of a snapshot.
+    /// Whether the log must not grow now, because it would take the space of a snapshot, or outrun
+    /// a member that catches up.
     #[inline]
     #[must_use]
     pub fn pauses_log(&self, now: Instant) -> bool {
+        if self.catch_up.pauses_log(self.appended_bytes) {
+            return true;
+        }
         if !self.is_taking() {
             return (self.is_delayed || self.space.awaits_space(now))
                 && self.uncovered_bytes() > self.log_allowance() / 2;

@@ -23,6 +23,10 @@ const SCRUB_DELAY: Duration = Duration::from_secs(10 * 60);
 const SCRUB_STEP: Duration = Duration::from_millis(900);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
+/// The value files of release 0.1.4 are rewritten at this rate, with at least this pause between.
+const REWRITTEN_BYTES_PER_MS: u64 = 4 << 10;
+const REWRITE_PAUSE: Duration = Duration::from_secs(60);
+
 /// The time between two checks that the links exist.
 const LINKS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -49,6 +53,7 @@ pub(super) struct Incremental {
     scrub: Scrub,
     scrub_at: Option<Instant>,
     links_checked_at: Instant,
+    rewrite_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -123,13 +128,19 @@ impl Incremental {
         self.is_replaced = true;
     }
 
-    /// Takes a step of the scrub, if one is due.
+    /// Restores deleted links, rewrites a legacy segment and takes a step of the scrub, as far as
+    /// these are due.
     pub fn scrub(&mut self, now: Instant, node: &Node) {
         let Some(tier) = self.tier(node) else { return };
         let pause = |pause| if tier.settings().spills_everything { SCRUB_STEP } else { pause };
         if now.since(self.links_checked_at) >= pause(LINKS_INTERVAL) {
             self.links_checked_at = now;
             tier.files().restore_links();
+        }
+        if now >= *self.rewrite_at.get_or_insert_with(|| now.after(pause(SCRUB_DELAY))) {
+            let bytes = tier.files().rewrite_legacy_segment().unwrap_or(0) as u64;
+            let duration = Duration::from_millis(bytes / REWRITTEN_BYTES_PER_MS);
+            self.rewrite_at = Some(now.after(pause(duration.max(REWRITE_PAUSE))));
         }
         if now >= *self.scrub_at.get_or_insert_with(|| now.after(pause(SCRUB_DELAY))) {
             self.scrub_at = Some(now.after(SCRUB_STEP));

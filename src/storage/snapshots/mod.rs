@@ -5,8 +5,10 @@
 //! then copies a slice, first of the sessions and then of the key table, for
 //! [`SnapshotWork`](super::SnapshotWork) to write. Copying takes a fixed share of the time under
 //! load, and all of it when the node is idle. A small disk needs earlier snapshots (`space`).
-//! With tiering, they can leave the cold values in their files (`incremental`).
+//! With tiering, they can leave the cold values in their files (`incremental`). They wait for a
+//! member that catches up (`catch_up`), and after a mass deletion (`undo`).
 
+mod catch_up;
 mod compaction;
 mod config;
 mod disk_budget;
@@ -15,6 +17,7 @@ mod loading;
 mod space;
 mod stopped;
 mod throttle;
+mod undo;
 mod walking;
 
 use std::fmt::Display;
@@ -31,6 +34,7 @@ use kvorum_protocol::{LogIndex, NodeId};
 use super::{SnapshotDone, SnapshotJob};
 use crate::snapshot::{SnapshotError, SnapshotInfo};
 use crate::wal::is_out_of_space;
+use catch_up::CatchUp;
 use compaction::Compaction;
 use disk_budget::estimated_bytes;
 use incremental::Incremental;
@@ -38,6 +42,7 @@ use loading::Loading;
 use space::Space;
 use stopped::StoppedMembers;
 use throttle::Throttle;
+use undo::Undo;
 use walking::Walking;
 
 pub use config::{SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
@@ -98,6 +103,10 @@ pub struct Snapshots {
     space: Space,
     incremental: Incremental,
     stopped: StoppedMembers,
+    catch_up: CatchUp,
+    /// Whether the log uses more than its share of the budget, for a member that catches up.
+    borrows: bool,
+    undo: Undo,
     /// A snapshot is due, but the state is not ready for it.
     is_delayed: bool,
     /// The estimated size of the current snapshot, and the part that is written.
@@ -150,6 +159,9 @@ impl Snapshots {
             loading: Loading::default(),
             space: Space::new(kept.iter().map(|it| it.bytes).fold(log_bytes, u64::max)),
             stopped: StoppedMembers::default(),
+            catch_up: CatchUp::default(),
+            borrows: false,
+            undo: Undo::default(),
             is_delayed: false,
             expected_bytes: 0,
             written_bytes: 0,
@@ -388,10 +400,25 @@ impl Snapshots {
         if now.monotonic < self.retry_at {
             return false;
         }
+        let has_grown = || {
+            let uncovered = self.uncovered_bytes();
+            uncovered > self.log_bytes_max(node)
+                && !(self.keeps_deleted_data(node) && uncovered <= self.undo_log_bytes_max(node))
+        };
         self.is_asked_for()
             || self.space.wants_snapshot()
-            || self.uncovered_bytes() > self.log_bytes_max(node)
-            || self.is_outdated(node)
+            || (has_grown() || self.is_outdated(node)) && !self.catch_up.holds_snapshot()
+    }
+
+    /// Whether the present files should stay, because they can undo a mass deletion.
+    fn keeps_deleted_data(&self, node: &Node) -> bool {
+        self.space.may_keep_deleted_data() && self.undo.has_deletion(node)
+    }
+
+    /// Returns the limit of the log of a node without tiering, which applies meanwhile.
+    fn undo_log_bytes_max(&self, node: &Node) -> u64 {
+        let max = LOG_BYTES_BETWEEN_SNAPSHOTS_MAX.max(self.trigger.log_bytes_min);
+        self.full_log_bytes_max(node).min(max)
     }
 
     /// Whether the newest snapshot should be written again, even if the state is the same.
@@ -400,8 +427,9 @@ impl Snapshots {
         let is_log_full = || node.raft().log().capacity().is_last();
         // After a mistaken deletion, `space` decides how long the old files stay.
         let frees_much = || {
-            (!self.space.has_shrunk() || self.space.wants_snapshot())
-                && self.incremental.has_much_retired(node, is_log_full())
+            self.incremental.has_much_retired(node, is_log_full())
+                && (self.space.wants_snapshot()
+                    || !self.space.has_shrunk() && !self.keeps_deleted_data(node))
         };
         (self.incremental.has_changed(node) || frees_much())
             && !self.kept.is_empty()
@@ -425,6 +453,7 @@ impl Snapshots {
             return;
         }
         let Some(head) = node.machine_mut().snapshot_walk().begin() else { return };
+        self.undo = Undo::new(node);
         let bytes = self.expected_bytes;
         let index = head.end.index;
         let secret = node.store().secret();

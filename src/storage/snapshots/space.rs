@@ -43,12 +43,24 @@ pub(super) struct Figures {
     pub deletions: u64,
     /// The snapshots and the log on the disk.
     pub files: u64,
+    /// Their size if the newest snapshot were a full one.
+    pub full_files: u64,
     /// The value files that only the newest snapshot keeps.
     pub retired: u64,
     /// The quota of the value files. A start needs as much of it as the snapshot and the log hold.
     pub values: u64,
     pub is_log_full: bool,
     pub has_archive: bool,
+    pub is_incremental: bool,
+}
+
+impl Figures {
+    /// Whether the disk has ample space for the files of deleted data, which no archive has.
+    fn may_keep_deleted_data(&self) -> bool {
+        // Most of those files are value files then, and the share of the log is small.
+        let space = if self.is_incremental { self.values } else { self.share.min(self.values) };
+        self.files + self.retired < space / LARGE_PART && !self.is_log_full && !self.has_archive
+    }
 }
 
 /// A series of snapshots that have not fitted.
@@ -82,8 +94,7 @@ impl Space {
     }
 
     pub fn update(&mut self, now: Instant, figures: Figures) {
-        let Figures { share, snapshot, is_log_full, has_archive, .. } = figures;
-        let files = figures.files + figures.retired;
+        let Figures { share, snapshot, is_log_full, .. } = figures;
         let before = self.figures.replace(figures);
         let was_full = before.is_some_and(|it| it.is_log_full);
         if before.is_some_and(|it| it.snapshot > snapshot) {
@@ -93,11 +104,21 @@ impl Space {
         let has_shrunk = snapshot <= self.peak_bytes / 2
             && self.peak_bytes - snapshot >= SHRUNK_BYTES_MIN.min(share / LARGE_PART);
         self.shrunk_since = has_shrunk.then(|| self.shrunk_since.unwrap_or(now));
-        let is_ample = files < share.min(figures.values) / LARGE_PART && !is_log_full;
-        let can_undo = files > self.peak_bytes / 2 && !has_archive;
-        let delay = if is_ample && can_undo { UNDO_DELAY } else { TRIM_DELAY };
+        let can_undo = figures.full_files > self.peak_bytes / 2;
+        let delay =
+            if figures.may_keep_deleted_data() && can_undo { UNDO_DELAY } else { TRIM_DELAY };
         self.is_wanted |= is_log_full && !was_full
             || self.shrunk_since.is_some_and(|since| now.since(since) >= delay);
+    }
+
+    #[inline]
+    pub fn may_keep_deleted_data(&self) -> bool {
+        self.figures.is_some_and(|it| it.may_keep_deleted_data())
+    }
+
+    /// Whether the log must give way, however little it takes.
+    pub fn is_short(&self) -> bool {
+        self.is_exceeded_by(0)
     }
 
     /// Returns the log's allowance beside a snapshot of this size.

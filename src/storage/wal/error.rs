@@ -113,6 +113,14 @@ pub enum WalError {
         /// The file.
         path: PathBuf,
     },
+    /// The log has grown since the repair that the file describes.
+    #[error(
+        "{path} is the plan of a completed repair, and would truncate later entries; delete it"
+    )]
+    PlanOutdated {
+        /// The file.
+        path: PathBuf,
+    },
     /// The directory contains no log.
     #[error("{directory}: not a kvorum data directory; check the path")]
     NoLog {

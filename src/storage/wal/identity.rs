@@ -82,7 +82,7 @@ pub(super) fn write(disk: &dyn Disk, identity: &Identity) -> io::Result<()> {
 }
 
 /// Appends a checksum line to `text`.
-pub(super) fn with_checksum(text: String) -> String {
+pub(crate) fn with_checksum(text: String) -> String {
     let crc = crc32fast::hash(text.as_bytes());
     format!("{text}crc {crc:08x}\n")
 }

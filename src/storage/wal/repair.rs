@@ -85,6 +85,15 @@ impl Promise {
         Promise { term, voted_for, former_end }
     }
 
+    /// Whether this promise was certainly made after `other`. Entries of the current term are never
+    /// truncated, so within a term only they can tell.
+    fn is_after(self, other: Promise) -> bool {
+        let has_new_vote = self.voted_for.is_some() && other.voted_for.is_none();
+        let has_new_entries =
+            self.former_end.term == self.term && self.former_end.index > other.former_end.index;
+        self.term > other.term || self.term == other.term && (has_new_vote || has_new_entries)
+    }
+
     /// Accounts for a snapshot of which only the index `claimed` is known. The node may have
     /// acknowledged it in any term up to its current one.
     fn with_snapshot(self, claimed: LogIndex) -> Promise {
@@ -178,6 +187,14 @@ pub(super) fn last_index(
     sequences: &[u64],
 ) -> Result<LogIndex, WalError> {
     Ok(last_promise(disk, identity, sequences)?.former_end.index)
+}
+
+/// Returns the last entry that the log of a stopped node has held.
+///
+/// # Errors
+/// The end of the log is missing or damaged.
+pub fn last_entry(disk: &dyn Disk, identity: &Identity) -> Result<EntryId, WalError> {
+    Ok(last_promise(disk, identity, &list_files(disk)?.sequences)?.former_end)
 }
 
 /// Reads the node's promises from the last segment. Its end must be intact, but earlier damage is
@@ -301,7 +318,7 @@ impl Plan {
     /// Reads the pending repair plan, if any.
     ///
     /// # Errors
-    /// The file is unreadable, corrupt or from another directory.
+    /// The file is unreadable, corrupt, or from another directory or an earlier repair.
     pub fn pending(disk: &dyn Disk, identity: &Identity) -> Result<Option<Plan>, WalError> {
         let bytes = match disk.read(REPAIR_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -309,8 +326,13 @@ impl Plan {
         };
         let plan = Plan::decode(&bytes);
         let plan = plan.filter(|plan| plan.incarnation == identity.incarnation);
-        let damaged = || WalError::PlanDamaged { path: disk.path(REPAIR_NAME) };
-        plan.map(Some).ok_or_else(damaged)
+        let plan = plan.ok_or_else(|| WalError::PlanDamaged { path: disk.path(REPAIR_NAME) })?;
+        match last_promise(disk, identity, &list_files(disk)?.sequences) {
+            Ok(promise) if promise.is_after(plan.promise) => {
+                Err(WalError::PlanOutdated { path: disk.path(REPAIR_NAME) })
+            }
+            _ => Ok(Some(plan)),
+        }
     }
 
     /// Removes all data after the truncation point. Idempotent.

@@ -12,8 +12,8 @@ use crate::links::LinkedSegments;
 use crate::queue::{Queue, lock};
 use crate::ring::{Fetch, Results, Ring};
 use crate::segment::{
-    Append, CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, LoadedPages, Location, PageRecord,
-    Record, Segment, Shared, read_all,
+    Append, CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, LoadedPages, Location, Owner,
+    PageRecord, Record, Salt, Segment, Shared, read_all,
 };
 use crate::volume::{ALIGNMENT, Damage, Host, Volume};
 
@@ -102,6 +102,8 @@ struct Tail {
     open: Option<(Arc<Segment>, usize)>,
     /// The free bytes of its last block, while that takes records.
     block_space: Option<usize>,
+    /// Whether new segments have a salt.
+    is_salted: bool,
 }
 
 impl ValueFiles {
@@ -240,8 +242,28 @@ impl ValueFiles {
 
     /// Stores a value, without any I/O.
     #[must_use]
-    pub fn append(&self, value: &[u8]) -> Record {
-        self.0.append(value)
+    pub fn append(&self, value: &[u8], owner: Owner) -> Record {
+        self.0.append(value, owner)
+    }
+
+    /// Gives all further records the checksum that covers a salt and their [`Owner`].
+    pub fn bind_records(&self) {
+        let tail = &mut *lock(&self.0.tail);
+        if !mem::replace(&mut tail.is_salted, true) {
+            self.0.end_block(tail);
+            tail.open = None;
+        }
+    }
+
+    /// Lets a compaction move the values of one segment from before
+    /// [`bind_records`](Self::bind_records), the oldest first. Returns its length.
+    #[must_use]
+    pub fn rewrite_legacy_segment(&self) -> Option<usize> {
+        let mut legacy = self.segments();
+        legacy.retain(|it| it.salt == Salt::LEGACY && it.live_bytes.load(Relaxed) > 0);
+        let segment = legacy.first().filter(|_| lock(&self.0.tail).is_salted)?;
+        segment.set_unlinkable();
+        Some(segment.len.load(Relaxed))
     }
 
     /// Starts to read a value.
@@ -343,15 +365,15 @@ impl ValueFiles {
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn adopt(&self, number: u32, segments: &mut LinkedSegments) -> io::Result<()> {
-        let (file, len) = self.0.volume.open_link(number)?;
-        let segment = Segment::adopted(&self.0.shared, number, file, len);
+    pub fn adopt(&self, identity: (u32, Salt), segments: &mut LinkedSegments) -> io::Result<()> {
+        let (file, len) = self.0.volume.open_link(identity.0)?;
+        let segment = Segment::adopted(&self.0.shared, identity, file, len);
         // Each restart leaves a short segment, which takes a file descriptor.
         if segments.0.len() >= SHORT_SEGMENTS_MAX && len < self.0.sizes.segment_bytes_min / 2 {
             segment.set_unlinkable();
         }
         lock(&self.0.tail).segments.push(Arc::downgrade(&segment));
-        segments.0.insert(number, segment);
+        segments.0.insert(segment.number, segment.into());
         self.0.shared.has_links.store(true, Relaxed);
         Ok(())
     }
@@ -433,7 +455,7 @@ impl Drop for ValueFiles {
 }
 
 impl Append for Files {
-    fn append_blocking(&self, value: &[u8]) -> Record {
+    fn append_blocking(&self, value: &[u8], owner: Owner) -> Record {
         // On a full disk, the blocks wait in memory for as long as that is safe.
         let unwritten_max = || match self.has_failed.load(Relaxed) {
             true => self.shared.host.emergency_bytes(),
@@ -442,7 +464,7 @@ impl Append for Files {
         while self.shared.counters.unwritten_bytes.load(Relaxed) >= unwritten_max() {
             self.shared.blocking(|| self.write_or_pause());
         }
-        self.append(value)
+        self.append(value, owner)
     }
 }
 
@@ -485,13 +507,13 @@ impl Files {
         }
     }
 
-    fn append(&self, value: &[u8]) -> Record {
+    fn append(&self, value: &[u8], owner: Owner) -> Record {
         let (tail, len) = (&mut *lock(&self.tail), value.len() + CHECKSUM_BYTES);
         let space = tail
             .block_space
             .filter(|space| *space >= len)
             .unwrap_or_else(|| self.begin_block(tail, len));
-        let record = tail.open.as_ref().expect("a block is open").0.append(value);
+        let record = tail.open.as_ref().expect("a block is open").0.append(value, owner);
         tail.block_space = Some(space - len);
         if space == len {
             self.end_block(tail);
@@ -512,7 +534,9 @@ impl Files {
             let capacity = part.clamp(least, SEGMENT_BYTES_MAX).max(len);
             tail.last_number += 1;
             let file = self.volume.segment(tail.last_number, capacity);
-            let segment = Arc::new(Segment::new(Arc::clone(&self.shared), tail.last_number, file));
+            let salt = if tail.is_salted { Salt::random() } else { Salt::LEGACY };
+            let identity = (tail.last_number, salt);
+            let segment = Arc::new(Segment::new(Arc::clone(&self.shared), identity, file));
             tail.segments.retain(|it| it.strong_count() > 0);
             tail.segments.push(Arc::downgrade(&segment));
             (segment, capacity)

@@ -83,10 +83,9 @@ impl ValueFiles {
             let mut values = vec![Vec::new(); tagged.len()];
             let extents: Vec<_> = tagged.iter().map(|(_, extent)| extent).collect();
             read_all(&extents, |position, value| values[position] = value.to_vec())?;
-            let moved = tagged
-                .iter()
-                .zip(values)
-                .map(|((tag, extent), value)| (*tag, extent.location(), files.append(&value)));
+            let moved = tagged.iter().zip(values).map(|((tag, extent), value)| {
+                (*tag, extent.location(), files.append(&value, extent.owner))
+            });
             Ok(Completed::Moved(moved.collect()))
         });
     }
@@ -114,7 +113,10 @@ impl ValueFiles {
                 let (extents, mut values) =
                     (Vec::from_iter(pages.iter().map(|it| &it.0)), Vec::new());
                 read_all(&extents, |position, value| values.push((position, value.to_vec())))?;
-                values.iter().for_each(|(at, value)| pages[*at].1.relocate(files.append(value)));
+                for (at, value) in values {
+                    let (extent, page) = &pages[at];
+                    page.relocate(files.append(&value, extent.owner));
+                }
                 Ok(Completed::Moved(Vec::new()))
             });
         }

@@ -1,25 +1,24 @@
-//! Segments, and the references to their records.
+//! A segment, and the state that all segments share.
 
+mod owner;
 mod page;
+mod record;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Instant;
 
+pub use owner::{Owner, Salt};
 pub use page::{LoadedPage, LoadedPages, PageRecord};
+pub use record::{Extent, Location, Place, Record, WeakExtent, read_all};
 
 use crate::queue::{Queue, lock};
-use crate::volume::{ALIGNMENT, Damage, Host, SegmentFile};
+use crate::volume::{Damage, Host, SegmentFile};
 
 pub const CHECKSUM_BYTES: usize = 4;
-
-/// Two records are read together if at most this many bytes lie between them, up to a total size.
-const GAP_BYTES_MAX: usize = 32 << 10;
-const RUN_BYTES_MAX: usize = 1 << 20;
 
 /// Blocking reads copy at most this much in one turn, and map the further values.
 pub const COPIED_BYTES_MAX: usize = 16 << 20;
@@ -44,7 +43,7 @@ pub struct Shared {
 /// The files, as a running command uses them.
 pub trait Append: Send + Sync {
     /// Adds a record, and waits for the disk if that lags.
-    fn append_blocking(&self, value: &[u8]) -> Record;
+    fn append_blocking(&self, value: &[u8], owner: Owner) -> Record;
 }
 
 /// The sources of the [`Statistics`](crate::Statistics).
@@ -109,6 +108,7 @@ type Block = (usize, Arc<Vec<u8>>);
 pub struct Segment {
     pub shared: Arc<Shared>,
     pub number: u32,
+    pub salt: Salt,
     /// `None` only while the segment is dropped.
     file: Option<Box<dyn SegmentFile>>,
     /// The blocks from offset `written` on. Only the last one can grow.
@@ -126,12 +126,17 @@ pub struct Segment {
 }
 
 impl Segment {
-    pub fn new(shared: Arc<Shared>, number: u32, file: Box<dyn SegmentFile>) -> Segment {
+    pub fn new(
+        shared: Arc<Shared>,
+        (number, salt): (u32, Salt),
+        file: Box<dyn SegmentFile>,
+    ) -> Segment {
         let (unwritten, written, len, live_bytes, pages) = Default::default();
         let (file, (is_sparse, is_linked, is_unlinkable)) = (Some(file), Default::default());
         Segment {
             shared,
             number,
+            salt,
             file,
             unwritten,
             written,
@@ -147,11 +152,11 @@ impl Segment {
     /// Returns the segment of a snapshot's link, which has `len` bytes.
     pub fn adopted(
         shared: &Arc<Shared>,
-        number: u32,
+        identity: (u32, Salt),
         file: Box<dyn SegmentFile>,
         len: usize,
     ) -> Arc<Segment> {
-        let mut segment = Segment::new(Arc::clone(shared), number, file);
+        let mut segment = Segment::new(Arc::clone(shared), identity, file);
         (segment.written, segment.len, segment.is_linked) = (len.into(), len.into(), true.into());
         shared.counters.file_bytes.fetch_add(len, Relaxed);
         Arc::new(segment)
@@ -176,20 +181,20 @@ impl Segment {
     }
 
     /// Appends a record to the last block, which must not be queued for writing.
-    pub fn append(self: &Arc<Segment>, value: &[u8]) -> Record {
+    pub fn append(self: &Arc<Segment>, value: &[u8], owner: Owner) -> Record {
         let mut blocks = lock(&self.unwritten);
         let (start, block) = blocks.back_mut().expect("a block is open");
         let block = Arc::get_mut(block).expect("only the writer shares a block");
         let [offset, len] = [*start + block.len(), value.len()]
             .map(|it| u32::try_from(it).expect("a segment has less than 4 GiB"));
-        let extent = Extent { segment: Arc::clone(self), offset, len };
+        let extent = Extent { segment: Arc::clone(self), offset, len, owner };
         block.extend_from_slice(value);
         block.extend_from_slice(&extent.checksum(value));
 
         let (counters, end) = (&self.shared.counters, extent.end());
         counters.file_bytes.fetch_add(end - self.len.swap(end, Relaxed), Relaxed);
         counters.unwritten_bytes.fetch_add(extent.record_len(), Relaxed);
-        Record::new(extent)
+        Record::new(extent.segment, offset, len)
     }
 
     /// Writes the first unwritten block.
@@ -224,239 +229,5 @@ impl Drop for Segment {
             .fetch_add(if *self.is_linked.get_mut() { len as u64 } else { 0 }, Relaxed);
         let file = self.file.take();
         self.shared.jobs.push(Box::new(move || drop(file)));
-    }
-}
-
-/// Identifies a record. No other record ever has the same location.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Location(u64);
-
-/// The place of a record, as a snapshot stores it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    /// The number of its segment.
-    pub segment: u32,
-    /// Its offset.
-    pub offset: u32,
-    /// The length of its value.
-    pub len: u32,
-}
-
-/// A reference to a record, which keeps its segment readable.
-#[derive(Clone)]
-pub struct Extent {
-    pub(crate) segment: Arc<Segment>,
-    pub(crate) offset: u32,
-    pub(crate) len: u32,
-}
-
-/// An [`Extent`] that does not keep its segment from being deleted.
-pub struct WeakExtent(Weak<Segment>, Place);
-
-impl WeakExtent {
-    /// Returns the extent, if its segment still exists.
-    #[must_use]
-    pub fn upgrade(&self) -> Option<Extent> {
-        Some(Extent { segment: self.0.upgrade()?, offset: self.1.offset, len: self.1.len })
-    }
-}
-
-impl Extent {
-    /// Returns a weak reference to the same record.
-    #[must_use]
-    pub fn downgrade(&self) -> WeakExtent {
-        WeakExtent(Arc::downgrade(&self.segment), self.place())
-    }
-
-    /// Returns the length of the value.
-    #[inline]
-    #[must_use]
-    pub fn value_len(&self) -> usize {
-        self.len as usize
-    }
-
-    /// Returns the identity of the record.
-    #[inline]
-    #[must_use]
-    pub fn location(&self) -> Location {
-        Location(u64::from(self.segment.number) << u32::BITS | u64::from(self.offset))
-    }
-
-    pub(crate) fn place(&self) -> Place {
-        Place { segment: self.segment.number, offset: self.offset, len: self.len }
-    }
-
-    /// Whether the value should move, so that its segment can be deleted.
-    #[inline]
-    #[must_use]
-    pub fn is_in_sparse_segment(&self) -> bool {
-        self.segment.is_sparse.load(Relaxed)
-    }
-
-    /// Reads the value while the store waits. Damage [ends the process](Host::abort).
-    pub fn read_now<T>(&self, copy: impl Fn(&[u8]) -> T) -> T {
-        let shared = &self.segment.shared;
-        shared.counters.blocking_reads.fetch_add(1, Relaxed);
-        shared
-            .blocking(|| self.read(Instant::now(), copy))
-            .unwrap_or_else(|damage| shared.host.abort(&damage))
-    }
-
-    /// Counts a blocking read, and returns whether this turn has copied too many values. The store
-    /// cannot free a value while a command runs, and a script can read more than the memory holds.
-    #[must_use]
-    pub fn is_excessive(&self) -> bool {
-        let counters = &self.segment.shared.counters;
-        counters.turn_bytes.fetch_add(self.value_len(), Relaxed) >= COPIED_BYTES_MAX
-    }
-
-    /// Maps the value if a copy would be [excessive](Self::is_excessive).
-    #[must_use]
-    pub fn map_if_excessive(&self) -> Option<&[u8]> {
-        (self.is_excessive() && self.is_written()).then(|| self.map())?
-    }
-
-    /// Maps a value that has been mapped before, possibly in an earlier turn.
-    pub(crate) fn map_again(&self) -> &[u8] {
-        self.segment.shared.counters.turn_bytes.fetch_max(COPIED_BYTES_MAX, Relaxed);
-        self.map().unwrap_or_else(|| self.abort("it is no longer readable".into()))
-    }
-
-    /// [Ends the process](Host::abort), because a running command cannot use the value.
-    pub fn abort(&self, cause: String) -> ! {
-        self.segment.shared.host.abort(&self.damage(cause))
-    }
-
-    fn map(&self) -> Option<&[u8]> {
-        let Segment { shared, .. } = &*self.segment;
-        let is_verified = lock(&shared.verified).contains(&self.location());
-        shared.blocking(|| {
-            let record = self.segment.file().map(self.start(), self.record_len(), !is_verified)?;
-            let value = if is_verified { &record[..self.value_len()] } else { self.check(record)? };
-            lock(&shared.verified).extend((value.len() > 4 * ALIGNMENT).then(|| self.location()));
-            Some(value)
-        })
-    }
-
-    pub(crate) fn read<T>(&self, since: Instant, copy: impl Fn(&[u8]) -> T) -> Result<T, Damage> {
-        let mut copied = None;
-        read_all(&[self], |_, value| copied = Some(copy(value)))?;
-        self.segment.shared.count_read(since);
-        Ok(copied.expect("the read has succeeded"))
-    }
-
-    /// Returns the descriptor of its file, if the record is written.
-    pub(crate) fn descriptor(&self) -> Option<RawFd> {
-        self.segment.file().descriptor().filter(|_| self.is_written())
-    }
-
-    pub(crate) fn start(&self) -> usize {
-        self.offset as usize
-    }
-
-    fn record_len(&self) -> usize {
-        self.value_len() + CHECKSUM_BYTES
-    }
-
-    pub(crate) fn end(&self) -> usize {
-        self.start() + self.record_len()
-    }
-
-    pub(crate) fn is_written(&self) -> bool {
-        self.end() <= self.segment.written.load(Acquire)
-    }
-
-    /// The checksum covers the location, so that it also detects a misplaced record.
-    fn checksum(&self, value: &[u8]) -> [u8; CHECKSUM_BYTES] {
-        let mut hasher = crc32fast::Hasher::new();
-        hasher.update(&self.location().0.to_le_bytes());
-        hasher.update(value);
-        hasher.finalize().to_le_bytes()
-    }
-
-    /// Returns the value at the start of `bytes`, if it is intact.
-    pub(crate) fn check<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
-        let (value, rest) = bytes.split_at_checked(self.value_len())?;
-        rest.starts_with(&self.checksum(value)).then_some(value)
-    }
-
-    /// Reports damage to the reactor.
-    fn damage(&self, cause: String) -> Damage {
-        let damage = Damage { path: self.segment.file().path(), offset: self.start(), cause };
-        self.segment.shared.report(&damage);
-        damage
-    }
-}
-
-/// Reads values in the order of their locations, and neighbors with one request to the disk. Calls
-/// `each` with the position of an extent and its value.
-///
-/// # Errors
-/// A value is damaged. [`ValueFiles::damage`](crate::ValueFiles::damage) reports it too.
-pub fn read_all(extents: &[&Extent], mut each: impl FnMut(usize, &[u8])) -> Result<(), Damage> {
-    let mut sorted: Vec<_> = extents.iter().copied().enumerate().collect();
-    sorted.sort_unstable_by_key(|(_, extent)| extent.location());
-    let runs = sorted.chunk_by(|(_, one), (_, next)| {
-        Arc::ptr_eq(&one.segment, &next.segment)
-            && next.start() <= one.end() + GAP_BYTES_MAX
-            && one.start() / RUN_BYTES_MAX == next.start() / RUN_BYTES_MAX
-            && next.is_written()
-    });
-    for run in runs {
-        let (first, last, mut damaged) = (run[0].1, run[run.len() - 1].1, None);
-        let read = first.segment.read(first.start(), last.end() - first.start(), &mut |bytes| {
-            for &(position, extent) in run {
-                match extent.check(&bytes[extent.start() - first.start()..]) {
-                    Some(value) => each(position, value),
-                    None => damaged = Some(extent),
-                }
-            }
-        });
-        read.map_err(|error| first.damage(error.to_string()))?;
-        damaged.map_or(Ok(()), |extent| Err(extent.damage("wrong checksum".into())))?;
-    }
-    Ok(())
-}
-
-/// The store's own reference to a record. The record is garbage once this is dropped.
-pub struct Record(Extent);
-
-impl Record {
-    pub(crate) fn new(extent: Extent) -> Record {
-        let Segment { live_bytes, shared, .. } = &*extent.segment;
-        for counter in [live_bytes, &shared.counters.live_bytes] {
-            counter.fetch_add(extent.record_len(), Relaxed);
-        }
-        Record(extent)
-    }
-
-    /// Returns a second reference to the same bytes, for an item that replaces this one's.
-    #[must_use]
-    pub fn duplicate(&self) -> Record {
-        Record::new(self.0.clone())
-    }
-
-    /// Returns a reference for reading.
-    #[inline]
-    #[must_use]
-    pub fn extent(&self) -> &Extent {
-        &self.0
-    }
-
-    /// Changes the totals of the memory that records save, and that their loaded copies take. They
-    /// are kept here, because an item can reach its record but not its store.
-    pub fn account(&self, saved_bytes: isize, loaded_bytes: isize) {
-        let counters = &self.0.segment.shared.counters;
-        counters.saved_bytes.fetch_add(saved_bytes, Relaxed);
-        counters.loaded_bytes.fetch_add(loaded_bytes, Relaxed);
-    }
-}
-
-impl Drop for Record {
-    fn drop(&mut self) {
-        let Segment { live_bytes, shared, .. } = &*self.0.segment;
-        for counter in [live_bytes, &shared.counters.live_bytes] {
-            counter.fetch_sub(self.0.record_len(), Relaxed);
-        }
     }
 }

@@ -7,15 +7,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
 
-use kvorum_collections::{Page, PageBytes, PageSource};
+use kvorum_collections::{Page, PageBytes, PageContents, PageSource};
 
-use super::{Extent, Record, Shared};
+use super::{Extent, Owner, Record, Shared};
 use crate::queue::lock;
 
 /// The record of a [`Page`].
 pub struct PageRecord {
     this: Weak<PageRecord>,
     record: Mutex<Record>,
+    owner: Owner,
     loaded: Mutex<Option<Arc<Loaded>>>,
     /// Whether a request has needed it since the hand has last passed it.
     is_used: AtomicBool,
@@ -52,13 +53,14 @@ impl AsRef<[u8]> for Mapped {
 impl PageRecord {
     /// Returns an absent page.
     #[must_use]
-    pub fn new(record: Record) -> Arc<PageRecord> {
+    pub fn new(record: Record, owner: Owner) -> Arc<PageRecord> {
         Arc::new_cyclic(|this| {
             let (loaded, is_used, has_read_ahead) = Default::default();
-            record.extent().segment.add_page(this.clone());
+            record.segment.add_page(this.clone());
             PageRecord {
                 this: this.clone(),
                 record: record.into(),
+                owner,
                 loaded,
                 is_used,
                 has_read_ahead,
@@ -76,7 +78,7 @@ impl PageRecord {
     /// Returns its present place.
     #[must_use]
     pub fn extent(&self) -> Extent {
-        lock(&self.record).extent().clone()
+        lock(&self.record).extent(self.owner)
     }
 
     /// Whether its bytes are only on the disk.
@@ -102,7 +104,7 @@ impl PageRecord {
     }
 
     fn load(&self, bytes: Vec<u8>) -> Arc<Loaded> {
-        let shared = Arc::clone(&lock(&self.record).extent().segment.shared);
+        let shared = Arc::clone(&lock(&self.record).segment.shared);
         let mut loaded = lock(&self.loaded);
         Arc::clone(loaded.get_or_insert_with(|| {
             shared.counters.loaded_bytes.fetch_add(bytes.len().cast_signed(), Relaxed);
@@ -113,7 +115,7 @@ impl PageRecord {
 
     /// Replaces its record by a copy.
     pub(crate) fn relocate(&self, record: Record) {
-        record.extent().segment.add_page(self.this.clone());
+        record.segment.add_page(self.this.clone());
         *lock(&self.record) = record;
     }
 }
@@ -125,15 +127,16 @@ impl PageSource for PageRecord {
             return loaded;
         }
         let extent = self.extent();
-        match extent.map_if_excessive().is_some() {
+        match extent.map_if_excessive(&extent.segment).is_some() {
             true => Arc::new(Mapped(extent)),
             false => self.load(extent.read_now(<[u8]>::to_vec)),
         }
     }
 
-    fn store(&self, bytes: &[u8]) -> Arc<dyn PageSource> {
+    fn store(&self, bytes: &[u8], contents: &PageContents) -> Arc<dyn PageSource> {
         let files = self.extent().segment.shared.files.get().and_then(Weak::upgrade);
-        PageRecord::new(files.expect("the store keeps its files").append_blocking(bytes))
+        let (files, owner) = (files.expect("the store keeps its files"), Owner::of_page(contents));
+        PageRecord::new(files.append_blocking(bytes, owner), owner)
     }
 }
 

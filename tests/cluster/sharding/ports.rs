@@ -186,6 +186,7 @@ fn clients_that_do_not_route_get_no_partial_result() {
         expect(&mut resp, &[(command, "-SHARDED ")]);
     }
     expect(&mut resp, &[("MGET bar baz", &cross_slot), ("EVAL return 1 bar", "$-1")]);
+    expect(&mut resp, &[("MULTI", "+OK"), ("SET bar 3", "+QUEUED"), ("EXEC", "-EXECABORT")]);
     expect(
         &mut resp,
         &[("MULTI", "+OK"), ("SET foo 1", "+QUEUED"), ("EXEC", &format!("-{moved}"))],

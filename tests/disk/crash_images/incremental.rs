@@ -206,7 +206,7 @@ fn a_damaged_or_missing_value_is_damage_of_the_snapshot() {
         |disk, name| disk.tamper(name, Vec::new()),
         MemoryDisk::lose,
     ];
-    for (damage, is_seen_unread) in damages.into_iter().zip([false, true, true]) {
+    for damage in damages {
         let mut node = Node::new();
         node.write(3, 1500);
         let (info, name) = (node.save().unwrap(), links(&node.disk).remove(0));
@@ -214,7 +214,7 @@ fn a_damaged_or_missing_value_is_damage_of_the_snapshot() {
         let error = snapshot::verify(&node.disk, &info.name(), None).unwrap_err();
         assert!(error.is_damage() && error.to_string().contains(&name), "{error}");
         assert!(start(&node.disk, None).err().unwrap().is_damage());
-        assert_eq!(start(&node.disk, Some(tiering(&node.disk))).is_err(), is_seen_unread);
+        assert!(start(&node.disk, Some(tiering(&node.disk))).err().unwrap().is_damage());
     }
 }
 

@@ -81,3 +81,22 @@ fn queued_commands_obey_the_limits_on_keys_and_values() {
         assert_eq!(replies[3], ":0 ");
     }
 }
+
+#[test]
+fn exec_is_aborted_after_a_watch_that_was_refused() {
+    let server = Server::start(&[]);
+    let mut client = Resp::connect(server.address());
+    pipeline(&mut client, "ACL SETUSER app on nopass +@all ~a*, AUTH app any");
+    for (before, is_aborted) in [
+        ("WATCH b", true),
+        ("WATCH b, WATCH a", true),
+        ("WATCH b, UNWATCH", false),
+        ("WATCH b, MULTI, DISCARD", false),
+        ("WATCH", false),
+    ] {
+        let replies = pipeline(&mut client, &format!("{before}, MULTI, SET a 1, EXEC, DEL a"));
+        let [.., exec, deleted] = &replies[..] else { panic!("{replies:?}") };
+        assert_eq!(exec.starts_with("-EXECABORT"), is_aborted, "{before}: {replies:?}");
+        assert_eq!(deleted, if is_aborted { ":0 " } else { ":1 " }, "{before}");
+    }
+}

@@ -226,6 +226,48 @@ fn a_single_node_with_a_damaged_value_stops_and_keeps_its_files() {
 }
 
 #[test]
+fn a_value_file_of_another_node_or_time_is_refused() {
+    // Both nodes have the same keys and values, so only the salts of the files may differ.
+    let (mut server, other) = (compacted(), compacted());
+    server.kill();
+    let own = files(server.data(), "cold").into_iter().min().unwrap();
+    let bytes = fs::read(&own).unwrap();
+    fs::remove_dir_all(server.data().join("values")).unwrap();
+    let mut foreign = fs::read(other.data().join(own.file_name().unwrap())).unwrap();
+    foreign.resize(bytes.len(), 0);
+    fs::write(&own, foreign).unwrap();
+    let Err(exit) = Server::try_start(server.data(), &[SPILL, INCREMENTAL]) else { panic!() };
+    assert!(exit.error_line().contains("from another node or an earlier time"), "{}", exit.stderr);
+    fs::write(own, bytes).unwrap();
+    server.start_again();
+    check(&server, 0..8 * KEYS);
+}
+
+#[test]
+fn the_flush_of_one_database_can_be_undone_although_it_frees_value_files() {
+    let mut server = Server::start(&[LIMIT, INCREMENTAL]);
+    let mut client = connect(&server);
+    store(&server, 0..1000);
+    assert_eq!(ask(&mut client, "SWAPDB 0 1"), "+OK");
+    store(&server, 0..900);
+    save(&server);
+    let newest = |server: &Server| files(server.data(), "keys").into_iter().max();
+    let (snapshot, before) = (newest(&server), server.status("applied"));
+    let live_bytes = info(&server, "value_file_live_bytes");
+    assert_eq!(ask(&mut client, "FLUSHDB"), "+OK");
+    let is_freed = || info(&server, "value_file_live_bytes") < live_bytes * 2 / 3;
+    until("the values are freed", || is_freed().then_some(()));
+    // Each write is a turn that could start a snapshot.
+    (0..200).for_each(|_| _ = ask(&mut client, "INCR turns"));
+    server.terminate();
+    assert_eq!(newest(&server), snapshot);
+    let target = Server::start(&[]);
+    let arguments = ["recover", "--database=0", "--to-version", &before, "-u", target.address()];
+    succeeds(kvorum().args(arguments).arg(server.data()));
+    check(&target, 0..900);
+}
+
+#[test]
 fn value_files_on_another_disk_stay_a_cache() {
     let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(64)) else { return };
     let data = tempfile::tempdir().unwrap();

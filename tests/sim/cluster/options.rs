@@ -240,6 +240,7 @@ impl NetworkOptions {
         let reorders = chance.happens(0.5);
         let strays = if reorders && chance.happens(0.5) { chance.fraction(0.0, 0.05) } else { 0.0 };
         NetworkOptions {
+            has_slow_links: false,
             delay,
             reorders,
             strays,

@@ -105,8 +105,11 @@ impl<T: Test> World<T> {
             ..NodeConfig::new(machine.id, members)
         };
         let config = T::configure(self, place, base);
-        // This network loses messages without closing a connection.
-        NodeConfig { resend_timeout: config.election_timeout, ..config }
+        match self.setup.network.has_slow_links {
+            true => config,
+            // This network loses messages without closing a connection.
+            false => NodeConfig { resend_timeout: config.election_timeout, ..config },
+        }
     }
 
     /// Reads a disk. The inner error is that of a disk that cannot be read.

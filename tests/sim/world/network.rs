@@ -1,11 +1,12 @@
 //! The simulated network: connections that open and close, and one-way links that drop, duplicate,
-//! delay, reorder and corrupt messages. Messages are encoded with the real codec.
+//! delay, reorder and corrupt messages. A link can also be slow, or drop only large messages.
+//! Messages are encoded with the real codec.
 
 use bytes::Bytes;
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Lease, Message};
+use kvorum_protocol::peer::{Lane, Lease, Message};
 
 use super::chance::Chance;
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
@@ -39,6 +40,8 @@ pub struct NetworkOptions {
     pub flips: f64,
     /// Whether the messages in flight still arrive after their connection has closed.
     pub lingers: bool,
+    /// Whether links may be slow, so that nodes must wait as long for a message as servers do.
+    pub has_slow_links: bool,
 }
 
 /// A frame in flight.
@@ -59,6 +62,11 @@ struct Link {
     /// When the last message so far arrives.
     last_arrival: Time,
     in_flight: usize,
+    /// It drops the frames that are longer.
+    frame_bytes_max: Option<usize>,
+    /// Its speed for the data lane, in bytes a second, and when that lane is idle again.
+    rate: Option<u64>,
+    busy_until: Time,
 }
 
 /// A pair of nodes.
@@ -127,12 +135,24 @@ impl Network {
     // Messages
 
     /// Returns the arrival times of a message: none, one or two.
-    fn send(&mut self, chance: &mut Chance, now: Time, from: Place, to: Place) -> Vec<Time> {
+    fn send(
+        &mut self,
+        chance: &mut Chance,
+        now: Time,
+        (from, to): (Place, Place),
+        (bytes, is_data): (usize, bool),
+    ) -> Vec<Time> {
         let NetworkOptions { delay, reorders, loss, duplication, strays, .. } = self.options;
         let is_isolated = self.isolated_until[from].max(self.isolated_until[to]) > now;
         let link = self.link(from, to);
-        if is_isolated || link.cut || chance.happens(loss) {
+        let is_too_long = link.frame_bytes_max.is_some_and(|max| bytes > max);
+        if is_isolated || link.cut || is_too_long || chance.happens(loss) {
             return Vec::new();
+        }
+        if let Some(rate) = link.rate.filter(|_| is_data) {
+            link.busy_until = link.busy_until.max(now) + bytes as u64 * SECOND / rate;
+            link.in_flight += 1;
+            return vec![link.busy_until + DELAY_MIN];
         }
         let copies = if chance.happens(duplication) { 2 } else { 1 };
         let arrivals: Vec<Time> = (0..copies)
@@ -171,6 +191,14 @@ impl Network {
 
     pub fn clog(&mut self, from: Place, to: Place, until: Time) {
         self.link(from, to).clogged_until = until;
+    }
+
+    pub fn limit_frames(&mut self, from: Place, to: Place, bytes_max: Option<usize>) {
+        self.link(from, to).frame_bytes_max = bytes_max;
+    }
+
+    pub fn limit_rate(&mut self, from: Place, to: Place, bytes_a_second: u64) {
+        self.link(from, to).rate = Some(bytes_a_second);
     }
 
     /// Ends a partition.
@@ -223,19 +251,20 @@ impl<T: Test> World<T> {
 
     pub(super) fn send(&mut self, from: Place, to: Place, message: &Message) -> Checked {
         T::observe(self, from, Observation::Sent(to, message))?;
-        self.send_frame((from, to), &encode(message), || words(message))
+        let is_data = message.lane() == Lane::Bulk;
+        self.send_frame((from, to), (&encode(message), is_data), || words(message))
     }
 
     pub(super) fn send_lease(&mut self, from: Place, to: Place, lease: &Lease) -> Checked {
         let mut frame = Vec::new();
         lease.encode_frame(&mut frame);
-        self.send_frame((from, to), &frame.into(), || format!("{lease:?}"))
+        self.send_frame((from, to), (&frame.into(), false), || format!("{lease:?}"))
     }
 
     fn send_frame(
         &mut self,
         (from, to): (Place, Place),
-        frame: &Bytes,
+        (frame, is_data): (&Bytes, bool),
         words: impl Fn() -> String,
     ) -> Checked {
         let (now, id) = (self.now, self.machines[to].id);
@@ -243,7 +272,7 @@ impl<T: Test> World<T> {
             self.note_node(from, || format!("-> n{id} {} (no connection)", words()));
             return Ok(());
         };
-        let arrivals = self.network.send(&mut self.chance, now, from, to);
+        let arrivals = self.network.send(&mut self.chance, now, (from, to), (frame.len(), is_data));
         self.note_node(from, || {
             let fate = match arrivals.as_slice() {
                 [] => "lost".to_owned(),

@@ -11,6 +11,7 @@ mod write;
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_json::{Document, Edits, Error, Json, Match, Path, Work};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 pub(crate) use rows::ROWS;
@@ -168,9 +169,10 @@ impl Call<'_, '_> {
 
     /// Returns the matches, and counts one pass over each.
     fn select<'d>(&mut self, path: &Path, document: Json<'d>) -> Outcome<Vec<Match<'d>>> {
+        let rules = Rules::of(self.reply.cluster_version);
         let Call { work, patterns, .. } = self;
-        let matches =
-            path.select(document, work, &mut |it, text, work| patterns.test(it, text, work))?;
+        let matches = path
+            .select(document, rules, work, &mut |it, text, work| patterns.test(it, text, work))?;
         work.spend(matches.iter().map(|found| found.value.text().len()).sum())?;
         Ok(matches)
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use kvorum_collections::{Collection, Kind};
-use kvorum_json::{Document, Edits, Json, Path, Type};
+use kvorum_json::{Document, Edits, Json, Path, Precision, Type};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::RESTORED_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{DecodeError, LogTimeMs};
@@ -86,16 +87,21 @@ pub(super) fn set(
     keys: &mut dyn KeyspaceMut,
 ) -> Outcome {
     let (key, mut mode, mut words) = (args.get(1), Mode::Set, args.from(4));
+    let mut precision = None;
     while let Some(word) = words.next() {
         match mode {
             Mode::Set if is(word, "NX") => mode = Mode::IfAbsent,
             Mode::Set if is(word, "XX") => mode = Mode::IfPresent,
-            // Redis 8.8 rounds arrays of floats to this precision, in order to save memory.
-            _ if is(word, "FPHA") && words.next().is_some() => {}
+            _ if is(word, "FPHA") => precision = Some(words.next().ok_or(Syntax)?),
             _ => return Err(Syntax.into()),
         }
     }
-    let (path, new) = (Path::parse(args.get(2))?, call.parse(args.get(3))?);
+    let (path, mut new) = (Path::parse(args.get(2))?, call.parse(args.get(3))?);
+    if let Some(name) = precision.filter(|_| Rules::of(call.reply.cluster_version).shortens_floats)
+    {
+        let precision = Precision::parse(name).ok_or("ERR invalid FPHA type")?;
+        precision.apply(&mut new, &mut call.work)?;
+    }
     if !path.is_root() {
         let document = call.find(keys, key)?;
         let text = call.put(document, path, new, mode)?;

@@ -25,7 +25,7 @@ impl User {
             // An import can delete all keys, a step can replace the users, and a placement or a
             // rebuild can remove a member.
             "import|advance" | "import|end" | "import|flushslots" | "import|prune"
-            | "shard|step" | "shard|piece" | "shard|place" | "shard|rebuild" => {
+            | "shard|step" | "shard|piece" | "shard|place" | "shard|rebuild" | "ft._dropdocs" => {
                 self.permits_administration()
             }
             // A member's token key can sign an etcd token for any user.

@@ -33,6 +33,7 @@ mod handover;
 mod leader;
 mod reads;
 mod replication;
+mod stall;
 mod writes;
 
 use std::time::Duration;
@@ -69,6 +70,7 @@ pub(crate) struct Forwarding {
     timeouts: TimeoutScan,
     /// The leader's latest report on the writes of this term.
     pub(crate) report: Option<ForwardReport>,
+    open_probe: Option<stall::OpenProbe>,
     /// The earliest time at which a leader appends further queued writes.
     retry_at: Instant,
 }
@@ -83,6 +85,7 @@ impl Forwarding {
             replication: Replication::default(),
             timeouts: TimeoutScan::default(),
             report: None,
+            open_probe: None,
             retry_at: Instant::default(),
         }
     }

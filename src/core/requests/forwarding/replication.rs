@@ -141,6 +141,7 @@ impl Forwarding {
         }
         let Some(leader) = forwarding_leader(machine) else { return };
         self.postpone_probe(machine);
+        self.note_probe(machine);
         let (term, forwarding) = (machine.raft.term(), self);
         let interval = forwarding.replication.interval.max(POLL_INTERVAL_MIN);
         forwarding.replication.poll_at = machine.raft.now().after(interval);

@@ -91,6 +91,10 @@ impl Writes {
         self.queue.len()
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     #[inline]
     pub(super) fn has_sent(&self) -> bool {
         self.sent > 0
@@ -378,6 +382,7 @@ impl Forwarding {
                 missing.saturating_sub(first).try_into().unwrap_or(usize::MAX),
             );
         }
+        self.note_report(&report);
         if self.report.as_ref().is_none_or(|last| last.processed <= report.processed) {
             self.report = Some(report);
         }
@@ -451,6 +456,7 @@ impl Forwarding {
         out: &mut Output,
     ) {
         let write = self.writes.remove(0);
+        self.open_probe = None;
         self.postpone_probe(machine);
         let Some(to) = write.to else { return };
         out.forwarded.push((to.connection, outcome.version));

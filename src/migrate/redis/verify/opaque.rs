@@ -5,7 +5,7 @@ use kvorum_collections::bloom::{Bloom, Layer};
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::keyspace::OwnedValue;
 use kvorum_commands::rdb::{self, Budget};
-use kvorum_json::{Json, Number};
+use kvorum_json::{Json, Number, Precision};
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::RESTORED_BYTES_MAX;
 
@@ -44,7 +44,13 @@ fn is_same<'a>(theirs: Bloom<'a>, ours: Bloom<'a>) -> bool {
 fn difference(theirs: Json<'_>, ours: Json<'_>) -> Option<String> {
     if let (Some(Number::Float(one)), Some(Number::Float(other))) = (theirs.number(), ours.number())
     {
-        return ((one - other).abs() > one.abs() * FLOAT_TOLERANCE).then(String::new);
+        // One side may have all digits of a float that Redis keeps in a short type.
+        let is_short = |exact: f64, short: f64| {
+            let all = [Precision::Bf16, Precision::F16, Precision::F32];
+            all.iter().any(|it| it.round(exact) == exact && it.shorten(exact) == short)
+        };
+        let is_close = (one - other).abs() <= one.abs() * FLOAT_TOLERANCE;
+        return (!is_close && !is_short(one, other) && !is_short(other, one)).then(String::new);
     }
     let [mut left, mut right] = [theirs, ours].map(|it| Vec::from_iter(it.members()));
     if left.is_empty() || left.len() != right.len() {

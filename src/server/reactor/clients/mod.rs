@@ -2,6 +2,7 @@
 
 mod acceptor;
 mod blocked;
+mod deletions;
 mod evacuation;
 mod eviction;
 mod presence;
@@ -96,6 +97,7 @@ pub struct Clients {
     last_user_change: LogIndex,
     /// When to check for timeouts and stalled clients next.
     sweep_at: Instant,
+    held_replies: Vec<deletions::HeldReply>,
     pubsub: PubSub,
     hash_thread: HashThread,
     links: Links,
@@ -130,6 +132,7 @@ impl Clients {
             backlog: RetryQueue::new(BACKLOG_RETRY),
             rate_limited: RetryQueue::new(RATE_LIMIT_PAUSE),
             last_user_change: LogIndex(0),
+            held_replies: Vec::new(),
             sweep_at: Instant::NEVER,
             pubsub: PubSub::default(),
             hash_thread: HashThread::new(Arc::clone(poller.waker())),

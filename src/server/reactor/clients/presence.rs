@@ -24,6 +24,7 @@ impl Clients {
         if let Some(pool) = &mut self.server.memory_pool {
             pool.exchange_limits(&group.replica.node, presence);
         }
+        presence.report_subscribers(&mut group.replica.node);
         group.replica.node.raft_mut().set_watching_members(|id| presence.has_waiting_clients(id));
         presence
             .take_changed_queues(|name, tickets| group.replica.waiters.set_rivals(name, tickets));
@@ -35,6 +36,7 @@ impl Clients {
     /// Passes the state of the subscribers to the core, before and after each turn's changes.
     #[inline]
     fn note_audience(&mut self, now: &Now, node: &mut Node) {
+        self.pubsub.subscribers.presence.report_subscribers(node);
         if self.server.shards.is_sharded() {
             let empty_at = self.pubsub.subscribers.presence.empty_at(now.monotonic, node);
             node.answers().note_audience(now.monotonic, empty_at);

@@ -3,6 +3,7 @@
 use kvorum_core::{Answer, Node, Now, Output, Reply, ReplyTo, TimedRequest};
 use kvorum_protocol::{LogIndex, Response};
 use kvorum_replica::Origin;
+use kvorum_state::store::search::DocumentWalk;
 
 use super::{Clients, Replica, blocked};
 use crate::connection::PushSender;
@@ -43,6 +44,9 @@ impl Clients {
     /// Encodes a reply for its connection. `text` is a buffer for error messages.
     #[inline]
     fn on_client_reply(&mut self, reply: &Reply, out: &Output, node: &Node, text: &mut Vec<u8>) {
+        if DocumentWalk::is_needed(node.store()) && self.holds_reply(reply, out, node) {
+            return;
+        }
         let Some(connection) = self.connections.mark_dirty(reply.to.connection) else { return };
         if self.server.searches.take_reply(reply) {
             return;

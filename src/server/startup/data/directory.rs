@@ -14,9 +14,9 @@ use kvorum_state::State;
 use kvorum_state::store::HashSecret;
 use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::Disk;
-use kvorum_storage::hash_secret;
 use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
+use kvorum_storage::{hash_secret, history_id};
 
 use super::repair::repair;
 use crate::service_manager::ServiceManager;
@@ -149,6 +149,9 @@ fn read(
         );
     }
     replay.finish();
+    if let Some(newest) = snapshots.first() {
+        history_id::check(&**disk, newest, &replay.recovery).map_err(ServeError::Snapshot)?;
+    }
     // The damaged snapshot may be the only local record of acknowledged entries.
     if let Some((info, damaged)) = damaged {
         if info.index > replay.recovery.claimed_index() {

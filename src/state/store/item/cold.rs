@@ -11,7 +11,7 @@ use kvorum_commands::keyspace::{
 };
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DATABASES;
-use kvorum_values::{Extent, Record, ValueFiles};
+use kvorum_values::{Extent, Owner, Record, ValueFiles};
 
 use super::{Buffer, Fields, Form, INDIRECT, Item, LONG_VALUE_BYTES, Storage, allocated_bytes};
 use crate::digest;
@@ -47,6 +47,13 @@ pub(crate) struct CollectionFacts {
     pub heap_bytes: u32,
     /// The earliest deadline of a field, or `u64::MAX`.
     pub first_deadline: u64,
+}
+
+impl ValueFacts {
+    /// Returns the owner of a record that has this value.
+    pub fn owner(self, key: &[u8], form: Form) -> Owner {
+        Owner::of_key(key, self.print, if let Form::Large(kind) = form { Some(kind) } else { None })
+    }
 }
 
 impl Cold {
@@ -129,16 +136,22 @@ impl Item {
         }
     }
 
-    /// Returns the place of the value if the item is cold.
+    /// Returns the record of the value if the item is cold.
     #[inline(always)]
-    pub fn extent(&self) -> Option<&Extent> {
-        self.cold().map(|cold| cold.record.extent())
+    pub fn record(&self) -> Option<&Record> {
+        self.cold().map(|cold| &cold.record)
+    }
+
+    /// Returns a reference for reading the value if the item is cold.
+    #[inline]
+    pub fn extent(&self) -> Option<Extent> {
+        Some(self.record()?.extent(owner(self)))
     }
 
     /// Returns the extent of a value that is only on the disk.
     #[inline]
-    pub(crate) fn absent_extent(&self) -> Option<&Extent> {
-        self.extent().filter(|_| self.is_absent())
+    pub(crate) fn absent_extent(&self) -> Option<Extent> {
+        self.is_absent().then(|| self.extent())?
     }
 
     /// Whether the value is on the disk. It may also be loaded.
@@ -226,16 +239,14 @@ impl Item {
     #[inline(never)]
     pub(super) fn cold_value(&self) -> &[u8] {
         let Some(cold) = self.cold().filter(|_| !self.is_large()) else { return &[] };
-        let extent = cold.record.extent();
-        let at_hand = cold.loaded.get().map(Item::value).or_else(|| extent.map_if_excessive());
-        at_hand.unwrap_or_else(|| extent.read_now(|value| self.install(value)).value())
+        let map = || cold.record.map_if_excessive(owner(self));
+        cold.loaded.get().map(Item::value).or_else(map).unwrap_or_else(|| read(self, cold).value())
     }
 
     #[inline(never)]
     pub(super) fn cold_large(&self) -> Option<&Large> {
         let cold = self.cold().filter(|_| self.is_large())?;
-        let read = || cold.record.extent().read_now(|value| self.install(value));
-        cold.loaded.get().unwrap_or_else(read).resident_large()
+        cold.loaded.get().unwrap_or_else(|| read(self, cold)).resident_large()
     }
 
     /// Loads the value that was fetched from the item's extent.
@@ -264,7 +275,7 @@ impl Item {
         let mut piece = Vec::new();
         let is_large =
             self.resident_large().is_some_and(|it| it.pieces().next(usize::MAX, &mut piece));
-        let record = files.append(if is_large { &piece } else { self.value() });
+        let record = files.append(if is_large { &piece } else { self.value() }, owner(self));
         let value = (record, self.value_facts());
         let absent = Item::of_record(self.version(), &self.fields(), self.key(), value);
         Some(std::mem::replace(self, absent))
@@ -301,22 +312,22 @@ impl Item {
     #[inline(never)]
     pub(super) fn bytes_if_resident(&self) -> usize {
         match (self.cold_large_facts(), self.value_len()) {
-            (Some(facts), _) => self.bytes_with(Storage::of::<Large>()) + facts.heap_bytes as usize,
-            (_, len @ ..LONG_VALUE_BYTES) => self.bytes_with(Storage::inline(len)),
-            (_, len) => self.bytes_with(Storage::of::<Buffer>()) + Buffer::heap_bytes_for(len),
+            (Some(facts), _) => {
+                bytes_with(self, Storage::of::<Large>()) + facts.heap_bytes as usize
+            }
+            (_, len @ ..LONG_VALUE_BYTES) => bytes_with(self, Storage::inline(len)),
+            (_, len) => bytes_with(self, Storage::of::<Buffer>()) + Buffer::heap_bytes_for(len),
         }
     }
 
     fn bytes_if_absent(&self) -> usize {
-        self.bytes_with(match self.is_large() || self.first_deadline().is_some() {
-            true => Storage::of::<ColdCollection>(),
-            false => Storage::of::<Cold>(),
-        })
-    }
-
-    #[inline]
-    fn bytes_with(&self, value: Storage) -> usize {
-        allocated_bytes(self.shape().with_storage(value), self.key_len(), self.trailer())
+        bytes_with(
+            self,
+            match self.is_large() || self.first_deadline().is_some() {
+                true => Storage::of::<ColdCollection>(),
+                false => Storage::of::<Cold>(),
+            },
+        )
     }
 
     /// Returns the memory that the item saves while it is absent.
@@ -336,9 +347,24 @@ impl Item {
     }
 }
 
+fn owner(item: &Item) -> Owner {
+    item.value_facts().owner(item.key(), item.form())
+}
+
+/// Loads the value of a cold item while the store waits.
+fn read<'a>(item: &'a Item, cold: &Cold) -> &'a Item {
+    cold.record.extent(owner(item)).read_now(|value| item.install(value))
+}
+
+#[inline]
+fn bytes_with(item: &Item, value: Storage) -> usize {
+    allocated_bytes(item.shape().with_storage(value), item.key_len(), item.trailer())
+}
+
 /// Decodes the record of a cold item, if that is a large collection.
 fn decode_large(item: &Item, record: &[u8]) -> Option<Large> {
-    let (Form::Large(kind), Some(extent)) = (item.form(), item.extent()) else { return None };
+    let Form::Large(kind) = item.form() else { return None };
+    let extent = item.extent()?;
     Some(Large::of_piece(kind, record).unwrap_or_else(|error| extent.abort(error.to_string())))
 }
 

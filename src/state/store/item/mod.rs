@@ -344,7 +344,7 @@ impl Item {
     pub fn value_len(&self) -> usize {
         match self.shape().has(INDIRECT) {
             true => self.reference::<Buffer>().map_or_else(
-                || self.extent().filter(|_| !self.is_large()).map_or(0, |it| it.value_len()),
+                || self.record().filter(|_| !self.is_large()).map_or(0, |it| it.value_len()),
                 |it| it.as_ref().len(),
             ),
             false => self.shape().value_len(),

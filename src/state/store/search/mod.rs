@@ -4,17 +4,19 @@
 //! An entry only marks keys as dirty, or the definitions as stale. The background work and each
 //! [`Search`] then bring the indexes up to date.
 
+mod deletion;
 mod request;
 mod upkeep;
 mod wait;
 
 use std::collections::BTreeMap;
 
+pub use deletion::{DocumentWalk, WalkState};
 use kvorum_commands::bytes_to_index;
 use kvorum_protocol::Op;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_search::Schema;
-pub use kvorum_search::{Catalog, Progress};
+pub use kvorum_search::{Catalog, Deletions, Progress};
 pub use request::{Caller, Search};
 use upkeep::{Documents, Maintained};
 
@@ -236,6 +238,7 @@ impl Store {
 
     /// Notes that the definitions of the search indexes may have changed.
     pub fn reload_indexes(&mut self) {
+        self.has_pending_deletions = !deletion::deletions(self).pending.is_empty();
         if self.search.is_some() || self.has_indexes() {
             self.search.get_or_insert_default().names = None;
         }

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 
 use kvorum_collections::{Backlog, PAGE_BYTES, Run};
 use kvorum_commands::keyspace::COLD_COLLECTION_BYTES_MAX;
-use kvorum_values::PageRecord;
+use kvorum_values::{Owner, PageRecord};
 
 use super::sweep::SLICE_BYTES;
 use super::{SLICE_ITEMS, TierState, Tiering};
@@ -76,7 +76,10 @@ impl Tiering {
 
     fn page_out(&self, item: &mut Item, run: Run) {
         let large = item.large_mut().expect("it is a backlog");
-        large.page_out(run.ranks, |bytes| PageRecord::new(self.files.append(bytes)));
+        large.page_out(run.ranks, |bytes, contents| {
+            let owner = Owner::of_page(contents);
+            PageRecord::new(self.files.append(bytes, owner), owner)
+        });
     }
 
     /// Moves a slice of a backlog into pages, from `rank` on. Returns whether it has reached the

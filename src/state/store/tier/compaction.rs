@@ -73,11 +73,10 @@ impl Compaction {
             visited += bucket.len();
             bucket.iter().for_each(Item::prefetch_key);
             for item in bucket.iter() {
-                let Some(extent) = item.extent().filter(|it| it.is_in_sparse_segment()) else {
-                    continue;
-                };
-                self.batch.push((table.hash_of(item).0, extent.clone()));
+                let must_move = item.record().is_some_and(Record::is_in_sparse_segment);
+                let Some(extent) = must_move.then(|| item.extent()).flatten() else { continue };
                 self.batch_bytes += extent.value_len();
+                self.batch.push((table.hash_of(item).0, extent));
                 if self.batch_bytes >= BATCH_BYTES {
                     // The bucket is visited again afterwards.
                     return self.submit(files);

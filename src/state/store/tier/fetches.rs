@@ -43,12 +43,14 @@ pub enum Waiter {
     Move,
     /// The search index at this position.
     Index(usize),
+    /// The next documents of a dropped index.
+    Deletion,
     /// The searches of a connection.
     Search(u64),
 }
 
-/// The owner of a record.
-enum Owner {
+/// The destination of a fetched value.
+enum Target {
     Item(KeyHash),
     Page(Arc<PageRecord>),
 }
@@ -70,7 +72,7 @@ struct Pins {
     pages: Vec<Arc<PageRecord>>,
     bytes: usize,
     /// The absent values whose reads have not started, and the number of reads in progress.
-    unread: Vec<(Owner, Extent)>,
+    unread: Vec<(Target, Extent)>,
     reading: usize,
     unclaimed_turns: u32,
 }
@@ -141,8 +143,8 @@ impl Fetches {
         self.read_bytes -= bytes;
         for waiter in waiters {
             let pins = self.pins.get_mut(&waiter).expect("pins outlast their reads");
-            if let Some((owner, extent)) = pins.unread.pop() {
-                self.read(files, owner, extent).push(waiter);
+            if let Some((target, extent)) = pins.unread.pop() {
+                self.read(files, target, extent).push(waiter);
             } else {
                 pins.reading -= 1;
                 self.ready.extend((pins.reading == 0).then_some(waiter));
@@ -151,14 +153,14 @@ impl Fetches {
     }
 
     /// Starts a read unless it is in progress, and returns its waiters.
-    fn read(&mut self, files: &ValueFiles, owner: Owner, extent: Extent) -> &mut Vec<Waiter> {
+    fn read(&mut self, files: &ValueFiles, target: Target, extent: Extent) -> &mut Vec<Waiter> {
         let read = self.reads.entry(extent.location()).or_insert_with(|| {
             let bytes = extent.value_len().max(READ_BYTES_MIN);
             self.read_bytes += bytes;
-            files.fetch(if let Owner::Item(hash) = owner { hash.0 } else { 0 }, extent);
+            files.fetch(if let Target::Item(hash) = target { hash.0 } else { 0 }, extent);
             Read { bytes, ..Read::default() }
         });
-        if let Owner::Page(page) = owner
+        if let Target::Page(page) = target
             && !read.pages.iter().any(|other| Arc::ptr_eq(other, &page))
         {
             read.pages.push(page);
@@ -169,13 +171,13 @@ impl Fetches {
     /// Starts to load something that no waiter needs yet. Returns false if too many reads are in
     /// progress.
     fn read_ahead(&mut self, store: &Store, files: &ValueFiles, wanted: Wanted<'_>) -> bool {
-        let (owner, extent) = match wanted {
+        let (target, extent) = match wanted {
             Wanted::Value(item) => match item.absent_extent() {
-                Some(extent) => (Owner::Item(store.table.hash_of(item)), extent.clone()),
+                Some(extent) => (Target::Item(store.table.hash_of(item)), extent),
                 None => return true,
             },
             Wanted::Page(page) if page.is_absent() => {
-                (Owner::Page(Arc::clone(&page)), page.extent())
+                (Target::Page(Arc::clone(&page)), page.extent())
             }
             Wanted::Ahead { page, backlog, rank, is_reversed } if page.starts_read_ahead() => {
                 let limit = store.tier.as_ref().map_or(0, |it| it.settings.resident_max);
@@ -188,7 +190,7 @@ impl Fetches {
         };
         let has_capacity = self.read_bytes < AHEAD_BYTES_MAX;
         if has_capacity {
-            self.read(files, owner, extent);
+            self.read(files, target, extent);
         }
         has_capacity
     }
@@ -208,12 +210,12 @@ impl Fetches {
                 let hash = store.table.hash_of(item);
                 pins.keys.push(hash);
                 pins.bytes += item.bytes();
-                pins.unread.extend(item.absent_extent().map(|it| (Owner::Item(hash), it.clone())));
+                pins.unread.extend(item.absent_extent().map(|it| (Target::Item(hash), it)));
             }
             Wanted::Page(page) => {
                 pins.bytes += page.extent().value_len();
                 let absent =
-                    page.is_absent().then(|| (Owner::Page(Arc::clone(&page)), page.extent()));
+                    page.is_absent().then(|| (Target::Page(Arc::clone(&page)), page.extent()));
                 pins.unread.extend(absent);
                 pins.pages.push(page);
             }
@@ -232,8 +234,8 @@ impl Fetches {
             return false;
         }
         pins.reading = pins.unread.len().min(READS_PER_WAITER);
-        for (owner, extent) in pins.unread.drain(..pins.reading) {
-            self.read(files, owner, extent).push(waiter);
+        for (target, extent) in pins.unread.drain(..pins.reading) {
+            self.read(files, target, extent).push(waiter);
         }
         self.pinned_bytes += pins.bytes;
         self.pins.insert(waiter, pins);
@@ -290,7 +292,7 @@ impl<'a> Tier<'a> {
                 absent.push(item);
             }
         });
-        let extents = absent.iter().filter_map(|item| item.extent().cloned());
+        let extents = absent.iter().filter_map(|item| item.extent());
         self.files().read_in_parallel(extents, |at, value| _ = absent[at].install(value));
     }
 

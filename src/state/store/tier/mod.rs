@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use kvorum_commands::keyspace::{COLD_COLLECTION_BYTES_MAX, COLD_VALUE_BYTES_MIN};
 use kvorum_protocol::LogTimeMs;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_values::{Completed, Location, ValueFiles};
 
 use super::{Item, KeyHash, Store, Table, Wanted, bucket_of};
@@ -196,6 +197,13 @@ pub fn enable(store: &mut Store, settings: Option<Tiering>) {
     store.tier = settings.map(TierState::new);
 }
 
+/// Lets the value files use the format of a cluster version.
+pub fn set_format(store: &Store, rules: Rules) {
+    if let Some(tier) = Tier::of(store).filter(|_| rules.binds_cold_records) {
+        tier.files().bind_records();
+    }
+}
+
 /// Takes over the statistics and the waiters of a replaced store.
 pub fn inherit(store: &mut Store, former: &Store) {
     let (Some(tier), Some(former)) = (&mut store.tier, &former.tier) else { return };
@@ -320,5 +328,5 @@ pub fn scrub(store: &Store, scrub: &mut Scrub) -> bool {
 fn find(table: &mut Table, hash: u64, location: Location) -> Option<&mut Item> {
     let hash = KeyHash(hash);
     table.buckets[bucket_of(hash)]
-        .find_mut(hash, |item| item.extent().is_some_and(|it| it.location() == location))
+        .find_mut(hash, |item| item.record().is_some_and(|it| it.location() == location))
 }

@@ -34,8 +34,8 @@ impl Scrub {
                     break;
                 };
                 (self.passed, visited) = (self.passed + 1, visited + 1);
-                bytes += extent.map_or(0, |it| it.value_len().max(READ_BYTES_MIN));
-                extents.extend(extent.cloned());
+                bytes += extent.as_ref().map_or(0, |it| it.value_len().max(READ_BYTES_MIN));
+                extents.extend(extent);
             }
         }
         if self.bucket == BUCKETS && extents.is_empty() {

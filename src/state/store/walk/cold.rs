@@ -188,7 +188,7 @@ impl ColdQueue {
     pub fn takes(&mut self, bucket: usize, item: &Item) -> bool {
         let Some(extent) = item.extent() else { return false };
         let (version, fields, key) = (item.version(), item.fields(), item.key());
-        let record = (extent.clone(), Facts::Value(item.value_facts()));
+        let record = (extent, Facts::Value(item.value_facts()));
         let item = ColdItem::new(&EncodedItem { version, fields, key, value: &[] }, Some(record));
         self.waiting_bytes += item.memory_bytes();
         self.waiting.entry(bucket).or_default().push(item);

@@ -62,6 +62,13 @@ fn documents_differ_from_redis_as_the_manual_lists() {
         ("JSON.ARRINSERT k $..* 0 7", r#"{"a":1,"b":[7,[7,2]],"c":3}"#),
         ("JSON.MSET k $ {} k $.x {} k $.x.y 1", r#"{"x":{"y":1}}"#),
         ("JSON.SET k $ [0.1] FPHA FP16", "[0.1]"),
+        ("JSON.SET k $ [0.123456789,3,-3.14159,2049] FPHA fp16", "[0.1235,3.0,-3.14,2048.0]"),
+        ("JSON.SET k $ [0.123456789,1e-20] FPHA BF16", "[0.1235,1e-20]"),
+        ("JSON.SET k $ [[0.123456789]] FPHA FP32", "[[0.12345679]]"),
+        (
+            r#"JSON.SET k $ {"a":0.123456,"b":[0.3,null,0.3]} FPHA FP16"#,
+            r#"{"a":0.123456,"b":[0.300048828125,null,0.3]}"#,
+        ),
     ] {
         ask(node, r#"JSON.SET k $ {"a":1,"b":[[2]],"c":3}"#);
         ask(node, line);

@@ -10,6 +10,7 @@ use std::net::TcpStream;
 
 use kvorum_collections::bloom::{Header, Layer};
 use kvorum_json::{Json, Path, Type, Work};
+use kvorum_protocol::cluster_version::{RELEASE_0_1_4, Rules};
 use kvorum_test_support::is_allowed;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -65,6 +66,8 @@ fn compare(factor: u64, sequence: fn(&mut Pair<'_>, &mut SmallRng) -> Result<(),
     let first = number("BESIDE_REDIS_SEED").unwrap_or(0);
     for seed in first..first + number("BESIDE_REDIS_SEQUENCES").unwrap_or(factor * SEQUENCES) {
         let mut pair = Pair { redis: &mut redis, node: Node::new(), history: Vec::new() };
+        // Later releases of Redis have corrected its filters, as cluster version 11 does.
+        pair.node.model.cluster_version = RELEASE_0_1_4;
         pair.ask(words(&format!("HELLO {}", 2 + seed % 2)));
         if let Err(found) = sequence(&mut pair, &mut SmallRng::seed_from_u64(seed)) {
             let text = format!("BESIDE_REDIS_SEED={seed}\n{}\n{found}\n", pair.history.join("\n"));
@@ -79,8 +82,12 @@ fn compare(factor: u64, sequence: fn(&mut Pair<'_>, &mut SmallRng) -> Result<(),
 /// match.
 fn writes_otherwise(document: &[u8], path: &[u8]) -> bool {
     let select = |path| {
-        Path::parse(path)?
-            .select(Json::new(document), &mut Work::default(), &mut |_, _, _| Ok(true))
+        Path::parse(path)?.select(
+            Json::new(document),
+            Rules::of(RELEASE_0_1_4),
+            &mut Work::default(),
+            &mut |_, _, _| Ok(true),
+        )
     };
     let filters_object = |at: usize| match select(&path[..at - 1]) {
         Ok(matches) => matches.iter().any(|it| it.value.kind() == Type::Object),

@@ -1,0 +1,206 @@
+//! Lets a member catch up under steady writes, although the leader's log has little space.
+//!
+//! A member that gets a snapshot then needs all entries after it. If the leader drops those
+//! meanwhile, the member gets one snapshot after another. So a member whose link carries the writes
+//! *claims* the log. The leader retains that part, and paces the writes so that the free space
+//! lasts until the member has caught up.
+//!
+//! A member with a slower link could only catch up by slowing all writers for good. It has no
+//! claim, and neither has one that makes no progress.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_core::{Instant, MemberProgress};
+use kvorum_protocol::{LogIndex, NodeId};
+
+/// Rates are measured over this time.
+const WINDOW: Duration = Duration::from_secs(1);
+
+/// The rate at which a member is expected to verify and load a snapshot, in bytes a second. It
+/// acknowledges nothing meanwhile, and may take three times as long, plus this time.
+const LOAD_RATE: f64 = 50e6;
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Writers keep at least this part of their rate, even if the log then outgrows the claim.
+const RATE_PART_MIN: f64 = 1.0 / 16.0;
+
+/// The longest pause after a large write.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The figures of one update, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Figures {
+    /// The entries that have been appended since the start.
+    pub appended: u64,
+    /// The present length of the log, and its limit.
+    pub log: u64,
+    pub allowance: u64,
+    /// The full size of the newest snapshot.
+    pub snapshot: u64,
+}
+
+/// Measures the growth of a total in windows.
+#[derive(Clone, Copy)]
+struct Meter(Instant, u64);
+
+impl Meter {
+    /// Ends the window if it is complete, and returns its rate in bytes a second.
+    fn rate(&mut self, now: Instant, total: u64) -> Option<f64> {
+        let elapsed = Some(now.since(self.0)).filter(|it| *it >= WINDOW)?;
+        let Meter(_, before) = std::mem::replace(self, Meter(now, total));
+        Some(total.saturating_sub(before) as f64 / elapsed.as_secs_f64())
+    }
+}
+
+/// The link of a member that lags.
+struct Link {
+    meter: Meter,
+    /// The highest recent rate; `None` until the first window has ended.
+    rate: Option<f64>,
+}
+
+/// The leader's state of the policy.
+#[derive(Default)]
+pub(super) struct CatchUp {
+    links: BTreeMap<NodeId, Link>,
+    writes: Option<Meter>,
+    /// The rate of the writes while they are not paced.
+    write_rate: f64,
+    /// The claims start after this index.
+    claimed: Option<LogIndex>,
+    /// Whether a member with a claim is being sent a snapshot.
+    is_sending: bool,
+    /// While writes are paced: the bytes that may have been appended, and the time of that figure.
+    pace: Option<(f64, Instant)>,
+}
+
+impl CatchUp {
+    /// Returns the last entry that no member claims, if any member has a claim.
+    #[inline]
+    pub fn claimed(&self) -> Option<LogIndex> {
+        self.claimed
+    }
+
+    /// Whether another snapshot would free nothing, because a transfer holds the older files.
+    #[inline]
+    pub fn holds_snapshot(&self) -> bool {
+        self.is_sending
+    }
+
+    /// Whether writes must wait, after `appended` bytes since the start.
+    #[inline]
+    pub fn pauses_log(&self, appended: u64) -> bool {
+        self.pace.is_some_and(|(max, _)| appended as f64 > max)
+    }
+
+    /// `lagging` are the members that need entries which the newest snapshot covers, and which the
+    /// log still has.
+    pub fn update(
+        &mut self,
+        now: Instant,
+        figures: Figures,
+        lagging: impl Iterator<Item = MemberProgress>,
+    ) {
+        let measured =
+            self.writes.get_or_insert(Meter(now, figures.appended)).rate(now, figures.appended);
+        if let Some(rate) = measured.filter(|_| self.pace.is_none()) {
+            self.write_rate = (self.write_rate + rate) / 2.0;
+        }
+        let load_s = figures.snapshot as f64 / LOAD_RATE;
+        let silence_max = SILENCE_MAX + Duration::from_secs_f64(3.0 * load_s);
+        let is_recent = |at: Option<Instant>, max| at.is_some_and(|at| now.since(at) < max);
+        let (mut before, mut remaining_s) = (std::mem::take(&mut self.links), None::<f64>);
+        (self.claimed, self.is_sending) = (None, false);
+        for member in lagging
+            .filter(|it| is_recent(it.heard_at, SILENCE_MAX) && is_recent(it.acked_at, silence_max))
+        {
+            let new = Link { meter: Meter(now, member.acked_bytes), rate: None };
+            let mut link = before.remove(&member.id).unwrap_or(new);
+            if let Some(rate) = link.meter.rate(now, member.acked_bytes).filter(|it| *it > 0.0) {
+                link.rate = Some(rate.max(link.rate.unwrap_or(0.0) * 7.0 / 8.0));
+            }
+            if figures.log <= figures.allowance && link.rate.is_none_or(|it| it >= self.write_rate)
+            {
+                self.claimed = Some(self.claimed.map_or(member.spares, |it| it.min(member.spares)));
+                self.is_sending |= member.snapshot_bytes_left.is_some();
+                let bytes = (member.snapshot_bytes_left.unwrap_or(0) + figures.log) as f64;
+                let load_s = member.snapshot_bytes_left.map_or(0.0, |_| load_s);
+                let own = link.rate.map(|rate| bytes / rate + load_s);
+                remaining_s = [remaining_s, own].into_iter().flatten().reduce(f64::max);
+            }
+            self.links.insert(member.id, link);
+        }
+        let free = (figures.allowance - figures.allowance / 8).saturating_sub(figures.log) as f64;
+        let rate = remaining_s.map(|it| (free / it).max(self.write_rate * RATE_PART_MIN));
+        // The margin is for writes that speed up before the next window ends.
+        let rate = rate.filter(|rate| *rate < 2.0 * self.write_rate);
+        self.pace = rate.map(|rate| {
+            let appended = figures.appended as f64;
+            let (max, since) = self.pace.unwrap_or((appended, now));
+            let [debt, burst] = [PAUSE_MAX, WINDOW / 4].map(|time| rate * time.as_secs_f64());
+            let max = max + rate * now.since(since).as_secs_f64();
+            (max.clamp(appended - debt, appended + burst), now)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1_000_000;
+
+    /// Sends a snapshot of 300 MB, lets the member load it for 6 s, and then sends the log, which
+    /// has space for 100 MB. Rates are in MB a second. Returns the lowest rate of the writes in any
+    /// second, unless the member loses its claim.
+    fn simulate(link: u64, offered: u64) -> Option<u64> {
+        let (mut policy, mut appended, mut acked, mut loaded_ms) = (CatchUp::default(), 0, 0, 0);
+        let (mut begun_at, mut acked_at, mut seconds) = (0, Instant::default(), Vec::new());
+        for ms in (0..).step_by(20) {
+            let now = Instant(ms * 1_000_000);
+            appended += if policy.pauses_log(appended) { 0 } else { offered * MB / 50 };
+            seconds.extend((ms % 1000 == 0).then_some(appended));
+            if ms < 5000 {
+                begun_at = appended;
+            } else if acked >= 300 * MB && loaded_ms < 6000 {
+                loaded_ms += 20;
+            } else {
+                (acked, acked_at) = (acked + link * MB / 50, now);
+            }
+            let Some(log) = (appended - begun_at).checked_sub(acked.saturating_sub(301 * MB))
+            else {
+                break;
+            };
+            let member = MemberProgress {
+                id: NodeId(2),
+                matched: LogIndex(0),
+                durable: LogIndex(0),
+                spares: LogIndex(7),
+                heard_at: Some(now),
+                acked_at: Some(acked_at),
+                acked_bytes: acked,
+                snapshot_bytes_left: (loaded_ms < 6000).then(|| (300 * MB).saturating_sub(acked)),
+            };
+            let figures = Figures { appended, log, allowance: 100 * MB, snapshot: 300 * MB };
+            policy.update(now, figures, (ms >= 5000).then_some(member).into_iter());
+            if ms >= 5000 {
+                assert_eq!(policy.claimed()?, LogIndex(7));
+            }
+        }
+        seconds.windows(2).map(|pair| (pair[1] - pair[0]) / MB).min()
+    }
+
+    #[test]
+    fn a_member_whose_link_carries_the_writes_keeps_its_claim() {
+        assert_eq!(simulate(60, 2), Some(2), "the log lasts without pacing");
+        for (link, offered) in [(60, 20), (25, 20), (12, 10)] {
+            assert!(simulate(link, offered) > Some(0), "{link} {offered}");
+        }
+    }
+
+    #[test]
+    fn a_slower_link_slows_no_writer() {
+        assert_eq!(simulate(10, 20), None);
+    }
+}
