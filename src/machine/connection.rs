@@ -86,9 +86,14 @@ impl Connection {
         Ok(is_replaced)
     }
 
-    fn check_version(&self, line: &MembersLine) -> Result<(), Error> {
+    /// Returns the rules that all members of the root support.
+    pub(crate) fn rules(&self, line: &MembersLine) -> Result<Rules, Error> {
         let leader = line.leader.and_then(|id| line.members.get(id)).ok_or(Error::NoLeader)?;
-        if Rules::of(self.root.accepted_version(&leader.client)?).places_learners {
+        Ok(Rules::of(self.root.accepted_version(&leader.client)?))
+    }
+
+    fn check_version(&self, line: &MembersLine) -> Result<(), Error> {
+        if self.rules(line)?.places_learners {
             return Ok(());
         }
         let message = "learners and differing numbers of voters need cluster version 10; upgrade \

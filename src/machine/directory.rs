@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `.` | the root's member, so that a single node's directory is adopted as it is |
 //! | `group-N/` | the member of group N; it may be a link or a mount point |
+//! | `before-rebuild-*/` in either | a former member that is set aside |
 //! | `machine/state` | the CRC-32 of a `State` in little-endian order, and that message |
 //! | `machine/secret` | the secret of a single machine that has no configured one |
 //! | `machine/restoring` | an empty file that exists until a restore has written all members |
@@ -34,9 +35,10 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 14] = [
+const NODE_FILES: [&str; 15] = [
     "archive.json",
     "hash-secret",
+    kvorum_storage::history_id::NAME,
     "install",
     JOIN_NAME,
     "outdated",
@@ -114,7 +116,7 @@ pub fn is_subdirectory(name: &str) -> bool {
     name == OWN_DIRECTORY || group_of(name).is_some()
 }
 
-fn group_of(name: &str) -> Option<u16> {
+pub(crate) fn group_of(name: &str) -> Option<u16> {
     name.strip_prefix(GROUP_PREFIX)?.parse().ok()
 }
 
@@ -183,22 +185,24 @@ pub(crate) fn is_old_copy(data: &Path) -> bool {
     data.join(REJECTED_NAME).exists()
 }
 
+/// Whether a name is that of one of a node's files, other than its identity and its lock.
+pub(crate) fn is_node_file(name: &str) -> bool {
+    name.starts_with(SEGMENT_PREFIX)
+        || snapshot::is_named(name.trim_end_matches(".damaged"))
+        || NODE_FILES.contains(&name.trim_end_matches(".tmp"))
+}
+
 /// Deletes the files of a group's member, and no others. The identity goes last, so that an
 /// interrupted deletion is repeated.
 pub(crate) fn delete(data: &Path, group: u32) -> Result<(), Error> {
     let path = of_group(data, group);
     let disk = FileDisk::open(&path, false).map_err(ServeError::Disk)?;
-    let is_own = |name: &&String| {
-        name.starts_with(SEGMENT_PREFIX)
-            || snapshot::is_named(name.trim_end_matches(".damaged"))
-            || NODE_FILES.contains(&name.trim_end_matches(".tmp"))
-    };
     let deleted = disk.list().and_then(|names| {
         let values = path.join(VALUES_DIRECTORY);
         kvorum_values::Directory::clear(&values)?;
         _ = fs::remove_dir(values);
         disk.discard_preserved()?;
-        names.iter().filter(is_own).try_for_each(|name| disk.remove(name))?;
+        names.iter().filter(|it| is_node_file(it)).try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
         disk.remove(IDENTITY_NAME)?;
         disk.remove(FileDisk::LOCK_NAME)?;
@@ -264,6 +268,6 @@ fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), Error> {
         .map_err(failed("write", &disk.path(name)))
 }
 
-fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+pub(crate) fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     move |error| Error::Failed(format!("cannot {action} {}: {error}; check --data", path.display()))
 }

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`serve`] | the process, which runs the members that the placement assigns to its machine |
 //! | [`directory`] | the data directory of a machine |
+//! | `set_aside` | keeps the members that a rebuild has removed |
 //! | [`connection`] | reads and changes the [placement](kvorum_placement), and surveys the groups |
 //! | [`shard`] | sends requests to groups, joins them to a store, and plans moves of slots |
 //! | [`replies`] | classifies and describes the replies of servers |
@@ -19,6 +20,7 @@ pub mod polling;
 pub mod replies;
 mod seeds;
 pub mod serve;
+mod set_aside;
 pub mod shard;
 pub mod text;
 

@@ -12,6 +12,7 @@ use crate::plan::is_changing;
 use crate::record::{Goal, Group, Machine, Placement, State};
 use crate::space::Space;
 use crate::survey::{Report, Survey};
+use crate::waits::OTHER_SECRET_REMEDY;
 
 /// The most numbers that a message lists.
 const LISTED_MAX: usize = 12;
@@ -40,6 +41,14 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
     let reachable = survey.reachable(placement);
     for machine in placement.machines.iter().filter(|it| !reachable.contains(&it.id)) {
         lines.extend(of_unreachable(machine));
+    }
+    let odd = survey.with_other_secret(placement);
+    if !odd.is_empty() {
+        lines.push(format!(
+            "the secret of {} differs from that of the other machines, which blocks changes of \
+             the placement; {OTHER_SECRET_REMEDY}",
+            listed("machine", &odd)
+        ));
     }
     let mut groups: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for group in placement.groups.iter().filter(|group| !group.members.is_empty()) {

@@ -20,7 +20,7 @@
 //! - A responsive voter leaves its group only after its replacement has become a voter, and no
 //!   step leaves a group without a responsive majority.
 //! - A member that has had data is dropped from the placement only after its group has committed
-//!   its removal. Only then does its machine delete the data.
+//!   its removal. Only then does its machine delete the data, or [set it aside](SetAside).
 //!
 //! A deposed controller may still take a step. That is safe, because a membership change names the
 //! member list that it was planned for, and a member's [`Goal::Leaving`] is final. Even a member
@@ -41,7 +41,8 @@ pub use health::{listed, needs_machine, warned_conditions, warnings};
 pub use limits::Limits;
 pub use plan::{Plan, SPARE_IDS_START, Step, plan};
 pub use record::{
-    Goal, Group, Machine, Member, Placement, Policy, Stage, State, address_in_range, overlap,
+    Goal, Group, Machine, Member, Placement, Policy, SetAside, Stage, State, address_in_range,
+    overlap,
 };
 pub use requests::Request;
 pub use survey::{Replication, Report, SpaceReport, Survey};

@@ -97,6 +97,26 @@ pub struct Machine {
     /// Whether it is an asynchronous replica: it has a learner of every group, and gets no voters.
     #[prost(bool, tag = 12)]
     pub is_learner: bool,
+    /// Its former members that a rebuild has removed.
+    #[prost(message, repeated, tag = 13)]
+    pub set_aside: Vec<SetAside>,
+}
+
+/// The data of a member that a rebuild has removed. It may have the only copy of some writes.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SetAside {
+    /// Its group.
+    #[prost(uint32, tag = 1)]
+    pub group: u32,
+    /// Its directory on its machine.
+    #[prost(string, tag = 2)]
+    pub path: String,
+    /// The space that it takes.
+    #[prost(uint64, tag = 3)]
+    pub bytes: u64,
+    /// Whether the operator has asked the machine to delete it.
+    #[prost(bool, tag = 4)]
+    pub is_discarded: bool,
 }
 
 /// The state of a machine.

@@ -171,6 +171,23 @@ impl Survey {
         members.map(|member| member.machine).collect()
     }
 
+    /// Returns the reachable machines whose secret is not the most common one. The controller
+    /// cannot change the groups that they lead.
+    #[must_use]
+    pub fn with_other_secret(&self, placement: &Placement) -> Vec<u32> {
+        let (root, mut machines) = (placement.root(), BTreeMap::<u32, Vec<u32>>::new());
+        let Some(report) = self.reports.get(&root.number) else { return Vec::new() };
+        for member in root.members.iter().filter(|it| report.responsive.contains(&it.id())) {
+            let print = report.space.hosts.get(&member.node).and_then(|host| host.secret_print);
+            print.inspect(|print| machines.entry(*print).or_default().push(member.machine));
+        }
+        let mut machines = Vec::from_iter(machines.into_values());
+        machines
+            .sort_by_key(|ids| (ids.len(), self.leader(root).is_some_and(|it| ids.contains(&it))));
+        machines.pop();
+        machines.concat()
+    }
+
     /// Returns the conditions of all members on a machine.
     #[must_use]
     pub fn conditions(&self, placement: &Placement, machine: u32) -> Conditions {

@@ -10,6 +10,9 @@ use crate::record::{Goal, Group, Member, Placement, State};
 use crate::space::Space;
 use crate::survey::{Report, Survey, is_fault};
 
+pub(crate) const OTHER_SECRET_REMEDY: &str = "give all machines the same --machine-secret-file, \
+    which defaults to --cluster-secret-file, and send them SIGHUP";
+
 /// A change of a group that cannot go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
@@ -30,6 +33,8 @@ pub enum Reason {
     Unfit(Condition),
     /// No other machine has the memory or the disk space for its member.
     NoMemory,
+    /// It has another secret than most machines.
+    OtherSecret,
     /// A step for its member has failed with this error.
     StepFailed(String),
 }
@@ -42,6 +47,7 @@ impl Reason {
             Reason::Unreachable => "unreachable",
             Reason::Unfit(condition) => condition.row().name,
             Reason::NoMemory => "no_memory",
+            Reason::OtherSecret => "other_secret",
             Reason::StepFailed(_) => "step_failed",
         }
     }
@@ -81,6 +87,7 @@ impl Display for Wait {
             }
             Reason::Unfit(condition) => condition.fmt(f),
             Reason::NoMemory => f.write_str("its member fits on no other machine; add a machine"),
+            Reason::OtherSecret => write!(f, "its secret differs; {OTHER_SECRET_REMEDY}"),
             Reason::StepFailed(error) => f.write_str(error),
         }
     }
@@ -94,6 +101,12 @@ pub fn waits(placement: &Placement, survey: &Survey) -> Vec<Wait> {
         true => survey.conditions(placement, id).iter().find(|it| is_fault(*it)).map(Reason::Unfit),
         false => Some(Reason::Unreachable),
     };
+    for machine in survey.with_other_secret(placement) {
+        // The controller cannot log in at the leader of such a group.
+        let groups = placement.members_on(machine).map(|(group, _)| group.number);
+        let groups = groups.filter(|group| survey.failures.contains_key(group));
+        waits.extend(groups.map(|group| Wait { group, machine, reason: Reason::OtherSecret }));
+    }
     for group in placement.groups.iter().filter(|group| !group.is_new) {
         let mut note = |machine, reason: Option<Reason>| {
             waits.extend(reason.map(|reason| Wait { group: group.number, machine, reason }));

@@ -18,7 +18,7 @@ use crate::Error;
 use crate::confirmation::{can_ask, check_can_confirm, confirm};
 use crate::output::{counted, note, warn};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A finding is printed once it has lasted this long, because a member takes a moment to start.
 const FINDING_DELAY: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use kvorum_placement::{
 };
 use serde_json::{Value as Json, json};
 
-use super::Flags;
+use super::{Flags, set_aside};
 use crate::Error;
 use crate::output::{align, warn};
 
@@ -37,11 +37,21 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     if placement.policy.is_some() && !placement.is_formed() && placement.problem.is_none() {
         text += "\nNew groups are waiting for their slots; see `kvorum shard list`.";
     }
+    let entries = set_aside::entries(&placement);
+    let (kept, set_aside) = set_aside::table(&entries);
+    if !entries.is_empty() {
+        text = format!(
+            "{}\n\nSet aside after a rebuild; see `kvorum recover` and `kvorum machine discard`:\n\
+             {kept}",
+            text.trim_end()
+        );
+    }
     let settled = is_settled(&placement, &survey, &forecast)
         && placement.is_formed()
         && placement.disagreement().is_none();
     let json = json!({
         "machines": machines, "changes": changes_json, "warnings": warnings, "settled": settled,
+        "set_aside": set_aside,
     });
     flags.json.print(text.trim_end(), &json)?;
     warnings.iter().for_each(warn);

@@ -3,6 +3,7 @@
 
 mod change;
 mod list;
+mod set_aside;
 
 use std::path::Path;
 
@@ -24,8 +25,9 @@ pub(super) enum MachineCommand {
     /// List the machines, and whether each can be stopped now
     ///
     /// A machine can be stopped if every group keeps a majority without it. Problems are reported
-    /// on standard error. --json prints an object with `machines`, `changes`, `warnings` and
-    /// `settled`, which is true if the settings agree and the store has no work that it can do.
+    /// on standard error. --json prints an object with `machines`, `changes`, `set_aside`,
+    /// `warnings` and `settled`, which is true if the settings agree and the store has no
+    /// work that it can do.
     List(Flags),
     /// Add a machine, and move its share of the members to it
     ///
@@ -98,6 +100,17 @@ pub(super) enum MachineCommand {
         /// The id of the machine
         id: u32,
     },
+    /// Delete the members that machines have set aside after a rebuild
+    ///
+    /// Such a member may have the only copy of acknowledged writes. `kvorum machine list` shows
+    /// its directory, and `kvorum recover DIR` on that machine copies its keys into the store.
+    Discard {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The ids of the machines [default: all]
+        #[arg(value_name = "ID")]
+        ids: Vec<u32>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -127,6 +140,7 @@ fn new_machine(text: &str) -> Result<Machine, String> {
 pub(super) fn run(command: &MachineCommand) -> Result<(), Error> {
     let (flags, request) = match command {
         MachineCommand::List(flags) => return list::run(flags),
+        MachineCommand::Discard { flags, ids } => return set_aside::discard(flags, ids),
         MachineCommand::Add { flags, machine, zone, learner } => {
             let new = Machine { zone: zone.clone(), is_learner: *learner, ..machine.clone() };
             (flags, Request::Add(new))

@@ -7,8 +7,9 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use kvorum_config::Config;
+use kvorum_core::rebuild::generation;
 use kvorum_placement::Placement;
-use kvorum_storage::archive::owner_of_directory;
+use kvorum_storage::archive::{Catalog, owner_of_directory};
 use kvorum_storage::{OnDemand, ThreadOptions};
 
 use crate::connection::Connection;
@@ -55,7 +56,7 @@ impl Sweeper {
 }
 
 /// Deletes a directory if its group's leader reports its node as removed. The directories of other
-/// clusters, and those of a group that has left the store, may be the last copy.
+/// clusters, of a group that has left the store, and from before a rebuild may be the last copy.
 fn expire(
     path: &Path,
     retention: Duration,
@@ -71,14 +72,23 @@ fn expire(
         || last_change(path).is_some_and(|at| at.elapsed().is_ok_and(|it| it > retention));
     let Some((group, node)) = former.filter(|_| has_expired()) else { return Ok(()) };
     let connection = Connection::new(seeds.clone())?;
-    if connection.report_at(group, &placement.addresses(group))?.0.members.is_retired(node) {
-        match fs::remove_dir_all(path) {
-            // Several machines may share the archive.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            result => result.map_err(|it| Error::Failed(format!("cannot delete it: {it}")))?,
-        }
-        log::info!("deleted {}, the expired archive of a removed member", path.display());
+    let (report, status) = connection.report_at(group, &placement.addresses(group))?;
+    if !report.members.is_retired(node) {
+        return Ok(());
     }
+    let predates_rebuild =
+        |it: Catalog| generation(it.last_term().0) < generation(status.group.term);
+    if Catalog::open(&[path.to_owned()]).is_ok_and(predates_rebuild) {
+        let reason = "it may have writes that a rebuild has lost; read them with `kvorum recover`, \
+                      and then delete it";
+        return Err(Error::Failed(reason.to_owned()));
+    }
+    match fs::remove_dir_all(path) {
+        // Several machines may share the archive.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        result => result.map_err(|it| Error::Failed(format!("cannot delete it: {it}")))?,
+    }
+    log::info!("deleted {}, the expired archive of a removed member", path.display());
     Ok(())
 }
 

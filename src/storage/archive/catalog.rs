@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvorum_core::LogEnd;
-use kvorum_protocol::{Batch, ClusterId, LogIndex, MemberList, Op};
+use kvorum_protocol::{Batch, ClusterId, LogIndex, MemberList, Op, Term};
 
 use super::error::ArchiveError;
 use super::inventory::{Base, Inventory, is_directory_name};
@@ -79,6 +79,12 @@ impl Catalog {
         let uncommitted = self.uncommitted.iter().map(|(_, batch)| batch.header().last_index());
         let ends = self.ranges.iter().map(|range| range.span.end.index);
         ends.chain(uncommitted).max().unwrap_or_default()
+    }
+
+    /// Returns the highest term of a committed entry, of any cluster.
+    #[must_use]
+    pub fn last_term(&self) -> Term {
+        self.ranges.iter().map(|range| range.span.end.term).max().unwrap_or_default()
     }
 
     /// Returns the range that contains `point`, among those of `cluster` if it is given.

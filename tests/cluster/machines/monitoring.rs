@@ -1,8 +1,9 @@
 //! The monitoring endpoint, the console and the audit log of a machine.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -92,6 +93,37 @@ fn a_machine_is_ready_during_an_adoption_but_not_before_it_is_added() {
     machines.run(&format!("machine add {}", machines.entry(3)));
     expect(&http[2], "/readyz?verbose", 200, "group 2: ok");
     expect(&http[0], "/status.json?group=2", 200, &format!("http://{}/?group=2", http[2]));
+}
+
+#[test]
+fn a_machine_with_another_secret_is_named_until_it_reloads_the_right_one() {
+    let mut machines = Machines::prepare(3, "--groups 3");
+    let (files, https) = (
+        [1, 2, 3].map(|id| machines.data(id).with_extension("secret")),
+        [(); 3].map(|()| free_address()),
+    );
+    let write = |id: usize, secret: &str| {
+        fs::write(&files[id - 1], secret.repeat(8)).unwrap();
+        fs::set_permissions(&files[id - 1], Permissions::from_mode(0o600)).unwrap();
+    };
+    for id in 1..=3 {
+        write(id, "right");
+        let (file, http) = (files[id - 1].display(), &https[id - 1]);
+        machines.launch(id, &format!("--machine-secret-file {file} --http-listen {http}"));
+    }
+    let list = machines.settle();
+    let leads = |id: &usize| list["machines"][id - 1]["leaders"] == json!([2]);
+    let odd = (1..=3).find(leads).unwrap();
+    let reload = |machines: &mut Machines, secret| {
+        write(odd, secret);
+        machines.process(odd).signal(Signal::HUP);
+    };
+    reload(&mut machines, "wrong");
+    let finding = format!("the secret of machine {odd} differs");
+    machines.wait_for("it is named", |list| list["warnings"].to_string().contains(&finding));
+    expect(&https[odd % 3], "/metrics", 200, "kvorum_machine_placement_blocked 1");
+    reload(&mut machines, "right");
+    machines.wait_for("nothing is wrong", |list| list["warnings"] == json!([]));
 }
 
 #[test]

@@ -4,6 +4,8 @@ use std::fs;
 use std::io::Read as _;
 use std::net::TcpListener;
 
+use serde_json::Value as Json;
+
 use super::{assert_filled, counts, fill};
 use crate::support::cluster::Cluster;
 use crate::support::machines::Machines;
@@ -38,6 +40,73 @@ fn the_last_of_three_machines_keeps_all_keys_and_the_others_rejoin() {
     machines.settle();
     machines.kill(3);
     assert_filled(&machines);
+}
+
+#[test]
+fn returning_machines_keep_the_lost_writes_until_the_operator_discards_them() {
+    let mut machines = Machines::start(3, "--groups 2");
+    machines.terminate(3);
+    // The groups own different halves of the slots, and these keys are in both.
+    let keys = ["a", "b"];
+    keys.iter().for_each(|key| _ = machines.run(&format!("set {key} paid")));
+    [1, 2].into_iter().for_each(|id| machines.kill(id));
+    machines.run_machine(3, "");
+    machines.run("shard rebuild --yes");
+    let get = |machines: &Machines| keys.map(|key| machines.client().get(key).unwrap().is_some());
+    assert_eq!(get(&machines), [false, false]);
+    let recover = |machines: &Machines, path: &str| machines.run(&format!("recover {path}"));
+    let whole = format!("{} --dry-run", machines.data(1).display());
+    assert!(recover(&machines, &whole).ends_with("would recover 2 keys\n"));
+
+    [1, 2].into_iter().for_each(|id| machines.launch(id, ""));
+    let is_complete = |list: &Json| list["set_aside"].as_array().unwrap().len() == 4;
+    machines.wait_for("all have their voters", |list| counts(list, "voters") == [2, 2, 2]);
+    let list = machines.wait_for("all are listed", is_complete);
+    let members = list["set_aside"].as_array().unwrap();
+    assert!(members.iter().all(|it| it["bytes"].as_u64() > Some(0)), "{list}");
+    let paths = Vec::from_iter(members.iter().map(|it| it["directory"].as_str().unwrap()));
+    assert!(machines.run("machine list").contains(paths[3]));
+    paths[..2].iter().for_each(|path| _ = recover(&machines, path));
+    assert_eq!(get(&machines), [true, true]);
+
+    let exist = || Vec::from_iter(paths.iter().map(|path| fs::exists(path).unwrap()));
+    for refused in ["machine discard", "machine discard 9 --yes"] {
+        assert_eq!(machines.command(refused).run().status.code(), Some(2));
+    }
+    assert!(machines.run("machine discard --dry-run").contains(paths[0]));
+    assert_eq!(exist(), [true; 4]);
+    assert!(machines.run("machine discard 1 --yes").ends_with("deleted 2 members\n"));
+    assert_eq!(exist(), [false, false, true, true]);
+    machines.run("machine discard --yes");
+    assert_eq!(exist(), [false; 4]);
+    assert_eq!(machines.run("machine discard"), "no member is set aside\n");
+
+    // An ordinary replacement after the rebuild leaves nothing.
+    machines.launch(4, "");
+    machines.run(&format!("machine replace 2 {}", machines.entry(4)));
+    machines.take(2).stderr.wait_for("has deleted the data of all its groups");
+}
+
+#[test]
+fn the_archive_of_a_member_that_a_rebuild_has_removed_does_not_expire() {
+    let archive = tempfile::tempdir().unwrap();
+    let flags = format!("--groups 1 --archive-dir {}", archive.path().display());
+    let mut machines = Machines::start(3, &flags);
+    machines.run("set a paid");
+    let count = || fs::read_dir(archive.path()).unwrap().count();
+    let has_segment = |it: fs::DirEntry| {
+        let mut names = fs::read_dir(it.path()).unwrap().flatten().map(|it| it.path());
+        names.any(|name| name.extension().is_some_and(|it| it == "kva"))
+    };
+    let is_archived =
+        || count() == 3 && fs::read_dir(archive.path()).unwrap().flatten().all(has_segment);
+    until("all members have archived entries", || is_archived().then_some(()));
+    [1, 2].into_iter().for_each(|id| machines.kill(id));
+    machines.run("shard rebuild --yes");
+    machines.terminate(3);
+    machines.run_machine(3, "--archive-retention 2s");
+    machines.take(3).stderr.wait_for("it may have writes that a rebuild has lost");
+    assert_eq!(count(), 3);
 }
 
 #[test]

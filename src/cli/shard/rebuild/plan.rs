@@ -19,7 +19,7 @@ use crate::output::JsonFlag;
 
 const CAUTION: &str = "Later writes may also appear although they were never acknowledged.\n\
     The removed nodes must be off. If they can be started, do that instead: afterwards they are \
-    rejected, and a machine that is still in the store deletes their data.";
+    rejected, and a machine that is still in the store sets their data aside.";
 
 /// The work of one run.
 #[derive(Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //!
 //! The placement alone never deletes keys. A member's data is deleted only if its group's leader
 //! reports its removal, or if this machine has created it for a group that never joined the store.
+//! A member that a rebuild has removed is set aside first.
 
 use std::collections::BTreeSet;
 
@@ -13,19 +14,20 @@ use kvorum_storage::wal::Identity;
 use super::Agent;
 use crate::connection::Connection;
 use crate::serve::layout::Origin;
-use crate::{Error, directory};
+use crate::{Error, directory, set_aside};
 
 /// The treatment of one group on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Run(NodeId, Origin),
     Stop,
-    Delete,
+    /// The group's leader has this term, which is 0 if the group has never formed.
+    Delete(u64),
     /// The data is of a node without an assignment, which was removed or has yet to be adopted.
     Unassigned(NodeId),
     /// The data of this node is missing.
     Lost(NodeId),
-    /// The data is of another cluster.
+    /// The data is of another cluster, or of another machine's member.
     Foreign,
 }
 
@@ -57,12 +59,16 @@ fn decide(
                 _ => run,
             }
         }
-        _ if forming.is_some() => Action::Delete,
+        // A state from an earlier time may still list a group that has formed since.
+        _ if forming.is_some() && group.is_none_or(|it| it.cluster != Some(cluster.0)) => {
+            Action::Delete(0)
+        }
         None => run,
         // The data of an abandoned group may be the last copy.
         Some(group) if group.members.is_empty() => Action::Stop,
         Some(group) if group.cluster != Some(cluster.0) => Action::Foreign,
         Some(_) if is_assigned => run,
+        Some(group) if group.member(node).is_some() => Action::Foreign,
         Some(_) => Action::Unassigned(node),
     }
 }
@@ -89,9 +95,13 @@ impl Agent {
             Action::Stop if number == ROOT && group.is_none() && self.is_founding => {
                 Action::Run(self.layout.settings.base.id, Origin::Founder)
             }
+            // The saved placement may be from an earlier time, or from another store.
+            Action::Delete(_) if !self.is_following => Action::Stop,
             // The root's files go last, when the machine leaves.
             Action::Unassigned(_) if number == ROOT && self.is_leaving() => Action::Stop,
-            Action::Unassigned(node) if self.is_removed(connection, number, node) => Action::Delete,
+            Action::Unassigned(node) => self
+                .term_after_removal(connection, number, node)
+                .map_or(Action::Unassigned(node), Action::Delete),
             action => action,
         };
         let path = directory::of_group(self.data(), number).display().to_string();
@@ -106,10 +116,9 @@ impl Agent {
                     log::info!("group {number} has left the store; {path} is no longer used");
                 }
             }
-            Action::Delete => {
-                if let Some(Identity { node, .. }) = found.filter(|_| self.stop(number)) {
-                    directory::delete(self.data(), number)?;
-                    log::info!("deleted the data of node {node}, which has left group {number}");
+            Action::Delete(term) => {
+                if let Some(member) = found.filter(|_| self.stop(number)) {
+                    self.delete(number, &member, term)?;
                     self.save(|state| _ = state.forming.remove(&number))?;
                 }
             }
@@ -132,13 +141,36 @@ impl Agent {
         self.layout.record().is_some_and(|record| record.state() == State::Leaving)
     }
 
-    fn is_removed(&mut self, connection: Option<&Connection>, number: u32, node: NodeId) -> bool {
-        let Some((connection, group)) = connection.zip(self.layout.group(number)) else {
-            return false;
-        };
+    /// Returns the term of the group's leader, if that reports the node as removed.
+    fn term_after_removal(
+        &mut self,
+        connection: Option<&Connection>,
+        number: u32,
+        node: NodeId,
+    ) -> Option<u64> {
+        let (connection, group) = connection.zip(self.layout.group(number))?;
         let report = connection.report_at(group, &self.layout.servers(number));
         let action = format!("check whether group {number} has removed node {node}");
-        self.failures.check(&action, report).is_some_and(|it| it.0.members.is_retired(node))
+        let (report, status) = self.failures.check(&action, report)?;
+        report.members.is_retired(node).then_some(status.group.term)
+    }
+
+    /// Deletes a stopped member that has left its group, whose leader has `term`.
+    pub(super) fn delete(&self, number: u32, member: &Identity, term: u64) -> Result<(), Error> {
+        let (data, node) = (self.data(), member.node);
+        if set_aside::predates_rebuild(data, number, member, term) {
+            let path = set_aside::keep(data, number, member)?;
+            log::warn!(
+                "a rebuild has removed node {node} from group {number}, so it may have writes that \
+                 the store has lost; read them with `kvorum recover {}`, and then run `kvorum \
+                 machine discard`",
+                path.display()
+            );
+            return directory::delete(data, number);
+        }
+        directory::delete(data, number)?;
+        log::info!("deleted the data of node {node}, which has left group {number}");
+        Ok(())
     }
 
     /// Whether the only voter of a group must wait for the root's member. It relies on the other
@@ -211,8 +243,8 @@ impl Agent {
 
     pub(super) fn foreign(&self, number: u32) -> Error {
         Error::Failed(format!(
-            "{} is not a member of group {number} of this store; check --data, or move those files \
-             away",
+            "{} is not a member of group {number} of this store, or is another machine's; check \
+             --data, or move those files away",
             directory::of_group(self.data(), number).display()
         ))
     }
@@ -229,6 +261,7 @@ mod tests {
     fn only_data_that_the_machine_has_created_is_deleted_without_asking_its_group() {
         let node = NodeId(2);
         let found = Some(Identity { cluster: ClusterId(7), node, incarnation: 1 });
+        let other = found.map(|it| Identity { node: NodeId(9), ..it });
         let group = |cluster, machine| {
             let members = vec![Member::new(node, machine, Goal::Voter, Stage::Started)];
             Some(Group { number: 2, created: 5, cluster, members, ..Group::default() })
@@ -240,13 +273,15 @@ mod tests {
             (founding, found, Some(5), Action::Run(node, Origin::Founder)),
             (group(Some(7), 2), found, None, run),
             (group(Some(7), 2), None, None, Action::Lost(node)),
-            (group(Some(7), 3), found, None, Action::Unassigned(node)),
+            (group(Some(7), 3), found, None, Action::Foreign),
+            (group(Some(7), 3), other, None, Action::Unassigned(NodeId(9))),
             (group(Some(8), 2), found, None, Action::Foreign),
             (group(None, 2), found, None, Action::Foreign),
             (group(None, 2), found, Some(5), run),
-            (group(None, 2), found, Some(4), Action::Delete),
-            (group(None, 3), found, Some(5), Action::Delete),
-            (None, found, Some(5), Action::Delete),
+            (group(None, 2), found, Some(4), Action::Delete(0)),
+            (group(Some(7), 2), found, Some(4), run),
+            (group(None, 3), found, Some(5), Action::Delete(0)),
+            (None, found, Some(5), Action::Delete(0)),
             (None, found, None, run),
             (Some(Group::default()), found, None, Action::Stop),
         ] {

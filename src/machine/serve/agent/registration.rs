@@ -3,14 +3,16 @@
 use kvorum_client::{Cause, Failure};
 use kvorum_commands::host_and_port;
 use kvorum_config::{Evict, MachineSettings};
-use kvorum_placement::{Goal, Group, Machine, Member, Placement, Stage, address_in_range};
+use kvorum_placement::{
+    Goal, Group, Machine, Member, Placement, SetAside, Stage, address_in_range,
+};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{MemberList, MembersLine, Role};
 use kvorum_storage::wal::Identity;
 
 use super::Agent;
 use crate::connection::{Connection, Stored};
-use crate::{Error, directory};
+use crate::{Error, directory, set_aside};
 
 /// The number of voters if neither the settings nor an existing cluster have one.
 pub const VOTERS_DEFAULT: usize = 3;
@@ -32,10 +34,27 @@ impl Agent {
             }
         }
         if let Some(record) = placement.machine(self.layout.state.id).cloned() {
-            placement.put_machine(Machine { token: Some(self.layout.state.token), ..record });
+            let set_aside = self.update_set_aside(connection, &stored.members, &record);
+            let token = Some(self.layout.state.token);
+            placement.put_machine(Machine { token, set_aside, ..record });
             connection.replace(stored, placement)?;
         }
         Ok(())
+    }
+
+    /// Deletes the discarded members that are set aside, and returns the list for the placement.
+    fn update_set_aside(
+        &mut self,
+        connection: &Connection,
+        members: &MembersLine,
+        record: &Machine,
+    ) -> Vec<SetAside> {
+        let recorded = &record.set_aside;
+        let found = set_aside::update(self.data(), recorded);
+        let found = found.inspect_err(|error| self.readiness.warn(error.to_string())).ok();
+        // An older release cannot change a placement that has the list.
+        let can_store = || connection.rules(members).is_ok_and(|it| it.lists_set_aside_members);
+        found.filter(|it| it != recorded && can_store()).unwrap_or_else(|| recorded.clone())
     }
 
     fn first_placement(&self, line: &MembersLine, root: Identity) -> Placement {

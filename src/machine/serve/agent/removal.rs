@@ -9,7 +9,7 @@ use kvorum_placement::{Placement, listed};
 use super::Agent;
 use crate::connection::Connection;
 use crate::polling::pause;
-use crate::{Error, directory};
+use crate::{Error, directory, set_aside};
 
 impl Agent {
     /// Returns the error with which the machine exits.
@@ -20,6 +20,9 @@ impl Agent {
                 .inspect_err(|it| log::warn!("{it}"))
                 .unwrap_or(true)
         });
+        kept.extend(set_aside::list(self.data()).iter().map(|(group, _)| group));
+        kept.sort_unstable();
+        kept.dedup();
         let (id, data) = (self.layout.state.id, self.data().display());
         let fate = match kept.is_empty() {
             true => "has deleted the data of all its groups".to_owned(),
@@ -48,13 +51,13 @@ impl Agent {
         let Some(group) = group.filter(|it| has_taken_part && !it.members.is_empty()) else {
             return Ok(true);
         };
-        if !connection.report_at(group, &placement.addresses(group))?.0.members.is_retired(own.node)
-        {
+        let (report, status) = connection.report_at(group, &placement.addresses(group))?;
+        if !report.members.is_retired(own.node) {
             return Ok(true);
         }
         while !self.stop(number) {
             pause();
         }
-        directory::delete(self.data(), number).map(|()| false)
+        self.delete(number, &own, status.group.term).map(|()| false)
     }
 }

@@ -42,7 +42,7 @@ pub fn print(machine: &Machine, replies: &Replies) -> String {
 
     let help = "Always 1, on the machine that leads group 1. The labels are a group whose move, \
                 removal or repair waits, the machine for which it waits, and the reason: a \
-                condition, unreachable, no_memory or step_failed.";
+                condition, unreachable, no_memory, other_secret or step_failed.";
     let mut waits = Samples::begin(out, "kvorum_machine_placement_wait", Gauge, help);
     let labels = machine.waits.iter().map(|it| (it.group, it.machine, it.reason.name()));
     for (group, id, reason) in BTreeSet::from_iter(labels) {
