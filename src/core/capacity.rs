@@ -34,5 +34,5 @@ pub struct HostLimits {
     pub floor: Option<u64>,
     /// A few bits of a hash of its secret, by which machines with different secrets are found.
     #[prost(uint32, optional, tag = 4)]
-    pub secret_print: Option<u32>,
+    pub secret_hash: Option<u32>,
 }

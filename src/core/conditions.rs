@@ -259,8 +259,8 @@ impl Condition {
                 name: "commit_stalled",
                 problem: "the leader has entries, and has committed none within \
                           --quorum-timeout-ms",
-                remedy: "check the other voters' conditions, and that large packets reach their \
-                         peer ports (MTU)",
+                remedy: "check the other voters' conditions, the speed of the network, and that \
+                         large packets reach their peer ports (MTU)",
                 is_fit: false,
                 serves: Serves::Reads,
             },

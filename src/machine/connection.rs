@@ -29,7 +29,8 @@ pub struct Connection {
 
 /// The state of the root.
 pub struct Stored {
-    pub(crate) members: MembersLine,
+    /// Its members.
+    pub members: MembersLine,
     pub(crate) placement: Option<Placement>,
     encoded: Vec<u8>,
 }
@@ -87,7 +88,7 @@ impl Connection {
     }
 
     /// Returns the rules that all members of the root support.
-    pub(crate) fn rules(&self, line: &MembersLine) -> Result<Rules, Error> {
+    pub fn rules(&self, line: &MembersLine) -> Result<Rules, Error> {
         let leader = line.leader.and_then(|id| line.members.get(id)).ok_or(Error::NoLeader)?;
         Ok(Rules::of(self.root.accepted_version(&leader.client)?))
     }

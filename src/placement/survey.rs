@@ -178,8 +178,8 @@ impl Survey {
         let (root, mut machines) = (placement.root(), BTreeMap::<u32, Vec<u32>>::new());
         let Some(report) = self.reports.get(&root.number) else { return Vec::new() };
         for member in root.members.iter().filter(|it| report.responsive.contains(&it.id())) {
-            let print = report.space.hosts.get(&member.node).and_then(|host| host.secret_print);
-            print.inspect(|print| machines.entry(*print).or_default().push(member.machine));
+            let hash = report.space.hosts.get(&member.node).and_then(|host| host.secret_hash);
+            hash.inspect(|hash| machines.entry(*hash).or_default().push(member.machine));
         }
         let mut machines = Vec::from_iter(machines.into_values());
         machines

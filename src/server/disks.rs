@@ -74,13 +74,13 @@ impl Disks {
     }
 
     /// Returns the limits of the whole machine.
-    pub fn host_limits(&self, budget: Option<Budget>, secret_print: Option<u32>) -> HostLimits {
+    pub fn host_limits(&self, budget: Option<Budget>, secret_hash: Option<u32>) -> HostLimits {
         let systems = self.measurement.iter().flatten().filter(|it| it.size > 0);
         HostLimits {
             disk_free: systems.map(|it| rounded(it.free)).min(),
             disk: budget.map(|it| rounded(it.shared_data_max)),
             floor: self.resident_max,
-            secret_print,
+            secret_hash,
         }
     }
 }

@@ -11,8 +11,8 @@ use kvorum_core::Recovery;
 use kvorum_protocol::LogIndex;
 
 use crate::disk::Disk;
-use crate::snapshot::{SnapshotError, SnapshotInfo};
-use crate::wal::with_checksum;
+use crate::snapshot::{self, Reader, SnapshotError, SnapshotInfo};
+use crate::wal::{self, with_checksum};
 
 /// The name of the file.
 pub const NAME: &str = "history-id";
@@ -42,6 +42,12 @@ impl Stored {
         let stored = Stored { id: numbers.next()??, index: LogIndex(numbers.next()??) };
         (stored.encode().as_bytes() == &*bytes).then_some(stored)
     }
+
+    /// Whether a snapshot with this ID and index cannot be of the same history. The ID is 0 until
+    /// the entry that sets it.
+    fn excludes(self, id: u64, index: LogIndex) -> bool {
+        self.id != id && (id != 0 || self.index <= index)
+    }
 }
 
 /// Makes the ID that the state has at `index` durable, unless it is already stored.
@@ -55,6 +61,18 @@ pub fn keep(disk: &dyn Disk, id: u64, index: LogIndex) -> io::Result<()> {
     disk.replace_file(TMP_NAME, NAME, Stored { id, index }.encode().as_bytes())
 }
 
+/// Whether the snapshot at `index` is of this history, and the log needs no later one. Only then
+/// may a start delete older files before its replay. Reads the whole log.
+#[must_use]
+pub fn replaces_older_files(disk: &dyn Disk, index: LogIndex, on_progress: &dyn Fn()) -> bool {
+    let info = snapshot::list(disk).into_iter().flatten().find(|it| it.index == index);
+    let Some(name) = info.map(|it| it.name()) else { return false };
+    let Ok(reader) = Reader::open(disk, &name, None) else { return false };
+    let head = reader.head();
+    !Stored::read(disk).is_some_and(|it| it.excludes(head.metadata.history_id, index))
+        && wal::agrees_with(disk, head.end, on_progress)
+}
+
 /// Checks the snapshot from which `recovery` has started, after the replay of the log.
 ///
 /// # Errors
@@ -64,9 +82,9 @@ pub fn check(
     snapshot: &SnapshotInfo,
     recovery: &Recovery,
 ) -> Result<(), SnapshotError> {
-    let has_other_id = recovery.detached_history_id().is_some_and(|id| {
-        Stored::read(disk).is_some_and(|it| it.id != id && (id != 0 || it.index <= snapshot.index))
-    });
+    let has_other_id = recovery
+        .detached_history_id()
+        .is_some_and(|id| Stored::read(disk).is_some_and(|it| it.excludes(id, snapshot.index)));
     match has_other_id || recovery.contradicts_snapshot() {
         true => Err(SnapshotError::OtherHistory { path: snapshot.path.clone() }),
         false => Ok(()),

@@ -1,5 +1,6 @@
 //! The interfaces to the file system and to the process.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::fd::RawFd;
 use std::path::PathBuf;
@@ -12,6 +13,11 @@ pub const ALIGNMENT: usize = 4096;
 pub trait Volume: Send + Sync {
     /// Returns the file of a new segment without any I/O. It never exceeds `capacity` bytes.
     fn segment(&self, number: u32, capacity: usize) -> Box<dyn SegmentFile>;
+
+    /// Returns random bits for the [salt](crate::Salt) of a new segment.
+    fn entropy(&self) -> u64 {
+        RandomState::new().hash_one(0)
+    }
 
     /// Whether its files can have [links](SegmentFile::link).
     fn can_link(&self) -> bool {

@@ -61,7 +61,7 @@ fn assert_cold_values(server: &Server) {
     }
     for number in 1..=20 {
         has(format!("HGET hash1:{number} field9"), format!("1:{number:03} ").repeat(10));
-        has(format!("SMEMBERS set1:{number}"), String::new());
+        has(format!("SINTERCARD 2 set1:{number} set1:{number}"), ":600".to_owned());
         has(format!("SCARD set1:{number}"), ":600".to_owned());
     }
     for rank in (1..3000).step_by(50) {

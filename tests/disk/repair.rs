@@ -10,7 +10,7 @@ use kvorum_storage::disk::FileDisk;
 use kvorum_storage::{snapshot, wal};
 
 use crate::support::cluster::Cluster;
-use crate::support::process::Run as _;
+use crate::support::process::{Run as _, succeeds};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
 use crate::support::{tool, until};
@@ -270,4 +270,35 @@ fn a_snapshot_of_another_cluster_with_the_same_members_is_refused() {
         assert!(exit.error_line().contains("cluster with the same member list"), "{exit:?}");
         fs::remove_dir_all(&data).unwrap();
     }
+}
+
+#[test]
+fn a_foreign_snapshot_replaces_no_incremental_one() {
+    let flags = ["--spill-everything=true", "--incremental-snapshots=true"];
+    let mut cluster = Cluster::prepare(2, 0, &flags);
+    let (data, aside) = (cluster.data(1), tempfile::tempdir().unwrap());
+    let backup = aside.path().join("backup");
+    for keys in [100, 20] {
+        [1, 2].into_iter().for_each(|id| _ = fs::remove_dir_all(cluster.data(id)));
+        [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+        write_keys(&cluster, cluster.leader(), 0, keys);
+        cluster.wait_until_applied(&[1, 2]);
+        assert_eq!(ask(&mut Resp::connect(cluster.address(1)), "SAVE"), "+OK");
+        if keys == 100 {
+            succeeds(kvorum().args(["backup", "-u", cluster.address(1)]).arg(&backup));
+        }
+        [1, 2].into_iter().for_each(|id| _ = cluster.terminate(id));
+    }
+    let (name, directory) = ("backup", FileDisk::open_read_only(aside.path()));
+    let index = snapshot::verify(&directory, name, None).unwrap().index;
+    let own = snapshot::list(&FileDisk::open_read_only(&data)).unwrap().remove(0);
+    assert!(own.is_incremental() && own.index < index);
+    let foreign = data.join(snapshot::snapshot_name(index));
+    fs::copy(&backup, &foreign).unwrap();
+    let exit = cluster.start_and_fail(1);
+    assert!(exit.error_line().contains("cluster with the same member list"), "{exit:?}");
+    assert!(own.path.exists());
+    fs::remove_file(foreign).unwrap();
+    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+    assert_eq!(ask(&mut Resp::connect(cluster.address(cluster.leader())), "DBSIZE"), ":20");
 }

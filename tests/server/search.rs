@@ -273,16 +273,19 @@ fn dropping_an_index_deletes_only_its_documents() {
         client.pipeline(&Vec::from_iter(writes.iter().map(String::as_str)));
         // The next command of a pipeline sees the result.
         assert_eq!(client.pipeline(&["FT.DROPINDEX later DD", "DBSIZE"]), ["+OK ", ":4 "]);
+        let replies =
+            client.pipeline(&["MULTI", "FT.DROPINDEX all DD", "HSET d:older m 1", "EXEC"]);
+        assert!(replies[2].contains("send this command after EXEC"), "{replies:?}");
+        assert!(replies[3].starts_with("-EXECABORT"), "{replies:?}");
         let replies = client.pipeline(&[
             "MULTI",
+            "SET last 1",
             "FT.DROPINDEX all DD",
-            "HSET d:new n 1",
-            "SWAPDB 0 1",
+            "FT.CREATE all PREFIX 1 d: SCHEMA n NUMERIC",
             "EXEC",
-            "SELECT 1",
             "EXISTS d:older",
             "DBSIZE",
         ]);
-        assert_eq!(replies[4..], ["*3 +OK :1 +OK ", "+OK ", ":0 ", ":4 "]);
+        assert_eq!(replies[4..], ["*3 +OK +OK +OK ", ":0 ", ":4 "]);
     }
 }

@@ -40,6 +40,8 @@ fn writes_go_on_and_members_catch_up_or_report() {
 #[derive(Debug)]
 pub struct Options {
     voters: usize,
+    /// Whether the member on the slow link is an additional learner.
+    has_learner: bool,
     /// The speed of a slow link, in bytes a second.
     rate: u64,
 }
@@ -61,7 +63,10 @@ impl Test for Links {
     fn create(seed: u64, bug: Option<Bug>) -> World {
         let mut chance = Chance::new(seed);
         let (voters, rate) = (chance.one_of(&[3, 3, 5]), chance.between(1_400_000, 3_000_000));
-        let members = (0..voters).map(|place| member(GROUP, id_of(place), Role::Voter));
+        let has_learner = seed % 2 == 1;
+        let role = |place| if place < voters { Role::Voter } else { Role::Learner };
+        let members = (0..voters + usize::from(has_learner))
+            .map(|place| member(GROUP, id_of(place), role(place)));
         let (delay, has_slow_links) = (100 * MICROSECOND, true);
         let setup = Setup {
             groups: vec![MemberList::new(members.collect()).unwrap()],
@@ -87,7 +92,7 @@ impl Test for Links {
             retry_interval: 5 * MILLISECOND,
             events_max: 3_000_000,
         };
-        World::new(Links::default(), Options { voters, rate }, setup, chance, bug)
+        World::new(Links::default(), Options { voters, has_learner, rate }, setup, chance, bug)
     }
 
     fn run(world: &mut World) -> Checked {
@@ -225,6 +230,7 @@ impl World {
 
     fn return_on_a_slow_link(&mut self) -> Checked {
         let (_, follower) = self.leader_and_follower();
+        let follower = if self.options.has_learner { self.options.voters } else { follower };
         self.kill(follower, Death::Process, 3 * u64::from(KEYS) * INTERVAL);
         for from in self.places(GROUP) {
             self.network.limit_rate(from, follower, self.options.rate);

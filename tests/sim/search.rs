@@ -40,6 +40,8 @@ pub struct Searches {
     is_due: [bool; 3],
     /// The documents that the searches at each node have found.
     found: [usize; 3],
+    /// The commands that the next due node submits instead of a random one.
+    script: Vec<String>,
 }
 
 impl Test for Searches {
@@ -98,7 +100,8 @@ impl Test for Searches {
         let is_deleting = |node: &Node| DocumentWalk::is_needed(node.store());
         world.run_for(SECOND)?;
         world.require(!world.nodes().any(is_deleting), "a leader ends every deletion")?;
-        world.require(!world.test.found.contains(&0), "every node rebuilds its index")
+        world.require(!world.test.found.contains(&0), "every node rebuilds its index")?;
+        drop_documents_during_a_failover(world)
     }
 
     fn handle(_: &mut World, (): ()) -> Checked {
@@ -124,10 +127,13 @@ impl Test for Searches {
             return Ok(());
         }
         let (node, number) = (&mut replica.node, world.chance.below(NUMBERS));
-        let call = encode(&draw_write(&mut world.chance));
-        let to = ReplyTo { forwards: true, ..Origin::Client(1).reply_to(0) };
-        let command = Command::new(Op::Call(Call::trusted(&call)));
-        node.write_as(now, to, &command, &Default::default(), None);
+        let script = std::mem::take(&mut world.test.script);
+        for line in if script.is_empty() { vec![draw_write(&mut world.chance)] } else { script } {
+            let call = encode(&line);
+            let to = ReplyTo { forwards: true, ..Origin::Client(1).reply_to(0) };
+            let command = Command::new(Op::Call(Call::trusted(&call)));
+            node.write_as(now, to, &command, &Default::default(), None);
+        }
 
         let Some(found) = search(node, number) else { return Ok(()) };
         world.test.found[place] += found.len();
@@ -143,6 +149,40 @@ impl Test for Searches {
     fn reply(_: &mut World, _: Place, _: &mut Replica, _: &Reply) -> Checked {
         Ok(())
     }
+}
+
+fn drop_documents_during_a_failover(world: &mut World) -> Checked {
+    let leader = world.leader(GROUP).expect("all nodes have run for seconds");
+    let before = ["FLUSHALL", "FT.CREATE i PREFIX 1 doc: SCHEMA n NUMERIC"].map(String::from);
+    let documents = (0..KEYS).map(|key| format!("HSET doc:{key} n {NUMBERS}"));
+    let after = [
+        "HSET doc:invalid n text",
+        "HSET other n 1",
+        "FT.DROPINDEX i DD",
+        "HSET doc:0 n 2",
+        "SWAPDB 0 1",
+        "HSET last n 1",
+    ];
+    world.test.script = before.into_iter().chain(documents).chain(after.map(From::from)).collect();
+    world.test.is_due[leader] = true;
+    world.wake(leader);
+    let deadline = world.now + SECOND;
+    while !world.nodes().any(|node| keys(node, 0) == ["last"]) {
+        world.require(world.now < deadline, "the script is applied")?;
+        world.run_for(100 * MICROSECOND)?;
+    }
+    world.kill(leader, Death::Process, SECOND);
+    world.run_for(10 * SECOND)?;
+    let is_right = |node| keys(node, 1) == ["doc:0", "doc:invalid", "other"];
+    world.require(world.nodes().all(is_right), "only the documents of the index are deleted")
+}
+
+fn keys(node: &Node, database: u8) -> Vec<String> {
+    let (state, mut keys) = (node.state(), Vec::new());
+    let items = state.store.database(state.metadata.db_index(database));
+    items.each(|item| keys.push(String::from_utf8_lossy(item.key()).into_owned()));
+    keys.sort();
+    keys
 }
 
 fn encode(line: &str) -> Vec<u8> {

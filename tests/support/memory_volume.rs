@@ -32,12 +32,20 @@ struct Contents {
     is_woken: bool,
     /// The data directory, in which a link is a copy of its file.
     disk: Option<Arc<dyn Disk>>,
+    /// The last salt.
+    entropy: u64,
 }
 
 impl MemoryVolume {
     /// Returns a volume whose files can have links on a disk.
     pub fn beside(disk: Arc<dyn Disk>) -> MemoryVolume {
         MemoryVolume(Arc::new(Contents { disk: Some(disk), ..Contents::default() }.into()))
+    }
+
+    /// Makes its salts differ from those of a volume with another seed.
+    pub fn seeded(self, seed: u32) -> MemoryVolume {
+        self.contents().entropy = u64::from(seed) << 32;
+        self
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
@@ -89,6 +97,12 @@ impl Host for MemoryVolume {
 impl Volume for MemoryVolume {
     fn segment(&self, number: u32, capacity: usize) -> Box<dyn SegmentFile> {
         Box::new(File { volume: self.clone(), number, capacity })
+    }
+
+    fn entropy(&self) -> u64 {
+        let mut contents = self.contents();
+        contents.entropy += 2;
+        contents.entropy
     }
 
     fn can_link(&self) -> bool {

@@ -3,6 +3,7 @@
 //!
 //! A first pass checks the keys and finds the missing ones, and a second one writes.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -62,8 +63,8 @@ const KEY_OVERHEAD_BYTES: usize = 56;
 pub(crate) struct RecoverFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// A backup file, or the data directory of a stopped node or machine. With --to-time or
-    /// --to-version: one or more archives or data directories
+    /// A backup file, the data directory of a stopped node or machine, or those of several groups.
+    /// With --to-time or --to-version: one or more archives or data directories
     #[arg(value_name = "FILE|DIR", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
@@ -202,8 +203,17 @@ impl Source {
                 }
                 Ok(Source::Groups(history))
             }
-            (None, [path]) if path.is_dir() && is_stopped_node(path) => {
-                let paths = Vec::from_iter(directory::members(path).into_values());
+            (None, sources) if sources.iter().all(|it| cluster_of_stopped(it).is_some()) => {
+                let paths = sources.iter().flat_map(|it| directory::members(it).into_values());
+                let (paths, mut clusters) = (Vec::from_iter(paths), BTreeSet::new());
+                // Two copies of a group would disagree.
+                if !paths
+                    .iter()
+                    .filter_map(|it| cluster_of_stopped(it))
+                    .all(|it| clusters.insert(it))
+                {
+                    return Err(RestoreError::Sources.into());
+                }
                 let [only] = &paths[..] else {
                     return Ok(Source::Members { paths, spill, is_first: true });
                 };
@@ -281,8 +291,10 @@ impl Source {
     }
 }
 
-fn is_stopped_node(directory: &Path) -> bool {
-    FileDisk::open_stopped(directory).is_ok_and(|disk| wal::owner(&disk).is_some())
+/// Returns the cluster ID of a stopped node's data directory.
+fn cluster_of_stopped(path: &Path) -> Option<u64> {
+    let disk = path.is_dir().then(|| FileDisk::open_stopped(path).ok())??;
+    wal::owner(&disk).map(|owner| owner.cluster.0)
 }
 
 /// Passes a key or a library to the target. Returns the reason if it is unsupported.

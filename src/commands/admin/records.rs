@@ -21,8 +21,8 @@ use crate::spec::{CommandSpec, Handler, Kind, Secrets, argument, row};
 /// The longest value of a record.
 const VALUE_BYTES_MAX: usize = 1024;
 
-/// That of [`Record::Subscribers`], which a busy store may log in every turn.
-pub(crate) const SUBSCRIBERS_BYTES_MAX: usize = 4 << 10;
+/// The longest value of [`Record::Subscribers`], which a busy store may log in every turn.
+pub(crate) const SUBSCRIBERS_BYTES_MAX: usize = 8 << 10;
 
 pub(super) const CONFIG_RECORD: CommandSpec = row("config|record", 4, Handler::Alone(store), ADMIN)
     .growth(Growth::Never)
@@ -110,10 +110,12 @@ fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
         .filter(|it| Rules::of(keys.cluster_version()).includes(it.version()));
     let record = record.ok_or(CommandError::Syntax)?;
     let is_setting = record != Record::Subscribers;
-    if args.get(3).len() > if is_setting { VALUE_BYTES_MAX } else { SUBSCRIBERS_BYTES_MAX } {
-        return Err(CommandError::Words(
-            "ERR the value of a record is over the limit of 1024 bytes",
-        ));
+    let (bytes_max, error) = match is_setting {
+        true => (VALUE_BYTES_MAX, "ERR the value of a record is over the limit of 1024 bytes"),
+        false => (SUBSCRIBERS_BYTES_MAX, "ERR the record is over the limit of 8192 bytes"),
+    };
+    if args.get(3).len() > bytes_max {
+        return Err(CommandError::Words(error));
     }
     let key = record.to_string();
     within(keys, SETTINGS, |records| records.set(key.as_bytes(), args.get(3), None));

@@ -20,6 +20,12 @@ use crate::command_error::{CommandError, SEARCH_IN_WRITE};
 /// The most node-local commands in one transaction. Each can take as long as `CLIENT LIST`.
 const LOCAL_COMMANDS_MAX: usize = 256;
 
+/// Such a command would see documents that Redis has already deleted.
+const AFTER_DROPPED_DOCUMENTS: CommandError<'static> = CommandError::Words(
+    "ERR the documents of a dropped index are deleted after the transaction, so only index \
+     definitions can follow in it; send this command after EXEC",
+);
+
 /// The limits of a transaction that depend on its node.
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionLimits {
@@ -96,6 +102,10 @@ pub(crate) enum Queued {
     /// As a read that no log entry may contain.
     Search,
     Write,
+    /// As a write that changes only the definitions of indexes.
+    Definition,
+    /// As a definition whose documents are deleted after the transaction.
+    DropWithDocuments,
     /// As a [`LocalCommand`].
     Local,
 }
@@ -153,6 +163,8 @@ struct Commands {
     /// One of them may change the state.
     writes: bool,
     searches: bool,
+    /// One of them is a [`Queued::DropWithDocuments`].
+    drops_documents: bool,
 }
 
 /// The request that `EXEC` produces.
@@ -254,7 +266,12 @@ impl Queue {
         }
         commands.database = selected.unwrap_or(commands.database);
         if kind != Queued::Local {
-            commands.writes |= kind == Queued::Write;
+            let is_definition = matches!(kind, Queued::Definition | Queued::DropWithDocuments);
+            if commands.drops_documents && !is_definition {
+                return Err(AFTER_DROPPED_DOCUMENTS);
+            }
+            commands.drops_documents |= kind == Queued::DropWithDocuments;
+            commands.writes |= kind == Queued::Write || is_definition;
             commands.searches |= kind == Queued::Search;
             if commands.writes && commands.searches {
                 return Err(SEARCH_IN_WRITE);

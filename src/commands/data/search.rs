@@ -81,6 +81,10 @@ const DROP_DOCUMENTS: About = About {
     ..READ
 };
 
+const NO_START: &str = "ERR this index has SKIPINITIALSCAN and is from before cluster version 11, \
+                        so its documents cannot be told from older keys; drop it without DD, and \
+                        delete the keys with SCAN and DEL";
+
 const DEFINE: Handler = Handler::Write(|args, keys, reply| define(&|_, _| true, args, keys, reply));
 const IN_ENTRY: Handler = Handler::Read(|_, _, _| Err(SEARCH_IN_WRITE));
 
@@ -159,6 +163,18 @@ pub fn drops_index(op: &Op<'_>) -> bool {
     match op {
         Op::Call(call) => drops(*call),
         Op::Transaction(all) => all.calls(true).chain(all.calls(false)).any(drops),
+        _ => false,
+    }
+}
+
+/// Whether a command that defines an index drops it with its documents.
+pub(crate) fn deletes_documents(args: Arguments<'_>) -> bool {
+    let is_any = |names: [&str; 2]| names.iter().any(|name| is(args.get(0), name));
+    let is_drop = is_any(["FT.DROP", "FT._DROPIFX"]);
+    // redis-py passes an empty argument for the default.
+    match Vec::from_iter(args.from(2))[..] {
+        [] | [b""] => is_drop,
+        [option] => is(option, "DD") && (is_drop || is_any(["FT.DROPINDEX", "FT._DROPINDEXIFX"])),
         _ => false,
     }
 }
@@ -278,10 +294,8 @@ pub(crate) fn define(
             change.remove_alias(name).and_then(|()| change.add_alias(name, index))
         }
         (b"aliasdel" | b"_aliasdelifx", []) => change.remove_alias(name),
-        // redis-py passes an empty argument for the default.
-        (b"drop" | b"_dropifx", [] | [b""]) => change.remove(name, true),
+        _ if deletes_documents(args) => change.remove(name, true),
         (_, [] | [b""]) => change.remove(name, false),
-        (_, [it]) if is(it, "DD") => change.remove(name, true),
         (_, [it]) if is(it, "KEEPDOCS") || *it == b"_FORCEKEEPDOCS" => change.remove(name, false),
         _ => return Err(CommandError::Syntax),
     };
@@ -395,10 +409,15 @@ impl<'a> Change<'a> {
             return self.deleted.map_or(Ok(()), |it| legacy_delete_documents(keys, &it));
         }
         let Deletions { starts, pending } = &mut self.deletions;
-        pending.extend(self.deleted.map(|Definition { name, words, .. }| {
-            let since = starts.iter().find(|it| it.0 == name).map_or(LogIndex(0), |it| it.1);
-            Deletion { key_set: keys.key_set(), versions: since..keys.version(), words }
-        }));
+        if let Some(Definition { name, words, .. }) = self.deleted {
+            let since = match starts.iter().find(|it| it.0 == name) {
+                Some((_, since)) => *since,
+                None if Schema::parse(&words)?.skips_initial_scan => return Err(NO_START.into()),
+                None => LogIndex(0),
+            };
+            let versions = since..keys.version();
+            pending.push(Deletion { key_set: keys.key_set(), versions, words });
+        }
         starts.retain(|(name, _)| self.catalog.0.iter().any(|it| it.name == *name));
         put_setting(keys, Deletions::KEY, &self.deletions.encode()?);
         put_setting(keys, Catalog::KEY, &record);

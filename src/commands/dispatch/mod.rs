@@ -2,6 +2,7 @@
 
 pub(crate) mod routing;
 
+use crate::data::search::deletes_documents;
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Command, Op};
@@ -154,6 +155,10 @@ fn queue<'a>(
     out: &mut Vec<u8>,
 ) -> Result<Action<'a>, CommandError<'a>> {
     let kind = match row.run.state().filter(|_| row.run.barrier().is_none()) {
+        Some(_) if row.about.role == Role::DefinesIndex => match deletes_documents(args) {
+            true => Queued::DropWithDocuments,
+            false => Queued::Definition,
+        },
         Some(StateHandler::Write(_)) => Queued::Write,
         Some(_) if row.about.role == Role::ReadsIndex => Queued::Search,
         Some(_) => Queued::Read,

@@ -5,10 +5,11 @@
 //! [`SUBSCRIBERS_BYTES_MAX`], it logs only an upper bound: scripts stop publishing at a count of 0.
 //!
 //! The record is a sequence of rows: a tag (`u8`), a count (`u32`), the length of a name (`u16`),
-//! and the name. The numbers are little-endian.
+//! and the name: a pattern, or the XXH3 of a channel (`u64`). The numbers are little-endian.
 
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::Reply;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::admin::records::{Record, SUBSCRIBERS_BYTES_MAX};
 use crate::command_error::CommandError;
@@ -40,7 +41,8 @@ pub fn encode_subscribers<'a>(
             SubscriptionKind::Pattern => PATTERN,
             SubscriptionKind::ShardChannel => SHARD_CHANNEL,
         };
-        put(&mut record, tag, name, count);
+        let hash = xxh3_64(name).to_le_bytes();
+        put(&mut record, tag, if tag == PATTERN { name } else { &hash }, count);
         if record.len() > SUBSCRIBERS_BYTES_MAX {
             record.clear();
             put(&mut record, BOUND, b"", bound);
@@ -60,12 +62,13 @@ pub(crate) fn receivers(
     let settings = keys.of(SETTINGS);
     let found = settings.find(Record::Subscribers.to_string().as_bytes());
     let (mut rest, mut total) = (found.and_then(|it| it.value.as_string()).unwrap_or(b""), 0);
-    charge(reply, 0, rest.len())?;
+    charge(reply, 0, rest.len() + channel.len())?;
+    let hash = xxh3_64(channel).to_le_bytes();
     while let Some((&[tag, a, b, c, d, low, high], after)) = rest.split_first_chunk()
         && let Some((name, after)) = after.split_at_checked(u16::from_le_bytes([low, high]).into())
     {
         let is_counted = match tag {
-            CHANNEL | SHARD_CHANNEL => is_sharded == (tag == SHARD_CHANNEL) && name == channel,
+            CHANNEL | SHARD_CHANNEL => is_sharded == (tag == SHARD_CHANNEL) && name == hash,
             PATTERN => {
                 charge(reply, 0, name.len() * channel.len())?;
                 !is_sharded && matches(name, channel)

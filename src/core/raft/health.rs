@@ -247,9 +247,9 @@ impl Raft {
         let (applied, health) = (self.local.log.applied(), &mut self.local.health);
         if std::mem::replace(&mut health.applied_at_long_command, applied) != applied {
             health.excuse_lag();
-            self.leading
-                .iter_mut()
-                .for_each(|it| it.stall.excused_until = ended_at.after(2 * took));
+            if let Some(until) = self.leading.as_mut().map(|it| &mut it.stall.excused_until) {
+                *until = ended_at.after(2 * took).max(*until);
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use kvorum_config::Config;
 use kvorum_core::rebuild::generation;
 use kvorum_placement::Placement;
-use kvorum_storage::archive::{Catalog, owner_of_directory};
+use kvorum_storage::archive::{ArchiveError, Catalog, owner_of_directory};
 use kvorum_storage::{OnDemand, ThreadOptions};
 
 use crate::connection::Connection;
@@ -78,7 +78,12 @@ fn expire(
     }
     let predates_rebuild =
         |it: Catalog| generation(it.last_term().0) < generation(status.group.term);
-    if Catalog::open(&[path.to_owned()]).is_ok_and(predates_rebuild) {
+    let catalog = match Catalog::open(&[path.to_owned()]) {
+        Err(ArchiveError::Empty(_)) => None,
+        Err(_) if !path.exists() => return Ok(()),
+        catalog => Some(catalog.map_err(|it| Error::Failed(it.to_string()))?),
+    };
+    if catalog.is_some_and(predates_rebuild) {
         let reason = "it may have writes that a rebuild has lost; read them with `kvorum recover`, \
                       and then delete it";
         return Err(Error::Failed(reason.to_owned()));

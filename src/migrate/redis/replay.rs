@@ -63,7 +63,7 @@ pub(super) fn defines_index(words: &[&[u8]]) -> bool {
 }
 
 /// Whether a propagated command leaves it to the replica to delete the documents of an index.
-/// kvorum would also delete those that Redis failed to index. Redis Stack 7.4 sends `DEL` instead.
+/// kvorum's index may have other documents than Redis's. Redis Stack 7.4 sends `DEL` instead.
 fn deletes_documents(words: &[&[u8]]) -> bool {
     match *words {
         [name, _] | [name, _, b""] => is(name, "FT._DROPIFX"),

@@ -15,7 +15,7 @@ use kvorum_protocol::{LogIndex, MemberList, NodeId, Role, Term};
 const FIRST_LINE: &str = "kvorum peers 2";
 
 /// The id of a node, and the incarnation of its data directory.
-pub type Owner = (NodeId, u64);
+pub type DirectoryId = (NodeId, u64);
 
 /// The table of known voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -176,14 +176,14 @@ impl Known {
     }
 
     /// Returns the table with a line for the node that stores it.
-    pub fn with_owner(&self, (id, incarnation): Owner) -> Known {
+    pub fn with_owner(&self, (id, incarnation): DirectoryId) -> Known {
         let mut owned = self.clone();
         owned.voters.insert(id, Voter::new(incarnation));
         owned
     }
 
     /// Removes the owner's line. Returns `None` if that names another data directory.
-    pub fn without_owner(mut self, (id, incarnation): Owner) -> Option<Known> {
+    pub fn without_owner(mut self, (id, incarnation): DirectoryId) -> Option<Known> {
         self.voters.remove(&id).is_none_or(|it| it.incarnation == incarnation).then_some(self)
     }
 

@@ -14,7 +14,7 @@ use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
 use kvorum_storage::{OnDemand, ThreadOptions};
 use mio::Waker;
 
-use super::known::{Known, Owner};
+use super::known::{DirectoryId, Known};
 
 const NAME: &str = "peers";
 
@@ -65,7 +65,7 @@ impl std::error::Error for KnownError {}
 ///
 /// # Errors
 /// The file is unreadable, corrupt or another node's. Such a table would reject healthy voters.
-pub fn load(disk: &dyn Disk, owner: Owner, is_new: bool) -> Result<Known, KnownError> {
+pub fn load(disk: &dyn Disk, owner: DirectoryId, is_new: bool) -> Result<Known, KnownError> {
     let cause = match newest(disk).map(|it| it.unwrap_or_default().1.without_owner(owner)) {
         Ok(Some(known)) => return Ok(known),
         Ok(None) if is_new => match disk.remove(NAME) {
@@ -109,7 +109,7 @@ pub struct KnownFile {
 
 impl KnownFile {
     /// Creates the file if needed. `waker` interrupts the reactor's poll after each write.
-    pub fn start(disk: Arc<dyn Disk>, owner: Owner, waker: Arc<Waker>) -> KnownFile {
+    pub fn start(disk: Arc<dyn Disk>, owner: DirectoryId, waker: Arc<Waker>) -> KnownFile {
         // Start empty: the previous process may not have synced its last write.
         let durable = Arc::new(Mutex::new(Known::default()));
         let (theirs, mut file) = (Arc::clone(&durable), None);

@@ -70,7 +70,7 @@ impl Topic {
 struct Table {
     rows: [HashMap<Arc<[u8]>, u64>; Topic::ALL.len()],
     /// The sum of a hash of each row of subscribers, times its value.
-    subscribers_print: u64,
+    subscribers_hash: u64,
     /// The most subscribers that a channel has had, and the subscribers of all patterns.
     channel_subscribers_max: u64,
     pattern_subscribers: u64,
@@ -92,7 +92,7 @@ impl Table {
         let growth = value.wrapping_sub(former.unwrap_or(0));
         if let Topic::Subscribers(kind) = topic {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((topic.number(), name));
-            self.subscribers_print = self.subscribers_print.wrapping_add(hash.wrapping_mul(growth));
+            self.subscribers_hash = self.subscribers_hash.wrapping_add(hash.wrapping_mul(growth));
             match kind {
                 SubscriptionKind::Pattern => {
                     self.pattern_subscribers = self.pattern_subscribers.wrapping_add(growth);
@@ -129,7 +129,7 @@ pub struct Presence {
     /// The queues whose tickets at other members have changed.
     changed_queues: Vec<Arc<[u8]>>,
     /// The print of the subscribers that the core has.
-    reported_print: u64,
+    reported_hash: u64,
 }
 
 impl Presence {
@@ -188,8 +188,8 @@ impl Presence {
     /// Passes the subscribers of all members to the core, if they have changed.
     #[inline]
     pub fn report_subscribers(&mut self, node: &mut Node) {
-        let print = self.tables(true).fold(0, |sum, it| it.subscribers_print.wrapping_add(sum));
-        if std::mem::replace(&mut self.reported_print, print) != print {
+        let hash = self.tables(true).fold(0, |sum, it| it.subscribers_hash.wrapping_add(sum));
+        if std::mem::replace(&mut self.reported_hash, hash) != hash {
             node.machine_mut().set_subscribers(self.encode_subscribers());
         }
     }

@@ -396,7 +396,7 @@ impl Host for Reactor {
     }
 
     fn volumes(&mut self) -> Option<kvorum_storage::budget::Volumes> {
-        self.group.measure_disks(self.clients.server.shards.logins.machine_secret_print())
+        self.group.measure_disks(self.clients.server.shards.logins.machine_secret_hash())
     }
 
     fn receive(&mut self, now: &Now) -> Result<(), Fatal> {

@@ -126,7 +126,7 @@ impl GroupLogins {
     }
 
     /// Returns 16 bits of a hash of the machines' password, which are too few to help guess it.
-    pub fn machine_secret_print(&self) -> Option<u32> {
+    pub fn machine_secret_hash(&self) -> Option<u32> {
         self.machine_password.as_ref().map(|it| crc32fast::hash(it.as_bytes()) >> 16)
     }
 

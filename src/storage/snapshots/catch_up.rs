@@ -38,6 +38,9 @@ pub(super) struct Figures {
     pub allowance: u64,
     /// The full size of the newest snapshot.
     pub snapshot: u64,
+    /// The last entry of the newest snapshot, and of the log.
+    pub covered: LogIndex,
+    pub last: LogIndex,
 }
 
 /// Measures the growth of a total in windows.
@@ -58,6 +61,8 @@ struct Link {
     meter: Meter,
     /// The highest recent rate; `None` until the first window has ended.
     rate: Option<f64>,
+    /// The end of the log when the window began. A member that has it has caught up.
+    target: LogIndex,
 }
 
 /// The leader's state of the policy.
@@ -94,13 +99,13 @@ impl CatchUp {
         self.pace.is_some_and(|(max, _)| appended as f64 > max)
     }
 
-    /// `lagging` are the members that need entries which the newest snapshot covers, and which the
-    /// log still has.
+    /// `members` are those whose next entries the log still has. A member lags from when it needs
+    /// one that the newest snapshot covers, until it is within a window of the log's end.
     pub fn update(
         &mut self,
         now: Instant,
         figures: Figures,
-        lagging: impl Iterator<Item = MemberProgress>,
+        members: impl Iterator<Item = MemberProgress>,
     ) {
         let measured =
             self.writes.get_or_insert(Meter(now, figures.appended)).rate(now, figures.appended);
@@ -112,12 +117,17 @@ impl CatchUp {
         let is_recent = |at: Option<Instant>, max| at.is_some_and(|at| now.since(at) < max);
         let (mut before, mut remaining_s) = (std::mem::take(&mut self.links), None::<f64>);
         (self.claimed, self.is_sending) = (None, false);
-        for member in lagging
+        for member in members
             .filter(|it| is_recent(it.heard_at, SILENCE_MAX) && is_recent(it.acked_at, silence_max))
         {
-            let new = Link { meter: Meter(now, member.acked_bytes), rate: None };
-            let mut link = before.remove(&member.id).unwrap_or(new);
+            let link = before.remove(&member.id);
+            if member.durable >= link.as_ref().map_or(figures.covered, |it| it.target) {
+                continue;
+            }
+            let meter = Meter(now, member.acked_bytes);
+            let mut link = link.unwrap_or(Link { meter, rate: None, target: figures.last });
             if let Some(rate) = link.meter.rate(now, member.acked_bytes).filter(|it| *it > 0.0) {
+                link.target = figures.last;
                 link.rate = Some(rate.max(link.rate.unwrap_or(0.0) * 7.0 / 8.0));
             }
             if figures.log <= figures.allowance && link.rate.is_none_or(|it| it >= self.write_rate)
@@ -175,14 +185,16 @@ mod tests {
             let member = MemberProgress {
                 id: NodeId(2),
                 matched: LogIndex(0),
-                durable: LogIndex(0),
+                durable: LogIndex(if loaded_ms < 6000 { 0 } else { 7 }),
                 spares: LogIndex(7),
                 heard_at: Some(now),
                 acked_at: Some(acked_at),
                 acked_bytes: acked,
                 snapshot_bytes_left: (loaded_ms < 6000).then(|| (300 * MB).saturating_sub(acked)),
             };
-            let figures = Figures { appended, log, allowance: 100 * MB, snapshot: 300 * MB };
+            let (allowance, snapshot, last) = (100 * MB, 300 * MB, LogIndex(9));
+            let figures =
+                Figures { appended, log, allowance, snapshot, covered: LogIndex(7), last };
             policy.update(now, figures, (ms >= 5000).then_some(member).into_iter());
             if ms >= 5000 {
                 assert_eq!(policy.claimed()?, LogIndex(7));

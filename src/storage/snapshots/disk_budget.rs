@@ -76,7 +76,9 @@ impl Snapshots {
         let (snapshot, files) = (estimated_bytes(node), self.file_bytes());
         let (is_log_full, has_archive) =
             (node.raft().log().capacity().is_last(), self.compaction.archived.is_some());
-        let values = Tier::of(node.store()).map_or(u64::MAX, |it| it.files().quota() as u64);
+        let (values, value_files) = Tier::of(node.store()).map_or((u64::MAX, 0), |it| {
+            (it.files().quota() as u64, it.files().statistics().file_bytes as u64)
+        });
         self.incremental.scrub(now, node);
         let newest_full = self.kept.first().map_or(0, |newest| newest.bytes);
         self.undo
@@ -94,6 +96,7 @@ impl Snapshots {
             files,
             retired: self.retired_bytes(node),
             values,
+            value_files,
             is_log_full,
             has_archive,
         };
@@ -122,16 +125,14 @@ impl Snapshots {
 
     fn update_claims(&mut self, now: Instant, node: &Node, snapshot: u64) {
         let (appended, log) = (self.appended_bytes, self.log_bytes);
-        let figures =
-            catch_up::Figures { appended, log, allowance: self.log_allowance(), snapshot };
-        let (floor, newest) = (node.raft().log().floor(), self.newest());
-        let lagging = node.raft().progress().filter(|member| {
-            member.durable < newest
-                && member.spares >= floor
+        let (allowance, covered, last) = (self.log_allowance(), self.newest(), node.applied());
+        let figures = catch_up::Figures { appended, log, allowance, snapshot, covered, last };
+        let members = node.raft().progress().filter(|member| {
+            member.spares >= node.raft().log().floor()
                 && !self.space.is_short()
                 && !node.machine().report_of(member.id).conditions.lack_space()
         });
-        self.catch_up.update(now, figures, lagging);
+        self.catch_up.update(now, figures, members);
     }
 
     /// Returns the size to which the data must shrink, while its snapshot does not fit.

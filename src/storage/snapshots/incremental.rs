@@ -23,9 +23,10 @@ const SCRUB_DELAY: Duration = Duration::from_secs(10 * 60);
 const SCRUB_STEP: Duration = Duration::from_millis(900);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// The value files of release 0.1.4 are rewritten at this rate, with at least this pause between.
+/// The value files of release 0.1.4 have weaker checksums. They are rewritten at this rate, with at
+/// least this pause before each.
 const REWRITTEN_BYTES_PER_MS: u64 = 4 << 10;
-const REWRITE_PAUSE: Duration = Duration::from_secs(60);
+const REWRITE_PAUSE: Duration = Duration::from_secs(2);
 
 /// The time between two checks that the links exist.
 const LINKS_INTERVAL: Duration = Duration::from_secs(5);
@@ -137,7 +138,7 @@ impl Incremental {
             self.links_checked_at = now;
             tier.files().restore_links();
         }
-        if now >= *self.rewrite_at.get_or_insert_with(|| now.after(pause(SCRUB_DELAY))) {
+        if now >= *self.rewrite_at.get_or_insert_with(|| now.after(pause(REWRITE_PAUSE))) {
             let bytes = tier.files().rewrite_legacy_segment().unwrap_or(0) as u64;
             let duration = Duration::from_millis(bytes / REWRITTEN_BYTES_PER_MS);
             self.rewrite_at = Some(now.after(pause(duration.max(REWRITE_PAUSE))));

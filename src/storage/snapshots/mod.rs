@@ -412,7 +412,7 @@ impl Snapshots {
 
     /// Whether the present files should stay, because they can undo a mass deletion.
     fn keeps_deleted_data(&self, node: &Node) -> bool {
-        self.space.may_keep_deleted_data() && self.undo.has_deletion(node)
+        self.space.may_keep_retired_files() && self.undo.has_deletion(node)
     }
 
     /// Returns the limit of the log of a node without tiering, which applies meanwhile.

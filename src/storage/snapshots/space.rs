@@ -17,6 +17,9 @@ const SHRUNK_BYTES_MIN: u64 = 32 << 20;
 /// The files count as large from this fraction of their share.
 const LARGE_PART: u64 = 8;
 
+/// The same for the quota of the value files, which is a smaller part of the disk.
+const LARGE_VALUES_PART: u64 = 3;
+
 /// The delay before the files of deleted data are dropped. A queue may soon be long again.
 const TRIM_DELAY: Duration = Duration::from_secs(1);
 
@@ -49,6 +52,8 @@ pub(super) struct Figures {
     pub retired: u64,
     /// The quota of the value files. A start needs as much of it as the snapshot and the log hold.
     pub values: u64,
+    /// The value files that the store uses.
+    pub value_files: u64,
     pub is_log_full: bool,
     pub has_archive: bool,
     pub is_incremental: bool,
@@ -58,8 +63,19 @@ impl Figures {
     /// Whether the disk has ample space for the files of deleted data, which no archive has.
     fn may_keep_deleted_data(&self) -> bool {
         // Most of those files are value files then, and the share of the log is small.
-        let space = if self.is_incremental { self.values } else { self.share.min(self.values) };
-        self.files + self.retired < space / LARGE_PART && !self.is_log_full && !self.has_archive
+        let space = match self.is_incremental {
+            true => self.values / LARGE_VALUES_PART,
+            false => self.share.min(self.values) / LARGE_PART,
+        };
+        self.files + self.retired < space && !self.is_log_full && !self.has_archive
+    }
+
+    /// Whether the files of a deletion that has left most of the data may stay. Without tiering,
+    /// such a deletion causes no snapshot at all, so they stay until their space is needed.
+    fn may_keep_retired_files(&self) -> bool {
+        let fits = self.files + self.retired + self.value_files < self.values - self.values / 4;
+        self.may_keep_deleted_data()
+            || self.is_incremental && fits && !self.is_log_full && !self.has_archive
     }
 }
 
@@ -112,8 +128,8 @@ impl Space {
     }
 
     #[inline]
-    pub fn may_keep_deleted_data(&self) -> bool {
-        self.figures.is_some_and(|it| it.may_keep_deleted_data())
+    pub fn may_keep_retired_files(&self) -> bool {
+        self.shortage.is_none() && self.figures.is_some_and(|it| it.may_keep_retired_files())
     }
 
     /// Whether the log must give way, however little it takes.

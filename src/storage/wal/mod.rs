@@ -50,6 +50,7 @@ pub use reader::read_identity;
 pub use record::RecordView;
 pub use recovery::{Cut, Recovered, RecoverySink, open};
 pub use repair::{Repair, diagnose, last_entry};
+pub(crate) use salvage::agrees_with;
 pub use salvage::{Remainder, Salvaged, continues_from, owner, read_committed, salvage};
 pub use state::{Discontinuity, LogState};
 pub use writer::Writer;

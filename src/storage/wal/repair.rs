@@ -86,7 +86,7 @@ impl Promise {
     }
 
     /// Whether this promise was certainly made after `other`. Entries of the current term are never
-    /// truncated, so within a term only they can tell.
+    /// truncated, so within a term only a vote or such entries show the order.
     fn is_after(self, other: Promise) -> bool {
         let has_new_vote = self.voted_for.is_some() && other.voted_for.is_none();
         let has_new_entries =

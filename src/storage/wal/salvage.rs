@@ -17,6 +17,7 @@ use super::record::RecordView;
 use super::recovery::{Cut, RecoverySink, Replay, torn_tail};
 use super::repair::last_index;
 use super::scan::FoundRecord;
+use super::state::LogState;
 use crate::disk::Disk;
 
 /// Describes how a salvaged log ended.
@@ -71,25 +72,57 @@ pub fn salvage(
 /// Returns whether the log is intact, and needs no snapshot after `index`. Reads all of it.
 #[must_use]
 pub fn continues_from(disk: &dyn Disk, index: LogIndex, on_progress: &dyn Fn()) -> bool {
-    let (Some(identity), Ok(files)) = (owner(disk), list(disk)) else { return false };
-    let mut sink = InstallsUpTo { index, on_progress };
-    read_segments(disk, &identity, &files.sequences, index, &mut Replay::new(&mut sink)).is_ok()
+    compare(disk, index, on_progress).is_some()
 }
 
-/// Rejects the installation of a later snapshot.
-struct InstallsUpTo<'a> {
+/// Like [`continues_from`], and requires that the log has committed no other entry at `end`.
+pub(crate) fn agrees_with(disk: &dyn Disk, end: LogEnd, on_progress: &dyn Fn()) -> bool {
+    compare(disk, end.index, on_progress)
+        .is_some_and(|log| log.at_index == Some(end) || log.committed <= end.index)
+}
+
+fn compare<'a>(
+    disk: &dyn Disk,
     index: LogIndex,
+    on_progress: &'a dyn Fn(),
+) -> Option<Comparison<'a>> {
+    let (identity, files) = (owner(disk)?, list(disk).ok()?);
+    let mut sink = Comparison { index, at_index: None, committed: LogIndex(0), on_progress };
+    read_segments(disk, &identity, &files.sequences, index, &mut Replay::new(&mut sink)).ok()?;
+    Some(sink)
+}
+
+/// Reads a log beside the snapshot at `index`, and rejects the installation of a later one.
+struct Comparison<'a> {
+    index: LogIndex,
+    /// The last batch of the log that has ended there.
+    at_index: Option<LogEnd>,
+    committed: LogIndex,
     on_progress: &'a dyn Fn(),
 }
 
-impl RecoverySink for InstallsUpTo<'_> {
-    fn record(&mut self, _: Lsn, _: LogIndex, record: &RecordView<'_>) -> Result<(), ReplayError> {
-        match record {
+impl RecoverySink for Comparison<'_> {
+    fn start(&mut self, _: Lsn, state: &LogState) {
+        self.at_index = Some(state.end).filter(|end| end.index == self.index);
+    }
+
+    fn record(
+        &mut self,
+        _: Lsn,
+        commit: LogIndex,
+        record: &RecordView<'_>,
+    ) -> Result<(), ReplayError> {
+        self.committed = self.committed.max(commit);
+        let end = match record {
             RecordView::Install { end } if end.index > self.index => {
-                Err(ReplayError::SnapshotMissing(end.index))
+                return Err(ReplayError::SnapshotMissing(end.index));
             }
-            _ => Ok(()),
-        }
+            RecordView::Install { end } => *end,
+            RecordView::Batch { header, .. } => LogEnd::of(header),
+            _ => return Ok(()),
+        };
+        self.at_index = Some(end).filter(|end| end.index == self.index).or(self.at_index);
+        Ok(())
     }
 
     fn progress(&mut self, _: u64, _: u64) {

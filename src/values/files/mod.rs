@@ -534,7 +534,11 @@ impl Files {
             let capacity = part.clamp(least, SEGMENT_BYTES_MAX).max(len);
             tail.last_number += 1;
             let file = self.volume.segment(tail.last_number, capacity);
-            let salt = if tail.is_salted { Salt::random() } else { Salt::LEGACY };
+            let salt = if tail.is_salted {
+                Salt::from_entropy(self.volume.entropy())
+            } else {
+                Salt::LEGACY
+            };
             let identity = (tail.last_number, salt);
             let segment = Arc::new(Segment::new(Arc::clone(&self.shared), identity, file));
             tail.segments.retain(|it| it.strong_count() > 0);

@@ -9,8 +9,6 @@
 //! - its [`Owner`], which the reader derives from the item;
 //! - the value.
 
-use std::hash::{BuildHasher as _, RandomState};
-
 use kvorum_collections::{Kind, PageContents, Piece};
 use kvorum_protocol::hash;
 
@@ -24,8 +22,8 @@ impl Salt {
     /// Marks a segment that release 0.1.4 can read. Its checksums cover no salt and no owner.
     pub const LEGACY: Salt = Salt(0);
 
-    pub(crate) fn random() -> Salt {
-        Salt(RandomState::new().hash_one(0) | 1)
+    pub(crate) fn from_entropy(bits: u64) -> Salt {
+        Salt(bits | 1)
     }
 }
 

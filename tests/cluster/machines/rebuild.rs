@@ -66,7 +66,9 @@ fn returning_machines_keep_the_lost_writes_until_the_operator_discards_them() {
     assert!(members.iter().all(|it| it["bytes"].as_u64() > Some(0)), "{list}");
     let paths = Vec::from_iter(members.iter().map(|it| it["directory"].as_str().unwrap()));
     assert!(machines.run("machine list").contains(paths[3]));
-    paths[..2].iter().for_each(|path| _ = recover(&machines, path));
+    let all = machines.command(&format!("recover {}", paths.join(" "))).run();
+    assert!(String::from_utf8_lossy(&all.stderr).contains("give only one"), "{all:?}");
+    recover(&machines, &paths[..2].join(" "));
     assert_eq!(get(&machines), [true, true]);
 
     let exist = || Vec::from_iter(paths.iter().map(|path| fs::exists(path).unwrap()));

@@ -245,7 +245,8 @@ fn a_value_file_of_another_node_or_time_is_refused() {
 
 #[test]
 fn the_flush_of_one_database_can_be_undone_although_it_frees_value_files() {
-    let mut server = Server::start(&[LIMIT, INCREMENTAL]);
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(900)) else { return };
+    let mut server = Server::try_start(&disk.path().join("data"), &[LIMIT, INCREMENTAL]).unwrap();
     let mut client = connect(&server);
     store(&server, 0..1000);
     assert_eq!(ask(&mut client, "SWAPDB 0 1"), "+OK");

@@ -64,7 +64,8 @@ impl<T: Test> World<T> {
     ) -> Result<(Vec<SnapshotInfo>, Option<Loaded>), SnapshotError> {
         let disk = self.machines[place].disk.handle();
         snapshot::remove_temporary_files(&*disk)?;
-        let continues_from = |index| kvorum_storage::wal::continues_from(&*disk, index, &|| ());
+        let continues_from =
+            |index| kvorum_storage::history_id::replaces_older_files(&*disk, index, &|| ());
         snapshot::remove_replaced(&*disk, CLUSTER, &continues_from)?;
         tiering.into_iter().try_for_each(|it| snapshot::skip_linked_numbers(&*disk, &it.files))?;
         let mut kept = snapshot::list(&*disk)?;

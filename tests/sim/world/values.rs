@@ -28,6 +28,7 @@ impl<T: Test> World<T> {
                 true => MemoryVolume::beside(self.machines[place].disk.handle()),
                 false => MemoryVolume::default(),
             };
+            let volume = volume.seeded(self.now as u32 ^ (place as u32) << 28);
             ValueThreads { tiering: volume.spilling_everything(), volume, is_scheduled: false }
         })
     }

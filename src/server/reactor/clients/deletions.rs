@@ -2,10 +2,13 @@
 
 use kvorum_core::conditions::Condition;
 use kvorum_core::{Answer, Node, Output, Reply, ReplyTo};
-use kvorum_protocol::{LogIndex, Response};
+use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use kvorum_state::store::search::DocumentWalk;
 
 use super::Clients;
+
+const UNFINISHED: &str = "the index is dropped, but the cluster has lost its leader; the next \
+                          leader deletes the remaining documents";
 
 /// The reply to the entry with this index.
 pub(super) struct HeldReply(ReplyTo, LogIndex, Vec<u8>);
@@ -26,18 +29,21 @@ impl Clients {
         is_held
     }
 
-    /// Queues the replies whose deletions have ended. An outage ends the wait too, because the
-    /// index is dropped, and the next leader deletes the rest.
+    /// Queues the replies whose deletions have ended. An outage ends the wait with an error.
     #[inline]
     pub fn release_replies(&mut self, node: &Node) {
+        let is_pending = |version| DocumentWalk::is_needed_for(node.store(), version);
         let has_ended = |it: &mut HeldReply| {
-            !DocumentWalk::is_needed_for(node.store(), it.1)
-                || node.raft().health().conditions().has(Condition::NoLeader)
+            !is_pending(it.1) || node.raft().health().conditions().has(Condition::NoLeader)
         };
         for HeldReply(to, version, reply) in
             Vec::from_iter(self.held_replies.extract_if(.., has_ended))
         {
-            self.queue_reply(to, &Response::Reply { version, reply: &reply }, node.applied());
+            let response = match is_pending(version) {
+                true => Response::Error { code: ErrorCode::LeaderChanged, message: UNFINISHED },
+                false => Response::Reply { version, reply: &reply },
+            };
+            self.queue_reply(to, &response, node.applied());
         }
     }
 }

@@ -174,11 +174,11 @@ impl RaftGroup {
     // Input
 
     /// Publishes the last budget of the disks, and returns the figures for the next one.
-    pub fn measure_disks(&mut self, secret_print: Option<u32>) -> Option<Volumes> {
+    pub fn measure_disks(&mut self, secret_hash: Option<u32>) -> Option<Volumes> {
         let budget = self.replica.disk.get();
         let volumes = self.disks.refresh(budget);
         self.context.disk = self.disks.data();
-        let limits = self.disks.host_limits(budget, secret_print);
+        let limits = self.disks.host_limits(budget, secret_hash);
         self.replica.node.machine_mut().set_host_limits(limits);
         volumes
     }

@@ -188,8 +188,10 @@ fn load_newest(
     let identity = wal::read_identity(disk).map_err(ServeError::Log)?;
     // It reads the whole log, and is asked only about the newest snapshot.
     let continues = OnceCell::new();
-    let continues_from =
-        |index| *continues.get_or_init(|| wal::continues_from(disk, index, &|| manager.progress()));
+    let continues_from = |index| {
+        *continues
+            .get_or_init(|| history_id::replaces_older_files(disk, index, &|| manager.progress()))
+    };
     if let Some(identity) = &identity {
         snapshot::remove_replaced(disk, identity.cluster, &continues_from)
             .map_err(ServeError::Snapshot)?;
