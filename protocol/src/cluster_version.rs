@@ -249,6 +249,10 @@ rules! {
         records_subscribers,
         /// The placement lists the members that machines have set aside after a rebuild.
         lists_set_aside_members,
+        /// A follower commits the entries that it and the leader have synced.
+        commits_on_followers,
+        /// A transaction that starts with `PIPELINE` ends at a command that would block.
+        has_pipelines,
     }
 }
 
@@ -306,7 +310,7 @@ pub fn features_above(held: u16) -> String {
             RELEASE_0_1_5,
             "the detection of foreign value files, FT.DROPINDEX DD of indexed documents only, JSON \
              filters with several matches, short floats, the count of PUBLISH in scripts, machine \
-             discard",
+             discard, writes at a follower in one round trip, pipelines of blocking commands",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

@@ -5,6 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::Args;
+use super::distance::Distance;
 use super::report::{Figures, data, load, thousands};
 
 /// The names of the sides.
@@ -28,6 +29,7 @@ pub(crate) struct Comparison {
     rates: Spread,
     /// The per-round ratios A / B of server CPU time.
     cpu: Option<Spread>,
+    distances: [Option<Distance>; 2],
 }
 
 impl Comparison {
@@ -42,7 +44,11 @@ impl Comparison {
         let rates = figures.iter().map(|[a, b]| a.per_second / b.per_second).collect();
         let cpu = figures.iter().map(|[a, b]| Some(a.cpu_us? / b.cpu_us?));
         let cpu = cpu.collect::<Option<_>>().map(Spread::of);
-        Comparison { sides, rounds, medians, rates: Spread::of(rates), cpu }
+        Comparison { sides, rounds, medians, rates: Spread::of(rates), cpu, distances: [None; 2] }
+    }
+
+    pub(crate) fn with_distances(self, distances: [Option<Distance>; 2]) -> Comparison {
+        Comparison { distances, ..self }
     }
 
     /// One JSON object.
@@ -56,6 +62,7 @@ impl Comparison {
                 "p50_us": medians.p50_us,
                 "p99_us": medians.p99_us,
                 "server_cpu_us_per_request": medians.cpu_us,
+                "distance": self.distances[at].map(Distance::to_json),
             })
         };
         let round = |[a, b]: &[Turn; 2]| json!({ "a": a.report, "b": b.report });
@@ -87,10 +94,9 @@ impl fmt::Display for Comparison {
         }
         writeln!(f, "A / B over {} rounds, median (min to max):", self.rounds.len())?;
         writeln!(f, "rate        {}", self.rates)?;
-        match self.cpu {
-            Some(cpu) => writeln!(f, "server CPU  {cpu}"),
-            None => Ok(()),
-        }
+        self.cpu.map_or(Ok(()), |cpu| writeln!(f, "server CPU  {cpu}"))?;
+        let mut distances = NAMES.iter().zip(self.distances);
+        distances.try_for_each(|(name, it)| it.map_or(Ok(()), |it| writeln!(f, "{name}: {it}")))
     }
 }
 

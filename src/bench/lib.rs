@@ -43,6 +43,7 @@ mod commands;
 mod comparison;
 mod connection;
 mod cpu;
+mod distance;
 mod engine;
 mod error;
 mod groups;
@@ -177,7 +178,8 @@ fn compare(args: &Args, commands: &[CommandTemplate]) -> Result<Comparison, Benc
         rounds.push(turns);
     }
     drop(sides);
-    Ok(Comparison::new(alone, rounds))
+    let distances = alone.each_ref().map(distance::Distance::of);
+    Ok(Comparison::new(alone, rounds).with_distances(distances))
 }
 
 fn take_turn(args: &Args, side: &mut Side<'_>, name: &str, seed: u64) -> Result<Turn, BenchError> {

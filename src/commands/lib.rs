@@ -43,10 +43,12 @@ mod data;
 mod database_limits;
 mod denials;
 mod dispatch;
+mod dry_run;
 mod effects;
 mod glob;
 pub mod key_order;
 pub mod keyspace;
+mod pipeline;
 pub mod rdb;
 mod run;
 mod score;
@@ -91,11 +93,13 @@ pub use data::search::{deletion_step, drops_index, reads_index};
 pub use data::shards::{PLACEMENT_RECORD, load_command};
 pub use database_limits::{DatabaseLimit, DatabaseLimits, DatabaseUse, EvictionPolicy};
 pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
-pub use dispatch::{describe_node, dispatch, execute};
+pub use dispatch::{describe_node, dispatch, execute, only_reports};
+pub use dry_run::{DryKeyspace, dry_run_class, run_dry, run_dry_transaction};
 pub use effects::{
     Action, After, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting, Wait,
 };
 pub use glob::matches;
+pub use pipeline::Pipeline;
 pub use run::{
     is_forwardable, is_message, run, run_around_searches, run_long_read, run_read,
     run_read_transaction, run_slice, run_transaction,

@@ -141,6 +141,25 @@ pub fn run_slice(
     }
 }
 
+/// Like [`run`], with limits for the output and for the work. Returns false if the command has
+/// exceeded one, and so has no valid reply.
+pub(crate) fn run_within(
+    (end, work_max): (usize, usize),
+    state: fn(&Handler) -> Option<StateHandler>,
+    keys: &mut dyn KeyspaceMut,
+    arguments: Arguments<'_>,
+    out: &mut Vec<u8>,
+) -> bool {
+    let mut is_within = false;
+    answer(out, end, |reply| {
+        reply.work_left = work_max;
+        let result = run_row(state, keys, arguments, reply);
+        is_within = reply.work_left > 0 && !matches!(result, Err(CommandError::ReplyTooLarge));
+        result
+    });
+    is_within
+}
+
 #[inline(always)]
 fn run_row<'a>(
     state: fn(&Handler) -> Option<StateHandler>,
@@ -309,7 +328,7 @@ fn read_transaction_except(
 
 /// Starts a transaction's reply. Returns the commands to execute and the output limit for their
 /// replies, or `None` if the reply is complete.
-fn begin<'a>(
+pub(crate) fn begin<'a>(
     transaction: Transaction<'a>,
     holds: bool,
     out: &mut Vec<u8>,
@@ -324,7 +343,7 @@ fn begin<'a>(
     Some((calls, end))
 }
 
-fn holds(keys: &dyn Keyspace, check: &Check<'_>) -> bool {
+pub(crate) fn holds(keys: &dyn Keyspace, check: &Check<'_>) -> bool {
     let keys = keys.of(check.database);
     let found = keys.find(check.key);
     let none = LogIndex(0);

@@ -66,8 +66,8 @@ pub use duties::hash_check::Disagreement;
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;
 pub use machine::{Machine, SnapshotWalk, Versions, limits};
-pub use node::{Node, NodeStatus, Writers};
-pub use options::{Options, ReadContext, ReadOutcome, WriteOutcome};
+pub use node::{Node, NodeStatus, Shortcuts, Writers};
+pub use options::{DryRunOutcome, Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
     ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,

@@ -58,3 +58,16 @@ pub enum ReadOutcome<'a> {
     /// Backpressure: too many reads are pending. Retry when the log reports progress.
     Later,
 }
+
+/// The immediate outcome of a dry run.
+#[derive(Debug)]
+pub enum DryRunOutcome<'a> {
+    /// The write changes nothing, and this is its response.
+    Ready(Response<'a>),
+    /// The core has taken the write. The reply arrives in
+    /// [`Output::replies`](crate::Output::replies), and the index of its entry, if it gets one, in
+    /// [`Output::forwarded`](crate::Output::forwarded).
+    Waiting,
+    /// The caller must submit the write.
+    NeedsEntry,
+}

@@ -35,7 +35,8 @@ pub struct Output {
     pub steps: Vec<StepRequest>,
     /// Replies to clients.
     pub replies: Vec<Reply>,
-    /// The connection and the index of each forwarded write that was applied. Its reply follows.
+    /// The connection and the index of each forwarded write that was applied, and of each write
+    /// that was appended after its dry run. Its reply follows.
     pub forwarded: Vec<(u64, LogIndex)>,
     /// The bytes that the replies refer to.
     pub values: Values,

@@ -13,6 +13,7 @@ mod numbers;
 mod overlay;
 mod pattern;
 mod shebang;
+mod streaks;
 
 use std::cell::{Cell, RefCell};
 
@@ -28,6 +29,7 @@ use rustix::io::Errno;
 use lua::{Ended, Machine, Start};
 use overlay::{Base, OverlayBuffers, PATTERN, WriteOverlay};
 use shebang::{AtLimit, LibraryHead, Shebang};
+use streaks::WriteStreaks;
 
 /// The directory of the patched Lua source, for the test that compiles it for other machines.
 #[doc(hidden)]
@@ -39,6 +41,9 @@ pub const LUA_C_FLAGS: &str = env!("LUA_C_FLAGS");
 
 /// The step limit before cluster version 4, which made it a setting.
 const FIXED_STEPS_MAX: i64 = 5_000_000;
+
+/// A script that needs more steps is logged. A dry run executes it twice, and may be in vain.
+const DRY_RUN_STEPS_MAX: i64 = 250_000;
 
 const OVER: &[u8] = b"-ERR the script is over the limits of steps and memory; nothing of it is \
     applied, do it in smaller parts\r\n";
@@ -68,6 +73,9 @@ pub struct Scripts {
     steps_total: Cell<u64>,
     /// The cluster version in force.
     cluster_version: Cell<u16>,
+    /// The random seed of the current dry run. An entry takes its seed from its index.
+    dry_run_seed: Cell<Option<u64>>,
+    streaks: WriteStreaks,
     /// The commands that scripts have called, for the node's observers.
     pub trace: RefCell<ScriptTrace>,
 }
@@ -109,8 +117,14 @@ impl Scripts {
         self.steps.get().expect("the limit is looked up before a script runs")
     }
 
+    /// Whether the scripts of the current entry or read have used up their steps.
+    pub fn is_exhausted(&self) -> bool {
+        self.steps_left() <= 0
+    }
+
     /// Returns a random seed. It includes the steps left, so that no two scripts get the same.
     fn seed(&self, random: u64) -> u64 {
+        let random = random ^ self.dry_run_seed.get().unwrap_or(0);
         mix(random ^ PATTERN, self.steps_left().unsigned_abs() | 1)
     }
 
@@ -187,12 +201,59 @@ impl Scripts {
         version: LogIndex,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(head @ Shebang { source, .. }) = shebang(script, out) else { return false };
+        self.run_writing(script, keys, version, out) != Ended::NotCompiled
+    }
+
+    /// Like [`change`](Scripts::change), but stops at the first change of a key. Returns `None` if
+    /// the script needs an entry.
+    pub fn dry_run(
+        &self,
+        script: &Script<'_>,
+        keys: &mut dyn KeyspaceMut,
+        out: &mut Vec<u8>,
+    ) -> Option<bool> {
+        if self.streaks.always_writes(script.name) {
+            return None;
+        }
+        self.steps.set(Some(self.steps_left().min(DRY_RUN_STEPS_MAX)));
+        self.dry_run_seed.set(Some(keys.random()));
+        let version = keys.version();
+        let ended = self.run_writing(script, keys, version, out);
+        self.dry_run_seed.set(None);
+        (ended != Ended::Over).then_some(ended != Ended::NotCompiled)
+    }
+
+    /// Calls `run` with an overlay of `keys`, and then applies its writes.
+    pub fn with_overlay(
+        &self,
+        keys: &mut dyn KeyspaceMut,
+        run: &mut dyn FnMut(&mut dyn KeyspaceMut),
+    ) {
+        let (mut buffers, effort) = (self.overlay.take().unwrap_or_default(), Cell::new(0));
+        let (version, seed) = (keys.version(), keys.random());
+        let mut overlay =
+            WriteOverlay::new(Base::Write(keys), &mut buffers, version, seed, &effort);
+        run(&mut overlay);
+        overlay.end(true);
+        drop(overlay);
+        self.overlay.set(Some(buffers));
+    }
+
+    fn run_writing(
+        &self,
+        script: &Script<'_>,
+        keys: &mut dyn KeyspaceMut,
+        version: LogIndex,
+        out: &mut Vec<u8>,
+    ) -> Ended {
+        let Some(head @ Shebang { source, .. }) = shebang(script, out) else {
+            return Ended::NotCompiled;
+        };
         let writes = match head.writes(keys.reached_limit()) {
             Ok(writes) => writes,
             Err(limit) => {
                 lua::put_error(out, &[limit.error().as_bytes()]);
-                return false;
+                return Ended::NotCompiled;
             }
         };
         let is_restricted = writes != Writes::None && keys.is_read_only();
@@ -200,7 +261,7 @@ impl Scripts {
         let database = keys.database();
         let ended = self.run_on_overlay(script, source, Base::Write(keys), version, writes, out);
         keys.select(database);
-        ended != Ended::NotCompiled
+        ended
     }
 
     /// Runs a script on an overlay, whose writes are applied if the script ends within its limits.
@@ -222,9 +283,15 @@ impl Scripts {
         let ended = {
             let seed = self.seed(version.0);
             let mut overlay = WriteOverlay::new(state, &mut buffers, version, seed, &effort);
+            let is_dry_run = self.dry_run_seed.get().is_some();
+            is_dry_run.then(|| overlay.end_script_at_first_change());
             let keys = ScriptKeys::Write(&mut overlay, writes);
-            let reply_start = out.len();
+            let (reply_start, steps) = (out.len(), self.steps_left());
             let ended = self.run(script, source, Some(keys), version.0, &effort, out);
+            if !is_dry_run {
+                let is_long = steps.abs_diff(self.steps_left()) > DRY_RUN_STEPS_MAX.unsigned_abs();
+                self.streaks.note(script.name, overlay.has_changes() || is_long);
+            }
             let is_refused = ended == Ended::Answered && overlay.exceeds_floor();
             if is_refused {
                 out.truncate(reply_start);

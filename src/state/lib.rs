@@ -12,6 +12,7 @@
 pub mod apply;
 pub mod consul;
 pub mod digest;
+mod dry_run;
 mod etcd;
 pub mod history;
 pub mod import;

@@ -116,7 +116,8 @@ impl Log {
             }
             _ => return,
         };
-        let version = version.expect("the binary protocol returns versions");
+        // RESP returns no versions.
+        let Some(version) = *version else { return };
         let command = self.entries.get(&version).map(|(_, command)| command.as_str());
         let rest = command.and_then(|command| command.strip_prefix(words.as_str()));
         let is_there = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(':'));

@@ -31,5 +31,6 @@ mod search;
 mod settings;
 mod sharding;
 mod upgrades;
+mod waits;
 
 use kvorum_test_support as support;

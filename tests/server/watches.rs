@@ -42,15 +42,15 @@ fn a_watch_reports_changes_to_its_keys() {
     let version = |of: u64| from + of;
     assert_eq!(change(&mut watcher), format!("SET {} a:1 one  word ", version(1)));
     assert_eq!(change(&mut watcher), format!("DELETE {} a:1", version(3)));
-    assert_eq!(change(&mut watcher), format!("SET {} a:2 2", version(5)));
-    mark(&mut watcher, version(5));
+    assert_eq!(change(&mut watcher), format!("SET {} a:2 2", version(4)));
+    mark(&mut watcher, version(4));
     // A later watcher gets the same changes from the history.
     let mut late = server.text();
     assert_eq!(late.ask(&format!("WATCH a: from={from}")), format!("WATCHING from={from}"));
     assert_eq!(change(&mut late), format!("SET {} a:1 one  word ", version(1)));
     assert_eq!(change(&mut late), format!("DELETE {} a:1", version(3)));
-    assert_eq!(change(&mut late), format!("SET {} a:2 2", version(5)));
-    mark(&mut late, version(5));
+    assert_eq!(change(&mut late), format!("SET {} a:2 2", version(4)));
+    mark(&mut late, version(4));
 }
 
 #[test]

@@ -55,6 +55,11 @@ fn every_seeded_bug_of_a_read_lease_is_found() {
     find_all(&Bug::OF_READ_LEASES, "sim/cluster/lease_witnesses.txt");
 }
 
+#[test]
+fn every_seeded_bug_of_a_shortcut_is_found() {
+    find_all(&Bug::OF_SHORTCUTS, "sim/cluster/shortcut_witnesses.txt");
+}
+
 /// Returns the seed at which the searches for a bug begin.
 fn first_seed(bug: Bug) -> u64 {
     match bug {

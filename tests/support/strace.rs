@@ -11,8 +11,8 @@ use super::process::Process;
 /// The calls that write to files. Sockets are written to with others.
 pub const DISK_WRITES: &str = "pwrite64,pwritev,pwritev2";
 
-/// The calls that wait for the disk.
-pub const DISK_SYNCS: &str = "fdatasync,fsync,sync_file_range";
+/// The calls that wait for the disk. The log uses `pwritev2` only to write and sync at once.
+pub const DISK_SYNCS: &str = "fdatasync,fsync,sync_file_range,pwritev2";
 
 /// Whether processes may be traced here; see [`super::is_allowed`].
 pub fn is_allowed() -> bool {

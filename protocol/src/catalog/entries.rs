@@ -408,6 +408,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("pfmerge", -2, Write, true, 6, &[keys(1, 1, 1), keys(2, -1, 1)]),
     entry("pfselftest", 1, Read, false, 6, &[]),
     entry("ping", -1, Read, false, 2, &[]),
+    entry("pipeline", 1, Write, false, 11, &[]),
     entry("psetex", 4, Write, true, 2, &[keys(1, 1, 1)]),
     entry("psubscribe", -2, Read, false, 2, &[]),
     entry("psync", -3, Read, false, 6, &[]),

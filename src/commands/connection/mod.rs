@@ -398,6 +398,18 @@ impl ConnectionState {
         self.queue.get_or_insert_default().watch(tag, database, args);
     }
 
+    /// Returns the tag of the first pending `WATCH`, and the databases and the keys from that one
+    /// on, if an `EXEC` that writes would wait for it.
+    #[must_use]
+    pub fn awaited_watch(&self) -> Option<(u32, impl Iterator<Item = (u8, &[u8])>)> {
+        self.queue.as_ref()?.awaited_watch()
+    }
+
+    /// Sets whether each pending `WATCH` executes right before the entry of the current `EXEC`.
+    pub fn set_watches_pinned(&mut self, are_pinned: bool) {
+        self.queue.iter_mut().for_each(|queue| queue.are_asked_pinned = are_pinned);
+    }
+
     /// Undoes the last `watch`, because the node did not accept it.
     pub fn unwatch_last(&mut self) {
         if let Some(queue) = &mut self.queue {

@@ -88,6 +88,14 @@ pub struct LocalCommand {
 }
 
 impl LocalCommand {
+    /// Copies a command.
+    #[must_use]
+    pub fn new(position: usize, database: u8, args: Arguments<'_>) -> LocalCommand {
+        let mut call = Vec::new();
+        Call::encode(database, args.from(0), &mut call);
+        LocalCommand { position, call }
+    }
+
     /// Returns the command.
     #[must_use]
     pub fn call(&self) -> Call<'_> {
@@ -142,6 +150,9 @@ pub(crate) struct Queue {
     watched: Vec<Watched>,
     /// The tag of each pending `WATCH`, and its keys in `watched`. Replies can arrive in any order.
     asked: VecDeque<(u32, Range<usize>)>,
+    /// Whether the pending ones execute right before the entry of the current `EXEC`, which then
+    /// need not check their keys.
+    pub(crate) are_asked_pinned: bool,
     failed_watch: Option<FailedWatch>,
     /// The database that becomes selected if the pending `EXEC` executes. The other fields are
     /// empty while this is set.
@@ -278,9 +289,7 @@ impl Queue {
             }
             transaction.call(commands.database, args.from(0));
         } else {
-            let mut call = Vec::new();
-            Call::encode(commands.database, args.from(0), &mut call);
-            commands.local.push(LocalCommand { position: commands.count, call });
+            commands.local.push(LocalCommand::new(commands.count, commands.database, args));
             commands.local_bytes += bytes;
         }
         commands.count += 1;
@@ -293,7 +302,7 @@ impl Queue {
         if commands.is_broken {
             return Err(CommandError::Aborted);
         }
-        if !self.asked.is_empty() {
+        if !self.asked.is_empty() && !self.are_asked_pinned {
             return Ok(Exec::Later);
         }
         let mut transaction = Cow::Borrowed(&commands.transaction);
@@ -309,6 +318,14 @@ impl Queue {
             true => Exec::Write(transaction),
             false => Exec::Read(transaction),
         })
+    }
+
+    /// Returns the tag of the first pending `WATCH`, and the keys from that one on, if an `EXEC`
+    /// that writes would wait for it.
+    pub(crate) fn awaited_watch(&self) -> Option<(u32, impl Iterator<Item = (u8, &[u8])>)> {
+        let writes = self.commands.as_ref().is_some_and(|it| it.writes && it.local.is_empty());
+        let (tag, keys) = self.asked.front().filter(|_| writes)?;
+        Some((*tag, self.watched[keys.start..].iter().map(|it| (it.database, &*it.key))))
     }
 
     /// Returns the database that is selected after `EXEC`.
@@ -354,7 +371,8 @@ impl Queue {
     /// response.
     pub(crate) fn watched(&mut self, tag: u32, response: &Response<'_>) -> bool {
         let at = self.asked.iter().position(|(asked, _)| *asked == tag);
-        let (_, asked) = at.and_then(|at| self.asked.remove(at)).expect("each WATCH has one reply");
+        // The transaction of a pinned `WATCH` has already been submitted.
+        let Some((_, asked)) = at.and_then(|at| self.asked.remove(at)) else { return true };
         let keys = self.watched[asked.clone()].iter().map(|it| &*it.key);
         let is_moved =
             matches!(response, Response::Error { message, .. } if message.starts_with("MOVED "));

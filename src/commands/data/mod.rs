@@ -23,6 +23,7 @@ pub(crate) mod list;
 pub(crate) mod listing;
 pub mod memcached;
 pub(crate) mod object;
+pub(crate) mod pipeline;
 pub(crate) mod pop;
 pub(crate) mod range;
 mod regex;

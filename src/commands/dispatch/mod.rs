@@ -173,6 +173,38 @@ fn queue<'a>(
     Ok(Action::Reply)
 }
 
+/// Whether a command for which [`dispatch`] returned [`Action::Barrier`] changes nothing, and reads
+/// nothing that the connection can change without a barrier. Later commands need not wait for it.
+#[must_use]
+pub fn only_reports(args: Arguments<'_>) -> bool {
+    const NAMES: [&str; 23] = [
+        "acl|genpass",
+        "acl|whoami",
+        "client|getname",
+        "client|getredir",
+        "client|id",
+        "config|get",
+        "hotkeys",
+        "info",
+        "lastsave",
+        "latency|doctor",
+        "latency|graph",
+        "latency|histogram",
+        "latency|history",
+        "latency|latest",
+        "lolwut",
+        "memory|doctor",
+        "memory|malloc-stats",
+        "memory|stats",
+        "module|list",
+        "role",
+        "slowlog|get",
+        "slowlog|len",
+        "time",
+    ];
+    resolve(args).is_ok_and(|row| NAMES.contains(&row.name) || row.name.starts_with("pubsub|"))
+}
+
 /// Executes a command about the node (`INFO` or `HOTKEYS`) for a non-RESP client, and appends its
 /// neutral reply.
 pub fn describe_node(call: Call<'_>, facts: &Facts<'_>, out: &mut Vec<u8>) {

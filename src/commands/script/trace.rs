@@ -55,10 +55,10 @@ fn has_run(command: CommandNumber, reply: &[u8]) -> bool {
     command != CommandNumber::default() && !is_rejection(reply)
 }
 
-fn tally<T: PartialEq>(counts: &mut Vec<(T, u64)>, item: T) {
+fn add<T: PartialEq>(counts: &mut Vec<(T, u64)>, item: T, times: u64) {
     match counts.iter_mut().find(|(known, _)| *known == item) {
-        Some((_, count)) => *count += 1,
-        None => counts.push((item, 1)),
+        Some((_, count)) => *count += times,
+        None => counts.push((item, times)),
     }
 }
 
@@ -66,11 +66,11 @@ impl ScriptTrace {
     /// Records a call and its neutral reply.
     pub fn note_call(&mut self, database: u8, args: Arguments<'_>, reply: &[u8]) {
         let command = number_of_arguments(args);
-        tally(&mut self.counts, command);
+        add(&mut self.counts, command, 1);
         if let Some(error) = ErrorReply::of(command, reply, false)
             && let Some(earlier) = self.last_error.replace(error)
         {
-            tally(&mut self.errors, earlier);
+            add(&mut self.errors, earlier, 1);
         }
         // A rejected call has read nothing, and may have a password in an unexpected place.
         if self.keeps_calls && !self.open.is_truncated() && has_run(command, reply) {
@@ -90,7 +90,14 @@ impl ScriptTrace {
         if has_failed {
             error.code = None;
         }
-        tally(&mut self.errors, error);
+        add(&mut self.errors, error, 1);
+    }
+
+    /// Adds the calls that the current request has recorded in another trace.
+    pub fn absorb(&mut self, other: ScriptTrace) {
+        other.counts.into_iter().for_each(|(command, calls)| add(&mut self.counts, command, calls));
+        other.errors.into_iter().for_each(|(error, times)| add(&mut self.errors, error, times));
+        self.open = other.open;
     }
 
     /// Whether calls of the current request are kept.

@@ -72,6 +72,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     admin::cluster::ROWS,
     admin::sentinel::ROWS,
     data::import::ROWS,
+    data::pipeline::ROWS,
     data::memcached::ROWS,
     data::consul::ROWS,
     data::changes::ROWS,

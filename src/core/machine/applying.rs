@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_commands::{ScriptTrace, SlowCommand, SlowLog, Work, command_of};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::{Batch, LogIndex, Read, Request};
+use kvorum_protocol::{Batch, LogIndex, Request};
 use kvorum_state::apply::{Entry, for_each_entry};
 
 use crate::machine::Machine;
@@ -84,11 +84,11 @@ impl Applying {
         self.describe(&Request::Write(entry.command), sender, took)
     }
 
-    /// Records the duration of a read.
+    /// Records the duration of a read or a dry run.
     #[inline(never)]
-    pub(crate) fn end_read(&self, read: &Read<'_>, to: ReplyTo, began: Instant) {
+    pub(crate) fn end_request(&self, request: &Request<'_>, to: ReplyTo, began: Instant) {
         let took = self.stopwatch.now().expect("it has begun").since(began);
-        self.timed_reads.borrow_mut().push(self.describe(&Request::Read(*read), Some(to), took));
+        self.timed_reads.borrow_mut().push(self.describe(request, Some(to), took));
     }
 
     /// Moves the timed reads to `timed`.

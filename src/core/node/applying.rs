@@ -38,7 +38,7 @@ impl Node {
     fn apply_until(&mut self, steps_end: u64, out: &mut Output) -> bool {
         self.machine.applying.stopwatch.look(self.machine.raft.now());
         loop {
-            if self.requests.answer_reads(&self.machine, steps_end, out)
+            if self.requests.answer_reads(&mut self.machine, steps_end, out)
                 || self.requests.forwarding.answer_confirmed_reads(&mut self.machine, out)
             {
                 return true;
@@ -124,7 +124,7 @@ impl Node {
             _ => self.requests.answer_write(&mut self.machine, entry.index, outcome, out),
         }
         let read_waits = self.requests.reads.first_index() == Some(entry.index);
-        if (read_waits && self.requests.answer_reads(&self.machine, steps_end, out))
+        if (read_waits && self.requests.answer_reads(&mut self.machine, steps_end, out))
             || self.machine.steps() >= steps_end
             || entry.index == self.machine.raft.log().committed()
         {

@@ -8,6 +8,7 @@ mod members;
 mod peers;
 mod requests;
 mod shards;
+mod shortcuts;
 mod status;
 mod values;
 
@@ -34,6 +35,7 @@ use crate::requests::Requests;
 use crate::shards::Shards;
 use crate::time::{Instant, Now};
 
+pub use shortcuts::Shortcuts;
 pub use status::{NodeStatus, Writers};
 
 /// The deterministic core of one node.
@@ -163,6 +165,7 @@ impl Node {
         self.documents.delete_documents(&mut self.machine);
         self.shards.tick(&mut self.machine);
         self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
+        self.requests.submit_decided((&mut self.machine, &mut self.shards), now);
         self.machine.state.store.do_maintenance();
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.machine.applying.resume();
@@ -181,6 +184,7 @@ impl Node {
     /// Commits, applies, replies and sends. Returns true if more output is pending; the caller must
     /// then deliver `out` and poll again.
     pub fn poll(&mut self, out: &mut Output) -> bool {
+        self.requests.report_appended(out);
         self.requests.answer_waits(&self.machine, None);
         self.requests.replies.drain_replies(out);
         self.decide();
@@ -202,7 +206,7 @@ impl Node {
             more |= self.requests.release_reads(&mut self.machine, out);
             self.machine.raft.continue_transfer();
             self.requests.admission.announce_users(&mut self.machine);
-            self.machine.raft.replicate();
+            self.machine.raft.replicate(self.machine.state.metadata.rules());
             self.hashes.request_hashes(&mut self.machine);
         } else {
             self.requests.send_queries(&mut self.machine);
@@ -213,6 +217,7 @@ impl Node {
         // The output is collected last, because every step above can add replies and messages.
         self.requests.replies.drain_replies(out);
         more |= self.requests.forwarding.answer_forwarded(&mut self.machine, out);
+        more |= self.requests.answer_dry_runs((&mut self.machine, &self.shards), out);
         out.take_peer_output(self.machine.raft.ready());
         self.machine.applying.report_reads(&mut out.timed);
         out.steps.append(&mut self.shards.requests);
@@ -229,7 +234,7 @@ impl Node {
         if self.machine.raft.is_leader() {
             self.requests.begin_round(&mut self.machine);
             self.requests.admission.announce_users(&mut self.machine);
-            self.machine.raft.replicate();
+            self.machine.raft.replicate(self.machine.state.metadata.rules());
         } else {
             self.requests.send_queries(&mut self.machine);
         }

@@ -9,7 +9,7 @@ use crate::duties::documents::DocumentDeleter;
 use crate::legacy::forwards::{NOBODY, on_publish_request};
 use crate::node::Node;
 use crate::options::Options;
-use crate::raft::{Raft, Transition, Violation};
+use crate::raft::{ANNOUNCEMENT_ID, Raft, Transition, Violation};
 use crate::snapshot::SnapshotHead;
 use crate::time::Now;
 
@@ -75,7 +75,7 @@ impl Node {
             Message::ReadIndexReply { term, id, index } => {
                 self.requests.queries.answer(id, from, term, index)
             }
-            Message::DurableReply { id, last, last_term, .. } => {
+            Message::DurableReply { id, last, last_term, .. } if id != ANNOUNCEMENT_ID => {
                 self.requests.queries.answer(id, from, last_term, last);
             }
             Message::StateHashRequest { index, .. } => {

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::Quorum;
 use kvorum_protocol::command::CallBuilder;
-use kvorum_protocol::{Command, Copies, LogIndex, Read};
+use kvorum_protocol::{Command, Copies, LogIndex, Read, Request};
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
@@ -16,10 +16,11 @@ use crate::requests::replica_wait::Wait;
 use crate::time::{Instant, Now};
 
 impl Node {
-    /// Whether a connection has a forwarded write that is not applied yet.
+    /// Whether a connection has a forwarded or undecided write that is not applied yet.
     #[must_use]
     pub fn has_forwarded_writes(&self, connection: u64) -> bool {
         self.requests.forwarding.awaited_write(connection).is_some()
+            || self.requests.dry_runs.has(connection)
     }
 
     /// Like [`write_as`](Node::write_as), for a write that no user change affects.
@@ -167,7 +168,7 @@ impl Node {
 
     /// Reports the duration of a read that was answered at once, like that of a deferred one.
     pub fn end_read(&self, read: &Read<'_>, to: ReplyTo, began: Instant) {
-        self.machine.applying.end_read(read, to, began);
+        self.machine.applying.end_request(&Request::Read(*read), to, began);
     }
 
     /// Whether the limit on pending reads would make [`read`](Node::read) return

@@ -6,6 +6,9 @@
 //! - an entry is committed that was not yet sent at the arrival;
 //! - the leader finds that it holds the [read lease](super::read_lease).
 //!
+//! A follower's query needs none of them if that follower and the leader are a majority. A read
+//! also waits for the entries that the leader has [announced](super::announcing).
+//!
 //! A round goes to just enough voters, those that have responded best. All others are asked only if
 //! the reads still wait after [`BROADCAST_DELAY`], or at once if the last round took that long.
 
@@ -13,8 +16,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::LogIndex;
 use kvorum_protocol::peer::Message;
+use kvorum_protocol::{LogIndex, NodeId};
 
 use crate::raft::Raft;
 use crate::raft::leading::Leading;
@@ -37,6 +40,16 @@ pub struct Condition {
     lease_check: u64,
     /// How many voters must confirm it. Only a round confirms a number other than the majority.
     pub voters: Needed,
+    /// The last entry that a follower may have committed, if the read does not wait for it anyway;
+    /// otherwise 0.
+    pub announced: LogIndex,
+}
+
+impl Condition {
+    /// Returns the condition of a read that has waited for the announced entries.
+    pub(crate) fn without_announced(self) -> Condition {
+        Condition { announced: LogIndex(0), ..self }
+    }
 }
 
 /// The work that the unconfirmed reads need. Of two values, the greater one serves both.
@@ -120,9 +133,30 @@ impl Leading {
 pub struct Leadership<'a>(&'a Raft);
 
 impl Leadership<'_> {
-    /// Returns the condition for a read that arrives at this leader now.
+    /// Returns the last entry that a follower may have committed before this leader, or 0.
     #[inline]
-    pub(crate) fn condition(self, voters: Needed) -> Condition {
+    #[must_use]
+    pub fn announced(self) -> LogIndex {
+        inject_bug!(self.0.local, ReadMissesAnnouncedWrite, return LogIndex(0));
+        let announced = self.0.leading.as_ref().map(|it| it.announced);
+        announced.filter(|it| *it > self.0.local.log.committed()).unwrap_or_default()
+    }
+
+    /// Returns the condition for a query that arrives from a follower of this term now.
+    pub(crate) fn condition_of_query(self, from: NodeId, after: LogIndex) -> Condition {
+        let (Raft { leading, local, .. }, condition) =
+            (self.0, self.condition(Needed::Majority, after));
+        // Both were in this term after the read began, which is all that a round would show.
+        match leading.as_ref().is_some_and(|it| it.is_majority_with(local, from)) {
+            true => Condition { entry: LogIndex(0), ..condition },
+            false => condition,
+        }
+    }
+
+    /// Returns the condition for a read that arrives at this leader now, and waits for the entry
+    /// `after`.
+    #[inline]
+    pub(crate) fn condition(self, voters: Needed, after: LogIndex) -> Condition {
         let (round, check) =
             self.0.leading.as_ref().map_or((0, 0), |it| (it.rounds.last, it.lease.checks));
         let entry = self.0.local.log.end().index.next();
@@ -131,7 +165,8 @@ impl Leadership<'_> {
             SentEntryConfirmsRead,
             entry = self.0.local.log.committed().next()
         );
-        Condition { round: round + 1, entry, lease_check: check + 1, voters }
+        let announced = Some(self.announced()).filter(|it| *it > after).unwrap_or_default();
+        Condition { round: round + 1, entry, lease_check: check + 1, voters, announced }
     }
 
     /// Whether a read with this condition may be answered. The leader itself counts for every round
@@ -139,6 +174,7 @@ impl Leadership<'_> {
     pub(crate) fn is_confirmed(self, condition: Condition) -> bool {
         let Some(leading) = &self.0.leading else { return false };
         let needed = match condition.voters {
+            _ if !leading.knows_commits(&self.0.local, condition) => return false,
             Needed::Majority
                 if condition.entry <= self.0.local.log.committed()
                     || condition.lease_check <= leading.lease.held_at_check =>

@@ -76,6 +76,8 @@ pub struct Following {
     pub acked_durable: LogIndex,
     /// The leader's commit index, which may be ahead of `matched`.
     pub leader_commit: LogIndex,
+    /// The leader's durable index, as it has last [announced](super::announcing) it.
+    pub announced: LogIndex,
     /// The first commit index that the leader has sent.
     pub first_leader_commit: Option<LogIndex>,
 }
@@ -190,6 +192,10 @@ impl Following {
 
     pub(super) fn on_heartbeat(&mut self, local: &mut Local, commit: LogIndex, round: u64) {
         self.owes_ack = true;
+        // Only the leader has sent entries of this term. They may be from before a restart.
+        if local.log.end().term == local.election.term() {
+            self.matched = self.matched.max(local.log.end().index);
+        }
         self.round = self.round.max(round);
         self.commit_up_to(local, commit);
     }
@@ -220,7 +226,11 @@ impl Following {
         }
         self.owes_ack = false;
         self.acked_durable = durable;
-        let (term, round) = (local.election.term(), self.round);
+        let (term, claim) = (local.election.term(), local.log.durable_claim());
+        // A repair may have removed entries that only this node has committed. A new round would
+        // tell the leader that there are none.
+        let round =
+            if claim.term == term && claim.index > local.log.durable() { 0 } else { self.round };
         local.send(leader, Message::Ack { term, round, matched, durable });
         local.send_clock(&[leader]);
     }

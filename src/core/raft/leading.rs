@@ -1,5 +1,6 @@
 //! The leader's side: heartbeats, replication and commit.
 
+use kvorum_protocol::cluster_version::Rules;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
@@ -44,6 +45,8 @@ pub struct Leading {
     check_quorum_at: Instant,
     /// The commit index in the last message to all.
     pub sent_commit: LogIndex,
+    /// The last durable index that it has [announced](super::announcing) to any member.
+    pub(super) announced: LogIndex,
     /// The earliest time at which this leader tries again to step down because it is unfit.
     pub step_down_at: Instant,
     pub(super) stall: Stall,
@@ -68,6 +71,7 @@ impl Leading {
             commit_notice_at: Instant::NEVER,
             check_quorum_at: now.after(election_timeout),
             sent_commit: LogIndex(0),
+            announced: LogIndex(0),
             step_down_at: now,
             stall: Stall::new(now),
         }
@@ -242,7 +246,8 @@ impl Leading {
         let is_idle = local.log.open_entries() == 0;
         for member in &mut self.members {
             let awaited = if member.has_watchers && is_idle { commit } else { member.awaited };
-            if member.sent_commit.max(self.sent_commit) < commit.min(awaited) {
+            let self_committed = member.announced.min(member.durable);
+            if member.sent_commit.max(self.sent_commit).max(self_committed) < commit.min(awaited) {
                 member.sent_commit = commit;
                 local.send(member.id, self.rounds.heartbeat(local));
             }
@@ -389,6 +394,7 @@ impl Raft {
         self.leading.as_ref().is_some_and(|leading| {
             leading.members.iter().any(|member| member.is_voter)
                 && leading.members.iter().all(|member| member.durable <= own)
+                && !leading.members.iter().any(|member| member.awaits_announcement(&self.local))
                 && own < self.local.log.end().index
         })
     }
@@ -414,9 +420,13 @@ impl Raft {
         }
     }
 
-    /// On a leader, sends each member the entries that its window allows.
-    pub(crate) fn replicate(&mut self) {
+    /// On a leader, sends each member the entries that its window allows. `rules` are those of the
+    /// cluster version in effect.
+    pub(crate) fn replicate(&mut self, rules: Rules) {
         if let Some(leading) = &mut self.leading {
+            if rules.commits_on_followers {
+                leading.announce_durable(&mut self.local);
+            }
             leading.replicate(&mut self.local);
         }
     }

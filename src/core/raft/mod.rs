@@ -14,6 +14,7 @@
 //! - `health`: the conditions of the members.
 //! - `event`: the cluster events that the shell logs; `recorder`: their detection and queue.
 
+mod announcing;
 mod capacity;
 mod clock;
 mod confirming;
@@ -54,6 +55,7 @@ use kvorum_protocol::{Batch, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Quoru
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+pub(crate) use crate::raft::announcing::ANNOUNCEMENT_ID;
 use crate::raft::capacity::LogCapacity;
 use crate::raft::clock::Clocks;
 use crate::raft::election_timer::ElectionTimer;
@@ -225,6 +227,7 @@ impl Raft {
     pub(crate) fn decide(&mut self) {
         self.win_election();
         self.advance_commit();
+        self.following.commit_announced(&mut self.local);
     }
 
     /// Seals the open batch, which must have entries. Its header gets the log time, whose rules

@@ -78,6 +78,8 @@ pub struct Progress {
     pub id: NodeId,
     /// The last entry whose commit the member's clients wait for.
     pub awaited: LogIndex,
+    /// The last durable index that the leader has [announced](super::announcing) to it.
+    pub(super) announced: LogIndex,
     /// Whether the member has clients that wait for any commit, such as watchers.
     pub has_watchers: bool,
     /// Whether the member counts towards quorums.
@@ -125,6 +127,7 @@ impl Progress {
         Progress {
             id,
             awaited: LogIndex(0),
+            announced: LogIndex(0),
             has_watchers: false,
             is_voter,
             matched: LogIndex(0),

@@ -5,9 +5,9 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
-use crate::raft::Raft;
 use crate::raft::local::Local;
 use crate::raft::log::EntryId;
+use crate::raft::{ANNOUNCEMENT_ID, Raft};
 use crate::time::Now;
 
 /// A larger jump in terms indicates corruption or an attack, and could soon exhaust the term range.
@@ -102,6 +102,10 @@ impl Raft {
             }
             Message::TimeoutNow { .. } => self.on_timeout_now(from),
             Message::DurableRequest { id, .. } => self.local.on_durable_request(from, id),
+            Message::DurableReply { id: ANNOUNCEMENT_ID, last, .. } => {
+                self.follow(from)?;
+                self.following.announced = self.following.announced.max(last);
+            }
             Message::SnapshotChunk(chunk) => {
                 self.follow(from)?;
                 self.following.on_snapshot_chunk(&mut self.local, from, chunk)?;

@@ -1,5 +1,6 @@
 //! Elections and replication among three members, without a state machine.
 
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::{Command, Member, Op, Role, cluster_version};
 
 use super::*;
@@ -81,7 +82,7 @@ impl Cluster {
         }
         if raft.is_leader() {
             raft.continue_transfer();
-            raft.replicate();
+            raft.replicate(Rules::of(NEWEST));
         } else {
             raft.acknowledge();
         }
@@ -225,7 +226,7 @@ fn only_a_follower_with_watchers_receives_a_commit_at_once() {
             let is_committed = cluster.member(id).log().committed() == index;
             assert_eq!(is_committed, id == leader || Some(id) == watching);
         }
-        cluster.member(leader).replicate();
+        cluster.member(leader).replicate(Rules::of(NEWEST));
         assert_eq!(cluster.member(leader).ready().messages, [], "it is sent once");
     }
 }

@@ -3,7 +3,7 @@
 use kvorum_commands::{run_long_read, run_read_transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::SharedLongReply;
-use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
+use kvorum_protocol::{KeyList, LogIndex, Read, Request, Response, ValueList, ValueListBuilder};
 use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
 
@@ -145,7 +145,7 @@ pub fn look_up_into(
     let began = to.is_timed.then(|| applying.stopwatch.now()).flatten();
     let answer = answer_into(&machine.state, read, to.connection, hash, values);
     if let Some(began) = began {
-        applying.end_read(read, to, began);
+        applying.end_request(&Request::Read(*read), to, began);
     }
     answer
 }

@@ -5,11 +5,13 @@
 //! - `reads` answers or defers reads. A leader confirms its leadership with a heartbeat round
 //!   (`read_rounds`). A follower requests a read index (`read_index`) and waits until that is
 //!   applied (`read_queue`). `read_time` hides expired keys, and `lookup` executes the read.
+//! - `dry_runs` answers a write that changes nothing as a read.
 //! - `forwarding` serves writes on a follower, and keeps requests alive during an election.
 //! - `authorization` keeps a request from passing a change of its user.
 
 pub(crate) mod admission;
 pub(crate) mod authorization;
+mod dry_runs;
 pub(crate) mod forwarding;
 pub(crate) mod lookup;
 mod read_index;
@@ -32,10 +34,12 @@ use crate::machine::Machine;
 use crate::output::{Answer, Replies};
 use crate::refusal::Refusal;
 use crate::requests::admission::Admission;
+use crate::requests::dry_runs::DryRuns;
 use crate::requests::forwarding::{Forwarding, Origins};
 use crate::requests::read_index::ReadQueries;
 use crate::requests::read_queue::PendingReads;
 use crate::requests::read_rounds::HeldReads;
+use crate::requests::read_time::WatchTimes;
 use crate::requests::reads::ReadCounts;
 use crate::requests::replica_wait::Waits;
 use crate::requests::write_queue::PendingWrites;
@@ -48,6 +52,8 @@ pub(crate) struct Requests {
     pub(crate) reads: PendingReads,
     pub(crate) queries: ReadQueries,
     rounds: HeldReads,
+    times: WatchTimes,
+    pub(crate) dry_runs: DryRuns,
     origins: Origins,
     pub(crate) waits: Waits,
     pub(crate) forwards: Forwards,
@@ -71,6 +77,8 @@ impl Requests {
             reads: PendingReads::default(),
             queries: ReadQueries::new(first_query_id),
             rounds: HeldReads::default(),
+            times: WatchTimes::default(),
+            dry_runs: DryRuns::default(),
             origins: Origins::default(),
             waits: Waits::default(),
             forwards: Forwards::default(),
@@ -111,11 +119,13 @@ impl Requests {
             if is_leader { self.rounds.deadline() } else { self.queries.deadline(query_timeout) };
         let first = self.writes.deadline().min(self.reads.deadline()).min(unconfirmed);
         let first = first.min(self.forwarding.deadline());
-        first.max(self.timeouts_resume_at).min(self.waits.deadline()).min(self.forwards.deadline())
+        let first = first.max(self.timeouts_resume_at).min(self.dry_runs.deadline());
+        first.min(self.waits.deadline()).min(self.forwards.deadline())
     }
 
     /// Prepares for the requests of a new leadership.
     pub(crate) fn begin_leadership(&mut self, machine: &Machine) {
+        self.times = WatchTimes::default();
         self.admission.find_user_changes(machine);
         self.admission.find_last_import(machine);
         // A read still waiting for the previous leader's read index could observe this leader's

@@ -21,6 +21,8 @@ pub struct PendingRead {
     pub read: OwnedRead,
     /// The leadership confirmation that the read also needs, if any.
     pub condition: Option<Condition>,
+    /// The entry that it must see, besides those that the condition has as announced.
+    pub after: LogIndex,
     /// When the read times out.
     pub deadline: Instant,
     /// The index of the first entry that was appended after the read arrived.
@@ -152,6 +154,24 @@ impl PendingReads {
         self.len += 1;
     }
 
+    /// Lets the reads with this condition wait only for `committed`, and not for the rest of its
+    /// announced entries.
+    pub fn skip_announced(&mut self, condition: Condition, committed: LogIndex) {
+        let Some(reads) = self.reads.remove(&condition.announced) else { return };
+        for read in reads {
+            let is_skipped = read.condition == Some(condition);
+            let index = if is_skipped { read.after.max(committed) } else { condition.announced };
+            self.reads.entry(index).or_default().push_back(read);
+        }
+    }
+
+    /// Whether the last reads that need the entry `index` include that of `to`.
+    pub fn awaits_exactly(&self, to: ReplyTo, index: LogIndex) -> bool {
+        let reads = self.reads.get(&index).into_iter().flat_map(|reads| reads.iter().rev());
+        let mut own = reads.take_while(|it| it.to.connection == to.connection);
+        own.any(|it| it.to.tag == to.tag && it.after == index)
+    }
+
     /// The lowest index that a read waits for.
     #[inline]
     pub fn first_index(&self) -> Option<LogIndex> {
@@ -214,7 +234,7 @@ impl PendingReads {
         unanswered: &mut Vec<UnansweredRead>,
         replies: &mut Replies,
     ) {
-        self.retain(|&PendingRead { to, ref read, condition, deadline, arrival }| {
+        self.retain(|&PendingRead { to, ref read, condition, deadline, arrival, .. }| {
             if to.forwards {
                 let read = OwnedRead::new(&read.borrow());
                 unanswered.push(UnansweredRead { to, read, deadline, arrival, condition });

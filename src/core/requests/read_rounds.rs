@@ -123,6 +123,18 @@ impl HeldReads {
         self.held(condition).queries.push(queries);
     }
 
+    /// Demands a round for reads that wait for announced entries, and are not executed yet.
+    pub fn await_commits(&mut self, condition: Condition) {
+        self.held(condition);
+    }
+
+    /// Whether the last replies include that to `to`, which has arrived before the entry `next`.
+    pub fn holds_latest(&self, to: ReplyTo, next: LogIndex) -> bool {
+        let replies = self.held.back().into_iter().flat_map(|held| held.replies.iter().rev());
+        let mut own = replies.take_while(|it| it.reply.to.connection == to.connection);
+        own.any(|it| it.reply.to.tag == to.tag && it.arrival == next)
+    }
+
     /// Returns the work that the unconfirmed replies need, if round `begun` is the last one.
     /// `writer` returns the connection of the last write in the open batch.
     pub(crate) fn demand(
@@ -139,19 +151,21 @@ impl HeldReads {
         let demands = unconfirmed.map(|held| match held.condition.voters {
             _ if held.condition.round <= begun => RoundDemand::Begun,
             Needed::Count(_) => RoundDemand::All,
+            Needed::Majority if held.condition.announced > LogIndex(0) => RoundDemand::All,
             Needed::Majority if is_of_writer(held) => RoundDemand::Silent,
             Needed::Majority => RoundDemand::Majority,
         });
         demands.max().unwrap_or(RoundDemand::None)
     }
 
-    /// Releases the replies whose condition `is_confirmed`. Returns true if `out` fills up first.
+    /// Releases the replies whose condition `is_confirmed`, and passes each such condition and its
+    /// queries to `on_confirmed`. Returns true if `out` fills up first.
     pub fn release(
         &mut self,
         out: &mut Output,
         value_bytes_max: usize,
         is_confirmed: impl Fn(Condition) -> bool,
-        mut answer_query: impl FnMut(FollowerQuery),
+        mut on_confirmed: impl FnMut(Condition, &[FollowerQuery]),
     ) -> bool {
         let mut at = 0;
         while at < self.held.len() {
@@ -170,7 +184,8 @@ impl HeldReads {
             let moved = out.values.append(&mut held.values);
             let replies = held.replies.drain(..).map(|held| held.reply);
             out.replies.extend(replies.map(|it| Reply { answer: moved(it.answer), ..it }));
-            held.queries.drain(..).for_each(&mut answer_query);
+            on_confirmed(held.condition, &held.queries);
+            held.queries.clear();
             self.spare = Some(held);
         }
         false

@@ -5,6 +5,8 @@
 //! clock waits for an entry with a later log time, as it would for its own write. An idle cluster
 //! without TTLs writes nothing.
 
+use std::collections::BTreeMap;
+
 use kvorum_commands::PlainCommand;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::resp::Args;
@@ -13,7 +15,53 @@ use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::machine::Machine;
+use crate::output::ReplyTo;
 use crate::raft::RaftRole;
+
+/// The entries for which the `WATCH` commands of connections wait.
+///
+/// A later read of such a connection must wait as long. Otherwise it could return an older value
+/// than the one that `WATCH` guards, and `EXEC` would overwrite a change that the client has
+/// missed.
+#[derive(Default)]
+pub(super) struct WatchTimes {
+    by_connection: BTreeMap<u64, LogIndex>,
+    pruned_at: LogIndex,
+}
+
+impl WatchTimes {
+    /// Like [`time_for`], for a read of `to`.
+    #[inline]
+    pub(super) fn of(
+        &mut self,
+        machine: &mut Machine,
+        to: ReplyTo,
+        read: &Read<'_>,
+        hash: Option<KeyHash>,
+    ) -> Option<LogIndex> {
+        let (time, applied) = (time_for(machine, read, hash)?, machine.applied());
+        if time == LogIndex(0) && self.by_connection.is_empty() {
+            return Some(time);
+        }
+        if std::mem::replace(&mut self.pruned_at, applied) != applied {
+            self.by_connection.retain(|_, index| *index > applied);
+        }
+        let time = self.by_connection.get(&to.connection).map_or(time, |it| time.max(*it));
+        if time > applied && watched_keys(read).is_some() {
+            self.by_connection.insert(to.connection, time);
+        }
+        Some(time)
+    }
+}
+
+/// Returns the database and the keys of a read that is a `WATCH`.
+pub(super) fn watched_keys<'a>(
+    read: &Read<'a>,
+) -> Option<(u8, impl Iterator<Item = &'a [u8]> + use<'a>)> {
+    let Read::Call(call) = *read else { return None };
+    let mut words = call.iter();
+    words.next()?.eq_ignore_ascii_case(b"WATCH").then(|| (call.database(), words))
+}
 
 /// Returns the index that a read on the leader must wait for so that it sees no expired key: 0
 /// if it need not wait, and `None` if the log currently has no capacity for the entry. `hash`

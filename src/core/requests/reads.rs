@@ -17,7 +17,7 @@ use crate::requests::lookup::{as_string, look_up, look_up_into, value_bytes};
 use crate::requests::read_index::Kind;
 use crate::requests::read_queue::{OwnedRead, PendingRead};
 use crate::requests::read_rounds::FollowerQuery;
-use crate::requests::read_time::{time_for, time_for_any};
+use crate::requests::read_time::{time_for_any, watched_keys};
 use crate::shards::Shards;
 use crate::time::{Instant, Now};
 
@@ -58,12 +58,12 @@ fn sufficient_quorum(machine: &Machine, wanted: Option<Quorum>) -> Quorum {
 /// versions, which never repeat. So the stale version of a deposed leader can only fail the
 /// transaction. That is not true of a missing key, which may be missing again by then.
 fn watches_existing_keys(machine: &Machine, quorum: Quorum, read: &Read<'_>) -> bool {
-    let Read::Call(call) = read else { return false };
-    let (mut words, state) = (call.iter(), &machine.state);
+    let (Some((database, mut keys)), state) = (watched_keys(read), &machine.state) else {
+        return false;
+    };
     quorum == Quorum::Majority
-        && words.next().is_some_and(|name| name.eq_ignore_ascii_case(b"WATCH"))
-        && words.all(|key| {
-            let item = state.store.item(state.metadata.db_index(call.database()), key);
+        && keys.all(|key| {
+            let item = state.store.item(state.metadata.db_index(database), key);
             item.is_some_and(|item| item.deadline().is_none_or(|it| it > state.read_time))
         })
 }
@@ -78,6 +78,12 @@ pub(super) fn lasting_refusal(machine: &Machine) -> Option<Refusal> {
         None if health.is_evacuating() => Some(Refusal::NoLeader),
         _ => None,
     }
+}
+
+fn answer_query(machine: &mut Machine, FollowerQuery { by, id, index }: FollowerQuery) {
+    // The follower cannot apply the read index until it learns that it is committed.
+    machine.raft.await_commit(Some(by), index);
+    machine.raft.send(by, Message::ReadIndexReply { term: machine.raft.term(), id, index });
 }
 
 impl Requests {
@@ -115,6 +121,9 @@ impl Requests {
         if shards.checks_slots(machine) && !shards.admit_read_to_slots(machine, read)? {
             return Ok(ReadOutcome::Later);
         }
+        if self.dry_runs.has(context.to.connection) {
+            return Ok(self.hold_after_dry_run(machine, now, context, read));
+        }
         let is_immediate = self.may_read_now(machine, context.options.quorum, context.after);
         if !(is_immediate && machine.has_order_for(read))
             && let Some(deferred) = self.defer(machine, now, context, read)
@@ -148,8 +157,8 @@ impl Requests {
         let deadline = now.monotonic.after(machine.config.quorum_timeout);
         let (to, read, arrival) =
             (context.to, OwnedRead::new(read), machine.raft.log().next_index());
-        let read = PendingRead { to, read, condition: None, deadline, arrival };
-        self.reads.push(machine.raft.log().applied(), read);
+        let after = machine.raft.log().applied();
+        self.reads.push(after, PendingRead { to, read, condition: None, after, deadline, arrival });
         ReadOutcome::Waiting { value_bytes: LONG_REPLY_BYTES_MIN }
     }
 
@@ -180,7 +189,8 @@ impl Requests {
         };
         let is_applied = after.max(machine.first_readable()) <= machine.raft.log().applied()
             && !machine.applying.is_paused();
-        is_local && is_applied && !machine.is_loading() && self.forwarding.is_idle()
+        let is_idle = self.forwarding.is_idle() && self.dry_runs.is_empty();
+        is_local && is_applied && !machine.is_loading() && is_idle
     }
 
     /// Refuses the pending reads of a follower that is behind or cut off. Their clients may have
@@ -256,19 +266,20 @@ impl Requests {
                     Quorum::All | Quorum::Count(_) => Needed::Count(voters),
                 };
                 inject_bug!(machine, ReadsOneVoterLess, needed = Needed::Count(voters - 1));
-                let Some(time) = time_for(machine, read, context.hash) else {
+                let Some(time) = self.times.of(machine, context.to, read, context.hash) else {
                     return Some(Ok(ReadOutcome::Later));
                 };
                 after = after.max(time);
-                let executes_now = after <= machine.raft.log().applied();
+                let condition = machine.raft.leadership().condition(needed, after);
+                let executes_now = after.max(condition.announced) <= machine.raft.log().applied();
                 if executes_now && watches_existing_keys(machine, quorum, read) {
                     return None;
                 }
-                return Some(self.hold(machine, needed, after, context, read, deadline));
+                return Some(self.hold(machine, condition, after, context, read, deadline));
             }
         }
         if !is_local {
-            let Some(time) = time_for(machine, read, context.hash) else {
+            let Some(time) = self.times.of(machine, context.to, read, context.hash) else {
                 return Some(Ok(ReadOutcome::Later));
             };
             after = after.max(time);
@@ -300,25 +311,26 @@ impl Requests {
             return Ok(ReadOutcome::Later);
         }
         let (to, arrival) = (context.to, machine.raft.log().next_index());
-        let read = PendingRead { to, read: OwnedRead::new(read), condition, deadline, arrival };
-        let value_bytes = value_bytes(&machine.state, &read.read.borrow());
-        self.reads.push(after, read);
+        let (value_bytes, read) = (value_bytes(&machine.state, read), OwnedRead::new(read));
+        let announced = condition.filter(|it| it.announced > after);
+        announced.inspect(|it| self.rounds.await_commits(*it));
+        let index = announced.map_or(after, |it| it.announced);
+        self.reads.push(index, PendingRead { to, read, condition, after, deadline, arrival });
         Ok(ReadOutcome::Waiting { value_bytes })
     }
 
-    /// Executes a read on a cluster's leader, and holds the reply until `needed` voters have
+    /// Executes a read on a cluster's leader, and holds the reply until `condition` has
     /// confirmed the leadership.
     fn hold(
         &mut self,
         machine: &Machine,
-        needed: Needed,
+        condition: Condition,
         after: LogIndex,
         context: &ReadContext,
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        let condition = machine.raft.leadership().condition(needed);
-        if after > machine.raft.log().applied() {
+        if after.max(condition.announced) > machine.raft.log().applied() {
             return self.wait_for(machine, after, context, read, deadline, Some(condition));
         }
         if self.is_full_of_reads(machine, after) {
@@ -397,18 +409,25 @@ impl Requests {
         if self.rounds.is_empty() {
             return false;
         }
-        let mut answers: Vec<FollowerQuery> = Vec::new();
+        let (committed, mut answers) = (machine.raft.log().committed(), Vec::new());
         let more = self.rounds.release(
             out,
             POLL_VALUES_BYTES_SOFT,
             |condition| machine.raft.leadership().is_confirmed(condition),
-            |query| answers.push(query),
+            |condition, queries| {
+                if condition.announced > committed {
+                    self.reads.skip_announced(condition, committed);
+                }
+                answers.extend(queries.iter().map(|query| (*query, condition.announced)));
+            },
         );
-        let term = machine.raft.term();
-        for FollowerQuery { by, id, index } in answers {
-            // The follower cannot apply the read index until it learns that it is committed.
-            machine.raft.await_commit(Some(by), index);
-            machine.raft.send(by, Message::ReadIndexReply { term, id, index });
+        for (mut query, announced) in answers {
+            if announced > LogIndex(0) {
+                // Those entries may have set TTLs that have passed by now.
+                let Some(time) = time_for_any(machine) else { continue };
+                query.index = query.index.max(announced.min(committed)).max(time);
+            }
+            answer_query(machine, query);
         }
         more
     }
@@ -420,16 +439,19 @@ impl Requests {
         inject_bug!(machine, ReadsBeforeNoop, index = machine.raft.log().committed());
         // The follower retries if it gets no reply.
         let Some(time) = time_for_any(machine) else { return };
-        let index = index.max(time);
-        let condition = machine.raft.leadership().condition(Needed::Majority);
-        self.rounds.hold_query(condition, FollowerQuery { by: from, id, index });
+        let query = FollowerQuery { by: from, id, index: index.max(time) };
+        let condition = machine.raft.leadership().condition_of_query(from, query.index);
+        match machine.raft.leadership().is_confirmed(condition) {
+            true => answer_query(machine, query),
+            false => self.rounds.hold_query(condition, query),
+        }
     }
 
     /// Answers the reads that have waited for the applied index; true when `out` is full first, or
     /// `steps` reach `steps_end`.
     pub(crate) fn answer_reads(
         &mut self,
-        machine: &Machine,
+        machine: &mut Machine,
         steps_end: u64,
         out: &mut Output,
     ) -> bool {
@@ -441,6 +463,7 @@ impl Requests {
         while machine.steps() < steps_end
             && let Some(waiting) = self.reads.take(machine.raft.log().applied())
         {
+            let Some(waiting) = self.postpone_if_expired(machine, waiting) else { continue };
             let read = waiting.read.borrow();
             if let Some(condition) = waiting.condition
                 && !machine.raft.leadership().is_confirmed(condition)
@@ -461,6 +484,41 @@ impl Requests {
             }
         }
         machine.steps() >= steps_end
+    }
+
+    /// Returns a read, unless it has waited for announced entries and would see a key whose TTL
+    /// these have set and which has expired. It then waits for a later log time.
+    #[inline]
+    fn postpone_if_expired(
+        &mut self,
+        machine: &mut Machine,
+        read: PendingRead,
+    ) -> Option<PendingRead> {
+        let Some(condition) = read.condition.filter(|it| it.announced > read.after) else {
+            return Some(read);
+        };
+        let applied = machine.raft.log().applied();
+        let time = self.times.of(machine, read.to, &read.read.borrow(), None);
+        // The read must not see its connection's later writes.
+        let before_writes = |time: LogIndex| {
+            let first = self.writes.first_of(read.to.connection, read.arrival);
+            first.map_or(time, |it| time.min(LogIndex(it.0 - 1)))
+        };
+        let after = time.filter(|it| *it > applied).map(before_writes);
+        let Some(after) = after.filter(|it| *it > applied) else { return Some(read) };
+        let condition = Some(condition.without_announced());
+        self.reads.push(after, PendingRead { after, condition, ..read });
+        None
+    }
+
+    /// See [`Shortcuts::pin_reads`](crate::Shortcuts::pin_reads).
+    pub(crate) fn pin_reads(&mut self, machine: &Machine, first: ReplyTo) -> bool {
+        if !machine.raft.is_leader() {
+            return self.forwarding.pin_reads(first);
+        }
+        let next = machine.raft.log().next_index();
+        self.reads.awaits_exactly(first, LogIndex(next.0 - 1))
+            || machine.applied().next() == next && self.rounds.holds_latest(first, next)
     }
 
     /// Sends the queries of this turn.
@@ -517,8 +575,14 @@ impl Requests {
             for read in reads {
                 let at = read.after.max(index).max(machine.first_readable());
                 let (to, deadline) = (read.to, read.deadline);
-                let read =
-                    PendingRead { to, read: read.read, condition: None, deadline, arrival: at };
+                let read = PendingRead {
+                    to,
+                    read: read.read,
+                    condition: None,
+                    after: at,
+                    deadline,
+                    arrival: at,
+                };
                 self.reads.push(at, read);
             }
         }

@@ -109,6 +109,13 @@ impl PendingWrites {
         self.common.back().filter(|write| write.index > index).map(|write| write.to.connection)
     }
 
+    /// Returns the index of a connection's first write from the entry `from` on.
+    pub fn first_of(&self, connection: u64, from: LogIndex) -> Option<LogIndex> {
+        let all = self.common.iter().chain(self.others.iter().flat_map(|queue| &queue.writes));
+        let own = all.filter(|write| write.to.connection == connection && write.index >= from);
+        own.map(|write| write.index).min()
+    }
+
     #[cold]
     fn other_queue(&mut self, voters: usize) -> &mut VecDeque<PendingWrite> {
         let at = self.others.iter().position(|queue| queue.voters == voters);

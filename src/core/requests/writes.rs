@@ -63,6 +63,7 @@ impl Requests {
         (command, principal): (&Command<'_>, Option<Principal<'_>>),
         options: &Options,
     ) -> WriteOutcome {
+        assert!(!self.dry_runs.has(to.connection), "a write does not overtake a dry run");
         let needed = match self.admission.admit(machine, command, options) {
             Ok(needed) => needed,
             // The leader would hold a forwarded write, which would then have an open outcome.

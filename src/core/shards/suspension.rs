@@ -363,7 +363,7 @@ impl Shards {
 
     /// Whether the last result still applies, and lets the requests for slots go on.
     #[inline]
-    pub(super) fn is_serving(&self, machine: &Machine) -> bool {
+    pub(crate) fn is_serving(&self, machine: &Machine) -> bool {
         let version = machine.state.store.slots.record_version();
         matches!(self.findings.cached, Some((cached, None)) if cached == version)
             && !self.findings.is_asking

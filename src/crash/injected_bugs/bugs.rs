@@ -50,6 +50,16 @@ pub enum Bug {
     ReadsWithoutRound,
     /// The commit of an entry that was sent before a read arrived confirms the read.
     SentEntryConfirmsRead,
+    /// A dry run replies before its read is confirmed.
+    DryRunWithoutRead,
+    /// The leader and one follower count as a majority of five voters.
+    FollowerCountsAmongFive,
+    /// A follower counts the durable index that the leader of an earlier term has announced.
+    FollowerCountsInOldTerm,
+    /// A read at the leader does not wait for the entries that a follower may have committed.
+    ReadMissesAnnouncedWrite,
+    /// The commands of a pipeline run although an earlier one has blocked.
+    RunsAfterBlockedCommand,
     /// A leader keeps its read lease after it has sent `TimeoutNow`.
     LeaseSurvivesTransfer,
     /// A restarted voter votes although it has promised a read lease.
@@ -326,6 +336,15 @@ impl Bug {
         Bug::RestartForgetsPromise,
         Bug::LeaseIgnoresSuspension,
         Bug::RefusalEndsPromise,
+    ];
+
+    /// The bugs of the paths that save a request a wait.
+    pub const OF_SHORTCUTS: [Bug; 5] = [
+        Bug::DryRunWithoutRead,
+        Bug::FollowerCountsAmongFive,
+        Bug::FollowerCountsInOldTerm,
+        Bug::ReadMissesAnnouncedWrite,
+        Bug::RunsAfterBlockedCommand,
     ];
 
     /// The bugs that need links which are slow, or drop large messages.

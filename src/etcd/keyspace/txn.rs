@@ -60,6 +60,28 @@ impl Target for View<'_> {
     }
 }
 
+/// A read-only keyspace, on which a deletion succeeds if it finds no key.
+pub(super) struct Unchanged<'a>(pub(super) View<'a>);
+
+impl Target for Unchanged<'_> {
+    fn view(&self) -> View<'_> {
+        self.0
+    }
+
+    fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+        _: &mut Budget,
+    ) -> Result<DeleteRangeResponse, Error> {
+        let range = KeyRange::new(&request.key, &request.range_end);
+        let found = self.0.keyspace.index.visit(range, i64::MAX, false, &mut |_, history| {
+            history.current().map_or(ControlFlow::Continue(()), ControlFlow::Break)
+        });
+        require(found.is_continue(), Error::Malformed)?;
+        Ok(DeleteRangeResponse { header: self.0.header(), ..DeleteRangeResponse::default() })
+    }
+}
+
 /// Executes a valid transaction.
 pub(super) fn execute(
     target: &mut dyn Target,

@@ -1,5 +1,7 @@
 //! Reads of keys, changes and leases.
 
+use super::txn::{Target as _, Unchanged};
+use crate::write::{Write, encode_response};
 use bytes::Bytes;
 
 use super::records::ChangeId;
@@ -94,6 +96,22 @@ impl<'a> View<'a> {
         check::txn(request, limits)?;
         self.require_complete()?;
         txn::execute(&mut { *self }, request, &mut Budget::of_txn())
+    }
+
+    /// Replaces `reply` with that of a valid write's entry, if the write succeeds without changing
+    /// anything. Returns whether it does.
+    pub fn dry_run(&self, write: &Write, reply: &mut Vec<u8>) -> bool {
+        let (target, budget) = (&mut Unchanged(*self), &mut Budget::of_txn());
+        let result = self.require_complete().and_then(|()| match write {
+            Write::Txn(request) => {
+                txn::execute(target, request, budget).map(|it| encode_response(&it, reply))
+            }
+            Write::DeleteRange(request) => {
+                target.delete_range(request, budget).map(|it| encode_response(&it, reply))
+            }
+            _ => Err(Error::Malformed),
+        });
+        result.is_ok()
     }
 
     /// Returns the changes of a revision in order, starting at a position.

@@ -53,9 +53,6 @@ pub struct BlockRequest<'a, C = ()> {
     pub read_quorum: Option<Quorum>,
     /// The last entry that the command must see, such as the client's last write.
     pub after: LogIndex,
-    /// Whether the client's earlier writes are unapplied. They decide whether the command waits, so
-    /// it is admitted only if it can follow them into the log at once, and share their sync.
-    pub follows_writes: bool,
     /// Whether the slow log needs the duration of its entry.
     pub is_timed: bool,
 }
@@ -96,15 +93,15 @@ impl<C: Credentials> Waiters<C> {
         {
             return admission;
         }
-        if request.follows_writes && must_run(call.database(), &blocking, node) {
-            return Admission::Later;
-        }
         let bytes = waiter_bytes(call, &blocking);
         if self.queues.bytes() + bytes > BYTES_MAX {
             return Admission::OverLimit;
         }
         let wait_max = session.map_or(Duration::MAX, |name| wait_max(node, name));
         let wait = blocking.timeout_ms.map_or(Duration::MAX, Duration::from_millis).min(wait_max);
+        // The entry of a pop shows whether the local state is outdated, and sooner than a read.
+        let is_optimistic =
+            !is_read && !node.leads() && finds_element(call.database(), &blocking, node);
         let read_quorum = match node.config().read_quorum {
             _ if is_read || !forwards => request.read_quorum,
             // A write must not act on a stale state, whatever R is.
@@ -121,6 +118,7 @@ impl<C: Credentials> Waiters<C> {
             is_timed: request.is_timed,
             forwards,
             is_confirmed: false,
+            is_optimistic,
             empty_at: LogIndex(0),
             call: call.as_bytes().into(),
             session,
@@ -138,7 +136,7 @@ impl<C: Credentials> Waiters<C> {
             hash: None,
             options: Options { quorum: read_quorum, timeout: options.timeout },
         };
-        let is_current = match !is_read && node.leads() {
+        let is_current = match !is_read && node.leads() || is_optimistic {
             true => Ok(true),
             false => catch_up(call.database(), &blocking, &context, now, node),
         };
@@ -152,10 +150,6 @@ impl<C: Credentials> Waiters<C> {
                     _ => Admission::Refused(refusal),
                 };
             }
-        }
-        if request.follows_writes && self.queues.is_waiting(slot) {
-            self.queues.remove(slot);
-            return Admission::Later;
         }
         Admission::Waiting
     }
@@ -174,13 +168,7 @@ impl<C: Credentials> Waiters<C> {
             }
         } else {
             let database = call.database();
-            let target = match blocking.consumer {
-                Some((group, _)) => Target::Group(group.into()),
-                None if blocking.kind == Kind::List => Target::List,
-                None => Target::SortedSet,
-            };
-            let source = |key: &[u8]| Source { database, key: key.into(), target: target.clone() };
-            let is_queued = self.queues.enqueue(slot, blocking.keys().map(source));
+            let is_queued = self.queues.enqueue(slot, sources_of_pop(database, &blocking));
             if is_queued && blocking.consumer.is_some() {
                 self.note_empty(slot, node);
             }
@@ -246,6 +234,26 @@ fn check_at_leader(blocking: &Blocking<'_>, node: &Node) -> Option<Admission> {
         Place::Arriving => Admission::Later,
         _ => Admission::Write,
     })
+}
+
+/// Returns what a write waits for.
+pub(super) fn sources_of_pop<'a>(
+    database: u8,
+    blocking: &Blocking<'a>,
+) -> impl Iterator<Item = Source> + use<'a> {
+    let target = match blocking.consumer {
+        Some((group, _)) => Target::Group(group.into()),
+        None if blocking.kind == Kind::List => Target::List,
+        None => Target::SortedSet,
+    };
+    blocking.keys().map(move |key| Source { database, key: key.into(), target: target.clone() })
+}
+
+/// Whether a write need not wait in the applied state, and its keys are certainly in this group.
+fn finds_element(database: u8, blocking: &Blocking<'_>, node: &Node) -> bool {
+    !node.store().slots.is_sharded()
+        && (must_run(database, blocking, node)
+            || sources_of_pop(database, blocking).any(|source| source.supply(node) > 0))
 }
 
 /// Estimates the memory of a waiter.

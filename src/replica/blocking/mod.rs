@@ -24,7 +24,7 @@
 //! | `Running` | timeout or another `End` | the end is recorded |
 //! | `Running` | an element or an error | that reply, even if an end is recorded |
 //! | `Running` | a null, or no leader | the recorded end, or `Waiting` in its former position |
-//! | `Confirming` | the read succeeds | a null |
+//! | `Confirming` | the read succeeds | the timeout again, and then a null |
 //! | `Confirming` | the read fails | [`End::NotLeader`] |
 //!
 //! At the leader, a new write starts as `Waiting`, after the earlier waiters of its keys. Only a
@@ -50,8 +50,8 @@
 //!
 //! The write of a [forwarding](kvorum_core::ReplyTo::forwards) connection waits at its own node,
 //! whichever node is the leader. A follower's applied state may be stale, so the waiter starts as
-//! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in
-//! flight after an election. The waiters of different nodes take turns (`turns.rs`).
+//! `CatchingUp`, unless that state has an element for it. The core resends a pop in flight after an
+//! election. The waiters of different nodes take turns (`turns.rs`).
 //!
 //! Redis sends a blocked client no error because of an outage, and some workers exit at one. So a
 //! RESP connection is closed instead, and its library reconnects.
@@ -131,6 +131,8 @@ pub struct Blocked<C = ()> {
     pub forwards: bool,
     /// Whether this node has caught up since the timeout.
     is_confirmed: bool,
+    /// Whether it has started on a state that may be older than its command.
+    is_optimistic: bool,
     /// With tiering, the applied index at which its keys had nothing for it.
     empty_at: LogIndex,
     call: Rc<[u8]>,
@@ -373,6 +375,7 @@ impl<C: Credentials> Waiters<C> {
             }
             _ => false,
         };
+        blocked.is_optimistic &= !matches!(response, Response::Reply { .. });
         if found_nothing && self.queues.request(slot).session.is_none() {
             self.queues.resume(slot);
             return None;
@@ -383,12 +386,12 @@ impl<C: Credentials> Waiters<C> {
     /// Takes the result of the read that confirms a timeout.
     fn on_confirmation(&mut self, slot: usize, has_succeeded: bool, node: &Node) {
         let blocked = self.queues.request_mut(slot);
-        if has_succeeded && blocked.forwards {
+        // Even on the leader, the read may have waited for a push that a follower has answered.
+        if has_succeeded && (blocked.forwards || node.leads()) {
             blocked.is_confirmed = true;
             self.queues.repeat_timeout(slot);
         } else {
-            let end = if has_succeeded && node.leads() { End::Timeout } else { End::NotLeader };
-            self.queues.finish(slot, end);
+            self.queues.finish(slot, End::NotLeader);
         }
     }
 
@@ -459,7 +462,7 @@ impl<C: Credentials> Waiters<C> {
                 self.queues.next_ready(now.monotonic, |source| source.supply(node))
         {
             let loss = self.queues.sources(slot).find_map(|source| source.loss(node));
-            if let Some(error) = loss {
+            if let Some(error) = loss.filter(|_| !self.queues.request(slot).is_optimistic) {
                 self.queues.finish(slot, End::Reply(error.into()));
             } else if !self.submit(slot, state, now, node, stamp) {
                 self.retry_at = now.monotonic.after(RETRY_INTERVAL);

@@ -5,6 +5,8 @@
 //! leaves one element for each member with an older ticket, but only for [`TURN_WAIT_MAX`], in case
 //! that member has failed. Tickets affect only fairness: the log decides who gets an element.
 
+use super::admission::sources_of_pop;
+use kvorum_commands::Blocking;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +31,20 @@ impl<C> Waiters<C> {
         for source in self.queues.take_changed() {
             encode(&source).inspect(|name| visit(name, self.queues.oldest_ticket(&source)));
         }
+    }
+
+    /// Whether a blocking write would compete with a waiter of this node, or with one that
+    /// `has_ticket` finds by the name of its queue.
+    pub fn has_rival(
+        &self,
+        database: u8,
+        blocking: &Blocking<'_>,
+        has_ticket: impl Fn(&[u8]) -> bool,
+    ) -> bool {
+        sources_of_pop(database, blocking).any(|source| {
+            self.queues.has_key(&source.key)
+                || encode(&source).is_some_and(|name| has_ticket(&name))
+        })
     }
 
     /// Drops the changes on a node that has no other members.

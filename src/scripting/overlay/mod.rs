@@ -111,6 +111,7 @@ pub struct WriteOverlay<'a> {
     random: Cell<u64>,
     /// An upper bound of the bytes of keys, values and notifications that the overlay holds.
     bytes: usize,
+    bytes_max: usize,
     /// The work of the current command beyond its arguments and reply, in bytes.
     effort: &'a Cell<usize>,
 }
@@ -140,8 +141,19 @@ impl<'a> WriteOverlay<'a> {
             version,
             random,
             bytes: 0,
+            bytes_max: SCRIPT_WRITE_BYTES_MAX,
             effort,
         }
+    }
+
+    /// Makes the first changed key or message exceed the script's limits.
+    pub fn end_script_at_first_change(&mut self) {
+        self.bytes_max = 0;
+    }
+
+    /// Whether it holds a changed key or a message.
+    pub fn has_changes(&self) -> bool {
+        self.bytes > 0
     }
 
     fn next_random(&self) -> u64 {
@@ -153,7 +165,7 @@ impl<'a> WriteOverlay<'a> {
     /// limit the script is charged more steps than it has, which ends it.
     fn hold(&mut self, bytes: usize, freed: usize) {
         self.bytes = self.bytes + bytes - freed;
-        if self.bytes > SCRIPT_WRITE_BYTES_MAX {
+        if self.bytes > self.bytes_max {
             self.effort.set(usize::MAX / 2);
         }
     }

@@ -31,6 +31,10 @@ pub struct Report {
     pub conditions: Conditions,
     /// Whether it holds the read lease, if it is a leader with that setting.
     pub holds_read_lease: Option<bool>,
+    /// The duration of its recent syncs of the log.
+    pub sync_time: Option<Duration>,
+    /// See [`Turn::round_trip`].
+    pub round_trip: Option<Duration>,
     /// All members, including this node.
     pub members: Vec<MemberReport>,
     /// The cluster version.
@@ -148,6 +152,8 @@ impl Report {
             node: node.status(),
             conditions: node.raft().health().conditions(),
             holds_read_lease: turn.holds_read_lease(),
+            sync_time: server.sync_times.recent(),
+            round_trip: turn.round_trip(),
             members: members(turn),
             versions: node.machine().versions().facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),

@@ -61,6 +61,8 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         "leader": report.node.leader.map(|leader| leader.0),
         "members": members,
         "behind": report.node.committed.0.saturating_sub(report.node.applied.0),
+        "sync_time": report.sync_time.map(|it| it.as_secs_f64()),
+        "round_trip": report.round_trip.map(|it| it.as_secs_f64()),
         "keys": report.stats.keys,
         "connections": report.stats.connected_clients,
         "connections_max": report.connections_max,

@@ -397,6 +397,7 @@ impl Connection {
 
     fn may_resume(&self) -> bool {
         !self.client.awaits_replies() && self.frontend.may_resume()
+            || self.frontend.has_due_command()
     }
 
     /// Completes a waiting request. The response comes from the state at `applied` or earlier, and

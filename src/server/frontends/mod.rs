@@ -118,6 +118,11 @@ pub trait Protocol {
         self.is_settled()
     }
 
+    /// Whether a command that has waited for the earlier replies must run now.
+    fn has_due_command(&self) -> bool {
+        false
+    }
+
     /// Whether to delay `unsent_bytes` of replies until the next one.
     fn delays_output(&self, _unsent_bytes: usize) -> bool {
         false
@@ -217,6 +222,10 @@ impl Protocol for Frontend {
     #[inline]
     fn may_resume(&self) -> bool {
         dispatch!(self, it => it.may_resume(), true)
+    }
+
+    fn has_due_command(&self) -> bool {
+        dispatch!(self, it => it.has_due_command(), false)
     }
 
     #[inline]

@@ -20,6 +20,7 @@ mod peers;
 mod presence;
 mod resolve;
 mod roster;
+mod round_trips;
 mod route;
 mod secret_file;
 mod security;

@@ -1,6 +1,7 @@
 //! The reactor's interface to the other members. Each turn calls [`Peers::receive`] for incoming
 //! messages, [`Peers::send`] for the core's messages, and finally [`Peers::flush`].
 
+use super::round_trips::RoundTrips;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,6 +142,7 @@ pub struct Peers {
     /// The presence frames of this turn, each with its sender and its link.
     pub(super) presence: Vec<(NodeId, u64, Presence)>,
     pub(super) log_throttle: LogThrottle,
+    pub round_trips: RoundTrips,
 }
 
 impl Peers {
@@ -200,6 +202,7 @@ impl Peers {
             dirty: Vec::new(),
             presence: Vec::new(),
             log_throttle: LogThrottle::default(),
+            round_trips: RoundTrips::default(),
         })
     }
 
@@ -267,6 +270,9 @@ impl Peers {
         self.warn_one_way_members(now);
         self.log_moves(now, node);
         self.end_election_delay(now, node);
+        for (to, probe) in self.round_trips.probes(now.monotonic, node) {
+            self.send(now, to, &probe);
+        }
     }
 
     /// Queues a message, or drops it if the member is not connected.
@@ -421,6 +427,9 @@ impl Peers {
             Frame::Message(message) => {
                 if self.trace {
                     trace(now, from, self.id, &message);
+                }
+                if self.round_trips.take(now.monotonic, from, &message) {
+                    return Ok(());
                 }
                 let acknowledged = match message {
                     Message::Ack { term, durable, .. } => Some((term, durable)),

@@ -47,6 +47,9 @@ impl ClientState {
         (command, call): (&Command<'_>, Call<'_>),
         options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
+        if !self.submit_dry_runs(turn) {
+            return Ok(Outcome::Later);
+        }
         let (group, level) =
             if is_read(call) { (Group::Read, options.level) } else { (Group::Write, None) };
         let stamp = turn.server.latencies.stamp(group);
@@ -58,7 +61,6 @@ impl ClientState {
             options: self.write_options(options),
             read_quorum: level.or(self.read_quorum),
             after: self.last_write.max(options.min_version),
-            follows_writes: options.follows_writes,
             is_timed: turn.server.control.slow_log.times(options.command, call.len()),
         };
         match turn.waiters.block(turn.now, turn.node, request) {
@@ -67,7 +69,6 @@ impl ClientState {
                 Ok(waits(turn))
             }
             Admission::Write => self.write(turn, tag, command, options),
-            Admission::Later if options.follows_writes => Ok(Outcome::Later),
             Admission::Later => match self.await_admission(turn, options.timeout) {
                 Ok(()) => Ok(Outcome::Later),
                 Err(refusal) => Err(self.refused(turn, refusal)),

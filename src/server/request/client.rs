@@ -40,6 +40,8 @@ pub struct ClientState {
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
     pub admission_deadline: Option<Instant>,
+    /// The announced entry for which its next request waits.
+    pub(super) awaited_announcement: Option<LogIndex>,
     /// The write quorum (W), if the client has set one.
     pub write_quorum: Option<Quorum>,
     /// The read quorum (R), if the client has set one.
@@ -85,6 +87,7 @@ impl ClientState {
             awaits_deletion: false,
             refusal: None,
             admission_deadline: None,
+            awaited_announcement: None,
             write_quorum: None,
             read_quorum: None,
             forwards: false,

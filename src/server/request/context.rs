@@ -17,7 +17,6 @@ use super::index_throttle::IndexThrottle;
 use super::lookahead::Lookahead;
 use super::search::Searches;
 use super::unaware::ClosedClients;
-use super::watched_writes::WatchedWrites;
 use crate::admission::{Admission, BufferTotals, ClientTls};
 use crate::auth::Users;
 use crate::discovery::Discovery;
@@ -79,8 +78,6 @@ pub struct ServerContext {
     pub control: Control,
     /// Whether a redis-py client has sent a blocking command since the node started.
     pub has_python_workers: bool,
-    /// The keys of the unapplied transactions.
-    pub watched_writes: WatchedWrites,
     /// The pending searches.
     pub searches: Searches,
     /// The limit on the writes that outpace a search.
@@ -126,7 +123,6 @@ impl ServerContext {
             users,
             control: Control::default(),
             has_python_workers: false,
-            watched_writes: WatchedWrites::default(),
             searches: Searches::default(),
             index_throttle: IndexThrottle::default(),
             counters: Counters::default(),

@@ -7,7 +7,9 @@ use std::time::Duration;
 use kvorum_commands::acl::{DEFAULT, uses_leases};
 use kvorum_commands::drops_index;
 use kvorum_commands::{CommandNumber, ExportCommand};
-use kvorum_core::{Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome};
+use kvorum_core::{
+    DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
+};
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
@@ -50,10 +52,8 @@ pub struct RequestOptions {
     pub timeout: Option<Duration>,
     /// A read waits until this index is applied.
     pub min_version: LogIndex,
-    /// A read need not wait for the connection's earlier writes, which cannot change its result.
-    pub passes_writes: bool,
-    /// A blocking pop is executed only if it can follow the connection's unapplied writes at once.
-    pub follows_writes: bool,
+    /// A write is logged even if it changes nothing.
+    pub needs_entry: bool,
     /// A search may see the connection's later writes, so they need not wait for it.
     pub is_concurrent: bool,
     /// The hash of a read's key, if it is already known.
@@ -129,7 +129,7 @@ impl ClientState {
                 self.answer_node_command(turn, options.command, *call)
             }
             Read::Call(call) if ExportCommand::is_named_by(*call) => {
-                match self.await_own_writes(turn, options.timeout) {
+                match self.await_answered_writes(turn, options.timeout) {
                     Ok(false) => return Outcome::Later,
                     Ok(true) => match self.export(turn, tag, *call) {
                         Ok(()) => return waits(turn),
@@ -198,7 +198,21 @@ impl ClientState {
                     outcome => outcome,
                 }
             }
-            _ => self.write(turn, tag, command, options),
+            _ if options.needs_entry || self.access.is_group => {
+                self.write(turn, tag, command, options)
+            }
+            _ => match self.dry_run(turn, tag, command, options) {
+                DryRunOutcome::Ready(response) => {
+                    emit(&response, None);
+                    turn.server.latencies.answer(Group::of(command));
+                    return Outcome::Answered;
+                }
+                DryRunOutcome::Waiting => {
+                    self.note_deferred(turn, tag, &Request::Write(*command));
+                    return waits(turn);
+                }
+                DryRunOutcome::NeedsEntry => self.write(turn, tag, command, options),
+            },
         };
         let response = match outcome {
             Ok(outcome) => return outcome,
@@ -229,7 +243,7 @@ impl ClientState {
                     Err(refusal) => change_refused(turn, &refusal),
                 }
             }
-            Request::Snapshot => match self.await_own_writes(turn, options.timeout) {
+            Request::Snapshot => match self.await_answered_writes(turn, options.timeout) {
                 Ok(false) => return Outcome::Later,
                 Ok(true) => {
                     self.take_snapshot(turn, tag);
@@ -296,12 +310,15 @@ impl ClientState {
     /// Executes `WAIT` for this connection's last write. Replies like
     /// [`execute`](ClientState::execute).
     pub fn wait(
-        &self,
+        &mut self,
         turn: &mut Turn<'_>,
         tag: u32,
         wait: &kvorum_commands::Wait,
         emit: impl FnOnce(&Response<'_>),
     ) -> Outcome {
+        if !self.submit_dry_runs(turn) {
+            return Outcome::Later;
+        }
         let wait = Wait {
             // Without a write, wait for the first entry, which every replica has.
             index: self.last_write.max(LogIndex(1)),
@@ -330,6 +347,37 @@ impl ClientState {
         self.forwards && !self.access.is_group
     }
 
+    /// Lets the core answer a write without an entry, if it changes nothing.
+    #[inline(always)]
+    fn dry_run<'t>(
+        &mut self,
+        turn: &'t mut Turn<'_>,
+        tag: u32,
+        command: &Command<'_>,
+        options: &RequestOptions,
+    ) -> DryRunOutcome<'t> {
+        let after = self.last_write.max(options.min_version);
+        if after > turn.node.applied() || matches!(command.op, Op::Set { .. }) {
+            return DryRunOutcome::NeedsEntry;
+        }
+        let to =
+            ReplyTo { is_timed: options.is_timed, ..self.reply_to(turn, tag, Group::of(command)) };
+        let context = ReadContext { to, after, hash: None, options: self.write_options(options) };
+        let write = (command, self.access.principal());
+        let outcome = turn.node.shortcuts().dry_run(turn.now, &context, write, turn.scratch);
+        if !matches!(outcome, DryRunOutcome::NeedsEntry) {
+            self.admission_deadline = None;
+        }
+        outcome
+    }
+
+    /// Submits the connection's undecided writes, which the next request must not overtake. Returns
+    /// false if some remain.
+    #[inline]
+    pub fn submit_dry_runs(&mut self, turn: &mut Turn<'_>) -> bool {
+        turn.node.shortcuts().submit_dry_runs(turn.now, self.id, &mut self.last_write)
+    }
+
     /// Admits a write, whose reply comes under `tag`, unless it must be retried later.
     ///
     /// # Errors
@@ -349,8 +397,9 @@ impl ClientState {
             return Ok(Outcome::Later);
         }
         let to = self.reply_to(turn, tag, Group::of(command));
-        let outcome = match is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command)) {
-            // Its entry could follow the one that splits the store, and then miss keys.
+        // Its entry could follow the one that splits the store, and then miss keys.
+        let is_fenced = is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command));
+        let outcome = match is_fenced || !self.submit_dry_runs(turn) {
             true => WriteOutcome::Later,
             // The core forwards some commands for any client.
             false if self.access.is_group && !turn.node.leads() => {
@@ -429,6 +478,24 @@ impl ClientState {
         Ok(true)
     }
 
+    /// Like [`await_own_writes`](Self::await_own_writes). On the leader, it also waits for the
+    /// writes that followers may have answered by now, but at most for the quorum timeout: a backup
+    /// must work while their disks stall.
+    fn await_answered_writes(
+        &mut self,
+        turn: &Turn<'_>,
+        timeout: Option<Duration>,
+    ) -> Result<bool, Refusal> {
+        let announced =
+            *self.awaited_announcement.get_or_insert(turn.node.raft().leadership().announced());
+        if turn.node.applied() < announced && self.await_admission(turn, timeout).is_ok() {
+            return Ok(false);
+        }
+        let result = self.await_own_writes(turn, timeout);
+        self.awaited_announcement = (result == Ok(false)).then_some(LogIndex(0));
+        result
+    }
+
     /// Answers a read, or lets it wait under `tag`.
     ///
     /// # Errors
@@ -451,10 +518,7 @@ impl ClientState {
                 is_timed: options.is_timed,
                 ..self.reply_to(turn, tag, Group::of_read(read))
             },
-            after: match options.passes_writes {
-                true => options.min_version,
-                false => self.last_write.max(options.min_version),
-            },
+            after: self.last_write.max(options.min_version),
             hash: options.hash,
             options: Options {
                 quorum: options.level.or(self.read_quorum),

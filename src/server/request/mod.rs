@@ -31,7 +31,6 @@ mod unaware;
 mod users;
 mod values;
 mod watch;
-mod watched_writes;
 
 pub use catch_up::{CatchUp, Step};
 pub use client::ClientState;

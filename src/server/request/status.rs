@@ -152,7 +152,10 @@ fn line(turn: &Turn<'_>) -> String {
     for (name, value) in turn.node.machine().versions().facts().fields() {
         line += &format!(" {name}={value}");
     }
-    line + &limit_fields(turn)
+    line += &limit_fields(turn);
+    line.extend(turn.server.sync_times.recent().map(|it| format!(" sync_us={}", it.as_micros())));
+    line.extend(turn.round_trip().map(|it| format!(" round_trip_us={}", it.as_micros())));
+    line
 }
 
 /// Formats the fields of the memory and disk limits, each after a space.

@@ -1,5 +1,7 @@
 //! The context in which a frontend serves a connection, and the reasons for which it pauses.
 
+use std::time::Duration;
+
 use kvorum_commands::{ConnectionState, SocketFacts};
 use kvorum_core::{Node, Now};
 use kvorum_replica::blocking::Waiters;
@@ -104,6 +106,11 @@ impl Turn<'_> {
     pub fn holds_read_lease(&self) -> Option<bool> {
         (self.node.leads() && self.node.config().read_lease.is_some())
             .then(|| self.node.raft().leadership().holds_lease(self.now))
+    }
+
+    /// Returns the round trip to the leader, or on the leader that to the nearest majority.
+    pub fn round_trip(&self) -> Option<Duration> {
+        self.peers?.round_trips.of_requests(self.node)
     }
 
     pub fn reborrow(&mut self) -> Turn<'_> {

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use kvorum_commands::{AuditClass, SlowCommand};
 use kvorum_core::{
-    Instant, Node, Options, Principal, ReadOutcome, Refusal, ReplyTo, TransferError, WriteOutcome,
+    DryRunOutcome, Instant, Node, Options, Principal, ReadContext, ReadOutcome, Refusal, ReplyTo,
+    TransferError, WriteOutcome,
 };
 use kvorum_protocol::command::Call;
-use kvorum_protocol::{Change, ClusterId, Command, NodeId, Request, SnapshotRead};
+use kvorum_protocol::{Change, ClusterId, Command, LogIndex, NodeId, Request, SnapshotRead};
 use kvorum_replica::Origin;
 
 use super::{Access, EtcdNeed, Histogram, Login, OutputMemory, Unhashed};
@@ -96,7 +97,17 @@ impl<'a> Host<'a> {
         command: &Command<'_>,
         principal: Option<Principal<'_>>,
     ) -> Result<bool, Refusal> {
-        self.writer(tag, principal)(&mut self.turn.recorder().0, command)
+        let to = ReplyTo { is_timed: true, ..self.address(tag, false) };
+        let Turn { node, now, scratch, .. } = &mut self.turn;
+        let context =
+            ReadContext { to, after: LogIndex(0), hash: None, options: Options::default() };
+        match node.shortcuts().dry_run(now, &context, (command, principal), scratch) {
+            DryRunOutcome::Ready(_) => unreachable!("an internal connection gets its reply later"),
+            DryRunOutcome::Waiting => Ok(true),
+            DryRunOutcome::NeedsEntry => {
+                self.writer(tag, principal)(&mut self.turn.recorder().0, command)
+            }
+        }
     }
 
     fn writer<'p>(

@@ -7,7 +7,9 @@ mod limits;
 mod seeded;
 
 use kvorum_commands::keyspace::KeyspaceMut;
-use kvorum_commands::{Pop, conflicts_with_import, delete_one, run, run_slice, run_transaction};
+use kvorum_commands::{
+    Pipeline, Pop, conflicts_with_import, delete_one, run, run_slice, run_transaction,
+};
 use kvorum_crash::inject_bug;
 use kvorum_etcd::{Error, Write};
 use kvorum_protocol::cluster_version::Rules;
@@ -297,6 +299,9 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         }
         Op::Transaction(transaction) => {
             parts.count_keys(transaction.calls(true).len());
+            if let Some(pipeline) = Pipeline::of(transaction, parts.metadata.version) {
+                return apply_pipeline(parts, entry, pipeline);
+            }
             parts
                 .run(entry, |writer, args, reply| run_transaction(writer, transaction, args, reply))
         }
@@ -324,6 +329,17 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         Op::Noop => begin_term(parts, index),
         Op::OpenSession { .. } | Op::Membership(_) => Applied::Nothing,
     }
+}
+
+#[inline(never)]
+fn apply_pipeline(parts: &mut Parts<'_>, entry: &Entry<'_>, pipeline: Pipeline<'_>) -> Applied {
+    parts.run(entry, |writer, args, reply| {
+        let _count = pipeline.run(writer, args, reply);
+        inject_bug!(writer.store, RunsAfterBlockedCommand, {
+            let skipped = pipeline.calls().skip(_count + 1);
+            skipped.for_each(|call| run(writer, call, args, &mut Vec::new()));
+        });
+    })
 }
 
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.

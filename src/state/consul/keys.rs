@@ -8,13 +8,13 @@ use std::ops::ControlFlow;
 
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_commands::keyspace::{Attributes, KeyspaceMut};
-use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::{
     CONSUL_NAME_BYTES_MAX, CONSUL_TREE_OPERATIONS_MAX, DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX,
     VALUE_BYTES_MAX,
 };
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::shards::ROOT;
+use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::{Checked, Entry, Facts, Failure, Outcome, Writer, check_limit};
 use crate::settings::last_swap;
@@ -98,6 +98,25 @@ impl<'s> Keys<'s> {
     /// The text of an error reply, if they exceed a limit.
     pub fn read(self, operations: &[Operation<'_>]) -> Checked<Outcome> {
         self.draft(operations).map(|draft| draft.outcome)
+    }
+
+    /// Returns the outcome of operations that would change nothing in an entry at `time`.
+    pub(crate) fn dry_run(self, operations: &[Operation<'_>], time: LogTimeMs) -> Option<Outcome> {
+        let Keys { store, db_index, .. } = self;
+        let has_passed = |end: LogTimeMs| store.time() < end && end <= time;
+        let needs_entry = |it: &Operation<'_>| {
+            let (item, lock) =
+                (store.item(db_index, it.key.as_bytes()), store.registry.lock(db_index, &it.key));
+            it.verb.is_tree()
+                || item.is_some_and(Item::is_absent)
+                || item.and_then(Item::deadline).is_some_and(has_passed)
+                || lock.is_some_and(|lock| has_passed(LogTimeMs(lock.delayed_until_ms)))
+        };
+        if operations.iter().any(needs_entry) {
+            return None;
+        }
+        let draft = self.draft(operations).ok()?;
+        draft.changes.is_empty().then_some(draft.outcome)
     }
 
     fn draft<'o: 's>(self, operations: &'o [Operation<'o>]) -> Checked<Draft<'s, 'o>> {

@@ -26,7 +26,7 @@ pub struct KeyspaceReader<'a> {
     metadata: &'a StateMetadata,
     scripts: &'a Scripts,
     /// The client-visible database number.
-    pub(super) database: u8,
+    pub(crate) database: u8,
     time: LogTimeMs,
     /// The state of the random number generator. Without one, every random number is 0.
     random: Option<&'a Cell<u64>>,

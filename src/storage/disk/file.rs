@@ -10,6 +10,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
 
 use kvorum_values::{Damage, ValueFiles};
 
+use super::durable_write::write_durably;
 use super::fallbacks::{
     disable_copy_on_write, is_locking_unsupported, open_direct, read, read_around_faults,
     sync_directory, write_all,
@@ -301,6 +302,10 @@ impl Disk for FileDisk {
 impl DiskFile for File {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         write_all(self, bytes, offset)
+    }
+
+    fn write_durably_at(&self, offset: u64, bytes: &[u8]) -> io::Result<bool> {
+        write_durably(self, bytes, offset)
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {

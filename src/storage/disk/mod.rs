@@ -10,6 +10,7 @@
 
 mod advice;
 mod aligned;
+mod durable_write;
 mod fallbacks;
 mod file;
 mod map;
@@ -151,6 +152,15 @@ pub trait DiskFile: Send {
     /// # Errors
     /// Any I/O error. Some of the bytes may then have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Like [`write_at`](DiskFile::write_at), and also makes these bytes durable if that can be
+    /// part of the same operation. Returns whether it has done so.
+    ///
+    /// # Errors
+    /// As for `write_at` and for [`sync`](DiskFile::sync).
+    fn write_durably_at(&self, offset: u64, bytes: &[u8]) -> io::Result<bool> {
+        self.write_at(offset, bytes).map(|()| false)
+    }
 
     /// Extends the file to `bytes` with allocated but unwritten blocks (`fallocate(2)`), which read
     /// as zeros. Does not sync.

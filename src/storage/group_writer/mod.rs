@@ -90,7 +90,11 @@ impl GroupWriter {
     /// # Errors
     /// A fatal log error.
     pub fn write(&mut self) -> Result<(), WalError> {
-        self.is_out_of_space = match self.writer.write() {
+        let written = match self.fsync {
+            Fsync::Always => self.writer.write_for_sync(),
+            Fsync::EveryMs(_) | Fsync::Never => self.writer.write(),
+        };
+        self.is_out_of_space = match written {
             Ok(_) => false,
             Err(error) if !error.is_fatal() => {
                 if !self.is_out_of_space {

@@ -33,9 +33,9 @@ fn a_query_waits_for_its_own_subject_and_ends_with_its_socket() {
         member.block_at(paths, indexes);
 
     // These writes push the indexes out of the history.
-    for _ in 0..5 {
+    for round in 0..5 {
         ask(&mut redis, "MSET key v missing v tree/leaf v");
-        api.put("kv/tree", "v".repeat(20_000));
+        api.put("kv/tree", round.to_string().repeat(20_000));
         api.put("agent/check/pass/service:web", "");
         register("other");
         api.put("agent/service/deregister/other", "");

@@ -219,7 +219,8 @@ fn binary_answer(reply: Reply) -> Answer {
     match reply {
         Reply::Written { version } => Answer::Written { version: Some(version.0) },
         Reply::Deleted { version, count } => {
-            Answer::Deleted { existed: count == 1, version: Some(version.0) }
+            // A deletion that finds nothing may have no entry.
+            Answer::Deleted { existed: count == 1, version: (count == 1).then_some(version.0) }
         }
         Reply::Value { version, value } => {
             Answer::Value { value: number(&value), version: Some(version.0) }

@@ -4,6 +4,7 @@
 //! values.
 
 mod draw;
+mod dry_runs;
 pub mod mirror;
 
 use std::ops::ControlFlow;

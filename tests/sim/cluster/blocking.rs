@@ -163,7 +163,6 @@ impl World {
             options: Options::default(),
             read_quorum: None,
             after: LogIndex(0),
-            follows_writes: false,
             is_timed: false,
         };
         let (place, admission) =

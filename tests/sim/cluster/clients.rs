@@ -61,6 +61,8 @@ pub struct Op {
     /// The connection that carries it: of one client, to one process.
     pub connection: u64,
     is_done: bool,
+    /// Whether it is a write that may be answered without an entry, or has been.
+    pub is_dry: bool,
     pub called_at: Time,
     /// The number of elections before its call.
     pub elections: usize,
@@ -430,6 +432,7 @@ impl World {
             place,
             connection,
             is_done: false,
+            is_dry: false,
             called_at: self.now,
             elections: self.test.checks.elections(),
             committed: self.test.checks.ledger().end(),

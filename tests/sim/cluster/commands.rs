@@ -6,10 +6,11 @@ use std::fmt;
 
 use kvorum::core::state::store::Store;
 use kvorum_collections::stream::StreamId;
+use kvorum_commands::Pipeline;
 use kvorum_protocol::command::{self, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, Quorum, Read};
 
-use super::clients::Operation;
+use super::clients::{self, Operation};
 use super::frontend::Outcome;
 use super::{World, locks};
 use crate::world::chance::Chance;
@@ -26,6 +27,9 @@ pub const QUEUE: &str = "queue";
 /// The key of a stream that clients use as a job queue, with one consumer group.
 pub const STREAM: &str = "stream";
 
+/// The reply of a `BLPOP` that finds nothing.
+pub const BLOCKS: &str = "*-1\r\n";
+
 /// The error for a write whose reply the node has discarded.
 const GONE: &str = "-REPLYGONE ";
 
@@ -37,7 +41,7 @@ pub struct Check {
 }
 
 /// One command, or a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Commands {
     /// The name, key and further arguments of each command.
     pub calls: Vec<Vec<String>>,
@@ -47,6 +51,8 @@ pub struct Commands {
     pub token: Option<LogIndex>,
     pub database: u8,
     pub is_transaction: bool,
+    /// Whether the transaction ends at a `BLPOP` that finds nothing.
+    pub is_pipeline: bool,
     pub only_reads: bool,
     /// Whether GET, SET or DEL uses its dedicated short encoding.
     pub is_short: bool,
@@ -67,7 +73,8 @@ impl Commands {
             command::Call::encode(self.database, words.iter().map(Vec::as_slice), &mut bytes);
             return bytes;
         }
-        let mut builder = TransactionBuilder::default();
+        let mut builder =
+            if self.is_pipeline { Pipeline::builder() } else { TransactionBuilder::default() };
         for Check { key, version } in &self.checks {
             let expected = Expected::Version(LogIndex(*version));
             builder.check(&command::Check { database: 0, key: key.as_bytes(), expected });
@@ -137,7 +144,7 @@ impl fmt::Display for Commands {
 }
 
 /// The model of the stream at [`STREAM`]. No read or watch reports it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamModel {
     last_id: StreamId,
     has_group: bool,
@@ -178,6 +185,12 @@ impl StreamModel {
         }
     }
 
+    /// Returns a stream with only the first entries, on which the same commands change nothing.
+    pub fn outline(&self) -> StreamModel {
+        let unread = self.unread.front().cloned().into_iter().collect();
+        StreamModel { unread, pending: self.pending.iter().take(2).copied().collect(), ..*self }
+    }
+
     /// Returns whether the key exists.
     pub fn exists(&self) -> bool {
         self.has_group || self.last_id != StreamId::MIN
@@ -214,6 +227,9 @@ impl LeaderTimes {
 impl World {
     /// Draws commands. Their conditions use the versions that any client has received.
     pub fn some_commands(&mut self, only_reads: bool) -> Commands {
+        if !only_reads && !self.options.holds_version && self.chance.happens(0.08) {
+            return self.some_pipeline();
+        }
         let is_transaction = self.chance.happens(0.25);
         let count = if is_transaction { self.chance.between(1, 3) } else { 1 };
         let calls = (0..count).map(|_| match only_reads {
@@ -230,8 +246,21 @@ impl World {
         }
         let is_short = !is_transaction && self.chance.happens(0.5);
         let is_short = is_short && has_short_form(&calls);
-        let (token, database) = (None, 0);
-        Commands { calls, checks, token, database, is_transaction, only_reads, is_short }
+        Commands { calls, checks, is_transaction, only_reads, is_short, ..Commands::default() }
+    }
+
+    fn some_pipeline(&mut self) -> Commands {
+        let calls = (0..self.chance.between(2, 4)).map(|at| {
+            let (key, value) = (self.some_key(), self.test.clients.new_value());
+            let line = match self.chance.below(4) * usize::from(at > 0) {
+                0 | 1 => format!("BLPOP {QUEUE} 0"),
+                2 => format!("RPUSH {QUEUE} {value}"),
+                _ => format!("SET {key} {value} NX"),
+            };
+            line.split(' ').map(str::to_owned).collect()
+        });
+        let calls = calls.collect();
+        Commands { calls, is_transaction: true, is_pipeline: true, ..Commands::default() }
     }
 
     fn some_key(&mut self) -> String {
@@ -294,6 +323,16 @@ impl World {
         line.split(' ').map(str::to_owned).collect()
     }
 
+    /// Returns the time by which keys have expired for a request that the leader confirms.
+    pub fn read_time(&self, op: &clients::Op) -> LogTimeMs {
+        // A new leader's time may lag, and log time stops while no entry can be written.
+        let is_exact = op.elections == self.test.checks.elections()
+            && self.options.faults.full_disk.is_none()
+            && !self.options.has_sick_disks
+            && self.options.faults.disk_error.is_none();
+        if is_exact { self.test.leader_times.since(op.called_at) } else { LogTimeMs(0) }
+    }
+
     /// Checks the reply to commands against the model.
     pub fn answers_commands(
         &self,
@@ -308,14 +347,7 @@ impl World {
         let shown = || format!("n{} answers {commands} with {outcome:?}", place + 1);
         if commands.only_reads {
             let by_leader = matches!(op.quorum, None | Some(Quorum::Majority));
-            // A new leader's time may lag, and log time stops while no entry can be written.
-            let is_exact = by_leader
-                && op.elections == self.test.checks.elections()
-                && self.options.faults.full_disk.is_none()
-                && !self.options.has_sick_disks
-                && self.options.faults.disk_error.is_none();
-            let time =
-                if is_exact { self.test.leader_times.since(op.called_at) } else { LogTimeMs(0) };
+            let time = if by_leader { self.read_time(op) } else { LogTimeMs(0) };
             // R = 1 may see any earlier state, but no partial entry.
             let first = if op.is_strict() { op.committed } else { LogIndex(0) };
             let is_right = effects.keys().explain(commands, outcome, (first, applied), time);
@@ -339,6 +371,22 @@ impl World {
             format!("{}, which did {:?}", shown(), effects.answer_at(*version))
         })
     }
+}
+
+/// Returns the reply of a pipeline. It ends if `run` returns nothing for a command.
+pub fn run_pipeline<C>(
+    calls: impl ExactSizeIterator<Item = C>,
+    mut run: impl FnMut(C) -> Option<String>,
+) -> Option<String> {
+    let (count, mut replies) = (calls.len(), Vec::new());
+    for call in calls {
+        match run(call)? {
+            reply if reply == BLOCKS => break,
+            reply => replies.push(reply),
+        }
+    }
+    let nulls = "_\r\n".repeat(count - replies.len());
+    Some(format!("*{}\r\n:{}\r\n{}{nulls}", count + 1, replies.len(), replies.concat()))
 }
 
 /// Whether the node has discarded the reply, as it does when a snapshot covers the entry.

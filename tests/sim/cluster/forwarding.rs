@@ -101,7 +101,9 @@ impl Earlier {
                 self.seen = self.seen.max(version);
                 key.and_then(|key| self.writes.get(&key)).is_none_or(|own| version >= *own)
             }
-            Outcome::Reply(version, _) if request.is_read() => {
+            Outcome::Reply(version, _) | Outcome::Deleted(version, _)
+                if request.is_read() || request.is_dry =>
+            {
                 self.seen = self.seen.max(version);
                 version >= self.last_write
             }

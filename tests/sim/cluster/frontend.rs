@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use kvorum::core::state::store::tier::Waiter;
-use kvorum::core::{Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutcome};
+use kvorum::core::{
+    DryRunOutcome, Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutcome,
+};
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Request, Response};
 
 use super::clients::{Operation, key_bytes};
@@ -72,9 +74,11 @@ impl Outcome {
     pub fn answer(&self) -> register::Answer {
         match self {
             Outcome::Written(version) => register::Answer::Written { version: Some(version.0) },
-            Outcome::Deleted(version, existed) => {
-                register::Answer::Deleted { existed: *existed, version: Some(version.0) }
-            }
+            // A deletion that finds nothing may have no entry.
+            Outcome::Deleted(version, existed) => register::Answer::Deleted {
+                existed: *existed,
+                version: existed.then_some(version.0),
+            },
             Outcome::Value(version, value) => {
                 let value = value.parse().expect("values are numbers");
                 register::Answer::Value { value, version: Some(version.0) }
@@ -118,8 +122,19 @@ impl World {
             }
             Served::of_read(node.read(now, &context, &read, &mut Vec::new()))
         };
+        let mut is_dry = false;
         let mut write = |node: &mut Node, op: Op<'_>| {
-            let outcome = node.write(now, to, &Command { session, op }, &options);
+            let (command, mut scratch) = (Command { session, op }, Vec::new());
+            is_dry = true;
+            match node.shortcuts().dry_run(now, &context, (&command, None), &mut scratch) {
+                DryRunOutcome::Ready(reply) => return Served::Now(Outcome::of_response(reply)),
+                DryRunOutcome::Waiting => return Served::Waiting,
+                DryRunOutcome::NeedsEntry => is_dry = false,
+            }
+            if !node.shortcuts().submit_dry_runs(now, to.connection, last_write) {
+                return Served::Later;
+            }
+            let outcome = node.write(now, to, &command, &options);
             if let WriteOutcome::Waiting(index) = outcome {
                 *last_write = index;
             }
@@ -134,12 +149,18 @@ impl World {
                 }
             }
             Operation::Commands(it) if it.only_reads => read(node, it.read(&it.encode())),
+            Operation::Commands(it)
+                if it.is_pipeline && !node.state().metadata.rules().has_pipelines =>
+            {
+                Served::Later
+            }
             Operation::Commands(it) => write(node, it.op(&it.encode())),
             Operation::Session(window) => write(node, Op::OpenSession { window: *window }),
         };
         if to.forwards && !matches!(served, Served::Later) {
             self.test.forwarding.accept(to.connection, number);
         }
+        self.test.clients.op_mut(number).is_dry = is_dry;
         served
     }
 
@@ -152,13 +173,15 @@ impl World {
         outcome: Outcome,
     ) -> Checked {
         let voters: Vec<NodeId> = core.members().voters().map(|voter| voter.id).collect();
+        let is_dry = self.is_reply_of_dry_run(number, &outcome);
         let op = self.test.clients.op_mut(number);
+        op.is_dry = is_dry;
         let is_read = op.is_read() && !matches!(outcome, Outcome::Refused(_));
         if !is_read || op.members_version == core.raft().membership().version() {
             op.voters.clone_from(&voters);
         }
         let op = self.test.clients.op(number);
-        let mut write = self.test.clients.write(op, voters.len());
+        let mut write = self.test.clients.write(op, voters.len()).filter(|_| !is_dry);
         if self.forwards(op) && matches!(op.quorum, None | Some(Quorum::Majority)) {
             // The majority is that of the leader's voters, which this node may not know yet.
             write.iter_mut().for_each(|write| write.copies = 0);
@@ -168,7 +191,7 @@ impl World {
         if is_read && op.is_strict() {
             self.test.checks.has_applied(place, op.committed)?;
         }
-        if !matches!(outcome, Outcome::Refused(_)) {
+        if !is_dry && !matches!(outcome, Outcome::Refused(_)) {
             self.answers_commands(place, number, &outcome, core.applied())?;
         }
         match (&outcome, session_write) {
@@ -216,6 +239,31 @@ impl World {
         self.note_node(place, || format!("answers request {number}: {outcome:?}"));
         self.transmit(Event::Answer(number, outcome));
         Ok(())
+    }
+
+    /// Whether a write was taken for a dry run, and would change nothing and give this reply in a
+    /// state since its call. Any other reply must come from an entry.
+    fn is_reply_of_dry_run(&self, number: OpNumber, outcome: &Outcome) -> bool {
+        let op = self.test.clients.op(number);
+        let (Outcome::Deleted(index, false) | Outcome::Reply(index, _)) = *outcome else {
+            return false;
+        };
+        let (ledger, from) = (self.test.checks.ledger(), (op.committed, self.read_time(op)));
+        let reply = match outcome {
+            Outcome::Reply(_, reply) => reply,
+            _ => ":0\r\n",
+        };
+        let expected = || match &op.operation {
+            Operation::Commands(commands) => ledger.effects().dry_run(commands, index, from),
+            Operation::Key(call) => {
+                let key = String::from_utf8(key_bytes(call)).unwrap();
+                ledger.effects().keys().dry_run(&["DEL", &key], index, from)
+            }
+            Operation::Session(_) => None,
+        };
+        op.is_dry
+            && (op.committed..=ledger.end()).contains(&index)
+            && expected().is_some_and(|expected| expected == reply)
     }
 
     /// Checks that every request is answered in time, unless its process ends.

@@ -79,12 +79,10 @@ impl World {
         let is_transaction = calls.len() > 1 || checked.is_some();
         Some(Commands {
             calls,
-            checks: Vec::new(),
             token: checked,
             database: DATABASE,
             is_transaction,
-            only_reads: false,
-            is_short: false,
+            ..Commands::default()
         })
     }
 }

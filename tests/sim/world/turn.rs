@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use kvorum::core::state::store::search::Indexing;
 use kvorum::core::state::store::tier::Tier;
 use kvorum::core::{Instant, Now};
 use kvorum::storage::budget::{Volume, Volumes};
@@ -267,8 +268,9 @@ impl<T: Test> Turn<'_, T> {
         let what = format_args!("{status:?}");
         replica.check_invariants().or_else(|rule| machine.ensure(false, rule, what))?;
         let has_progress = has_applied || node.machine().is_midway();
-        let is_maintaining =
-            node.store().needs_maintenance() || Tier::of(node.store()).is_some_and(Tier::has_work);
+        let is_maintaining = node.store().needs_maintenance()
+            || Indexing::of(node.store()).has_work()
+            || Tier::of(node.store()).is_some_and(Tier::has_work);
         let is_busy = !has_progress && !is_maintaining && replica.has_expired_timer(now);
         *busy_turns = if is_busy { *busy_turns + 1 } else { 0 };
         machine.ensure(*busy_turns < BUSY_TURNS_MAX, "a turn handles its expired timers", what)?;

@@ -64,8 +64,8 @@ fn listed(cluster_version: u16) -> Vec<String> {
 }
 
 /// The beginnings of the commands after cluster version 5 that a Redis without modules lacks.
-const OWN: &str =
-    "bf. catalog changes config|record consul convert ft. import json. lease| locks mc shard";
+const OWN: &str = "bf. catalog changes config|record consul convert ft. import json. lease| \
+    locks mc pipeline shard";
 
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {

@@ -69,7 +69,11 @@ impl Requests {
             let before = number_from(arrival);
             let held = HeldRead { to, read, deadline, after: before - 1, before };
             let quorum = quorum_of(condition, machine.config.barrier_quorum());
-            self.forwarding.reads.push(held, Some(quorum));
+            // It may be a `WATCH` that has let its `EXEC` go ahead.
+            match self.forwarding.writes.connection_of(before) == Some(to.connection) {
+                true => self.forwarding.reads.push_pinned(held, quorum),
+                false => self.forwarding.reads.push(held, Some(quorum)),
+            }
             self.forwarding.timeouts.note(deadline);
         }
         let (committed, replies) = (machine.raft.log().committed(), &mut self.replies);

@@ -10,8 +10,12 @@
 //!
 //! A read is executed at the first of these that also follows its connection's earlier writes. It
 //! therefore never sees a later write of its connection, and a pipeline never has to pause.
+//!
+//! A *pinned* read takes no barrier, and so is atomic with the write that follows it. That lets
+//! `EXEC` go ahead of the reply to `WATCH`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
@@ -59,6 +63,8 @@ struct Lane {
 pub(super) struct Reads {
     /// No lane is ever removed, because the tags of barriers refer to their positions.
     lanes: Vec<Lane>,
+    /// The pinned reads in order of arrival, each with its quorum in case that its write fails.
+    pinned: VecDeque<(Quorum, HeldRead)>,
     /// The reads that only wait for a write, by its number. No queue is empty.
     confirmed: BTreeMap<u64, VecDeque<HeldRead>>,
     len: usize,
@@ -95,6 +101,23 @@ impl Reads {
         let lane = &mut self.lanes[at];
         lane.reads.push_back((lane.barriers + 1, read));
         lane.needs_barrier = true;
+    }
+
+    /// Queues a read that is executed right before the write `read.before`.
+    pub(super) fn push_pinned(&mut self, read: HeldRead, quorum: Quorum) {
+        (self.len, self.bytes) = (self.len + 1, self.bytes + read.read.key_bytes());
+        self.pinned.push_back((quorum, read));
+    }
+
+    /// Gives a barrier to the pinned reads whose writes are not among `numbers`.
+    fn unpin_unless(&mut self, numbers: Range<u64>) {
+        let start = self.pinned.partition_point(|(_, read)| read.before < numbers.start);
+        let end = self.pinned.partition_point(|(_, read)| read.before < numbers.end);
+        let last = self.pinned.split_off(end);
+        for (quorum, read) in Vec::from_iter(self.pinned.drain(..start).chain(last)) {
+            (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
+            self.push(read, Some(quorum));
+        }
     }
 
     /// Confirms the oldest reads of a lane while `is_confirmed` accepts them and their barrier.
@@ -146,6 +169,7 @@ impl Reads {
             false
         };
         self.lanes.iter_mut().for_each(|lane| lane.reads.retain(|(_, read)| is_kept(read)));
+        self.pinned.retain(|(_, read)| is_kept(read));
         self.confirmed.retain(|_, queue| {
             queue.retain(&mut is_kept);
             !queue.is_empty()
@@ -209,6 +233,21 @@ impl Forwarding {
         Some(ReadOutcome::Waiting { value_bytes: value_bytes(&machine.state, read) })
     }
 
+    /// Pins the reads of a connection from `first` on to its next write. Returns false unless they
+    /// are the last requests that have arrived.
+    pub(crate) fn pin_reads(&mut self, first: ReplyTo) -> bool {
+        let (next, Reads { lanes, pinned, .. }) = (self.writes.next_number(), &mut self.reads);
+        lanes.iter_mut().any(|lane| {
+            let latest = lane.reads.iter().rev().map(|(_, read)| read);
+            let mut own =
+                latest.take_while(|it| it.to.connection == first.connection && it.before == next);
+            let Some(later) = own.position(|it| it.to.tag == first.tag) else { return false };
+            let reads = lane.reads.drain(lane.reads.len() - 1 - later..);
+            pinned.extend(reads.map(|(_, read)| (lane.quorum, read)));
+            true
+        })
+    }
+
     /// Fails the reads with an R of their own, which may be out of reach. A new leader serves no
     /// forwarding connection until all held reads have ended.
     pub(crate) fn fail_reads_with_own_quorum(&mut self, default: Quorum, replies: &mut Replies) {
@@ -255,6 +294,9 @@ impl Forwarding {
         for lane in 0..self.reads.lanes.len() {
             self.reads.confirm(lane, |_, read| read.before <= number);
         }
+        while let Some((_, read)) = self.reads.pinned.pop_front_if(|it| it.1.before <= number) {
+            self.reads.confirmed.entry(read.after).or_default().push_back(read);
+        }
         self.answer_confirmed_reads(machine, out)
     }
 
@@ -293,6 +335,10 @@ impl Forwarding {
 impl Requests {
     /// Starts the barriers that reads need. Without a leader, a later poll tries again.
     pub(super) fn start_barriers(&mut self, machine: &mut Machine) {
+        let Forwarding { reads, writes, .. } = &mut self.forwarding;
+        if !reads.pinned.is_empty() {
+            reads.unpin_unless(writes.first_number()..writes.next_number());
+        }
         (0..self.forwarding.reads.lanes.len()).for_each(|lane| self.start_barrier(machine, lane));
     }
 

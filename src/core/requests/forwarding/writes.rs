@@ -131,6 +131,12 @@ impl Writes {
         self.pipelines.get(&connection).map(|it| it.last_number)
     }
 
+    /// Returns the connection that waits for the write with this number, if any.
+    pub(super) fn connection_of(&self, number: u64) -> Option<u64> {
+        let at = self.queue.binary_search_by_key(&number, |write| write.number).ok()?;
+        Some(self.queue[at].to?.connection)
+    }
+
     /// Whether a client has a long pipeline in flight. An internal connection serves many clients.
     fn is_bulk_load(&self, connection: u64) -> bool {
         connection < ReplyTo::INTERNAL

@@ -184,11 +184,6 @@ impl<T> Queues<T> {
         self.waiters[slot].state
     }
 
-    /// Whether a slot has a waiter without a request in flight.
-    pub fn is_waiting(&self, slot: usize) -> bool {
-        self.waiters.get(slot).is_some_and(|waiter| waiter.state == State::Waiting)
-    }
-
     /// Returns the keys of a waiter.
     pub fn sources(&self, slot: usize) -> impl Iterator<Item = &Source> {
         self.waiters[slot].names.iter().map(|name| &**name)

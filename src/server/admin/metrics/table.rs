@@ -397,7 +397,15 @@ const MEMORY: [Metric; 6] = [
     }),
 ];
 
-const DISK: [Metric; 18] = [
+const DISK: [Metric; 19] = [
+    gauge(
+        "kvorum_peer_round_trip_seconds",
+        "Round trip to the leader, or on the leader to the nearest majority.",
+        |source, out| {
+            let round_trip = source.report().filter_map(|report| report.round_trip);
+            round_trip.for_each(|it| out.one(it.as_secs_f64()));
+        },
+    ),
     histogram(
         "kvorum_log_sync_duration_seconds",
         "Latency of writing records to the log and syncing them.",

@@ -81,10 +81,14 @@ function showNode(status) {
     (sum, name) => sum + value(name),
     0,
   );
+  const duration = seconds => (seconds === null ? "–" : micros(seconds * 1e6));
+  const peer = node.leader === node.id ? "a majority" : "the leader";
   $("figures").replaceChildren(
     figure("Requests/s", count(requests)),
     figure("Write p99", value("writes") ? micros(value("write_p99")) : "–"),
     figure("Read p99", value("reads") ? micros(value("read_p99")) : "–"),
+    figure("Log sync", duration(node.sync_time)),
+    ...(node.members.length > 1 ? [figure(`Round trip to ${peer}`, duration(node.round_trip))] : []),
     figure("Keys", count(node.keys)),
     figure(max ? `${label} (max ${bytes(max)})` : label, bytes(used)),
     figure(disk ? `Disk free (of ${bytes(disk.all)})` : "Disk free", disk ? bytes(disk.free) : "–"),

@@ -132,8 +132,9 @@ impl MemcachedFrontend {
         // Only a barrier for this key makes the log time pass its expiry time.
         let is_expiring = found.and_then(|it| it.deadline).is_some_and(|it| it <= now);
         let may_win = found.map_or(options.creates(), |mut it| it.advance(options, now, false));
-        // The entry decides, so an outdated state only costs a write. A reader never wins.
-        if may_win && self.permits(exchange, operation, scratch) {
+        // The call decides, so an outdated state only costs a write. A reader never wins. After
+        // other requests, the call also shares their wait.
+        if (may_win || !self.replies.is_empty()) && self.permits(exchange, operation, scratch) {
             return Ok(false);
         }
         if !self.replies.is_empty() {

@@ -1,12 +1,13 @@
 //! Executes the commands that concern the node or the connection, such as `INFO`, `CONFIG` and
-//! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered.
+//! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered. The commands
+//! after it wait too, unless it [only reports](only_reports) something.
 
 use kvorum_commands::{
-    After, Facts, Mode, Role, ServerEffect, Setting, SocketFacts, code_of_refusal, credentials,
-    execute, is_subscription, replicate_call, reports_leader, role_of,
+    After, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts, code_of_refusal,
+    credentials, execute, is_subscription, only_reports, replicate_call, reports_leader, role_of,
 };
 use kvorum_core::Refusal;
-use kvorum_protocol::resp::{Arguments, Shape, encode, encode_bulk};
+use kvorum_protocol::resp::{Args, Arguments, Shape, encode, encode_bulk};
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
 
@@ -27,6 +28,9 @@ const NOT_CAUGHT_UP: &str =
 const OLD_MEMBERS: &[u8] = b"-ERR a member runs an older release, so this node cannot pass the \
     request on; send it to the leader\r\n";
 
+/// The most reports that wait at once. Their replies may be long, and arise together.
+const REPORTS_MAX: usize = 256;
+
 impl RespFrontend {
     pub(super) fn barrier(
         &mut self,
@@ -35,13 +39,18 @@ impl RespFrontend {
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        if !self.replies.is_empty() {
+        if !self.replies.is_empty() && !(only_reports(args) && self.reports.len() < REPORTS_MAX) {
             return Err(Pause::Replies);
         }
         if turn.server.discovery.awaits_election(turn.now.monotonic, turn.node)
             && reports_leader(args)
         {
             return Err(Pause::Backlog);
+        }
+        if !self.replies.is_empty() {
+            let (tag, shape) = (self.replies.next_tag(), (self.reply_version(), Shape::Read));
+            self.reports.push_back((tag, LocalCommand::new(0, self.state.database(), args)));
+            return self.replies.settle_command(Outcome::Waiting, shape, self.state.command());
         }
         // Sentinel's events do not come from the log.
         let reads_log = self.state.mode() != Mode::Sentinel;
@@ -81,6 +90,32 @@ impl RespFrontend {
             out.truncate(start);
         }
         done
+    }
+
+    /// Executes the reports whose earlier commands are answered, or else `all`.
+    #[cold]
+    pub(super) fn run_reports(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        all: bool,
+        out: &mut Vec<u8>,
+    ) {
+        let (mut args, mut reply) = (Args::new(), Vec::new());
+        while let Some((tag, report)) =
+            self.reports.pop_front_if(|it| all || self.replies.is_oldest(it.0))
+        {
+            reply.clear();
+            let done = self.execute_here(client, turn, args.load(report.call()), None, &mut reply);
+            assert_eq!(done, Ok(()), "a report has no effect");
+            self.errors.note_reply(self.replies.waiting(tag).1, &reply);
+            self.replies.complete(tag, out, |(version, _), out| {
+                out.extend_from_slice(version.map_or(&[], |_| &reply));
+            });
+        }
+        if self.replies.is_empty() {
+            client.on_all_answered();
+        }
     }
 
     /// Executes a command while no reply is pending. `login` is whether its password is correct.

@@ -10,12 +10,12 @@ use crate::request::blocking::{REDIS_PY, is_outage};
 use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 
 impl RespFrontend {
-    /// Executes a command that can block, depending on its arguments.
+    /// Executes a command that can block, depending on its arguments. `input` begins with it.
     pub(super) fn block(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
-        request: &Request<'_>,
+        (request, input): (&Request<'_>, &[u8]),
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
         let (call, shape) = match *request {
@@ -27,31 +27,17 @@ impl RespFrontend {
             return self.request(client, turn, request, (None, true), shape, out);
         }
         turn.server.has_python_workers |= self.state.uses_library(REDIS_PY);
-        // The earlier commands decide whether this one waits. Only the leader's log can order a pop
-        // after them, and it cannot order the invalidations of a tracking client. A `WAIT` could
-        // hold back a popped element without limit.
-        let follows_writes = !self.replies.is_empty();
-        let may_follow = shape == Shape::Written
-            && turn.node.leads()
-            && client.last_write > turn.node.applied()
-            && self.state.tracking().is_none()
-            && !self.replies.has_waiting(|it| matches!(it.1, Shape::Wait | Shape::Waitaof));
-        if follows_writes && !may_follow {
+        if self.begin_pipeline(client, turn, input)? || !self.replies.is_empty() {
             return Err(Pause::Replies);
         }
-        if !follows_writes && client.awaits_own_writes(turn) {
+        if client.awaits_own_writes(turn) {
             return Err(Pause::Backlog);
         }
         let (version, tag, command) =
             (self.reply_version(), self.replies.next_tag(), self.state.command());
         let level = (shape == Shape::Read && self.state.is_read_only()).then_some(Quorum::Count(1));
-        let options = RequestOptions {
-            level,
-            command,
-            follows_writes,
-            is_authorized: true,
-            ..RequestOptions::default()
-        };
+        let options =
+            RequestOptions { level, command, is_authorized: true, ..RequestOptions::default() };
         let mut closes = false;
         let outcome = client.execute(turn, tag, request, &options, |refusal, _| {
             closes = is_outage(refusal);
@@ -60,9 +46,6 @@ impl RespFrontend {
                 self.replies.reply(out, |out| encode(out, version, shape, refusal));
             }
         });
-        if follows_writes && outcome == Outcome::Later {
-            return Err(Pause::Replies);
-        }
         if closes {
             return Err(Pause::Close);
         }

@@ -1,4 +1,4 @@
-//! Serves RESP. Replies are in request order, and commands about the node wait for all earlier
+//! Serves RESP. Replies are in request order, and commands about the node run after all earlier
 //! ones.
 
 mod barrier;
@@ -6,18 +6,20 @@ mod blocking;
 mod errors;
 mod modes;
 mod observation;
+mod pipeline;
 mod plain;
 mod receivers;
 mod reconnect;
 mod transaction;
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 
 use kvorum_commands::acl::{Refusal, is_sentinel_query};
 use kvorum_commands::{
-    Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
-    code_of_refusal, counts_as_write, dispatch, role_of,
+    Action, CommandNumber, CommandStats, ConnectionState, LocalCommand, Mode, Push, Role,
+    SubscriptionKind, Wait, code_of_refusal, counts_as_write, dispatch, role_of,
 };
 use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
@@ -39,6 +41,7 @@ use kvorum_config::{FollowerWrites, Fsync};
 
 use errors::{Errors, may_have_errors};
 use modes::error_in_mode;
+use pipeline::OpenPipeline;
 use receivers::Receivers;
 use reconnect::Reconnect;
 use transaction::{OpenExec, encode_reply};
@@ -62,8 +65,9 @@ pub struct RespFrontend {
     /// The length of the input, from the current command on.
     input_bytes: usize,
     exec: Option<Box<OpenExec>>,
-    /// The last transaction that a `WATCH` may pass.
-    last_watched_write: LogIndex,
+    pipeline: Option<Box<OpenPipeline>>,
+    /// The commands such as `INFO` that wait for the earlier replies, with their tags.
+    reports: VecDeque<(u32, LocalCommand)>,
     /// Invalidations that follow the reply to `exec`, or a blocked command's reply if it arrives
     /// before the next flush.
     held: Vec<u8>,
@@ -87,6 +91,10 @@ impl Protocol for RespFrontend {
         self.replies.is_empty()
     }
 
+    fn has_due_command(&self) -> bool {
+        self.reports.front().is_some_and(|(tag, _)| self.replies.is_oldest(*tag))
+    }
+
     fn serve(
         &mut self,
         client: &mut ClientState,
@@ -94,7 +102,13 @@ impl Protocol for RespFrontend {
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {
-        if self.must_reconnect(turn.node.leads(), input) {
+        if !self.reports.is_empty() {
+            self.run_reports(client, turn, false, out);
+        }
+        if self.reports.is_empty()
+            && self.pipeline.is_none()
+            && self.must_reconnect(turn.node.leads(), input)
+        {
             return Served { consumed: input.len(), pause: Pause::Close };
         }
         let mut consumed = 0;
@@ -128,7 +142,7 @@ impl Protocol for RespFrontend {
                     let args = args.of(rest);
                     let done = plain.and_then(|it| self.plain(client, turn, (it, args), hash, out));
                     let done = done.unwrap_or_else(|| {
-                        let done = self.command(client, turn, args, hash, out);
+                        let done = self.command(client, turn, (args, rest), hash, out);
                         client.round.inspect(|_| out.hold());
                         done
                     });
@@ -167,6 +181,15 @@ impl Protocol for RespFrontend {
         turn.server.scratch.lists.clear();
         turn.server.scratch.lists.shrink_to(KEPT_LIST_BYTES);
         self.reconnect.is_in_pipeline = consumed < input.len();
+        let pause = match pause {
+            _ if self.reports.is_empty() => pause,
+            Pause::NeedMore { .. } => Pause::Replies,
+            Pause::Close => {
+                self.run_reports(client, turn, true, out);
+                pause
+            }
+            _ => pause,
+        };
         Served { consumed, pause }
     }
 
@@ -196,6 +219,9 @@ impl Protocol for RespFrontend {
         if let Some(reply) = self.receivers.fill_in(tag, response) {
             let response = Response::Reply { version: applied, reply: &reply };
             return self.complete(tag, &response, item, applied, out);
+        }
+        if self.pipeline.as_mut().is_some_and(|it| it.complete(tag, response)) {
+            return self.replies.complete(tag, out, |_, _| {});
         }
         let RespFrontend { replies, state, catch_up, exec, errors, .. } = self;
         catch_up.on_response(response);
@@ -296,7 +322,8 @@ impl RespFrontend {
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
             exec: None,
-            last_watched_write: LogIndex(0),
+            pipeline: None,
+            reports: VecDeque::new(),
             held: Vec::new(),
             errors: Errors::default(),
             queued_bytes: 0,
@@ -357,20 +384,23 @@ impl RespFrontend {
         }
     }
 
-    /// Executes one command, or returns why it must wait. `hash` is the key's hash, if known.
+    /// Executes one command, or returns why it must wait. `input` begins with the command, and
+    /// `hash` is its key's hash, if known.
     #[inline(never)]
     fn command(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
-        args: Arguments<'_>,
+        (args, input): (Arguments<'_>, &[u8]),
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
         if self.exec.is_some() {
             return self.finish_exec(client, turn, args, out);
         }
-        let is_paused = turn.server.control.is_paused(turn.now.monotonic);
+        let has_pipeline = self.pipeline.is_some();
+        let pipelined = if has_pipeline { self.take_pipelined_reply(client)? } else { None };
+        let is_paused = turn.server.control.is_paused(turn.now.monotonic) && pipelined.is_none();
         if is_paused && turn.server.control.pauses_all() && role_of(args.get(0)) != Role::Client {
             return Err(turn.server.control.delay(client.id));
         }
@@ -378,10 +408,13 @@ impl RespFrontend {
         let mut reply = std::mem::take(&mut turn.server.scratch.reply);
         reply.clear();
         let limits = turn.server.limits();
-        let refusal = self.authorize(client, turn, args);
+        let refusal = pipelined.is_none().then(|| self.authorize(client, turn, args)).flatten();
         let refusal = refusal.as_ref();
         if self.state.is_in_transaction() {
             self.limit_transaction(client, turn);
+            if self.state.awaited_watch().is_some() {
+                self.pin_watches(client, turn, args);
+            }
         }
         let is_routed = self.state.mode() != Mode::Standalone && refusal.is_none();
         let action = match is_routed && self.reject_by_mode(client, turn, args, &mut reply) {
@@ -398,6 +431,13 @@ impl RespFrontend {
             self.track(client, turn, request);
         }
         let done = match action {
+            _ if let Some(reply) = &pipelined => {
+                let (version, response) =
+                    (self.state.version(), Response::Reply { version: LogIndex(0), reply });
+                self.errors.note_response(version, command, Shape::Written, &response);
+                self.replies.reply(out, |out| encode(out, version, Shape::Written, &response));
+                Ok(())
+            }
             Action::Request { request, .. }
                 if is_paused && counts_as_write(&request, &turn.node.state().view(0)) =>
             {
@@ -414,7 +454,7 @@ impl RespFrontend {
             Action::Request { request, shape: Shape::Written | Shape::Read }
                 if self.state.command().blocks() =>
             {
-                self.block(client, turn, &request, out)
+                self.block(client, turn, (&request, input), out)
             }
             Action::Request { request, shape } => {
                 self.request(client, turn, &request, (hash, is_timed), shape, out)
@@ -430,6 +470,9 @@ impl RespFrontend {
         turn.server.scratch.lists = lists;
         turn.server.scratch.reply = reply;
         self.note_own_write(client, turn, &lifecycle);
+        if has_pipeline && done.is_ok() {
+            self.end_pipelined_command(pipelined.is_some());
+        }
         match done {
             Ok(()) => self.end_command(client, turn, lifecycle, args, &out[start..]),
             Err(_) => lifecycle.time_entry(turn, client),

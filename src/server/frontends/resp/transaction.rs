@@ -5,10 +5,12 @@
 //! executes them, and merges their replies into it.
 
 use kvorum_commands::{CommandNumber, ConnectionState, LocalCommand, TransactionLimits};
+use kvorum_core::ReplyTo;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version, elements, encode};
-use kvorum_protocol::{Command, LogIndex, Op, Request, Response};
+use kvorum_protocol::{LogIndex, Request, Response};
+use kvorum_state::store::Item;
 
 use super::RespFrontend;
 use super::barrier::lists_clients;
@@ -18,6 +20,9 @@ use crate::request::{ClientState, Lifecycle, Outcome, Pause, RequestOptions, Sub
 
 /// A transaction gets one more quorum timeout for each of this many bytes.
 const BYTES_PER_TIMEOUT: usize = 16 << 20;
+
+/// An `EXEC` waits for the reply to the `WATCH` of a key that expires within this time.
+const EXPIRY_MARGIN_MS: u64 = 60_000;
 
 /// An `EXEC` whose node-local commands have yet to run.
 #[derive(Debug)]
@@ -39,6 +44,32 @@ impl RespFrontend {
             memory_bytes: memory.max(turn.server.limits().request_bytes_max()),
             has_old_members: !turn.node.machine().versions().supports(RELEASE_0_1_3),
         });
+    }
+
+    /// Lets an `EXEC` go ahead of the replies to its `WATCH` commands, if these and the reads after
+    /// them can execute right before its entry. No other write can then come between them.
+    #[cold]
+    pub(super) fn pin_watches(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+    ) {
+        let is_exec = args.get(0).eq_ignore_ascii_case(b"EXEC") && !self.state.is_read_only();
+        let watch = self.state.awaited_watch().filter(|_| is_exec);
+        let are_pinned = watch.is_some_and(|(tag, mut keys)| {
+            // An expiry could still come between them.
+            let state = turn.node.state();
+            let soon = state.read_time.0.saturating_add(EXPIRY_MARGIN_MS);
+            let expires = keys.any(|(database, key)| {
+                let item = state.store.item(state.metadata.db_index(database), key);
+                item.and_then(Item::deadline).is_some_and(|deadline| deadline.0 <= soon)
+            });
+            !expires
+                && client.submit_dry_runs(turn)
+                && turn.node.shortcuts().pin_reads(ReplyTo::new(client.id, tag))
+        });
+        self.state.set_watches_pinned(are_pinned);
     }
 
     /// Executes `EXEC` or `WATCH`, which change the connection's state.
@@ -65,10 +96,7 @@ impl RespFrontend {
         let is_large = self.state.queued_bytes() >= BYTES_PER_TIMEOUT;
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
-        let previous = client.last_write;
-        let passes_writes = shape == Shape::Watch
-            && self.last_watched_write == previous
-            && turn.server.watched_writes.spares(turn.node, previous, args);
+        let needs_entry = shape == Shape::Exec && self.state.awaited_watch().is_some();
         let RespFrontend { replies, state, exec, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
@@ -87,7 +115,7 @@ impl RespFrontend {
             is_authorized,
             timeout,
             is_timed,
-            passes_writes,
+            needs_entry,
             ..RequestOptions::default()
         };
         let outcome = client.execute(turn, tag, request, &options, emit);
@@ -97,13 +125,6 @@ impl RespFrontend {
                 if outcome == Outcome::Waiting {
                     self.state.end_transaction();
                     self.note_messages(turn, tag, request);
-                    if let Request::Write(Command { op: Op::Transaction(writes), .. }) = request
-                        && client.last_write > previous
-                        && writes.checks().next().is_some()
-                        && turn.server.watched_writes.add(turn.node, client.last_write, *writes)
-                    {
-                        self.last_watched_write = client.last_write;
-                    }
                     if is_large {
                         // The next command would time out while it waits for this one.
                         client.pause_until_answered();

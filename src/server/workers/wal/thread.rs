@@ -362,6 +362,8 @@ impl LogLoop {
 pub struct SyncTimes {
     start: Instant,
     syncs: SharedHistogram,
+    /// Their moving average in microseconds; 0 before the first.
+    recent_us: AtomicU64,
     /// When the current disk operation began, in microseconds since `start`; 0 when idle.
     busy_since_us: AtomicU64,
 }
@@ -371,6 +373,7 @@ impl Default for SyncTimes {
         SyncTimes {
             start: Instant::now(),
             syncs: SharedHistogram::default(),
+            recent_us: AtomicU64::new(0),
             busy_since_us: AtomicU64::new(0),
         }
     }
@@ -390,8 +393,15 @@ impl SyncTimes {
         let took = began_at.elapsed();
         if has_synced {
             self.syncs.add(took);
+            let (recent, new) = (self.recent_us.load(Relaxed), micros(took).max(1));
+            self.recent_us.store(if recent == 0 { new } else { (7 * recent + new) / 8 }, Relaxed);
         }
         took
+    }
+
+    /// Returns the duration of the recent syncs, if there were any.
+    pub fn recent(&self) -> Option<Duration> {
+        Some(Duration::from_micros(self.recent_us.load(Relaxed))).filter(|it| !it.is_zero())
     }
 
     /// Returns the histogram of sync latencies.

@@ -248,6 +248,19 @@ impl Writer {
     /// # Errors
     /// [`WalError::NoSpace`] leaves the remaining records staged. Any other error is fatal.
     pub fn write(&mut self) -> Result<Lsn, WalError> {
+        self.write_staged(false)
+    }
+
+    /// Like [`write`](Writer::write), for records that are synced next. That sync may then have
+    /// nothing to do.
+    ///
+    /// # Errors
+    /// As for `write`.
+    pub fn write_for_sync(&mut self) -> Result<Lsn, WalError> {
+        self.write_staged(true)
+    }
+
+    fn write_staged(&mut self, is_for_sync: bool) -> Result<Lsn, WalError> {
         self.check_running()?;
         while let Some(first) = self.staged.first() {
             let space = self.active.bytes - self.active.offset;
@@ -256,7 +269,7 @@ impl Writer {
                 let needed = (first.end as u64).next_multiple_of(BLOCK_BYTES as u64);
                 self.roll(needed)?;
             } else {
-                self.write_group(count)?;
+                self.write_group(count, is_for_sync)?;
             }
         }
         Ok(self.written.lsn)
@@ -370,7 +383,7 @@ impl Writer {
     }
 
     /// Fills in the headers of the first `count` staged records and writes them as a group.
-    fn write_group(&mut self, count: usize) -> Result<(), WalError> {
+    fn write_group(&mut self, count: usize, is_for_sync: bool) -> Result<(), WalError> {
         let end = self.staged[count - 1].end;
         // The rest goes to the next segment, and must start at an aligned address again.
         let rest = self.buffer.as_slice()[end..].to_vec();
@@ -403,7 +416,13 @@ impl Writer {
         self.buffer.pad_to(BLOCK_BYTES);
         let length = self.buffer.len() as u64;
         self.fill_ahead(length);
-        let result = self.active.file.write_at(self.active.offset, self.buffer.as_slice());
+        let (Active { file, offset, synced, .. }, bytes) = (&self.active, self.buffer.as_slice());
+        // A durable write does not cover the earlier ones.
+        let result = match is_for_sync && synced == offset {
+            true => file.write_durably_at(*offset, bytes),
+            false => file.write_at(*offset, bytes).map(|()| false),
+        };
+        let is_durable = matches!(result, Ok(true));
         if let Err(source) = result {
             if !is_out_of_space(&source) {
                 return Err(self.stop("write", source));
@@ -416,6 +435,7 @@ impl Writer {
         }
         self.refused = None;
         self.active.offset += length;
+        self.active.synced += if is_durable { length } else { 0 };
         self.appended_bytes += length;
         self.written = written;
         self.marked = is_mark;

@@ -13,9 +13,9 @@ use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, cluster_version};
 
 use super::etcd::EtcdModel;
-use super::keys::Keys;
+use super::keys::{From, Keys};
 use super::locks::Locks;
-use crate::cluster::commands::{Check, is_gone};
+use crate::cluster::commands::{Check, Commands, is_gone, run_pipeline};
 use crate::cluster::frontend::Outcome;
 use crate::cluster::{blocking, consul, locks, users};
 use crate::world::{Checked, ensure};
@@ -132,6 +132,10 @@ impl Effects {
                 return None;
             }
             Op::Call(call) => Outcome::Reply(index, self.run(index, call)),
+            Op::Transaction(all) if all.calls(true).any(|it| it.iter().eq([b"PIPELINE"])) => {
+                let run = |call| Some(self.run(index, call));
+                Outcome::Reply(index, run_pipeline(all.calls(true).skip(1), run)?)
+            }
             Op::Transaction(transaction) => {
                 let holds = transaction.checks().all(|check| match check.expected {
                     Expected::Version(LogIndex(version)) => {
@@ -173,6 +177,15 @@ impl Effects {
         match call.database() {
             locks::DATABASE => self.locks.run(&words),
             _ => self.keys.run(index, &words),
+        }
+    }
+
+    /// Returns the reply of commands after the entry at `index`, if they change nothing there.
+    pub fn dry_run(&self, commands: &Commands, index: LogIndex, from: From) -> Option<String> {
+        match commands.database {
+            // A token that is lost never returns.
+            locks::DATABASE => (!self.locks.has_token(commands.token?)).then(|| "*-1\r\n".into()),
+            _ => self.keys.look(commands, index, from),
         }
     }
 

@@ -10,7 +10,7 @@ use kvorum::core::state::store::{Item as Stored, Store};
 use kvorum::watch::Target;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::cluster::commands::{Check, Commands, QUEUE, StreamModel};
+use crate::cluster::commands::{BLOCKS, Check, Commands, QUEUE, StreamModel, run_pipeline};
 use crate::cluster::frontend::Outcome;
 
 /// A key that exists until its deadline.
@@ -50,7 +50,7 @@ enum Change {
 }
 
 /// The commit index and the leader's log time at the start of a read.
-type From = (LogIndex, LogTimeMs);
+pub type From = (LogIndex, LogTimeMs);
 
 /// The state at every index.
 #[derive(Default)]
@@ -60,6 +60,8 @@ pub struct Keys {
     /// The list at [`QUEUE`] after the last entry. No read or watch reports it.
     queue: VecDeque<String>,
     stream: StreamModel,
+    /// Whether the queue is empty, and the outline of the stream, after each of their commands.
+    outlines: Vec<(LogIndex, bool, StreamModel)>,
     /// The last index and the log time of each batch.
     times: Vec<(LogIndex, LogTimeMs)>,
 }
@@ -95,6 +97,39 @@ impl Keys {
 
     /// Runs a command of the entry at `index`, and returns its reply.
     pub fn run(&mut self, index: LogIndex, words: &[&str]) -> String {
+        let reply = self.run_on_keys(index, words);
+        if words[1] == QUEUE || words[0].starts_with('X') {
+            self.outlines.push((index, self.queue.is_empty(), self.stream.outline()));
+        }
+        reply
+    }
+
+    /// Returns the reply of a command after the entry at `index`, if it changes nothing there.
+    pub fn dry_run(&self, words: &[&str], index: LogIndex, from: From) -> Option<String> {
+        let find = |key| self.find_for_read(key, index, from);
+        let next = self.outlines.partition_point(|(at, ..)| *at <= index);
+        let first = (index, true, StreamModel::default());
+        let (_, is_queue_empty, stream) = self.outlines[..next].last().unwrap_or(&first);
+        let (is_unchanged, reply) = match *words {
+            ["MSETNX", key, _, other, _] => (find(key).or(find(other)).is_some(), ":0\r\n".into()),
+            ["DEL", key, other] => (find(key).or(find(other)).is_none(), ":0\r\n".into()),
+            ["MSET" | "RPUSH", ..] => return None,
+            ["LPOP", QUEUE] => (*is_queue_empty, "_\r\n".into()),
+            ["BLPOP", QUEUE, _] => (*is_queue_empty, BLOCKS.into()),
+            [name, ..] if name.starts_with('X') => {
+                let mut after = stream.clone();
+                let reply = after.run(words, from.1);
+                (after == *stream, reply)
+            }
+            _ => {
+                let (reply, change) = run(words, find(words[1]), index, from.1);
+                (matches!(change, Change::Nothing), reply)
+            }
+        };
+        is_unchanged.then_some(reply)
+    }
+
+    fn run_on_keys(&mut self, index: LogIndex, words: &[&str]) -> String {
         let exists = |key| self.find(key, index, self.time_at(index)).is_some();
         match *words {
             ["MSETNX", key, _, other, _] if exists(key) || exists(other) => ":0\r\n".to_owned(),
@@ -108,6 +143,10 @@ impl Keys {
                 format!(":{}\r\n", self.queue.len())
             }
             ["LPOP", QUEUE] => self.queue.pop_front().map_or("_\r\n".to_owned(), |job| bulk(&job)),
+            ["BLPOP", QUEUE, _] => {
+                let reply = |job: String| format!("*2\r\n{}{}", bulk(QUEUE), bulk(&job));
+                self.queue.pop_front().map_or(BLOCKS.to_owned(), reply)
+            }
             [name, ..] if name.starts_with('X') => self.stream.run(words, self.time_at(index)),
             ["DEL", key, other] => {
                 let deleted = [key, other].into_iter().filter(|key| self.delete(index, key));
@@ -159,28 +198,29 @@ impl Keys {
                 item.is_some_and(|item| (item.version, &item.value) == (*version, value))
             }
             Outcome::NotFound => self.find_for_read(read.key(), index, from).is_none(),
-            Outcome::Reply(_, reply) => *reply == self.look(read, index, from),
+            Outcome::Reply(_, reply) => *reply == self.look(read, index, from).unwrap(),
             _ => false,
         })
     }
 
-    /// Returns the reply of read-only commands.
-    fn look(&self, read: &Commands, index: LogIndex, from: From) -> String {
+    /// Returns the reply of commands, if they change nothing.
+    pub fn look(&self, commands: &Commands, index: LogIndex, from: From) -> Option<String> {
         let answer = |words: &Vec<String>| {
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            run(&words, self.find_for_read(words[1], index, from), index, from.1).0
+            self.dry_run(&Vec::from_iter(words.iter().map(String::as_str)), index, from)
         };
-        let replies: String = read.calls.iter().map(answer).collect();
-        match read.is_transaction {
-            false => replies,
-            true if read.checks.iter().all(|check| {
-                let found = self.find_for_read(&check.key, index, from);
-                found.map_or(0, |item| item.version.0) == check.version
-            }) =>
-            {
-                format!("*{}\r\n{replies}", read.calls.len())
+        let holds = |check: &Check| {
+            let found = self.find_for_read(&check.key, index, from);
+            found.map_or(0, |item| item.version.0) == check.version
+        };
+        let Commands { calls, checks, .. } = commands;
+        match commands.is_transaction {
+            false => answer(&calls[0]),
+            true if commands.is_pipeline => run_pipeline(calls.iter(), answer),
+            true if checks.iter().all(holds) => {
+                let replies = calls.iter().map(answer).collect::<Option<String>>()?;
+                Some(format!("*{}\r\n{replies}", calls.len()))
             }
-            true => "*-1\r\n".to_owned(),
+            true => Some("*-1\r\n".to_owned()),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Clients that send one request at a time to the presumed leader or to any node, time out, follow
 //! redirects and record a history.
 
+mod poller;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
@@ -97,12 +99,13 @@ impl Recorder {
         self.seen().history.call(client, call.clone())
     }
 
-    fn settle(&self, id: OperationId, call: &Call, called: Instant, completion: &Completion) {
+    fn settle(&self, id: OperationId, called: Instant, completion: &Completion) {
         let mut seen = self.seen();
         match completion {
             Completion::Answer(answer) => {
                 seen.history.returned(id, *answer);
-                if call.action != Action::Get {
+                if matches!(answer, Answer::Written { .. } | Answer::Deleted { existed: true, .. })
+                {
                     seen.writes.push(Write { called, returned: Instant::now() });
                 }
             }
@@ -158,7 +161,9 @@ impl Traffic {
         };
         let (shared, servers) = (Arc::clone(&recorder), addresses.join(","));
         let operator = std::thread::spawn(move || shared.check_status(&servers));
-        let threads = (1..=CLIENTS).map(begin).chain([operator]).collect();
+        let (shared, nodes) = (Arc::clone(&recorder), Arc::clone(&addresses));
+        let poller = std::thread::spawn(move || poller::run(&shared, &nodes));
+        let threads = (1..=CLIENTS).map(begin).chain([operator, poller]).collect();
         Traffic { recorder, addresses, threads }
     }
 
@@ -266,7 +271,7 @@ impl Witness {
             let (request, reply) = self.connection.receive(deadline()).expect("it answers");
             let (id, call) = self.in_flight.remove(&request).expect("an answer to a request");
             let completion = Completion::from(&call, &reply);
-            recorder.settle(id, &call, Instant::now(), &completion);
+            recorder.settle(id, Instant::now(), &completion);
         }
     }
 }
@@ -288,7 +293,11 @@ impl Completion {
                 Answer::Written { version: Some(version.0) }
             }
             (Action::Delete, Reply::Deleted { version, count }) => {
-                Answer::Deleted { existed: *count == 1, version: Some(version.0) }
+                // A deletion that finds nothing may have no entry.
+                Answer::Deleted {
+                    existed: *count == 1,
+                    version: (*count == 1).then_some(version.0),
+                }
             }
             (Action::Get, Reply::Value { version, value }) => {
                 Answer::Value { value: number(value), version: Some(version.0) }
@@ -341,7 +350,7 @@ impl Client {
             let called = Instant::now();
             let id = recorder.call(self.number, &call);
             let completion = self.ask(node, &call);
-            recorder.settle(id, &call, called, &completion);
+            recorder.settle(id, called, &completion);
             pause =
                 if matches!(completion, Completion::Answer(_)) { PAUSE } else { PAUSE_AFTER_ERROR };
         }

@@ -1,0 +1,79 @@
+//! How far a server's disk and its peers are, and what that means for one client.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use kvorum_client::greeting::Home;
+use kvorum_client::{Connection, Reply};
+use kvorum_protocol::Request;
+use kvorum_protocol::binary::RequestHead;
+use serde_json::{Value, json};
+
+use super::Args;
+use super::report::thousands;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The waits of a request at one node, in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Distance {
+    /// It is 0 if replies do not wait for the sync.
+    sync_us: f64,
+    round_trip_us: Option<f64>,
+}
+
+impl Distance {
+    /// Asks the first server of a side. Returns `None` unless that is a kvorum that reports them.
+    pub(crate) fn of(args: &Args) -> Option<Distance> {
+        let (home, deadline) = (Home::new(&args.access).ok()?, Instant::now() + TIMEOUT);
+        let mut connection =
+            Connection::open_at_home(args.servers.first()?, &home, deadline).ok()?;
+        match connection.call(RequestHead::default(), &Request::Status, deadline).ok()? {
+            Reply::Status(line) => Distance::parse(&line),
+            _ => None,
+        }
+    }
+
+    fn parse(status: &str) -> Option<Distance> {
+        let value =
+            |name| status.split(' ').find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+        let number = |name| value(name)?.parse().ok();
+        let sync_us = if value("fsync")? == "always" { number("sync_us")? } else { 0.0 };
+        let distance = Distance { sync_us, round_trip_us: number("round_trip_us") };
+        (sync_us + distance.round_trip_us.unwrap_or(0.0) > 0.0).then_some(distance)
+    }
+
+    pub(crate) fn to_json(self) -> Value {
+        json!({ "sync_us": self.sync_us, "round_trip_us": self.round_trip_us })
+    }
+}
+
+impl fmt::Display for Distance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rate = |us: f64| thousands(1e6 / us.max(1.0));
+        write!(f, "sync {:.2} ms", self.sync_us / 1e3)?;
+        if let Some(us) = self.round_trip_us {
+            write!(f, ", round trip between nodes {:.2} ms", us / 1e3)?;
+        }
+        let writes = rate(self.sync_us + self.round_trip_us.unwrap_or(0.0));
+        write!(f, "; a client that waits for each reply gets at most {writes} writes")?;
+        if let Some(us) = self.round_trip_us {
+            write!(f, " or {} reads", rate(us))?;
+        }
+        f.write_str(" a second")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_for_the_sync_and_the_round_trip() {
+        let text = |status| Distance::parse(status).map(|it| it.to_string());
+        let cluster = text("id=1 fsync=always sync_us=3000 round_trip_us=1000").unwrap();
+        assert!(cluster.ends_with("at most 250 writes or 1,000 reads a second"), "{cluster}");
+        assert!(text("fsync=always sync_us=2000").unwrap().ends_with("500 writes a second"));
+        assert_eq!([text("fsync=never sync_us=2000"), text("fsync=always")], [None, None]);
+    }
+}

@@ -1,0 +1,306 @@
+//! Finds out whether a write would change the state, and computes its reply if not.
+//!
+//! The write runs on the applied state as if it were the next entry, at the time of reads. Whatever
+//! has expired between log time and then needs an entry, so seeing it counts as a change.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use kvorum_collections::{Collection, Kind};
+use kvorum_commands::key_order::Visit;
+use kvorum_commands::keyspace::{
+    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, Script, ShardGroup, SharedString,
+};
+use kvorum_commands::{DryKeyspace, ScriptTrace, consul, run_dry, run_dry_transaction};
+use kvorum_protocol::{Class, Command, LogIndex, LogTimeMs, Op, Request};
+use prost::Message as _;
+
+use crate::consul::Keys;
+use crate::import::is_read_only;
+use crate::keyspace::KeyspaceReader;
+use crate::outcome::{Applied, Outcome};
+use crate::shards::{Route, route};
+use crate::store::Item;
+use crate::{State, settings};
+
+impl State {
+    /// Returns the outcome of a write, and replaces `reply`, unless it may change the state. The
+    /// version is that of the last applied entry. If the reply goes to a `connection`, the calls of
+    /// its scripts are traced.
+    pub fn dry_run(
+        &self,
+        command: &Command<'_>,
+        connection: Option<u64>,
+        reply: &mut Vec<u8>,
+    ) -> Option<Outcome> {
+        let (store, version, mut args) =
+            (&self.store, self.metadata.version, self.read_args.take());
+        let (time, has_changed) = (store.time().max(self.read_time), Cell::new(false));
+        let mut keys = DryRun { state: self, view: self.view(0), has_changed: &has_changed };
+        self.scripts.begin(version);
+        let mut own = ScriptTrace::default();
+        own.keeps_calls = self.scripts.trace.borrow().keeps_calls;
+        let earlier = self.scripts.trace.replace(own);
+        let is_refused = |args: &mut _| {
+            is_read_only(store, version)
+                || store.slots.is_sharded()
+                    && route(store, &Request::Write(*command), (version, args), |_| {})
+                        != Route::Serve
+        };
+        reply.clear();
+        let applied = match command.op {
+            _ if store.field_expiry.has_expired(time) || is_refused(&mut args) => None,
+            Op::Delete { key } => keys.find(key).is_none().then_some(Applied::Deleted(0)),
+            Op::DeleteMany(all) => {
+                all.iter().all(|key| keys.find(key).is_none()).then_some(Applied::Deleted(0))
+            }
+            Op::Call(call) if call.is_etcd() => kvorum_etcd::Write::decode(call, version)
+                .is_ok_and(|write| {
+                    self.metadata.rules().has_etcd && self.etcd().dry_run(&write, reply)
+                })
+                .then_some(Applied::Replied),
+            Op::Call(call) => {
+                run_dry(&mut keys, call, &mut args, reply).then_some(Applied::Replied)
+            }
+            Op::Transaction(all) => {
+                run_dry_transaction(&mut keys, all, &mut args, reply).then_some(Applied::Replied)
+            }
+            _ => None,
+        };
+        let applied = applied.filter(|_| !has_changed.get());
+        args.trim();
+        self.read_args.set(args);
+        let own = self.scripts.trace.replace(earlier);
+        if applied.is_some() && connection.is_some() && !own.is_empty() {
+            let mut trace = self.scripts.trace.borrow_mut();
+            trace.absorb(own);
+            trace.end_request(connection);
+        }
+        Some(Outcome { version: store.applied(), applied: applied? })
+    }
+}
+
+/// The keyspace of a dry run. It ignores all writes.
+#[derive(Clone, Copy)]
+struct DryRun<'a> {
+    state: &'a State,
+    view: KeyspaceReader<'a>,
+    has_changed: &'a Cell<bool>,
+}
+
+impl<'a> DryRun<'a> {
+    fn change(&self) {
+        self.has_changed.set(true);
+    }
+
+    /// Notes that a command has looked up a key.
+    fn note(&self, found: &Found<'_>) {
+        if found.deadline.is_some_and(|deadline| deadline <= self.time()) {
+            self.change();
+        }
+    }
+
+    /// Whether a key may be looked up. Only its entry can wait for a value that is on the disk.
+    fn is_at_hand(&self, key: &[u8]) -> bool {
+        let (store, db_index) = (&self.state.store, self.state.metadata.db_index(self.database()));
+        let is_absent =
+            store.tier.is_some() && store.item(db_index, key).is_some_and(Item::is_absent);
+        is_absent.then(|| self.change());
+        !is_absent
+    }
+
+    /// Returns the view for a command that depends on all keys.
+    fn all_keys(&self) -> &KeyspaceReader<'a> {
+        if self.state.store.expiry().ends_by(self.time()) {
+            self.change();
+        }
+        &self.view
+    }
+
+    fn scripts(&self) -> &'a kvorum_scripting::Scripts {
+        self.state.scripts.limited(|| settings::script_steps_max(&self.state.store))
+    }
+}
+
+impl DryKeyspace for DryRun<'_> {
+    fn has_changed(&self) -> bool {
+        self.has_changed.get()
+    }
+
+    fn with_overlay(&mut self, run: &mut dyn FnMut(&mut dyn KeyspaceMut)) {
+        self.state.scripts.with_overlay(self, run);
+    }
+}
+
+impl Keyspace for DryRun<'_> {
+    fn time(&self) -> LogTimeMs {
+        self.view.time()
+    }
+
+    fn version(&self) -> LogIndex {
+        self.view.version().next()
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.view.cluster_version()
+    }
+
+    fn database(&self) -> u8 {
+        self.view.database()
+    }
+
+    fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
+        let mut other = *self;
+        other.select(database);
+        Box::new(other)
+    }
+
+    fn find(&self, key: &[u8]) -> Option<Found<'_>> {
+        self.view.find(key).filter(|_| self.is_at_hand(key)).inspect(|found| self.note(found))
+    }
+
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        self.view
+            .find_with_attributes(key)
+            .filter(|_| self.is_at_hand(key))
+            .inspect(|(found, _)| self.note(found))
+    }
+
+    fn share(&self, key: &[u8]) -> Option<SharedString> {
+        self.is_at_hand(key).then(|| self.view.share(key))?
+    }
+
+    fn count(&self, database: u8) -> KeyCount {
+        self.all_keys().count(database)
+    }
+
+    fn scan(&self, at: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
+        self.all_keys().scan(at, count, each)
+    }
+
+    fn range(
+        &self,
+        _: &[u8],
+        _: Option<&[u8]>,
+        _: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
+    ) {
+        // Without an ordered index, this would sort all keys, and the entry would do so again.
+        self.change();
+    }
+
+    fn each(&self, each: &mut dyn FnMut(&[u8])) {
+        self.all_keys().each(each);
+    }
+
+    fn walk(&self, from: u64, visit: Visit<'_>) -> ControlFlow<()> {
+        self.all_keys().walk(from, visit)
+    }
+
+    fn any(&self) -> Option<Cow<'_, [u8]>> {
+        self.all_keys().any()
+    }
+
+    fn random(&self) -> u64 {
+        self.view.random()
+    }
+
+    fn group(&self) -> Option<&dyn ShardGroup> {
+        self.view.group()
+    }
+
+    fn key_set(&self) -> u8 {
+        self.view.key_set()
+    }
+
+    fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
+        self.scripts().read_in_entry(script, self, reply);
+        // It may have exceeded only the lower limit of a dry run.
+        if self.scripts().is_exhausted() {
+            self.change();
+        }
+    }
+
+    fn compiles(&self, source: &[u8], reply: &mut Vec<u8>) -> bool {
+        self.scripts().compiles(source, reply)
+    }
+}
+
+impl KeyspaceMut for DryRun<'_> {
+    fn set_with_attributes(&mut self, _: &[u8], _: &[u8], _: Option<LogTimeMs>, _: Attributes) {
+        self.change();
+    }
+
+    fn schedule_flush(&mut self, _: Option<LogTimeMs>) {
+        self.change();
+    }
+
+    fn update(&mut self, _: &[u8], _: Kind, _: &mut dyn FnMut(&mut Collection)) {
+        self.change();
+    }
+
+    fn put(&mut self, _: &[u8], _: Collection, _: Option<LogTimeMs>) {
+        self.change();
+    }
+
+    fn patch(&mut self, _: &[u8], _: usize, _: &[u8]) {
+        self.change();
+    }
+
+    fn patch_all(&mut self, _: &[u8], _: &[(usize, &[u8])], _: Option<LogTimeMs>) {
+        self.change();
+    }
+
+    fn set_deadline(&mut self, _: &[u8], _: Option<LogTimeMs>) -> bool {
+        self.change();
+        true
+    }
+
+    fn remove(&mut self, _: &[u8]) -> bool {
+        self.change();
+        true
+    }
+
+    fn flush(&mut self, _: u8) {
+        self.change();
+    }
+
+    fn drop_indexes(&mut self) {
+        self.change();
+    }
+
+    fn select(&mut self, database: u8) {
+        self.view.database = database;
+    }
+
+    fn swap(&mut self, _: u8, _: u8) {
+        self.change();
+    }
+
+    fn notify(&mut self, _: Class, _: &'static str, _: &[u8]) {
+        self.change();
+    }
+
+    fn notify_of(&mut self, _: Kind, _: &'static str, _: &[u8]) {
+        self.change();
+    }
+
+    fn publish(&mut self, _: &[u8], _: &[u8], _: bool) {
+        self.change();
+    }
+
+    fn apply_consul(&mut self, write: consul::Write<'_>) -> Result<Vec<u8>, String> {
+        let outcome = match (write, Keys::new(&self.state.store, self.key_set())) {
+            (consul::Write::Transaction(all), Ok(keys)) => keys.dry_run(all, self.time()),
+            _ => None,
+        };
+        outcome.is_none().then(|| self.change());
+        Ok(outcome.unwrap_or_default().encode_to_vec())
+    }
+
+    fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
+        let is_compiled = self.scripts().dry_run(script, self, reply);
+        is_compiled.is_none().then(|| self.change());
+        is_compiled == Some(true)
+    }
+}

@@ -1,0 +1,211 @@
+//! How often a client waits, counted in log entries and batches.
+
+use std::collections::BTreeMap;
+use std::thread;
+
+use crate::support::client::Raw;
+use crate::support::cluster::{Cluster, Place};
+use crate::support::http::try_send;
+use crate::support::ports::free_address;
+use crate::support::process::output_of;
+use crate::support::resp::{Resp, ask};
+use crate::support::server::{Server, kvorum};
+use crate::support::until;
+
+/// Timeouts that even a loaded machine does not reach.
+const PATIENT: &[&str] = &["--quorum-timeout-ms=60000", "--election-timeout-ms=5000"];
+
+const POLL: &str =
+    "EVAL return(redis.call('RPOP',KEYS[1])and(redis.call('INCR',KEYS[2]))) 2 none n";
+
+fn last_index(cluster: &Cluster) -> u64 {
+    cluster.node(cluster.leader()).status_number("last")
+}
+
+#[test]
+fn a_request_that_changes_nothing_has_no_entry_at_any_node() {
+    let mut places: Vec<Place> = (0..3).map(|_| Place::free()).collect();
+    let ports = [(); 3].map(|()| [(); 3].map(|()| free_address()));
+    for (place, ports) in places.iter_mut().zip(&ports) {
+        let flags = ["etcd", "consul", "memcached"].iter().zip(ports);
+        place.arguments = flags.map(|(name, port)| format!("--{name}-listen={port}")).collect();
+    }
+    let mut cluster = Cluster::prepare_at(places, 3, PATIENT);
+    (1..=3).for_each(|id| cluster.start_node(id));
+    let rows = [
+        ("RPOP none", "$-1"),
+        ("SET lock b NX PX 99999", "$-1"),
+        ("DEL none", ":0"),
+        ("SADD set a", ":0"),
+        ("XREADGROUP GROUP g c STREAMS stream >", "*-1"),
+        ("BLPOP none 0.001", "*-1"),
+        ("EVAL return(redis.call('GET',KEYS[1])) 1 lock", "$1 a"),
+        (POLL, "$-1"),
+        ("SCRIPT LOAD return(1)", "$40 "),
+    ];
+    let mut client = Resp::connect(cluster.address(cluster.leader()));
+    client.pipeline(&["SET lock a", "SADD set a", "XGROUP CREATE stream g 0 MKSTREAM"]);
+    // These store the scripts and the consumer.
+    client.pipeline(&rows.map(|(line, _)| line));
+    let poll_all = |id: usize| {
+        let (mut client, [etcd, consul, memcached]) =
+            (Resp::connect(cluster.address(id)), &ports[id - 1]);
+        let replies = rows.map(|(line, _)| ask(&mut client, line));
+        assert!(rows.iter().zip(&replies).all(|it| it.1.starts_with(it.0.1)), "{replies:?}");
+        let replies = client.pipeline(&["RPOP none", "GET lock", "DEL none", POLL]);
+        assert_eq!(replies.concat(), "$-1 $1 a :0 $-1 ");
+        let mut raw = Raw::connect(memcached);
+        raw.send(b"delete none\r\ntouch none 9\r\nreplace none 0 0 1\r\nx\r\n");
+        raw.finish();
+        assert_eq!(raw.rest(), b"NOT_FOUND\r\nNOT_FOUND\r\nNOT_STORED\r\n");
+        let txn = r#"{"compare":[{"key":"YQ==","target":"VERSION","version":"7"}],
+            "success":[{"request_put":{"key":"YQ=="}}]}"#;
+        let answer = try_send(etcd, "POST /v3/kv/txn HTTP/1.1\r\n", txn).unwrap();
+        assert!(answer.status == 200 && !answer.body.contains("succeeded"), "{}", answer.body);
+        let head = format!("PUT /v1/kv/lock?cas=0 HTTP/1.1\r\nHost: {consul}\r\n");
+        assert_eq!(try_send(consul, &head, "b").unwrap().body, "false");
+    };
+    // The services record their members once, and an idle consumer is recorded now and then.
+    until("a round of polls leaves the log alone", || {
+        let before = last_index(&cluster);
+        (1..=3).for_each(poll_all);
+        assert_eq!(cluster.text(cluster.leader()).ask("DELETE none"), "NOT_FOUND");
+        (last_index(&cluster) == before).then_some(())
+    });
+}
+
+/// Returns the number of the batch in which each key was set.
+fn batches(server: &Server) -> BTreeMap<String, usize> {
+    let (dump, mut batch) = (output_of(kvorum().args(["wal", "dump"]).arg(server.data())), 0);
+    let key = |line: &str| {
+        batch += usize::from(line.contains(" BATCH "));
+        Some((line.split_once(" SET ")?.1.split(' ').next()?.to_owned(), batch))
+    };
+    dump.lines().filter_map(key).collect()
+}
+
+/// The beginnings of the commands that hold back the rest of a pipeline.
+const BARRIERS: [&str; 3] = [
+    // They change the connection.
+    "asking auth client| hello multi monitor punsubscribe psubscribe quit read reset script|debug \
+     shard|aware ssubscribe subscribe sunsubscribe unsubscribe",
+    // They administer or describe the node or the cluster.
+    "acl| backup bg cluster| config| debug export failover import latency|reset migrate module| \
+     pfdebug pfselftest psync replconf replicaof restore-asking save sentinel| shard| shutdown \
+     slaveof slowlog|reset sync",
+    // They wait for an index.
+    "ft._drop ft.aggregate ft.drop ft.info ft.search list",
+];
+
+#[test]
+fn only_the_known_commands_split_a_pipeline() {
+    let mut server = Server::start(&[]);
+    let mut client = Resp::connect(server.address());
+    let list = ask(&mut client, "COMMAND LIST");
+    let names = list.split(' ').filter(|word| !word.starts_with(['*', '$']));
+    let is_barrier = |name: &str| {
+        BARRIERS.iter().flat_map(|it| it.split_whitespace()).any(|it| name.starts_with(it))
+    };
+    let names = Vec::from_iter(names.filter(|name| !is_barrier(name)));
+    for name in &names {
+        let info = ask(&mut client, &format!("COMMAND INFO {name}"));
+        let arity: isize = info.split(' ').nth(4).unwrap()[1..].parse().unwrap();
+        let mut words = Vec::from_iter(name.split('|'));
+        words.resize(arity.unsigned_abs().max(words.len()), "1");
+        // A blocking command finds an element.
+        let fill = if name.starts_with("bz") { "ZADD 1 1 1" } else { "RPUSH 1 1" };
+        client.pipeline(&["FLUSHALL", fill]);
+        let (first, last) = (format!("SET a:{name} 1"), format!("SET b:{name} 1"));
+        client.pipeline(&[&first, &words.join(" "), &last]);
+        ask(&mut client, "SELECT 0");
+    }
+    server.terminate();
+    let batches = batches(&server);
+    // A write inside a pipeline's entry has no line of its own.
+    let splits = |name: &&&str| {
+        batches.get(&format!("b:{name}")).is_some_and(|it| *it != batches[&format!("a:{name}")])
+    };
+    assert_eq!(Vec::from_iter(names.iter().filter(splits)), [&""; 0]);
+    assert!(batches.len() > 600, "{}", batches.len());
+}
+
+#[test]
+fn a_whole_pipeline_is_in_the_log_before_its_first_reply() {
+    let cluster = Cluster::start_with(3, 0, PATIENT);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let mut client = Resp::connect(cluster.address(leader));
+    client.pipeline(&["RPUSH jobs 1 2", "SET k 1"]);
+    let lines = [
+        "SET a 1",
+        "TIME",
+        "INFO server",
+        "WATCH k",
+        "GET k",
+        "MULTI",
+        "SET k 2",
+        "EXEC",
+        "SET b 1",
+        "BLPOP jobs 1",
+        "BLPOP jobs 1",
+        "SET c 1",
+    ];
+    let before = last_index(&cluster);
+    followers.iter().for_each(|id| cluster.pause(*id));
+    thread::scope(|scope| {
+        let replies = scope.spawn(|| client.pipeline(&lines));
+        cluster.node(leader).wait_for_status("last", |last| last >= before + 4);
+        assert_eq!(cluster.node(leader).status_number("commit"), before);
+        followers.iter().for_each(|id| cluster.resume(*id));
+        let expected = "+OK $1 1 +OK +QUEUED *1 +OK +OK *2 $4 jobs $1 1 *2 $4 jobs $1 2 +OK ";
+        assert_eq!(replies.join().unwrap()[3..].concat(), expected);
+    });
+    assert_eq!(last_index(&cluster), before + 4);
+}
+
+#[test]
+fn the_commands_after_a_blocked_one_wait_for_it() {
+    let cluster = Cluster::start_with(3, 0, PATIENT);
+    for id in [cluster.leader(), cluster.followers()[0]] {
+        let [mut client, mut other] = [(); 2].map(|()| Resp::connect(cluster.address(id)));
+        other.pipeline(&["FLUSHALL", "RPUSH jobs 1"]);
+        thread::scope(|scope| {
+            let lines = ["BLPOP jobs 0", "INCR n", "BLPOP jobs 0", "INCR n", "RPOP jobs"];
+            let replies = scope.spawn(move || client.pipeline(&lines));
+            until("it blocks", || ask(&mut other, "INFO clients").find("blocked_clients:1"));
+            assert_eq!(other.pipeline(&["GET n", "RPUSH jobs 2"]).concat(), "$1 1 :1 ");
+            let expected = "*2 $4 jobs $1 1 :1 *2 $4 jobs $1 2 :2 $-1 ";
+            assert_eq!(replies.join().unwrap().concat(), expected);
+        });
+    }
+}
+
+/// Each client sends `WATCH` and `GET` together, or the whole transaction with a guessed value.
+#[test]
+fn pipelined_watches_lose_no_update() {
+    let cluster = Cluster::start_with(3, 0, PATIENT);
+    let increment = |address: &str| {
+        let (mut client, mut count) = (Resp::connect(address), 0);
+        while count < 30 {
+            // The key `brief` expires, so that its `WATCH` waits for a later log time.
+            let read = client.pipeline(&["SET brief 1 PX 1", "WATCH n brief", "GET n"]);
+            let seen: u64 = read[2].split(' ').nth(1).unwrap().parse().unwrap();
+            let write = format!("SET n {}", seen + 1);
+            count += u64::from(client.pipeline(&["MULTI", &write, "EXEC"])[2] != "*-1 ");
+            let all = client.pipeline(&["WATCH n", "GET n", "MULTI", "INCR n", "EXEC"]);
+            if let Some(new) = all[4].strip_prefix("*1 :") {
+                let old: u64 = all[1].split(' ').nth(1).unwrap().parse().unwrap();
+                assert_eq!(new.trim().parse(), Ok(old + 1), "{all:?}");
+                count += 1;
+            }
+        }
+        count
+    };
+    let mut client = Resp::connect(cluster.address(1));
+    ask(&mut client, "SET n 0");
+    let addresses = [1, 2, 3, cluster.leader()].map(|id| cluster.address(id));
+    let total: u64 = thread::scope(|scope| {
+        let clients = addresses.map(|address| scope.spawn(move || increment(address)));
+        clients.map(|it| it.join().unwrap()).iter().sum()
+    });
+    assert_eq!(ask(&mut client, "INCRBY n 0"), format!(":{total}"));
+}
