@@ -10,7 +10,8 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::key_order::Visit;
 use kvorum_commands::keyspace::{
-    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, Script, ShardGroup, SharedString,
+    Attributes, Found, KeyCount, Keyspace, KeyspaceMut, LazyValue, Script, ShardGroup,
+    SharedString, Value,
 };
 use kvorum_commands::{DryKeyspace, ScriptTrace, consul, run_dry, run_dry_transaction};
 use kvorum_protocol::{Class, Command, LogIndex, LogTimeMs, Op, Request};
@@ -94,15 +95,20 @@ impl<'a> DryRun<'a> {
         self.has_changed.set(true);
     }
 
-    /// Notes that a command has looked up a key.
-    fn note(&self, found: &Found<'_>) {
+    /// Notes that a command has looked up a key, and returns what that command sees.
+    fn note<'f>(&self, key: &[u8], found: Found<'f>) -> Found<'f> {
         if found.deadline.is_some_and(|deadline| deadline <= self.time()) {
             self.change();
         }
+        match self.is_in_memory(key) {
+            true => found,
+            // The reply is void by now.
+            false => Found { value: LazyValue::Resident(Value::String(b"")), ..found },
+        }
     }
 
-    /// Whether a key may be looked up. Only its entry can wait for a value that is on the disk.
-    fn is_at_hand(&self, key: &[u8]) -> bool {
+    /// Whether a key's value is in memory. Otherwise it needs an entry, which can wait for it.
+    fn is_in_memory(&self, key: &[u8]) -> bool {
         let (store, db_index) = (&self.state.store, self.state.metadata.db_index(self.database()));
         let is_absent =
             store.tier.is_some() && store.item(db_index, key).is_some_and(Item::is_absent);
@@ -157,18 +163,16 @@ impl Keyspace for DryRun<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.view.find(key).filter(|_| self.is_at_hand(key)).inspect(|found| self.note(found))
+        self.view.find(key).map(|found| self.note(key, found))
     }
 
     fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
-        self.view
-            .find_with_attributes(key)
-            .filter(|_| self.is_at_hand(key))
-            .inspect(|(found, _)| self.note(found))
+        let (found, attributes) = self.view.find_with_attributes(key)?;
+        Some((self.note(key, found), attributes))
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedString> {
-        self.is_at_hand(key).then(|| self.view.share(key))?
+        self.is_in_memory(key).then(|| self.view.share(key))?
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -176,7 +180,12 @@ impl Keyspace for DryRun<'_> {
     }
 
     fn scan(&self, at: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
-        self.all_keys().scan(at, count, each)
+        // The writer sorts a page, and so does this.
+        let mut keys = Vec::new();
+        let next = self.all_keys().scan(at, count, &mut |key, _| keys.push(key.to_vec()));
+        keys.sort_unstable();
+        keys.iter().for_each(|key| _ = self.find(key).inspect(|found| each(key, found)));
+        next
     }
 
     fn range(
@@ -191,6 +200,13 @@ impl Keyspace for DryRun<'_> {
 
     fn each(&self, each: &mut dyn FnMut(&[u8])) {
         self.all_keys().each(each);
+    }
+
+    fn each_matching(&self, is_match: &mut dyn FnMut(&[u8]) -> bool, each: &mut dyn FnMut(&[u8])) {
+        let mut keys = Vec::new();
+        self.each(&mut |key| keys.extend(is_match(key).then(|| key.to_vec())));
+        keys.sort_unstable();
+        keys.iter().for_each(|key| each(key));
     }
 
     fn walk(&self, from: u64, visit: Visit<'_>) -> ControlFlow<()> {

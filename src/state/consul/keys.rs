@@ -97,7 +97,7 @@ impl<'s> Keys<'s> {
     /// # Errors
     /// The text of an error reply, if they exceed a limit.
     pub fn read(self, operations: &[Operation<'_>]) -> Checked<Outcome> {
-        self.draft(operations).map(|draft| draft.outcome)
+        self.draft(operations, self.store.applied()).map(|draft| draft.outcome)
     }
 
     /// Returns the outcome of operations that would change nothing in an entry at `time`.
@@ -115,11 +115,15 @@ impl<'s> Keys<'s> {
         if operations.iter().any(needs_entry) {
             return None;
         }
-        let draft = self.draft(operations).ok()?;
+        let draft = self.draft(operations, store.applied().next()).ok()?;
         draft.changes.is_empty().then_some(draft.outcome)
     }
 
-    fn draft<'o: 's>(self, operations: &'o [Operation<'o>]) -> Checked<Draft<'s, 'o>> {
+    fn draft<'o: 's>(
+        self,
+        operations: &'o [Operation<'o>],
+        version: LogIndex,
+    ) -> Checked<Draft<'s, 'o>> {
         let trees: Vec<_> =
             operations.iter().filter(|it| it.verb.is_tree()).map(|it| it.key.as_bytes()).collect();
         check_limit("the number of operations on trees", trees.len(), CONSUL_TREE_OPERATIONS_MAX)?;
@@ -129,6 +133,7 @@ impl<'s> Keys<'s> {
             .each_with_prefixes(trees, |it| names.extend(name_of(it)));
         let mut draft = Draft {
             keys: self,
+            version,
             changes: BTreeMap::new(),
             names: has_trees.then(|| names.into_iter().collect()),
             outcome: Outcome::default(),
@@ -164,6 +169,8 @@ type Contents<'v> = (&'v [u8], Facts);
 /// A transaction whose changes are not stored yet.
 struct Draft<'s, 'o> {
     keys: Keys<'s>,
+    /// The index of its entry.
+    version: LogIndex,
     /// `None` for a deleted key.
     changes: BTreeMap<&'s str, Option<Contents<'o>>>,
     /// Includes the keys that its operations on trees would find now, if it has such operations.
@@ -295,7 +302,7 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
         found: Option<Contents<'s>>,
     ) -> Result<(), Failure> {
         let Operation { verb, key, value, flags, session, .. } = operation;
-        let version = self.keys.store.applied().0;
+        let version = self.version.0;
         if item.is_some_and(|item| !item.is_string()) {
             return error(format!(r#"key "{key}" holds a Redis collection; use another key"#));
         }
@@ -330,7 +337,7 @@ impl Writer<'_, '_> {
             .filter(|it| *it < DATABASES)
             .ok_or("ERR invalid database")?;
         let Draft { changes, outcome, .. } =
-            Keys::new(self.keys.store, db_index)?.draft(operations)?;
+            Keys::new(self.keys.store, db_index)?.draft(operations, self.keys.store.applied())?;
         let changes: Vec<_> = changes.into_iter().map(|(key, it)| (key.to_owned(), it)).collect();
         for (key, contents) in changes {
             let name = key.as_bytes();

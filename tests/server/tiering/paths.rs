@@ -161,6 +161,15 @@ fn commands_on_keys_alone_read_no_value() {
 }
 
 #[test]
+fn a_script_that_changes_nothing_sees_cold_keys() {
+    let (_server, mut client) = start(&[]);
+    fill(&mut client);
+    let scan = "EVAL return(#redis.call('SCAN',0,'COUNT',9999)[2]) 0";
+    assert_eq!(ask(&mut client, scan), format!(":{KEYS}"));
+    assert_eq!(client.pipeline(&["SET k1 x NX", "DEL k2", "EXISTS k2"]).concat(), "$-1 :1 :0 ");
+}
+
+#[test]
 fn a_command_that_waits_for_a_value_runs_and_counts_once() {
     let (_server, mut client) = start(&[]);
     ask(&mut client, "SET key 1");
