@@ -20,6 +20,9 @@ pub(crate) struct Distance {
     /// It is 0 if replies do not wait for the sync.
     sync_us: f64,
     round_trip_us: Option<f64>,
+    /// Whether the reply to a write waits for another node, and whether that to a read does.
+    has_remote_writes: bool,
+    has_remote_reads: bool,
 }
 
 impl Distance {
@@ -39,7 +42,12 @@ impl Distance {
             |name| status.split(' ').find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
         let number = |name| value(name)?.parse().ok();
         let sync_us = if value("fsync")? == "always" { number("sync_us")? } else { 0.0 };
-        let distance = Distance { sync_us, round_trip_us: number("round_trip_us") };
+        let distance = Distance {
+            sync_us,
+            round_trip_us: number("round_trip_us"),
+            has_remote_writes: value("w") != Some("1"),
+            has_remote_reads: value("r") != Some("1") && value("read_lease") != Some("yes"),
+        };
         (sync_us + distance.round_trip_us.unwrap_or(0.0) > 0.0).then_some(distance)
     }
 
@@ -55,9 +63,11 @@ impl fmt::Display for Distance {
         if let Some(us) = self.round_trip_us {
             write!(f, ", round trip between nodes {:.2} ms", us / 1e3)?;
         }
-        let writes = rate(self.sync_us + self.round_trip_us.unwrap_or(0.0));
+        let writes = rate(
+            self.sync_us + self.round_trip_us.filter(|_| self.has_remote_writes).unwrap_or(0.0),
+        );
         write!(f, "; a client that waits for each reply gets at most {writes} writes")?;
-        if let Some(us) = self.round_trip_us {
+        if let Some(us) = self.round_trip_us.filter(|_| self.has_remote_reads) {
             write!(f, " or {} reads", rate(us))?;
         }
         f.write_str(" a second")
@@ -73,6 +83,8 @@ mod tests {
         let text = |status| Distance::parse(status).map(|it| it.to_string());
         let cluster = text("id=1 fsync=always sync_us=3000 round_trip_us=1000").unwrap();
         assert!(cluster.ends_with("at most 250 writes or 1,000 reads a second"), "{cluster}");
+        let leased = text("fsync=always read_lease=yes sync_us=3000 round_trip_us=1000").unwrap();
+        assert!(leased.ends_with("at most 250 writes a second"), "{leased}");
         assert!(text("fsync=always sync_us=2000").unwrap().ends_with("500 writes a second"));
         assert_eq!([text("fsync=never sync_us=2000"), text("fsync=always")], [None, None]);
     }

@@ -9,6 +9,7 @@
 
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, Arguments, Reply, elements, parse_integer};
 
 use crate::classify::blocking::blocking_of;
@@ -20,9 +21,9 @@ use crate::words::is;
 
 const MARKER: &str = "PIPELINE";
 
-/// A pipeline ends before the command whose reply would exceed this total. On its own, that command
-/// may have a longer reply. The outcome of log entries depends on it.
-const REPLY_BYTES_MAX: usize = 1 << 20;
+/// A pipeline ends after the command whose reply exceeds this total. That command must have its
+/// usual limit, or it could fail after its write. The outcome of log entries depends on both.
+const REPLY_BYTES_SOFT: usize = 1 << 20;
 
 /// A transaction that starts with `PIPELINE`.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +38,7 @@ impl<'a> Pipeline<'a> {
         builder
     }
 
-    /// Whether a command has the same effect and reply in a pipeline as on its own.
+    /// Whether a command has the same effect and reply in a pipeline as on its own, on all nodes.
     #[must_use]
     pub fn takes(args: Arguments<'_>) -> bool {
         PlainCommand::of(args).is_some() || matches!(blocking_of(args), Some(Ok(_)))
@@ -79,10 +80,9 @@ impl<'a> Pipeline<'a> {
         let (first, mut count) = (out.len(), 0);
         for call in self.calls() {
             let start = out.len();
-            // The pages of `SCAN` differ between nodes, so they must not count towards the limit.
-            let has_run = start < first + REPLY_BYTES_MAX
+            let has_run = start < first + REPLY_BYTES_SOFT
                 && Pipeline::takes(Args::new().load(call))
-                && run(call, first + REPLY_BYTES_MAX, out);
+                && run(call, first + REPLY_BYTES_MAX - REPLY_BYTES_SOFT, out);
             let is_null = matches!(&out[start..], b"*-1\r\n" | b"_\r\n");
             if !has_run || is_null && blocking_of(Args::new().load(call)).is_some() {
                 out.truncate(start);

@@ -89,7 +89,7 @@ fn exec_is_aborted_after_a_watch_without_a_leader_unless_that_is_repeated() {
 }
 
 #[test]
-fn pipelined_transactions_on_other_keys_reach_the_log_without_a_round() {
+fn pipelined_transactions_reach_the_log_without_a_round() {
     let flags = ["--election-timeout-ms", "4000", "--quorum-timeout-ms", "60000"];
     let cluster = Cluster::start_with(3, 0, &flags);
     let (leader, followers) = (cluster.leader(), cluster.followers());
@@ -99,10 +99,10 @@ fn pipelined_transactions_on_other_keys_reach_the_log_without_a_round() {
     let last = || cluster.node(leader).status("last").parse::<u64>().unwrap();
     let before = last();
     followers.iter().for_each(|id| cluster.pause(*id));
-    // The second transaction on `a` must see the first, and a missing key needs a round.
+    // The second transaction on `a` must see the first.
     ["a", "b", "c", "a", "missing"].iter().for_each(|key| send_transaction(&mut client, key));
-    until("three transactions are in the log", || (last() >= before + 3).then_some(()));
-    assert_eq!(last(), before + 3);
+    until("all transactions are in the log", || (last() >= before + 5).then_some(()));
+    assert_eq!(last(), before + 5);
     followers.iter().for_each(|id| cluster.resume(*id));
     for count in [1, 1, 1, 2, 1] {
         let replies = [(); 4].map(|()| client.next());

@@ -209,3 +209,64 @@ fn pipelined_watches_lose_no_update() {
     });
     assert_eq!(ask(&mut client, "INCRBY n 0"), format!(":{total}"));
 }
+
+#[test]
+fn a_pipeline_returns_long_replies_and_leaves_a_blocked_client_its_element() {
+    let server = Server::start(&[]);
+    let [mut client, mut waiter] = [(); 2].map(|()| Resp::connect(server.address()));
+    let long = "x".repeat(2 << 20);
+    client.pipeline(&[&format!("SET long {long}"), "RPUSH jobs 1 2"]);
+    let replies = client.pipeline(&["BLPOP jobs 0", "GETDEL long", "INCRBYFLOAT n 1.5"]);
+    assert!(replies[1..].concat() == format!("$2097152 {long} $3 1.5 "));
+    waiter.send(&["BLPOP", "other", "0"]);
+    until("it blocks", || ask(&mut client, "INFO clients").find("blocked_clients:1"));
+    let replies = client.pipeline(&["BLPOP jobs 0", "RPUSH other x", "LPOP other"]);
+    assert_eq!(replies[1..].concat() + &waiter.next(), ":1 $-1 *2 $5 other $1 x ");
+}
+
+#[test]
+fn a_connection_that_is_closed_gets_the_replies_to_all_applied_commands() {
+    let cluster = Cluster::start_with(3, 0, PATIENT);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let [mut admin, mut client] = [(); 2].map(|()| Resp::connect(cluster.address(leader)));
+    ask(&mut admin, "RPUSH jobs 1");
+    let (id, before) = (ask(&mut client, "CLIENT ID"), last_index(&cluster));
+    followers.iter().for_each(|id| cluster.pause(*id));
+    thread::scope(|scope| {
+        let lines = ["INCR n", "TIME", "INCR n", "BLPOP jobs 0", "INCR n"];
+        let replies = scope.spawn(move || client.pipeline(&lines));
+        cluster.node(leader).wait_for_status("last", |last| last >= before + 3);
+        assert_eq!(ask(&mut admin, &format!("CLIENT KILL ID {}", &id[1..])), ":1");
+        followers.iter().for_each(|id| cluster.resume(*id));
+        assert_eq!(replies.join().unwrap()[2..].concat(), ":2 *2 $4 jobs $1 1 :3 ");
+    });
+}
+
+#[test]
+fn a_transaction_whose_watch_is_answered_is_not_sent_to_the_next_leader() {
+    let flags = ["--read-lease-ms=2000", "--quorum-timeout-ms=60000", "--election-timeout-ms=3000"];
+    let mut cluster = Cluster::start_with(3, 0, &flags);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let mut first = Resp::connect(cluster.address(leader));
+    ask(&mut first, "INCR n");
+    until("it has the lease", || {
+        (cluster.node(leader).status("read_lease") == "yes").then_some(())
+    });
+    let before = last_index(&cluster);
+    followers.iter().for_each(|id| cluster.kill(*id));
+    thread::scope(|scope| {
+        let lines = ["WATCH lock", "GET lock", "MULTI", "SET lock first", "EXEC"];
+        let replies = scope.spawn(move || first.pipeline(&lines));
+        until("it is logged, or the leader has stepped down", || {
+            let node = cluster.node(leader);
+            (node.status_number("last") > before || node.status("role") != "leader").then_some(())
+        });
+        cluster.pause(leader);
+        followers.iter().for_each(|id| cluster.start_node(*id));
+        let mut second = Resp::connect(cluster.address(cluster.leader_of(&followers)));
+        assert_eq!(ask(&mut second, "SET lock second NX"), "+OK");
+        cluster.resume(leader);
+        let replies = replies.join().unwrap();
+        assert!(replies[1] != "$-1 " || replies[4] != "*1 +OK ", "{replies:?}");
+    });
+}

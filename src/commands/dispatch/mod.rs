@@ -173,8 +173,8 @@ fn queue<'a>(
     Ok(Action::Reply)
 }
 
-/// Whether a command for which [`dispatch`] returned [`Action::Barrier`] changes nothing, and reads
-/// nothing that the connection can change without a barrier. Later commands need not wait for it.
+/// Whether a command for which [`dispatch`] returned [`Action::Barrier`] only reports something.
+/// Later commands need not wait for it, so its statistics may already include them.
 #[must_use]
 pub fn only_reports(args: Arguments<'_>) -> bool {
     const NAMES: [&str; 23] = [

@@ -23,7 +23,7 @@ pub(crate) mod replica_wait;
 mod write_queue;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
@@ -31,7 +31,7 @@ use kvorum_protocol::LogIndex;
 
 use crate::legacy::forwards::Forwards;
 use crate::machine::Machine;
-use crate::output::{Answer, Replies};
+use crate::output::{Answer, Replies, ReplyTo};
 use crate::refusal::Refusal;
 use crate::requests::admission::Admission;
 use crate::requests::dry_runs::DryRuns;
@@ -53,6 +53,8 @@ pub(crate) struct Requests {
     pub(crate) queries: ReadQueries,
     rounds: HeldReads,
     times: WatchTimes,
+    /// On a leader, the first read that is pinned to each recent entry, and that entry.
+    pins: VecDeque<(ReplyTo, LogIndex)>,
     pub(crate) dry_runs: DryRuns,
     origins: Origins,
     pub(crate) waits: Waits,
@@ -78,6 +80,7 @@ impl Requests {
             queries: ReadQueries::new(first_query_id),
             rounds: HeldReads::default(),
             times: WatchTimes::default(),
+            pins: VecDeque::new(),
             dry_runs: DryRuns::default(),
             origins: Origins::default(),
             waits: Waits::default(),

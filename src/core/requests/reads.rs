@@ -517,8 +517,11 @@ impl Requests {
             return self.forwarding.pin_reads(first);
         }
         let next = machine.raft.log().next_index();
-        self.reads.awaits_exactly(first, LogIndex(next.0 - 1))
-            || machine.applied().next() == next && self.rounds.holds_latest(first, next)
+        let is_pinned = self.reads.awaits_exactly(first, LogIndex(next.0 - 1))
+            || machine.applied().next() == next && self.rounds.holds_latest(first, next);
+        while self.pins.pop_front_if(|(_, index)| *index <= machine.applied()).is_some() {}
+        self.pins.extend(is_pinned.then_some((first, next)));
+        is_pinned
     }
 
     /// Sends the queries of this turn.

@@ -47,6 +47,11 @@ impl<C> Waiters<C> {
         })
     }
 
+    /// Whether a command waits on this key in any database.
+    pub fn awaits_key(&self, key: &[u8]) -> bool {
+        self.queues.has_key(key)
+    }
+
     /// Drops the changes on a node that has no other members.
     #[inline]
     pub fn forget_changed_tickets(&mut self) {

@@ -251,6 +251,9 @@ impl Connection {
         if !self.awaits_request() {
             self.defer_input(std::mem::take(&mut ahead));
         }
+        if self.close_state != CloseState::Open && self.frontend.has_due_command() {
+            self.frontend.end_due_commands(&mut self.client, turn, self.outbox.buffer(pool));
+        }
         if let Some(next) = self.send(pool) {
             return next;
         }

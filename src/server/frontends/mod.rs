@@ -123,6 +123,9 @@ pub trait Protocol {
         false
     }
 
+    /// Replies to the [due commands](Protocol::has_due_command) of a connection that is closing.
+    fn end_due_commands(&mut self, _: &mut ClientState, _: &mut Turn<'_>, _out: &mut Vec<u8>) {}
+
     /// Whether to delay `unsent_bytes` of replies until the next one.
     fn delays_output(&self, _unsent_bytes: usize) -> bool {
         false
@@ -226,6 +229,15 @@ impl Protocol for Frontend {
 
     fn has_due_command(&self) -> bool {
         dispatch!(self, it => it.has_due_command(), false)
+    }
+
+    fn end_due_commands(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        dispatch!(self, it => it.end_due_commands(client, turn, out), ())
     }
 
     #[inline]

@@ -106,7 +106,7 @@ fn commands_are_found_by_name_key_and_time_without_their_values() {
     }
     client.received();
     wait_for_clock(1);
-    client.ask(&["UNLINK", "user:1", "user:2"]);
+    client.ask(&["UNLINK", "user:1", "n"]);
     // A clean shutdown archives the rest, unless the disk takes more than a second.
     if server.terminate().stderr.contains("the archive lacks entries") {
         server.start_again();

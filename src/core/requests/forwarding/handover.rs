@@ -65,6 +65,13 @@ impl Requests {
         let mut reads = rounds.end(machine.raft.log().applied(), &mut self.replies);
         self.reads.end_leadership(&mut reads, &mut self.replies);
         reads.sort_by_key(|read| read.arrival);
+        for (first, index) in std::mem::take(&mut self.pins) {
+            // A write whose pinned reads are answered is valid only at its own index.
+            let is_first = |to: ReplyTo| (to.connection, to.tag) == (first.connection, first.tag);
+            if indexes.binary_search(&index).is_ok() && !reads.iter().any(|it| is_first(it.to)) {
+                self.forwarding.writes.forbid_resending(number_from(index), first.connection);
+            }
+        }
         for UnansweredRead { to, read, deadline, arrival, condition } in reads {
             let before = number_from(arrival);
             let held = HeldRead { to, read, deadline, after: before - 1, before };

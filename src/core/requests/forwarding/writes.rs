@@ -53,6 +53,8 @@ struct Write {
     voters: Option<usize>,
     /// Once it is sent: its sequence number, or its index if this node has appended it.
     position: u64,
+    /// Whether it is sent again if its entry is lost.
+    is_resent: bool,
 }
 
 impl Write {
@@ -137,6 +139,14 @@ impl Writes {
         Some(self.queue[at].to?.connection)
     }
 
+    /// Makes a connection's write fail if its entry is lost.
+    pub(super) fn forbid_resending(&mut self, number: u64, connection: u64) {
+        if let Ok(at) = self.queue.binary_search_by_key(&number, |write| write.number) {
+            let write = &mut self.queue[at];
+            write.is_resent &= write.to.is_none_or(|to| to.connection != connection);
+        }
+    }
+
     /// Whether a client has a long pipeline in flight. An internal connection serves many clients.
     fn is_bulk_load(&self, connection: u64) -> bool {
         connection < ReplyTo::INTERNAL
@@ -167,6 +177,7 @@ impl Writes {
             command,
             voters,
             position: 0,
+            is_resent: true,
         });
         let pipeline = self.pipelines.entry(to.connection).or_default();
         *pipeline = Pipeline { last_number: number, bytes: pipeline.bytes.saturating_add(length) };
@@ -434,6 +445,11 @@ impl Forwarding {
     ) -> Match {
         let (origin, writes) = (self.origin, &mut self.writes);
         if term > writes.term {
+            for write in writes.queue.range_mut(..writes.sent).filter(|it| !it.is_resent) {
+                release(&mut writes.pipelines, write);
+                let answer = Answer::Refused(Refusal::Busy);
+                out.replies.extend(write.to.take().map(|to| Reply { to, answer }));
+            }
             writes.sent = 0;
             writes.drop_answered();
         }

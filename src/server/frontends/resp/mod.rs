@@ -93,6 +93,17 @@ impl Protocol for RespFrontend {
 
     fn has_due_command(&self) -> bool {
         self.reports.front().is_some_and(|(tag, _)| self.replies.is_oldest(*tag))
+            || self.replies.is_empty() && self.pipeline.as_ref().is_some_and(|it| it.has_replies())
+    }
+
+    fn end_due_commands(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        self.run_reports(client, turn, false, out);
+        self.abandon_pipeline(out);
     }
 
     fn serve(

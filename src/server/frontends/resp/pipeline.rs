@@ -10,8 +10,8 @@ use kvorum_commands::{Mode, Pipeline, blocking_of};
 use kvorum_core::conditions::OUTAGE_TIMEOUTS;
 use kvorum_protocol::catalog::{check_call, is_read};
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
-use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape};
-use kvorum_protocol::{Command, Op, Request, Response};
+use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, encode};
+use kvorum_protocol::{Command, LogIndex, Op, Request, Response};
 
 use super::RespFrontend;
 use crate::request::{ClientState, Pause, RequestOptions, Turn};
@@ -33,6 +33,11 @@ pub enum OpenPipeline {
 }
 
 impl OpenPipeline {
+    /// Whether it has replies that the connection has yet to take.
+    pub fn has_replies(&self) -> bool {
+        matches!(self, OpenPipeline::Answered { replies, .. } if !replies.is_empty())
+    }
+
     /// Takes the response to a request, and returns whether that is the pipeline.
     pub fn complete(&mut self, to: u32, response: &Response<'_>) -> bool {
         let OpenPipeline::Submitted { tag, commands } = *self else { return false };
@@ -123,6 +128,10 @@ impl RespFrontend {
             }
             builder.call(database, args.from(0));
             rest = &rest[consumed..];
+            // A blocked client gets a pushed element before the next command runs.
+            if args.from(1).any(|word| turn.waiters.awaits_key(word)) {
+                break;
+            }
         }
         builder
     }
@@ -147,6 +156,17 @@ impl RespFrontend {
                 );
                 Err(Pause::Close)
             }
+        }
+    }
+
+    /// Sends the replies of the commands that have run, although these stay in the input.
+    pub(super) fn abandon_pipeline(&mut self, out: &mut Vec<u8>) {
+        let pipeline = self.pipeline.take_if(|it| it.has_replies());
+        let Some(OpenPipeline::Answered { replies, .. }) = pipeline.as_deref() else { return };
+        for reply in replies {
+            let (version, response) =
+                (self.state.version(), Response::Reply { version: LogIndex(0), reply });
+            self.replies.reply(out, |out| encode(out, version, Shape::Written, &response));
         }
     }
 
