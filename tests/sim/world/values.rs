@@ -28,7 +28,8 @@ impl<T: Test> World<T> {
                 true => MemoryVolume::beside(self.machines[place].disk.handle()),
                 false => MemoryVolume::default(),
             };
-            let volume = volume.seeded(self.now as u32 ^ (place as u32) << 28);
+            let seed = (self.now ^ (place as u64) << 28) & u64::from(u32::MAX);
+            let volume = volume.seeded(seed.try_into().expect("it is masked"));
             ValueThreads { tiering: volume.spilling_everything(), volume, is_scheduled: false }
         })
     }

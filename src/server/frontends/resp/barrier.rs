@@ -39,7 +39,8 @@ impl RespFrontend {
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        if !self.replies.is_empty() && !(only_reports(args) && self.reports.len() < REPORTS_MAX) {
+        let may_wait = || only_reports(args) && self.reports.len() < REPORTS_MAX;
+        if !self.replies.is_empty() && !may_wait() {
             return Err(Pause::Replies);
         }
         if turn.server.discovery.awaits_election(turn.now.monotonic, turn.node)
