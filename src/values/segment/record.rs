@@ -81,7 +81,7 @@ impl Extent {
         Place { segment: self.segment.number, offset: self.offset, len: self.len }
     }
 
-    /// Reads the value while the store waits. Damage [ends the process](Host::abort).
+    /// Reads the value while the store waits. Damage [ends the process](crate::Host::abort).
     pub fn read_now<T>(&self, copy: impl Fn(&[u8]) -> T) -> T {
         let shared = &self.segment.shared;
         shared.counters.blocking_reads.fetch_add(1, Relaxed);
@@ -110,7 +110,7 @@ impl Extent {
         self.map(&self.segment).unwrap_or_else(|| self.abort("it is no longer readable".into()))
     }
 
-    /// [Ends the process](Host::abort), because a running command cannot use the value.
+    /// [Ends the process](crate::Host::abort), because a running command cannot use the value.
     pub fn abort(&self, cause: String) -> ! {
         self.segment.shared.host.abort(&self.damage(cause))
     }
