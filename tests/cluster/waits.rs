@@ -226,19 +226,22 @@ fn a_pipeline_returns_long_replies_and_leaves_a_blocked_client_its_element() {
 
 #[test]
 fn a_connection_that_is_closed_gets_the_replies_to_all_applied_commands() {
-    let cluster = Cluster::start_with(3, 0, PATIENT);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let cluster = Cluster::start_with(3, 0, &[PATIENT, &["--write-quorum=all"]].concat());
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let [mut admin, mut client] = [(); 2].map(|()| Resp::connect(cluster.address(leader)));
-    ask(&mut admin, "RPUSH jobs 1");
-    let (id, before) = (ask(&mut client, "CLIENT ID"), last_index(&cluster));
-    followers.iter().for_each(|id| cluster.pause(*id));
+    admin.pipeline(&["RPUSH jobs 1", "ACL SETUSER app on >secret ~* +@all"]);
+    assert_eq!(ask(&mut client, "AUTH app secret"), "+OK");
+    let before = last_index(&cluster);
+    cluster.pause(follower);
     thread::scope(|scope| {
         let lines = ["INCR n", "TIME", "INCR n", "BLPOP jobs 0", "INCR n"];
-        let replies = scope.spawn(move || client.pipeline(&lines));
-        cluster.node(leader).wait_for_status("last", |last| last >= before + 3);
-        assert_eq!(ask(&mut admin, &format!("CLIENT KILL ID {}", &id[1..])), ":1");
-        followers.iter().for_each(|id| cluster.resume(*id));
-        assert_eq!(replies.join().unwrap()[2..].concat(), ":2 *2 $4 jobs $1 1 :3 ");
+        let replies = scope.spawn(move || (client.pipeline(&lines), client.try_next()));
+        cluster.node(leader).wait_for_status("applied", |applied| applied >= before + 3);
+        admin.send(&["ACL", "DELUSER", "app"]);
+        cluster.node(leader).wait_for_status("applied", |applied| applied >= before + 4);
+        cluster.resume(follower);
+        let (replies, next) = replies.join().unwrap();
+        assert_eq!((replies[2..].concat().as_str(), next), (":2 *2 $4 jobs $1 1 :3 ", None));
     });
 }
 

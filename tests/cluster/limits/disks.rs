@@ -144,9 +144,12 @@ fn writes_that_free_nothing_leave_the_end_of_the_log_to_deletions() {
     assert_eq!(run_until_refused(&mut client, 10, (0..1000).map(set_large)), None);
     let _ballast = disk.fill_completely();
     let message = format!("PUBLISH channel {}", "m".repeat(VALUE_BYTES));
-    for line in [&message, "DEL absent"] {
+    // A shorter deletion that finds nothing is not logged.
+    let deletion = String::from_iter((0..5000).map(|it| format!(" absent{it:060}")));
+    for line in [&message, &format!("DEL{deletion}")] {
         assert!(run_until_refused(&mut client, 1, (0..9999).map(|_| line.to_owned())).is_some());
     }
+    assert_eq!(ask(&mut client, "DEL absent"), ":0");
     recover(&mut client, 1000);
 }
 
