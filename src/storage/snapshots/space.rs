@@ -17,7 +17,7 @@ const SHRUNK_BYTES_MIN: u64 = 32 << 20;
 /// The files count as large from this fraction of their share.
 const LARGE_PART: u64 = 8;
 
-/// The same for the quota of the value files, which is a smaller part of the disk.
+/// The value files count as large from this fraction of their quota, which is a smaller share.
 const LARGE_VALUES_PART: u64 = 3;
 
 /// The delay before the files of deleted data are dropped. A queue may soon be long again.

@@ -442,7 +442,8 @@ impl RespFrontend {
             self.track(client, turn, request);
         }
         let done = match action {
-            _ if let Some(reply) = &pipelined => {
+            _ if pipelined.is_some() => {
+                let reply = pipelined.as_deref().unwrap_or_default();
                 let (version, response) =
                     (self.state.version(), Response::Reply { version: LogIndex(0), reply });
                 self.errors.note_response(version, command, Shape::Written, &response);
