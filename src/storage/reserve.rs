@@ -71,6 +71,15 @@ pub(crate) fn make_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> io::Re
     }
 }
 
+/// Returns the free space, without what the reserve lacks of `kept_bytes`. That part is free for a
+/// moment whenever it passes to a snapshot or back, and no other file may take it then.
+pub(crate) fn unreserved_bytes(disk: &dyn Disk, kept_bytes: u64) -> io::Result<u64> {
+    // In the opposite order, a claim between the two calls would make the space count twice.
+    let free = disk.free_bytes()?;
+    let lacking = if kept_bytes > 0 { kept_bytes.saturating_sub(size(disk)) } else { 0 };
+    Ok(free.saturating_sub(lacking))
+}
+
 /// Frees space for a snapshot of `bytes`, and returns whether it is so scarce that the snapshot
 /// should allocate it at once.
 ///

@@ -47,6 +47,13 @@ impl Strace {
         Strace::attach(pid, &["-P", file, "-e", trace, "-e", inject, "-o", record])
     }
 
+    /// Delays each opening of one file.
+    pub fn delay_open(pid: u32, file: &Path, delay: &str) -> Strace {
+        let (file, inject) =
+            (file.to_str().expect("UTF-8"), format!("inject=all:delay_enter={delay}"));
+        Strace::attach(pid, &["-P", file, "-e", "trace=/^open", "-e", &inject, "-o", "/dev/null"])
+    }
+
     fn attach(pid: u32, arguments: &[&str]) -> Strace {
         Strace::try_attach(pid, arguments).unwrap_or_else(|reason| panic!("{reason}"))
     }

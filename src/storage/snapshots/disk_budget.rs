@@ -10,7 +10,7 @@ use super::{Snapshots, catch_up};
 use crate::SnapshotJob;
 use crate::budget::{Budget, scale};
 use crate::snapshot::SnapshotInfo;
-use crate::wal::LogBudget;
+use crate::wal::{LogBudget, ReserveUse};
 
 /// A snapshot's head and end take less than this, and the headers and the padding of its chunks
 /// less than this fraction of it.
@@ -110,16 +110,17 @@ impl Snapshots {
             self.is_wanted |= self.stopped.resume(now, node, self.kept.first());
             self.resize_reserve(now);
         }
-        let reserve_bytes_min = match node.raft().log().capacity().last_bytes() {
-            _ if !is_over_limit => None,
+        let reserve = match node.raft().log().capacity().last_bytes() {
             // Not even a flush would fit, as after an earlier release has filled the disk.
-            Some(..FRAME_BYTES) => Some(2 * FRAME_BYTES),
-            _ => self.space.reserve_bytes_min(now),
+            Some(..FRAME_BYTES) if is_over_limit => {
+                ReserveUse { kept_bytes: 2 * FRAME_BYTES, may_shrink: true }
+            }
+            _ => self.space.reserve_use(now, is_over_limit),
         };
         LogBudget {
             segment_bytes_max: if is_log_full { 0 } else { budget.segment },
             recycle_bytes_max: self.space.recycled_bytes_max(),
-            reserve_bytes_min,
+            reserve,
         }
     }
 

@@ -10,6 +10,7 @@ use kvorum_core::Instant;
 
 use crate::budget::scale;
 use crate::reserve;
+use crate::wal::ReserveUse;
 
 /// The data has shrunk once it has lost half of its peak, and this much or a part of the share.
 const SHRUNK_BYTES_MIN: u64 = 32 << 20;
@@ -167,9 +168,13 @@ impl Space {
         unused.checked_ilog2().map_or(0, |bits| 1 << bits)
     }
 
-    /// Returns the size to which the log may shrink the reserve, while keys are being deleted.
-    pub fn reserve_bytes_min(&self, now: Instant) -> Option<u64> {
-        (now < self.deletes_until).then(|| reserve::snapshot_part(self.peak_bytes))
+    /// Returns the log's use of the reserve. Its part for a snapshot comes first on a full disk. The
+    /// log gets the rest while keys are being deleted.
+    pub fn reserve_use(&self, now: Instant, is_over_limit: bool) -> ReserveUse {
+        let may_shrink = is_over_limit && now < self.deletes_until;
+        let is_kept = may_shrink || self.is_short();
+        let kept_bytes = if is_kept { reserve::snapshot_part(self.peak_bytes) } else { 0 };
+        ReserveUse { kept_bytes, may_shrink }
     }
 
     /// Returns the size that the reserve should be given now, if any, beside a snapshot of

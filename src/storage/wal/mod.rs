@@ -74,8 +74,17 @@ pub struct LogBudget {
     pub segment_bytes_max: u64,
     /// See [`WalConfig::recycle_bytes_max`].
     pub recycle_bytes_max: u64,
-    /// The size to which new segments may shrink the file `reserve`, if they may.
-    pub reserve_bytes_min: Option<u64>,
+    /// How new segments treat the file `reserve`.
+    pub reserve: ReserveUse,
+}
+
+/// The terms on which new segments get space on a full disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReserveUse {
+    /// The space that they leave for the reserve, even while the file does not hold it.
+    pub kept_bytes: u64,
+    /// Whether they may shrink the reserve to that size.
+    pub may_shrink: bool,
 }
 
 /// Settings of the log.

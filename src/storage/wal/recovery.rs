@@ -268,7 +268,7 @@ fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recover
     let identity = config.identity;
     let name = segment_name(1);
     let position = Position::default();
-    let spare = prepare(&*disk, 1, config.segment_bytes(1), None, Pace::Full)
+    let spare = prepare(&*disk, 1, config.segment_bytes(1), None, 0, Pace::Full)
         .map_err(|source| io_error(&*disk, "create", &name, source))?;
     let header = start_header(&identity, &spare, &position);
     start_segment(&*spare.file, &header)

@@ -367,7 +367,7 @@ impl Plan {
         identity: &Identity,
     ) -> io::Result<()> {
         let bytes = config.segment_bytes(self.sequence);
-        let spare = prepare(disk, self.sequence, bytes, None, Pace::Full)?;
+        let spare = prepare(disk, self.sequence, bytes, None, 0, Pace::Full)?;
         start_segment(&*spare.file, &start_header(identity, &spare, &Position::default()))
     }
 

@@ -8,6 +8,7 @@ use crate::support::disk::{self, SmallDisk};
 use crate::support::process::succeeds;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
+use crate::support::strace::{self, Strace};
 use crate::support::until;
 
 const DISK_MIB: u64 = 128;
@@ -151,6 +152,23 @@ fn writes_that_free_nothing_leave_the_end_of_the_log_to_deletions() {
     }
     assert_eq!(ask(&mut client, "DEL absent"), ":0");
     recover(&mut client, 1000);
+}
+
+#[test]
+fn the_log_does_not_take_the_reserve_from_a_snapshot_that_is_slow_to_start() {
+    let started = strace::is_allowed().then(|| start(3 * DISK_MIB, &[])).flatten();
+    let Some((disk, server, mut client)) = started else { return };
+    assert_eq!(run_until_refused(&mut client, 10, (0..1000).map(set_large)), None);
+    let _ballast = disk.fill_completely();
+    let message = format!("PUBLISH channel {}", "m".repeat(VALUE_BYTES));
+    assert!(run_until_refused(&mut client, 1, (0..9999).map(|_| message.clone())).is_some());
+    // The log tries to create its next segment once a second.
+    let slow = Strace::delay_open(server.pid(), &server.data().join("snapshot.tmp"), "3s");
+    let deletion = String::from_iter((100..1000).map(|key| format!(" {key}")));
+    assert_eq!(ask(&mut client, &format!("DEL{deletion}")), ":900");
+    until("a snapshot fits", || ask(&mut client, "SAVE").find("+OK"));
+    slow.detach();
+    until("writes resume", || ask(&mut client, &set_large(0)).find("+OK"));
 }
 
 #[test]

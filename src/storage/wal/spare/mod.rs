@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use super::ReserveUse;
 use super::layout::segment_name;
 use super::zeros::{Demand, Pace};
 use crate::disk::{Disk, advice, is_out_of_descriptors};
@@ -47,8 +48,7 @@ pub(super) struct Spares {
     released: VecDeque<Released>,
     /// The most bytes of released segments to keep for recycling.
     pub kept_bytes_max: u64,
-    /// See [`LogBudget::reserve_bytes_min`](super::LogBudget::reserve_bytes_min).
-    reserve_bytes_min: Option<u64>,
+    reserve: ReserveUse,
     failure: Option<Failure>,
     /// The time of the last [`maintain`](Spares::maintain), also used to date failures until the
     /// next one. The caller supplies the clock so that it can be simulated.
@@ -73,7 +73,7 @@ impl Spares {
             ready,
             released,
             kept_bytes_max,
-            reserve_bytes_min: None,
+            reserve: ReserveUse::default(),
             failure: None,
             maintained_at: None,
         }
@@ -88,7 +88,7 @@ impl Spares {
     /// Whether the disk has space for a spare of `bytes`, counting the segments that it replaces.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let own_bytes = self.released_bytes() + self.ready.as_ref().map_or(0, |spare| spare.bytes);
-        check_space(&*self.disk, bytes, own_bytes).is_ok()
+        check_space(&*self.disk, bytes, own_bytes, self.reserve.kept_bytes).is_ok()
     }
 
     /// Whether the last attempt failed.
@@ -101,9 +101,9 @@ impl Spares {
         self.failure.as_ref().is_some_and(|failure| failure.is_out_of_descriptors)
     }
 
-    /// Lets new segments shrink the reserve to this size, or ends that.
-    pub fn use_reserve(&mut self, bytes_min: Option<u64>) {
-        let is_new = std::mem::replace(&mut self.reserve_bytes_min, bytes_min) != bytes_min;
+    /// Sets how new segments treat the reserve.
+    pub fn use_reserve(&mut self, reserve: ReserveUse) {
+        let is_new = std::mem::replace(&mut self.reserve, reserve) != reserve;
         self.failure.iter_mut().filter(|_| is_new).for_each(|failure| failure.retry_at = None);
     }
 
@@ -178,7 +178,7 @@ impl Spares {
     fn preparation(&mut self, sequence: u64, bytes: u64) -> Job {
         let recycle = self.released.pop_front_if(|oldest| oldest.bytes >= bytes);
         let bytes = recycle.map_or(bytes, |released| released.bytes);
-        Job::Prepare { sequence, bytes, recycle, reserve_min: self.reserve_bytes_min }
+        Job::Prepare { sequence, bytes, recycle, reserve: self.reserve }
     }
 
     fn released_bytes(&self) -> u64 {

@@ -33,15 +33,17 @@ pub struct TooLittleSpace {
     needed_bytes: u64,
 }
 
-/// Durably creates the segment `sequence`, with a zeroed header block.
+/// Durably creates the segment `sequence`, with a zeroed header block. A new file leaves
+/// `kept_bytes` for the reserve.
 pub fn prepare(
     disk: &dyn Disk,
     sequence: u64,
     bytes: u64,
     recycle: Option<Released>,
+    kept_bytes: u64,
     pace: Pace<'_>,
 ) -> io::Result<Spare> {
-    let made = make(disk, sequence, bytes, recycle, pace);
+    let made = make(disk, sequence, bytes, recycle, kept_bytes, pace);
     if made.is_err() {
         // A partial segment would waste scarce space. Recovery also removes it.
         let _ = disk.remove(SPARE_TMP_NAME);
@@ -54,6 +56,7 @@ fn make(
     sequence: u64,
     bytes: u64,
     recycle: Option<Released>,
+    kept_bytes: u64,
     pace: Pace<'_>,
 ) -> io::Result<Spare> {
     let recycled = match recycle {
@@ -65,7 +68,7 @@ fn make(
         None => {
             // Remove a spare that was too short, to free space for its replacement.
             ignore_missing(disk.remove(&segment_name(sequence)))?;
-            check_space(disk, bytes, 0)?;
+            check_space(disk, bytes, 0, kept_bytes)?;
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;
             let filled = write_zeros(&*file, SEGMENT_HEADER_BYTES as u64..bytes, pace)?;
             (file, filled)
@@ -79,10 +82,15 @@ fn make(
 
 /// Checks the free space first, because filling the disk would harm its other users.
 /// `removed_bytes` will be freed before the new file is created.
-pub fn check_space(disk: &dyn Disk, bytes: u64, removed_bytes: u64) -> io::Result<()> {
+pub fn check_space(
+    disk: &dyn Disk,
+    bytes: u64,
+    removed_bytes: u64,
+    kept_bytes: u64,
+) -> io::Result<()> {
     // Leave a margin for metadata and other processes.
     let needed_bytes = (bytes + bytes / 16).saturating_sub(removed_bytes);
-    match disk.free_bytes() {
+    match crate::reserve::unreserved_bytes(disk, kept_bytes) {
         Ok(free_bytes) if free_bytes < needed_bytes => {
             let error = TooLittleSpace { free_bytes, needed_bytes };
             Err(io::Error::new(io::ErrorKind::StorageFull, error))

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use super::prepare::{Released, Spare, ignore_missing, prepare};
 use crate::disk::Disk;
 use crate::on_demand::{OnDemand, ThreadOptions};
+use crate::wal::ReserveUse;
 use crate::wal::layout::segment_name;
 use crate::wal::zeros::{Demand, Pace};
 
@@ -16,7 +17,7 @@ const RUNS_ON: &str = "the segment thread outlives its handle";
 /// A job for the worker.
 pub enum Job {
     /// Make a spare.
-    Prepare { sequence: u64, bytes: u64, recycle: Option<Released>, reserve_min: Option<u64> },
+    Prepare { sequence: u64, bytes: u64, recycle: Option<Released>, reserve: ReserveUse },
     /// Remove a released segment.
     Remove(Released),
 }
@@ -80,12 +81,12 @@ impl Drop for Worker {
 /// Does a job on this thread.
 pub fn execute(disk: &dyn Disk, job: &Job, pace: Pace<'_>) -> io::Result<Option<Spare>> {
     match job {
-        Job::Prepare { sequence, bytes, recycle, reserve_min } => {
-            if let (None, Some(kept_bytes)) = (recycle, reserve_min) {
+        Job::Prepare { sequence, bytes, recycle, reserve } => {
+            if recycle.is_none() && reserve.may_shrink {
                 // The preparation reports it if the space is still missing.
-                _ = crate::reserve::make_space(disk, bytes + bytes / 8, *kept_bytes);
+                _ = crate::reserve::make_space(disk, bytes + bytes / 8, reserve.kept_bytes);
             }
-            prepare(disk, *sequence, *bytes, *recycle, pace).map(Some)
+            prepare(disk, *sequence, *bytes, *recycle, reserve.kept_bytes, pace).map(Some)
         }
         Job::Remove(released) => {
             let name = segment_name(released.sequence);
