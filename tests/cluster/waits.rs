@@ -10,6 +10,7 @@ use crate::support::ports::free_address;
 use crate::support::process::output_of;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
+use crate::support::store::Store;
 use crate::support::until;
 
 /// Timeouts that even a loaded machine does not reach.
@@ -143,6 +144,11 @@ fn a_whole_pipeline_is_in_the_log_before_its_first_reply() {
         "GET k",
         "MULTI",
         "SET k 2",
+        "ACL WHOAMI",
+        "EXEC",
+        "MULTI",
+        "CONFIG GET databases",
+        "GET k",
         "EXEC",
         "SET b 1",
         "BLPOP jobs 1",
@@ -156,10 +162,51 @@ fn a_whole_pipeline_is_in_the_log_before_its_first_reply() {
         cluster.node(leader).wait_for_status("last", |last| last >= before + 4);
         assert_eq!(cluster.node(leader).status_number("commit"), before);
         followers.iter().for_each(|id| cluster.resume(*id));
-        let expected = "+OK $1 1 +OK +QUEUED *1 +OK +OK *2 $4 jobs $1 1 *2 $4 jobs $1 2 +OK ";
+        let expected = "+OK $1 1 +OK +QUEUED +QUEUED *2 +OK $7 default \
+            +OK +QUEUED +QUEUED *2 *2 $9 databases $2 16 $1 2 \
+            +OK *2 $4 jobs $1 1 *2 $4 jobs $1 2 +OK ";
         assert_eq!(replies.join().unwrap()[3..].concat(), expected);
     });
     assert_eq!(last_index(&cluster), before + 4);
+}
+
+#[test]
+fn reports_keep_their_places_in_transactions_that_fail_and_before_a_close() {
+    let server = Server::start(&[]);
+    let mut raw = Raw::connect(server.address());
+    let lines = "WATCH k,SET k 1,MULTI,ACL WHOAMI,INCR k,EXEC,MULTI,ACL WHOAMI,EXEC,\
+        CLIENT REPLY SKIP,INCR k,MULTI,INCR k,SELECT 1,ACL WHOAMI,EXEC,INCR k,ACL WHOAMI";
+    let command = |line: &str| {
+        let words = line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len()));
+        format!("*{}\r\n{}", line.split(' ').count(), String::from_iter(words))
+    };
+    raw.send((String::from_iter(lines.split(',').map(command)) + "*x\r\n").as_bytes());
+    let expected = "+OK +OK +OK +QUEUED +QUEUED *-1 +OK +QUEUED *1 $7 default \
+        +OK +QUEUED +QUEUED +QUEUED *3 :3 +OK $7 default :1 $7 default \
+        -ERR Protocol error: invalid multibulk length ";
+    assert_eq!(String::from_utf8(raw.rest()).unwrap().replace("\r\n", " "), expected);
+}
+
+#[test]
+fn the_blocking_commands_of_one_slot_share_an_entry_in_a_sharded_store() {
+    let store = Store::start(&[1, 1]);
+    for (key, group) in [("a", 1), ("b", 1), ("c", 2)] {
+        store.move_key(key, group);
+    }
+    let (group, server) = (store.root(), store.root().node(1));
+    for mut client in [group.cluster_client(), Resp::connect(server.address())] {
+        client.pipeline(&["DEL {a}n", "RPUSH a 1 2 3", "RPUSH b 4"]);
+        until("a pipeline has one entry", || {
+            let before = server.status_number("last");
+            let replies = client.pipeline(&["BLPOP a 0", "LPUSH a 1", "BLPOP a 0", "LPUSH a 1"]);
+            assert_eq!(replies.concat(), "*2 $1 a $1 1 :3 ".repeat(2));
+            (server.status_number("last") == before + 1).then_some(())
+        });
+        let lines = ["BLPOP a 0", "INCR {a}n", "BLPOP b 0", "BLPOP a 0", "INCR c", "RPOP a"];
+        let replies = client.pipeline(&lines);
+        assert_eq!(replies[..4].concat(), "*2 $1 a $1 1 :1 *2 $1 b $1 4 *2 $1 a $1 2 ");
+        assert!(replies[4].starts_with("-MOVED ") && replies[5] == "$1 3 ", "{replies:?}");
+    }
 }
 
 #[test]

@@ -364,16 +364,17 @@ impl ConnectionState {
 
     /// Records that the node accepted the transaction. A `SELECT` in it takes effect only if the
     /// transaction executes.
-    pub fn end_transaction(&mut self) {
+    pub fn end_transaction(&mut self, tag: u32) {
         let chosen = self.queue.take().and_then(|queue| queue.database());
         let chosen = chosen.filter(|chosen| *chosen != self.database);
-        self.queue = chosen.map(|chosen| Box::new(Queue::selecting(chosen)));
+        self.queue = chosen.map(|chosen| Box::new(Queue::selecting(tag, chosen)));
     }
 
-    /// Handles the reply to a transaction. Later commands whose database depends on the outcome are
-    /// dispatched only after this.
-    pub fn transaction_answered(&mut self, response: &Response<'_>) {
-        let Some(chosen) = self.queue.as_ref().and_then(|queue| queue.chosen()) else { return };
+    /// Handles the reply to the transaction under `tag`. Later commands whose database depends on
+    /// the outcome are dispatched only after this.
+    pub fn transaction_answered(&mut self, tag: u32, response: &Response<'_>) {
+        let chosen = self.queue.as_ref().and_then(|queue| queue.chosen());
+        let Some((_, chosen)) = chosen.filter(|(own, _)| *own == tag) else { return };
         self.queue = None;
         // A null means that a watched key has changed.
         let has_executed = |reply: &[u8]| reply.starts_with(b"*") && !reply.starts_with(b"*-1");

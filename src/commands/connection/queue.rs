@@ -154,9 +154,9 @@ pub(crate) struct Queue {
     /// need not check their keys.
     pub(crate) are_asked_pinned: bool,
     failed_watch: Option<FailedWatch>,
-    /// The database that becomes selected if the pending `EXEC` executes. The other fields are
-    /// empty while this is set.
-    chosen: Option<u8>,
+    /// The tag of a pending `EXEC`, and the database that becomes selected if it executes. The
+    /// other fields are empty while this is set.
+    chosen: Option<(u32, u8)>,
     pub(crate) limits: TransactionLimits,
 }
 
@@ -191,11 +191,11 @@ pub(crate) enum Exec<'a> {
 
 impl Queue {
     /// Returns the state that remains while a transaction containing `SELECT` is pending.
-    pub(crate) fn selecting(database: u8) -> Queue {
-        Queue { chosen: Some(database), ..Queue::default() }
+    pub(crate) fn selecting(tag: u32, database: u8) -> Queue {
+        Queue { chosen: Some((tag, database)), ..Queue::default() }
     }
 
-    pub(crate) fn chosen(&self) -> Option<u8> {
+    pub(crate) fn chosen(&self) -> Option<(u32, u8)> {
         self.chosen
     }
 
@@ -323,7 +323,7 @@ impl Queue {
     /// Returns the tag of the first pending `WATCH`, and the keys from that one on, if an `EXEC`
     /// that writes would wait for it.
     pub(crate) fn awaited_watch(&self) -> Option<(u32, impl Iterator<Item = (u8, &[u8])>)> {
-        let writes = self.commands.as_ref().is_some_and(|it| it.writes && it.local.is_empty());
+        let writes = self.commands.as_ref().is_some_and(|it| it.writes);
         let (tag, keys) = self.asked.front().filter(|_| writes)?;
         Some((*tag, self.watched[keys.start..].iter().map(|it| (it.database, &*it.key))))
     }

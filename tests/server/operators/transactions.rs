@@ -30,6 +30,8 @@ fn replies_of_local_commands_are_merged_as_in_redis() {
             "MULTI, CLIENT SETNAME d, DISCARD, MULTI, EXEC, CLIENT GETNAME",
             "CLIENT REPLY OFF, MULTI, CLIENT SETNAME e, INCR k, EXEC, CLIENT REPLY ON, GET k",
             "MULTI, SELECT 1, CLIENT GETNAME, EXEC, GET k, SELECT 0",
+            "WATCH k, SET k 1, MULTI, INCR k, EXEC, MULTI, INCR k, SELECT 1, EXEC, GET k, SELECT 0",
+            "MULTI, INCR k, EXEC, WATCH k, INCR k, MULTI, INCR k, SELECT 1, EXEC, GET k",
         ] {
             assert_eq!(
                 pipeline(&mut ours, commands),
@@ -45,9 +47,10 @@ fn local_commands_see_the_transaction_and_precede_its_invalidations() {
     let server = Server::start(&[]);
     let client = &mut Resp::connect(server.address());
     pipeline(client, "HELLO 3, CLIENT TRACKING ON");
-    let replies = pipeline(client, "MULTI, GET k, SET k v, INFO keyspace, EXEC");
-    assert!(replies[4].starts_with("*3 _ +OK =") && replies[4].contains("keys=1"), "{replies:?}");
-    assert_eq!(replies[5..], [">2 $10 invalidate *1 $1 k "]);
+    client.pipeline(&["MULTI", "GET k", "SET k v", "INFO keyspace"]);
+    let reply = ask(client, "EXEC");
+    assert!(reply.starts_with("*3 _ +OK =") && reply.contains("keys=1"), "{reply}");
+    assert_eq!(client.received(), [">2 $10 invalidate *1 $1 k "]);
     for command in ["SUBSCRIBE c", "CLIENT TRACKING OFF", "CONFIG SET notify-keyspace-events K"] {
         let replies = pipeline(client, &format!("MULTI, {command}, EXEC"));
         assert!(replies[2].starts_with("-EXECABORT"), "{command}: {replies:?}");

@@ -60,8 +60,8 @@ impl Node {
                 match shape {
                     Shape::Watch => assert!(self.session.watched(0, &response)),
                     Shape::Exec => {
-                        self.session.end_transaction();
-                        self.session.transaction_answered(&response);
+                        self.session.end_transaction(0);
+                        self.session.transaction_answered(0, &response);
                     }
                     _ => {}
                 }

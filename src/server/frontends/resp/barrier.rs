@@ -1,10 +1,11 @@
 //! Executes the commands that concern the node or the connection, such as `INFO`, `CONFIG` and
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered. The commands
-//! after it wait too, unless it [only reports](only_reports) something.
+//! after it wait too, unless it is [deferred](super::reports).
 
 use kvorum_commands::{
-    After, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts, code_of_refusal,
-    credentials, execute, is_subscription, only_reports, replicate_call, reports_leader, role_of,
+    After, CommandNumber, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts,
+    code_of_refusal, credentials, execute, is_subscription, replicate_call, reports_leader,
+    role_of,
 };
 use kvorum_core::Refusal;
 use kvorum_protocol::resp::{Args, Arguments, Shape, encode, encode_bulk};
@@ -28,9 +29,6 @@ const NOT_CAUGHT_UP: &str =
 const OLD_MEMBERS: &[u8] = b"-ERR a member runs an older release, so this node cannot pass the \
     request on; send it to the leader\r\n";
 
-/// The most reports that wait at once. Their replies may be long, and arise together.
-const REPORTS_MAX: usize = 256;
-
 impl RespFrontend {
     pub(super) fn barrier(
         &mut self,
@@ -39,8 +37,7 @@ impl RespFrontend {
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let may_wait = || only_reports(args) && self.reports.len() < REPORTS_MAX;
-        if !self.replies.is_empty() && !may_wait() {
+        if !self.replies.is_empty() && !self.may_defer(args) {
             return Err(Pause::Replies);
         }
         if turn.server.discovery.awaits_election(turn.now.monotonic, turn.node)
@@ -49,9 +46,7 @@ impl RespFrontend {
             return Err(Pause::Backlog);
         }
         if !self.replies.is_empty() {
-            let (tag, shape) = (self.replies.next_tag(), (self.reply_version(), Shape::Read));
-            self.reports.push_back((tag, LocalCommand::new(0, self.state.database(), args)));
-            return self.replies.settle_command(Outcome::Waiting, shape, self.state.command());
+            return self.defer(args);
         }
         // Sentinel's events do not come from the log.
         let reads_log = self.state.mode() != Mode::Sentinel;
@@ -93,34 +88,22 @@ impl RespFrontend {
         done
     }
 
-    /// Executes the reports whose earlier commands are answered, or else `all`.
-    #[cold]
-    pub(super) fn run_reports(
+    /// Executes a queued or deferred command.
+    pub(super) fn execute_local(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
-        all: bool,
+        command: &LocalCommand,
         out: &mut Vec<u8>,
-    ) {
-        let (mut args, mut reply) = (Args::new(), Vec::new());
-        while let Some((tag, report)) =
-            self.reports.pop_front_if(|it| all || self.replies.is_oldest(it.0))
-        {
-            reply.clear();
-            let done = self.execute_here(client, turn, args.load(report.call()), None, &mut reply);
-            assert_eq!(done, Ok(()), "a report has no effect");
-            self.errors.note_reply(self.replies.waiting(tag).1, &reply);
-            self.replies.complete(tag, out, |(version, _), out| {
-                out.extend_from_slice(version.map_or(&[], |_| &reply));
-            });
-        }
-        if self.replies.is_empty() {
-            client.on_all_answered();
-        }
+    ) -> Result<(), Pause> {
+        let start = out.len();
+        let done = self.execute_here(client, turn, Args::new().load(command.call()), None, out);
+        self.errors.note_reply(CommandNumber::of_call(command.call()), &out[start..]);
+        done
     }
 
     /// Executes a command while no reply is pending. `login` is whether its password is correct.
-    pub(super) fn execute_here(
+    fn execute_here(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,

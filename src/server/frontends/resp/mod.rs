@@ -10,6 +10,7 @@ mod pipeline;
 mod plain;
 mod receivers;
 mod reconnect;
+mod reports;
 mod transaction;
 
 use std::collections::VecDeque;
@@ -18,8 +19,8 @@ use std::os::fd::AsRawFd as _;
 
 use kvorum_commands::acl::{Refusal, is_sentinel_query};
 use kvorum_commands::{
-    Action, CommandNumber, CommandStats, ConnectionState, LocalCommand, Mode, Push, Role,
-    SubscriptionKind, Wait, code_of_refusal, counts_as_write, dispatch, role_of,
+    Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
+    code_of_refusal, counts_as_write, dispatch, role_of,
 };
 use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
@@ -44,7 +45,8 @@ use modes::error_in_mode;
 use pipeline::OpenPipeline;
 use receivers::Receivers;
 use reconnect::Reconnect;
-use transaction::{OpenExec, encode_reply};
+use reports::Report;
+use transaction::OpenExec;
 
 /// How a GET begins.
 const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
@@ -67,7 +69,7 @@ pub struct RespFrontend {
     exec: Option<Box<OpenExec>>,
     pipeline: Option<Box<OpenPipeline>>,
     /// The commands such as `INFO` that wait for the earlier replies, with their tags.
-    reports: VecDeque<(u32, LocalCommand)>,
+    reports: VecDeque<(u32, Report)>,
     /// Invalidations that follow the reply to `exec`, or a blocked command's reply if it arrives
     /// before the next flush.
     held: Vec<u8>,
@@ -92,7 +94,7 @@ impl Protocol for RespFrontend {
     }
 
     fn has_due_command(&self) -> bool {
-        self.reports.front().is_some_and(|(tag, _)| self.replies.is_oldest(*tag))
+        self.has_due_report()
             || self.replies.is_empty() && self.pipeline.as_ref().is_some_and(|it| it.has_replies())
     }
 
@@ -102,7 +104,7 @@ impl Protocol for RespFrontend {
         turn: &mut Turn<'_>,
         out: &mut Vec<u8>,
     ) {
-        self.run_reports(client, turn, false, out);
+        self.run_reports(client, turn, out);
         self.abandon_pipeline(out);
     }
 
@@ -114,7 +116,7 @@ impl Protocol for RespFrontend {
         out: &mut Replies<'_>,
     ) -> Served {
         if !self.reports.is_empty() {
-            self.run_reports(client, turn, false, out);
+            self.run_reports(client, turn, out);
         }
         if self.reports.is_empty()
             && self.pipeline.is_none()
@@ -193,12 +195,7 @@ impl Protocol for RespFrontend {
         turn.server.scratch.lists.shrink_to(KEPT_LIST_BYTES);
         self.reconnect.is_in_pipeline = consumed < input.len();
         let pause = match pause {
-            _ if self.reports.is_empty() => pause,
-            Pause::NeedMore { .. } => Pause::Replies,
-            Pause::Close => {
-                self.run_reports(client, turn, true, out);
-                pause
-            }
+            Pause::NeedMore { .. } if !self.reports.is_empty() => Pause::Replies,
             _ => pause,
         };
         Served { consumed, pause }
@@ -234,7 +231,7 @@ impl Protocol for RespFrontend {
         if self.pipeline.as_mut().is_some_and(|it| it.complete(tag, response)) {
             return self.replies.complete(tag, out, |_, _| {});
         }
-        let RespFrontend { replies, state, catch_up, exec, errors, .. } = self;
+        let RespFrontend { replies, state, catch_up, errors, .. } = self;
         catch_up.on_response(response);
         if may_have_errors(response) {
             let ((version, shape), command) = replies.waiting(tag);
@@ -258,12 +255,13 @@ impl Protocol for RespFrontend {
             out.send_encoded(bulk);
             return replies.complete(tag, out, |_, _| {});
         }
-        replies.complete(tag, out, |(version, shape), out| match (version, shape) {
-            (_, Shape::Watch | Shape::Exec) => {
-                encode_reply(state, exec, (tag, version, shape), response, out);
+        if let ((_, shape @ (Shape::Watch | Shape::Exec)), _) = replies.waiting(tag) {
+            return self.complete_transaction(tag, shape, response, out);
+        }
+        replies.complete(tag, out, |(version, shape), out| {
+            if let Some(version) = version {
+                encode(out, version, shape, response);
             }
-            (Some(version), _) => encode(out, version, shape, response),
-            (None, _) => {}
         });
     }
 
@@ -427,7 +425,8 @@ impl RespFrontend {
                 self.pin_watches(client, turn, args);
             }
         }
-        let is_routed = self.state.mode() != Mode::Standalone && refusal.is_none();
+        let is_routed =
+            self.state.mode() != Mode::Standalone && refusal.is_none() && pipelined.is_none();
         let action = match is_routed && self.reject_by_mode(client, turn, args, &mut reply) {
             true => Action::Reply,
             false => dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply),
@@ -443,11 +442,7 @@ impl RespFrontend {
         }
         let done = match action {
             _ if pipelined.is_some() => {
-                let reply = pipelined.as_deref().unwrap_or_default();
-                let (version, response) =
-                    (self.state.version(), Response::Reply { version: LogIndex(0), reply });
-                self.errors.note_response(version, command, Shape::Written, &response);
-                self.replies.reply(out, |out| encode(out, version, Shape::Written, &response));
+                self.send_pipelined_reply(pipelined.as_deref().unwrap_or_default(), command, out);
                 Ok(())
             }
             Action::Request { request, .. }

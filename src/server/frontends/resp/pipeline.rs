@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 
-use kvorum_commands::{Mode, Pipeline, blocking_of};
+use kvorum_commands::{CommandNumber, Mode, Pipeline, blocking_of};
 use kvorum_core::conditions::OUTAGE_TIMEOUTS;
 use kvorum_protocol::catalog::{check_call, is_read};
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, encode};
 use kvorum_protocol::{Command, LogIndex, Op, Request, Response};
+use kvorum_replica::slots::{Place, place};
 
 use super::RespFrontend;
 use crate::request::{ClientState, Pause, RequestOptions, Turn};
@@ -73,12 +74,14 @@ impl RespFrontend {
         // A `WAIT` could hold back a popped element without limit.
         let is_possible = self.pipeline.is_none()
             && self.state.is_plain()
-            && self.state.mode() == Mode::Standalone
             && !self.state.is_read_only()
             && !turn.server.control.is_paused(turn.now.monotonic)
             && node.state().metadata.rules().has_pipelines
-            && !node.store().slots.is_sharded()
-            && (node.leads() || client.forwards && node.leader().is_some())
+            && match self.state.mode() {
+                Mode::Standalone => node.leads() || client.forwards && node.leader().is_some(),
+                Mode::Cluster => node.leads(),
+                Mode::Sentinel => false,
+            }
             && !self.replies.has_waiting(|(_, shape)| shape.is_wait());
         let builder = is_possible.then(|| self.gather(client, turn, input));
         let commands = builder.as_ref().map_or(0, |it| it.calls() - 1);
@@ -108,6 +111,11 @@ impl RespFrontend {
         let (limits, database) = (turn.server.limits(), self.state.database());
         let (mut builder, mut args, mut encoded) = (Pipeline::builder(), Args::new(), Vec::new());
         let mut rest = &input[..input.len().min(BYTES_MAX)];
+        // Like a transaction, it then has the keys of one slot.
+        let has_slots = self.state.mode() == Mode::Cluster || turn.node.store().slots.is_sharded();
+        let mut first_slot = None;
+        let mut is_in_slot =
+            |slot| slot == *first_slot.get_or_insert(slot) && place(turn.node, slot) == Place::Here;
         while builder.calls() <= COMMANDS_MAX
             && let Ok(Decoded::Command { consumed }) =
                 Decoder::default().decode(rest, &limits, &mut args)
@@ -120,6 +128,7 @@ impl RespFrontend {
             let has_ticket = |name: &[u8]| turn.pubsub.subscribers.presence.has_ticket(name);
             let pop = blocking_of(args).and_then(Result::ok).filter(|_| !is_read(call));
             if !Pipeline::takes(args)
+                || has_slots && !Pipeline::slot(args).is_some_and(&mut is_in_slot)
                 || client.refusal_of(args, database).is_some()
                 || check_call(call, &limits).is_err()
                 || pop.is_some_and(|it| turn.waiters.has_rival(database, &it, has_ticket))
@@ -164,10 +173,21 @@ impl RespFrontend {
         let pipeline = self.pipeline.take_if(|it| it.has_replies());
         let Some(OpenPipeline::Answered { replies, .. }) = pipeline.as_deref() else { return };
         for reply in replies {
-            let (version, response) =
-                (self.state.version(), Response::Reply { version: LogIndex(0), reply });
-            self.replies.reply(out, |out| encode(out, version, Shape::Written, &response));
+            self.send_pipelined_reply(reply, CommandNumber::default(), out);
         }
+    }
+
+    /// Sends the neutral reply to a command that has run in a pipeline.
+    pub(super) fn send_pipelined_reply(
+        &mut self,
+        reply: &[u8],
+        command: CommandNumber,
+        out: &mut Vec<u8>,
+    ) {
+        let (version, response) =
+            (self.state.version(), Response::Reply { version: LogIndex(0), reply });
+        self.errors.note_response(version, command, Shape::Written, &response);
+        self.replies.reply(out, |out| encode(out, version, Shape::Written, &response));
     }
 
     /// Notes that a command has ended while a pipeline is open.

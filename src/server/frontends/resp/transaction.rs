@@ -1,8 +1,8 @@
 //! Executes `WATCH` and `EXEC`.
 //!
-//! Node-local commands, such as `INFO`, are not part of a transaction's request. An `EXEC` that has
-//! some stays in the input while its request runs. When the response has arrived, the connection
-//! executes them, and merges their replies into it.
+//! Node-local commands, such as `INFO`, are not part of a transaction's request. When the response
+//! has arrived, the connection executes them, and merges their replies into it. The `EXEC` stays in
+//! the input until then, unless all of them are [deferred](super::reports).
 
 use kvorum_commands::{CommandNumber, ConnectionState, LocalCommand, TransactionLimits};
 use kvorum_core::ReplyTo;
@@ -16,6 +16,7 @@ use super::RespFrontend;
 use super::barrier::lists_clients;
 use super::errors::may_have_errors;
 use super::observation::CurrentCommand;
+use super::reports::Report;
 use crate::request::{ClientState, Lifecycle, Outcome, Pause, RequestOptions, Submitted, Turn};
 
 /// A transaction gets one more quorum timeout for each of this many bytes.
@@ -30,6 +31,49 @@ pub struct OpenExec {
     local: Vec<LocalCommand>,
     /// The neutral reply to the other commands, or the error that replaces it.
     reply: Vec<u8>,
+}
+
+impl OpenExec {
+    /// Whether its request is unanswered.
+    pub fn is_waiting(&self) -> bool {
+        self.reply.is_empty()
+    }
+
+    /// Takes the response to its request.
+    pub fn complete(&mut self, response: &Response<'_>) {
+        match response {
+            Response::Reply { reply, .. } => self.reply.extend(*reply),
+            error => encode(&mut self.reply, Version::Resp3, Shape::Exec, error),
+        }
+    }
+
+    /// Appends the reply to the `EXEC`. `execute` appends that of a node-local command.
+    pub fn merge(
+        &self,
+        version: Version,
+        out: &mut Vec<u8>,
+        mut execute: impl FnMut(&LocalCommand, &mut Vec<u8>) -> Result<(), Pause>,
+    ) -> Result<(), Pause> {
+        let (start, mut done, mut local) = (out.len(), Ok(()), self.local.iter().peekable());
+        let Some(mut replies) = elements(&self.reply) else {
+            print(out, version, &self.reply);
+            return done;
+        };
+        let count = replies.len() + self.local.len();
+        Reply::new(out, version).array(count);
+        for position in 0..count {
+            match local.next_if(|command| command.position == position) {
+                Some(_) if out.len() - start > REPLY_BYTES_MAX => {
+                    let text =
+                        format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes");
+                    Reply::new(out, version).error(text.as_bytes());
+                }
+                Some(command) => done = done.and(execute(command, out)),
+                None => print(out, version, replies.next().expect("each command has a reply")),
+            }
+        }
+        done
+    }
 }
 
 impl RespFrontend {
@@ -56,7 +100,8 @@ impl RespFrontend {
         args: Arguments<'_>,
     ) {
         let is_exec = args.get(0).eq_ignore_ascii_case(b"EXEC") && !self.state.is_read_only();
-        let watch = self.state.awaited_watch().filter(|_| is_exec);
+        let watch =
+            self.state.awaited_watch().filter(|_| is_exec && self.may_defer_queued(client, turn));
         let are_pinned = watch.is_some_and(|(tag, mut keys)| {
             // An expiry could still come between them.
             let state = turn.node.state();
@@ -84,29 +129,37 @@ impl RespFrontend {
     ) -> Result<(), Pause> {
         let (version, tag, command) =
             (self.reply_version(), self.replies.next_tag(), self.state.command());
+        let (mut open, mut is_deferred) = (None, false);
         if shape == Shape::Watch {
             self.state.watch(tag, args);
         } else if !self.state.local_commands().is_empty() {
-            if !self.replies.is_empty() {
+            is_deferred = self.may_defer_queued(client, turn);
+            if !is_deferred && !self.replies.is_empty() {
                 return Err(Pause::Replies);
             }
             let (local, reply) = (self.state.local_commands().to_vec(), Vec::new());
-            self.exec = Some(Box::new(OpenExec { local, reply }));
+            open = Some(OpenExec { local, reply });
         }
         let is_large = self.state.queued_bytes() >= BYTES_PER_TIMEOUT;
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
         let needs_entry = shape == Shape::Exec && self.state.awaited_watch().is_some();
-        let RespFrontend { replies, state, exec, errors, .. } = self;
+        let RespFrontend { replies, state, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
-                state.end_transaction();
+                state.end_transaction(tag);
             }
             if may_have_errors(response) {
                 errors.note_response(state.version(), command, shape, response);
             }
-            replies
-                .reply(out, |out| encode_reply(state, exec, (tag, version, shape), response, out));
+            let response = note_response(state, (tag, shape), response);
+            match (&mut open, version) {
+                (Some(exec), _) => exec.complete(response),
+                (None, Some(version)) => {
+                    replies.reply(out, |out| encode(out, version, shape, response));
+                }
+                (None, None) => {}
+            }
         };
         // Authorize `EXEC` again: permissions may have changed since its commands were queued.
         let is_authorized = shape == Shape::Watch;
@@ -123,7 +176,7 @@ impl RespFrontend {
             (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
             (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {
                 if outcome == Outcome::Waiting {
-                    self.state.end_transaction();
+                    self.state.end_transaction(tag);
                     self.note_messages(turn, tag, request);
                     if is_large {
                         // The next command would time out while it waits for this one.
@@ -134,10 +187,38 @@ impl RespFrontend {
                 let waits = outcome == Outcome::Waiting;
                 turn.report_queued(client, &Submitted { protocol: "resp", request, waits });
             }
-            _ => self.exec = None,
+            _ => open = None,
+        }
+        if let Some(exec) = open.take_if(|_| is_deferred) {
+            self.replies.settle_command(Outcome::Waiting, (version, shape), command)?;
+            exec.local.iter().for_each(|command| self.report_local(client, turn, command, &[]));
+            self.reports.push_back((tag, Report::Exec(exec)));
+            self.run_reports(client, turn, out);
+            return Ok(());
         }
         self.replies.settle_command(outcome, (version, shape), command)?;
+        self.exec = open.map(Box::new);
         if self.exec.is_some() { Err(Pause::Replies) } else { Ok(()) }
+    }
+
+    /// Completes the `WATCH` or `EXEC` that waits under `tag`.
+    #[inline(never)]
+    pub(super) fn complete_transaction(
+        &mut self,
+        tag: u32,
+        shape: Shape,
+        response: &Response<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        let response = note_response(&mut self.state, (tag, shape), response);
+        if let Some(exec) = self.deferred_exec(tag) {
+            return exec.complete(response);
+        }
+        self.replies.complete(tag, out, |(version, _), out| match (&mut self.exec, version) {
+            (Some(exec), _) => exec.complete(response),
+            (None, Some(version)) => encode(out, version, shape, response),
+            (None, None) => {}
+        });
     }
 
     /// Completes the open `EXEC`, whose arguments are `args`.
@@ -154,23 +235,11 @@ impl RespFrontend {
             self.await_clients(client, turn)?;
         }
         let exec = self.exec.take().expect("it was just checked");
-        let (version, start, mut done) = (self.state.version(), out.len(), Ok(()));
+        let start = out.len();
         turn.server.scratch.reply.clear();
-        if let Some(mut replies) = elements(&exec.reply) {
-            let (count, mut local) =
-                (replies.len() + exec.local.len(), exec.local.iter().peekable());
-            Reply::new(out, version).array(count);
-            for position in 0..count {
-                if let Some(command) = local.next_if(|command| command.position == position) {
-                    let is_full = out.len() - start > REPLY_BYTES_MAX;
-                    done = done.and(self.execute_queued(client, turn, command, is_full, out));
-                } else {
-                    print(out, version, replies.next().expect("each command has a reply"));
-                }
-            }
-        } else {
-            print(out, version, &exec.reply);
-        }
+        let done = exec.merge(self.state.version(), out, |command, out| {
+            self.execute_queued(client, turn, command, out)
+        });
         if !self.state.wants_reply() {
             out.truncate(start);
         }
@@ -186,26 +255,31 @@ impl RespFrontend {
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         command: &LocalCommand,
-        is_reply_full: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let (mut args, start, mut done) = (Args::new(), out.len(), Ok(()));
-        let (args, number) = (args.load(command.call()), CommandNumber::of_call(command.call()));
-        let mut reply = Reply::new(out, self.state.version());
-        if client.authorize(turn, args, command.call().database(), true).is_some() {
-            reply.error(b"NOPERM the user has lost the permission for this command since MULTI");
-        } else if is_reply_full {
-            let text = format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes");
-            reply.error(text.as_bytes());
+        let (call, start, mut done) = (command.call(), out.len(), Ok(()));
+        if client.authorize(turn, Args::new().load(call), call.database(), true).is_some() {
+            Reply::new(out, self.state.version())
+                .error(b"NOPERM the user has lost the permission for this command since MULTI");
+            self.errors.note_reply(CommandNumber::of_call(call), &out[start..]);
         } else {
-            done = self.execute_here(client, turn, args, None, out);
+            done = self.execute_local(client, turn, command, out);
         }
-        self.errors.note_reply(number, &out[start..]);
-        turn.report_queued(
-            client,
-            &CurrentCommand { frontend: self, args, encoded: &out[start..] },
-        );
+        self.report_local(client, turn, command, &out[start..]);
         done
+    }
+
+    /// Reports a node-local command of a transaction to the observers.
+    fn report_local(
+        &self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        command: &LocalCommand,
+        encoded: &[u8],
+    ) {
+        let mut args = Args::new();
+        let args = args.load(command.call());
+        turn.report_queued(client, &CurrentCommand { frontend: self, args, encoded });
     }
 }
 
@@ -214,30 +288,17 @@ fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
     encode(out, version, Shape::Exec, &Response::Reply { version: LogIndex(0), reply });
 }
 
-/// Encodes the response to `WATCH` or `EXEC`, which also updates the connection's state.
-#[inline(never)]
-pub(super) fn encode_reply(
+/// Updates the connection's state with the response to `WATCH` or `EXEC`, and returns the response
+/// for the client.
+fn note_response<'r, 'a>(
     state: &mut ConnectionState,
-    exec: &mut Option<Box<OpenExec>>,
-    (tag, version, shape): (u32, Option<Version>, Shape),
-    response: &Response<'_>,
-    out: &mut Vec<u8>,
-) {
-    let response = match shape {
-        Shape::Watch if state.watched(tag, response) => &Response::Ok,
-        Shape::Exec => {
-            state.transaction_answered(response);
-            match (exec, response) {
-                (None, _) => response,
-                (Some(exec), Response::Reply { reply, .. }) => return exec.reply.extend(*reply),
-                (Some(exec), error) => {
-                    return encode(&mut exec.reply, Version::Resp3, shape, error);
-                }
-            }
-        }
-        _ => response,
-    };
-    if let Some(version) = version {
-        encode(out, version, shape, response);
+    (tag, shape): (u32, Shape),
+    response: &'r Response<'a>,
+) -> &'r Response<'a> {
+    if shape == Shape::Exec {
+        state.transaction_answered(tag, response);
+    } else if state.watched(tag, response) {
+        return &Response::Ok;
     }
+    response
 }
