@@ -38,7 +38,7 @@ use std::ops::Range;
 use kvorum::crash::injected_bugs::Bug;
 
 use crate::cluster::{
-    BLOCKING_SEEDS, CONSUL_SEEDS, ETCD_SEEDS, LEASE_SEEDS, SICK_SEEDS, USER_SEEDS,
+    BLOCKING_SEEDS, CONSUL_SEEDS, ETCD_SEEDS, LEASE_SEEDS, PINNED_SEEDS, SICK_SEEDS, USER_SEEDS,
 };
 use crate::world::COLD_SEEDS;
 
@@ -126,6 +126,13 @@ fn a_fit_majority_writes_while_other_disks_are_full_or_stalled() {
 #[test]
 fn reads_under_a_lease_are_linearizable() {
     run(LEASE_SEEDS..LEASE_SEEDS + 12, |_| {});
+}
+
+#[test]
+fn no_write_comes_between_a_pinned_read_and_its_write() {
+    for first in [PINNED_SEEDS, PINNED_SEEDS + LEASE_SEEDS] {
+        run(first..first + 8, |_| {});
+    }
 }
 
 #[test]

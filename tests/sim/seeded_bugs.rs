@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
-use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, LEASE_SEEDS, SICK_SEEDS, USER_SEEDS};
+use crate::cluster::{
+    BLOCKING_SEEDS, ETCD_SEEDS, LEASE_SEEDS, PINNED_SEEDS, SICK_SEEDS, USER_SEEDS,
+};
 use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -66,6 +68,8 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
         Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
         Bug::WakeUpLost => BLOCKING_SEEDS,
+        Bug::FollowerCountsInOldTerm => PINNED_SEEDS,
+        Bug::ReadNotPinned | Bug::PinnedWriteResent => PINNED_SEEDS + LEASE_SEEDS,
         _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
         _ if Bug::OF_READ_LEASES.contains(&bug) => LEASE_SEEDS,
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,

@@ -4,6 +4,9 @@
 //! both have synced it. So the leader *announces* its own durable index to a follower whose clients
 //! wait, and that follower commits what it has synced of these entries.
 //!
+//! The leader announces only under a committed member list. A later list does not void that: a
+//! candidate that counts its votes by it has it in its log, and so has the announced entries.
+//!
 //! Its client can then have a reply before the leader has committed the entry. So a read that the
 //! leader confirms must also wait until one of these holds:
 //!
@@ -79,10 +82,14 @@ impl Following {
     /// Commits the announced entries that are durable here.
     pub(super) fn commit_announced(&self, local: &mut Local) {
         let held = self.announced.min(self.matched).min(local.log.durable());
+        inject_bug!(local, FollowerCountsInOldTerm, held = self.announced.min(local.log.durable()));
+        if held <= local.log.committed() {
+            return;
+        }
+        let is_current = local.log.terms().term_at(held) == Some(local.election.term());
+        inject_bug!(local, FollowerCountsInOldTerm, is_current = true);
         // As on the leader, only an entry of the current term is committed by counting its copies.
-        if held > local.log.committed()
-            && local.log.terms().term_at(held) == Some(local.election.term())
-        {
+        if is_current {
             local.log.commit(held);
             local.settle_members();
         }

@@ -117,13 +117,7 @@ impl Raft {
         self.local.write_vote();
         self.local.outbox.drop_gated();
         self.local.health.begin_term();
-        let new = Following { matched: self.local.log.committed(), ..Following::default() };
-        inject_bug!(
-            self.local,
-            FollowerCountsInOldTerm,
-            new = Following { announced: self.following.announced, ..new }
-        );
-        self.following = new;
+        self.following = Following { matched: self.local.log.committed(), ..Following::default() };
         self.local.transitions.push_back(Transition::NewTerm);
     }
 

@@ -514,6 +514,7 @@ impl Requests {
     /// See [`Shortcuts::pin_reads`](crate::Shortcuts::pin_reads).
     pub(crate) fn pin_reads(&mut self, machine: &Machine, first: ReplyTo) -> bool {
         if !machine.raft.is_leader() {
+            inject_bug!(machine, ReadNotPinned, return true);
             return self.forwarding.pin_reads(first);
         }
         let next = machine.raft.log().next_index();

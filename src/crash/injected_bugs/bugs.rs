@@ -54,12 +54,16 @@ pub enum Bug {
     DryRunWithoutRead,
     /// The leader and one follower count as a majority of five voters.
     FollowerCountsAmongFive,
-    /// A follower counts the durable index that the leader of an earlier term has announced.
+    /// A follower counts its entries of an old term as copies of the announced ones.
     FollowerCountsInOldTerm,
     /// A read at the leader does not wait for the entries that a follower may have committed.
     ReadMissesAnnouncedWrite,
     /// The commands of a pipeline run although an earlier one has blocked.
     RunsAfterBlockedCommand,
+    /// A follower reports a read as pinned, but executes it after its barrier.
+    ReadNotPinned,
+    /// A former leader sends a write to its successor, although it has answered its pinned reads.
+    PinnedWriteResent,
     /// A leader keeps its read lease after it has sent `TimeoutNow`.
     LeaseSurvivesTransfer,
     /// A restarted voter votes although it has promised a read lease.
@@ -339,12 +343,14 @@ impl Bug {
     ];
 
     /// The bugs of the paths that save a request a wait.
-    pub const OF_SHORTCUTS: [Bug; 5] = [
+    pub const OF_SHORTCUTS: [Bug; 7] = [
         Bug::DryRunWithoutRead,
         Bug::FollowerCountsAmongFive,
         Bug::FollowerCountsInOldTerm,
         Bug::ReadMissesAnnouncedWrite,
         Bug::RunsAfterBlockedCommand,
+        Bug::ReadNotPinned,
+        Bug::PinnedWriteResent,
     ];
 
     /// The bugs that need links which are slow, or drop large messages.

@@ -9,7 +9,7 @@ use kvorum::core::{
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Request, Response};
 
 use super::clients::{Operation, key_bytes};
-use super::{Event, World, blocking};
+use super::{Event, World, blocking, pinned_reads};
 use crate::register::{self, Action};
 use crate::world::requests::{ClientReply, OpNumber, Served, is_not_applied};
 use crate::world::time::{MILLISECOND, Time};
@@ -30,6 +30,8 @@ pub struct Frontend {
     /// The number of requests of the administrator and the user that have arrived.
     pub user_requests: usize,
     pub blocking: Vec<blocking::Request>,
+    /// By service.
+    pub attempts: BTreeMap<u16, pinned_reads::Attempt>,
 }
 
 /// The reply that a client receives.

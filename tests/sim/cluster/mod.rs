@@ -6,7 +6,7 @@
 //! - [`clients`]: reads and writes, which [`frontend`] passes to the nodes; [`commands`]: expiry,
 //!   counters and transactions; [`locks`]: leases and locks; [`sessions`]: retries; [`forwarding`].
 //! - [`watchers`]: watches; [`etcd`]: the etcd keyspace; [`users`]: revocations; [`blocking`]:
-//!   blocked commands; [`consul`]: Consul's writes; [`read_lease`].
+//!   blocked commands; [`consul`]: Consul's writes; [`read_lease`]; [`pinned_reads`].
 
 mod blocking;
 mod clients;
@@ -20,6 +20,7 @@ mod invariants;
 mod locks;
 mod nemesis;
 mod options;
+mod pinned_reads;
 mod read_lease;
 mod sessions;
 mod sickness;
@@ -53,6 +54,7 @@ use watchers::Watchers;
 pub use blocking::BLOCKING_SEEDS;
 pub use consul::CONSUL_SEEDS;
 pub use etcd::ETCD_SEEDS;
+pub use pinned_reads::PINNED_SEEDS;
 pub use read_lease::LEASE_SEEDS;
 pub use sickness::SICK_SEEDS;
 pub use users::USER_SEEDS;
@@ -71,6 +73,7 @@ pub struct Cluster {
     etcd: Etcd,
     users: Users,
     consul: Option<rand::rngs::SmallRng>,
+    pinned_reads: Option<Chance>,
     consumers: Vec<Consumer>,
     checks: Invariants,
     leader_times: LeaderTimes,
@@ -118,6 +121,9 @@ impl Test for Cluster {
         if seed & LEASE_SEEDS != 0 {
             options.prepare_read_lease(&mut chance);
         }
+        if seed & PINNED_SEEDS != 0 {
+            options.prepare_pinned_reads();
+        }
         let (nodes, setup) = (usize::from(options.machines()), options.setup());
         let cluster = Cluster {
             frontends: (0..nodes).map(|_| Frontend::default()).collect(),
@@ -126,6 +132,7 @@ impl Test for Cluster {
             watchers: Watchers::new(seed),
             etcd: Etcd::new(seed),
             consul: consul::random_numbers(seed),
+            pinned_reads: pinned_reads::random_numbers(seed),
             users: Users::new(seed, options.holds_version),
             consumers: Vec::new(),
             checks: Invariants::new(nodes, &options),
@@ -252,6 +259,7 @@ impl Test for Cluster {
         world.serve_etcd(place, node, now)?;
         world.serve_users(place, node, now);
         world.serve_consul(node, now);
+        world.serve_pinned_reads(place, node, now);
         for change in std::mem::take(&mut world.test.frontends[place].changes) {
             world.change_members(place, node, now, &change);
         }
@@ -272,6 +280,10 @@ impl Test for Cluster {
             }
             etcd::WRITER | etcd::READER => {
                 world.check_etcd_reply(node, to.tag, etcd::reply_of(answer, out))
+            }
+            Origin::Service(service) if pinned_reads::SERVICES.contains(&service) => {
+                let outcome = Outcome::of_answer(answer, out, node);
+                world.check_pinned_reply(place, (service, to.tag), &outcome)
             }
             Origin::Waiters => world.reply_to_waiter(replica, reply),
             users::CONNECTION | blocking::PRODUCER => Ok(()),

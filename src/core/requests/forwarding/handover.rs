@@ -66,6 +66,7 @@ impl Requests {
         self.reads.end_leadership(&mut reads, &mut self.replies);
         reads.sort_by_key(|read| read.arrival);
         for (first, index) in std::mem::take(&mut self.pins) {
+            inject_bug!(machine, PinnedWriteResent, continue);
             // A write whose pinned reads are answered is valid only at its own index.
             let is_first = |to: ReplyTo| (to.connection, to.tag) == (first.connection, first.tag);
             if indexes.binary_search(&index).is_ok() && !reads.iter().any(|it| is_first(it.to)) {

@@ -17,7 +17,7 @@ use super::keys::{From, Keys};
 use super::locks::Locks;
 use crate::cluster::commands::{Check, Commands, is_gone, run_pipeline};
 use crate::cluster::frontend::Outcome;
-use crate::cluster::{blocking, consul, locks, users};
+use crate::cluster::{blocking, consul, locks, pinned_reads, users};
 use crate::world::{Checked, ensure};
 
 /// An open session.
@@ -126,7 +126,11 @@ impl Effects {
             Op::Call(call)
                 if matches!(
                     call.database(),
-                    users::DATABASE | blocking::DATABASE | consul::DATABASE | CONSUL
+                    users::DATABASE
+                        | blocking::DATABASE
+                        | consul::DATABASE
+                        | pinned_reads::DATABASE
+                        | CONSUL
                 ) =>
             {
                 return None;

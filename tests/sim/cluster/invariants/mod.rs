@@ -258,10 +258,15 @@ impl Invariants {
         let to = status.committed.min(log.end());
         let from = std::mem::replace(&mut self.committed[place], to);
         if from < to {
-            let durable = voters(log, &self.durable);
+            let is_leader = matches!(status.role, RaftRole::Leader { .. });
+            let durable = match self.ledger.members().filter(|_| !is_leader) {
+                // A follower is the first to commit only what was announced to it under that list.
+                Some(list) => list.voters().map(|it| &self.durable[place_of(it.id)]).collect(),
+                None => voters(log, &self.durable),
+            };
             let known = self.ledger.end();
             self.ledger.commits(place, from..to, status.term, log, &durable)?;
-            if known < self.ledger.end() && matches!(status.role, RaftRole::Leader { .. }) {
+            if known < self.ledger.end() && is_leader {
                 self.ledger.ends_with_own_term(place, status.term)?;
             }
         }
