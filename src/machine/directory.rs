@@ -35,12 +35,13 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 15] = [
+const NODE_FILES: [&str; 16] = [
     "archive.json",
     "hash-secret",
     kvorum_storage::history_id::NAME,
     "install",
     JOIN_NAME,
+    kvorum_storage::last_stop::NAME,
     "outdated",
     "outvoted",
     "peers",

@@ -20,7 +20,7 @@ pub mod polling;
 pub mod replies;
 mod seeds;
 pub mod serve;
-mod set_aside;
+pub mod set_aside;
 pub mod shard;
 pub mod text;
 

@@ -67,6 +67,22 @@ pub(crate) fn update(data: &Path, recorded: &[SetAside]) -> Result<Vec<SetAside>
     Ok(kept)
 }
 
+/// Returns the advice for a data directory that has members set aside.
+#[must_use]
+pub fn advice(data: &Path) -> Option<String> {
+    let paths = Vec::from_iter(list(data).iter().map(|(_, path)| path.display().to_string()));
+    (!paths.is_empty()).then(|| advice_for(&paths))
+}
+
+/// Returns the advice for these members.
+#[must_use]
+pub fn advice_for(paths: &[String]) -> String {
+    format!(
+        "the only copy of writes that a rebuild has lost may be in {}, which `kvorum recover` reads",
+        paths.join(" ")
+    )
+}
+
 /// Returns each directory that is set aside, with its group.
 pub(crate) fn list(data: &Path) -> Vec<(u32, PathBuf)> {
     let names = |path: &Path| FileDisk::open_read_only(path).list().unwrap_or_default();

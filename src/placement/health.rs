@@ -42,6 +42,14 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
     for machine in placement.machines.iter().filter(|it| !reachable.contains(&it.id)) {
         lines.extend(of_unreachable(machine));
     }
+    for Machine { id, .. } in placement.machines.iter().filter(|it| !it.set_aside.is_empty()) {
+        if survey.conditions(placement, *id).lack_space() {
+            lines.push(format!(
+                "machine {id} lacks disk space, and has members set aside; see `kvorum machine \
+                 discard`"
+            ));
+        }
+    }
     let odd = survey.with_other_secret(placement);
     if !odd.is_empty() {
         lines.push(format!(
@@ -185,8 +193,8 @@ fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<St
         let has_learner = placement.machines.iter().any(is_learner);
         let verb = if has_learner { "add or promote" } else { "add" };
         return Some(format!(
-            "only {count} of {wanted} voters exist; {verb} a machine, raise --memory-max, or lower \
-             --voters"
+            "only {count} of {wanted} voters exist; {verb} a machine, give the others more memory \
+             or disk space, or lower --voters"
         ));
     }
     let zones = hosts.iter().filter_map(|it| it.zone.as_ref());

@@ -15,6 +15,7 @@
 //! - [`archive`]: copies snapshots and the log for point-in-time recovery, and restores from them.
 //! - [`hash_secret`]: persists the secret that determines the key order.
 //! - [`history_id`]: recognizes a snapshot of another cluster with the same cluster ID.
+//! - [`last_stop`]: recognizes an old log of a sole voter.
 
 pub mod archive;
 pub mod budget;
@@ -23,6 +24,7 @@ mod group_commit;
 mod group_writer;
 pub mod hash_secret;
 pub mod history_id;
+pub mod last_stop;
 mod log_queue;
 mod on_demand;
 pub mod replacement;

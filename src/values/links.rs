@@ -121,7 +121,10 @@ impl LinkedSegments {
         let linked = self.0.get(&number).ok_or_else(missing)?;
         match offset as usize + len as usize + CHECKSUM_BYTES <= linked.segment.len.load(Relaxed) {
             true => Ok(linked),
-            false => Err(damage(linked.segment.file().path(), "the file is truncated")),
+            false => Err(damage(
+                linked.segment.file().path(),
+                "the file is truncated, or is not this node's own",
+            )),
         }
     }
 

@@ -13,7 +13,7 @@ use kvorum_protocol::{Command, Op, Read, Request};
 
 use crate::support::client::Text;
 use crate::support::disk::{self, SmallDisk};
-use crate::support::resp::Resp;
+use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
 use crate::support::strace::{self, DISK_SYNCS, DISK_WRITES, Strace};
 use crate::support::{deadline, until};
@@ -200,6 +200,25 @@ fn terminate_under_load_exits_0_and_loses_nothing() {
         server.wait_for_status("last", |last| last > before + 1000);
         assert_eq!(server.terminate().code, Some(0));
     });
+}
+
+#[test]
+fn a_sole_voter_refuses_a_segment_from_before_its_last_stop() {
+    let (mut server, copy) = (Server::start(&[]), tempfile::NamedTempFile::new().unwrap());
+    let segment = server.data().join("segment-0000000000000001.log");
+    for (value, from, to) in [("old", &*segment, copy.path()), ("new", copy.path(), &*segment)] {
+        assert_eq!(ask(&mut Resp::connect(server.address()), &format!("SET k {value}")), "+OK");
+        server.terminate();
+        std::fs::copy(from, to).unwrap();
+        if value == "old" {
+            server.start_again();
+        }
+    }
+    let exit = Server::try_start(server.data(), &[]).err().expect("it is refused");
+    assert!(exit.error_line().contains("last-stop: the log ends at index"), "{}", exit.stderr);
+    std::fs::remove_file(server.data().join("last-stop")).unwrap();
+    server.start_again();
+    assert_eq!(ask(&mut Resp::connect(server.address()), "GET k"), "$3 old");
 }
 
 /// A failed sync may have lost the pages; a second one would not notice.

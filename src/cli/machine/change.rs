@@ -13,7 +13,7 @@ use kvorum_placement::{
 };
 use serde_json::json;
 
-use super::{PlanFlags, list};
+use super::{PlanFlags, list, set_aside};
 use crate::Error;
 use crate::confirmation::{can_ask, check_can_confirm, confirm};
 use crate::output::{counted, note, warn};
@@ -65,6 +65,7 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
             warn("the store has changed since that plan; this is the new one");
         }
         print_plan(flags, &placement, &survey, &forecast)?;
+        set_aside::warn_of_leaving(stored.required()?, request);
         if flags.confirmation.dry_run {
             return Ok(());
         }

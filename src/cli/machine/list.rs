@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_core::conditions::Conditions;
+use kvorum_client::Client;
+use kvorum_core::conditions::{Condition, Conditions};
 use kvorum_machine::Seeds;
 use kvorum_machine::connection::{Connection, GROUP_TIMEOUT};
+use kvorum_machine::polling::ask_all;
+use kvorum_machine::replies::pairs;
 use kvorum_machine::text::{printable, size};
 use kvorum_placement::{
-    Forecast, Limits, Placement, Reason, Survey, Wait, listed, needs_machine, waits,
+    Forecast, Limits, Machine, Placement, Reason, Survey, Wait, listed, needs_machine, waits,
     warned_conditions,
 };
 use serde_json::{Value as Json, json};
@@ -27,8 +30,9 @@ pub(super) struct Change {
 pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     let (placement, survey) = observe(flags.client.seeds()?)?;
     let forecast = Forecast::new(&placement, &survey);
-    let (changes, warnings) =
+    let (changes, mut warnings) =
         (changes(&placement, &survey, &forecast), findings(&placement, &survey));
+    warnings.extend(cut_off_by_secret(flags, &placement, &survey)?);
     let ((mut text, machines), (pending, changes_json)) =
         (machines(&placement, &survey), table(&changes));
     if !changes.is_empty() {
@@ -56,6 +60,34 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     flags.json.print(text.trim_end(), &json)?;
     warnings.iter().for_each(warn);
     Ok(())
+}
+
+/// Returns a warning for each machine that seems unreachable because of its cluster secret. Only
+/// the machine itself knows that.
+fn cut_off_by_secret(
+    flags: &Flags,
+    placement: &Placement,
+    survey: &Survey,
+) -> Result<Vec<String>, Error> {
+    let mut options = flags.client.options()?;
+    options.timeout = options.timeout.min(GROUP_TIMEOUT);
+    let reachable = survey.reachable(placement);
+    let silent = Vec::from_iter(placement.machines.iter().filter(|it| !reachable.contains(&it.id)));
+    let conditions = ask_all(silent, |machine| {
+        let client = Client::new([&machine.client], options.clone()).ok()?;
+        let status = client.status(&machine.client).ok()?;
+        pairs(&status).iter().find(|it| it.0 == "conditions").map(|it| Conditions::parse(it.1))
+    });
+    let warning = |(machine, conditions): (&Machine, Option<Conditions>)| {
+        conditions?.has(Condition::SecretDiffers).then(|| {
+            format!(
+                "the cluster secret of machine {} differs; give all machines the same \
+                 --cluster-secret-file",
+                machine.id
+            )
+        })
+    };
+    Ok(conditions.into_iter().filter_map(warning).collect())
 }
 
 /// Returns the problems of the machines for `kvorum status`, and the conditions that they name.

@@ -4,15 +4,16 @@ use std::time::{Duration, Instant};
 
 use kvorum_machine::connection::Connection;
 use kvorum_machine::polling::pause_until;
+use kvorum_machine::set_aside::advice_for;
 use kvorum_machine::text::{printable, size};
-use kvorum_placement::{Placement, SetAside, listed};
+use kvorum_placement::{Placement, Request, SetAside, listed};
 use serde_json::{Value as Json, json};
 
 use super::PlanFlags;
 use super::change::POLL_INTERVAL;
 use crate::Error;
 use crate::confirmation::confirm_loss;
-use crate::output::{align, counted};
+use crate::output::{align, counted, warn};
 
 /// A member that is set aside, with its machine.
 type Entry = (u32, SetAside);
@@ -30,6 +31,21 @@ pub(super) fn table(entries: &[Entry]) -> (String, Json) {
     });
     let json = json.collect();
     (align(&rows), json)
+}
+
+/// Names the members that the store will no longer list after a request.
+pub(super) fn warn_of_leaving(placement: &Placement, request: &Request) {
+    let ids = match request {
+        Request::Remove(ids) => &ids[..],
+        Request::Replace(id, _) => std::slice::from_ref(id),
+        _ => return,
+    };
+    for machine in ids.iter().filter_map(|id| placement.machine(*id)) {
+        let paths = Vec::from_iter(machine.set_aside.iter().map(|it| printable(&it.path)));
+        if !paths.is_empty() {
+            warn(format_args!("warning: on machine {}, {}", machine.id, advice_for(&paths)));
+        }
+    }
 }
 
 pub(super) fn discard(flags: &PlanFlags, ids: &[u32]) -> Result<(), Error> {

@@ -18,7 +18,7 @@ use kvorum_commands::rdb::{self, Dialect};
 use kvorum_config::parse_resident_max;
 use kvorum_core::SalvagedState;
 use kvorum_formats::{Bytes, Name, Record};
-use kvorum_machine::directory;
+use kvorum_machine::{directory, set_aside};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::Indexes;
 use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
@@ -28,7 +28,7 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::Map;
 use kvorum_state::store::ColdItems;
 use kvorum_storage::archive::ArchiveError;
-use kvorum_storage::disk::FileDisk;
+use kvorum_storage::disk::{DiskError, FileDisk};
 use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 use kvorum_storage::wal;
 
@@ -117,7 +117,12 @@ impl RecoverFlags {
 
 pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     let client = flags.client.client()?;
-    let mut source = Source::open(flags)?;
+    let note_set_aside = || {
+        for advice in flags.sources.iter().filter_map(|it| set_aside::advice(it)) {
+            warn(format_args!("skipped the members that are set aside: {advice}"));
+        }
+    };
+    let mut source = Source::open(flags).inspect_err(|_| note_set_aside())?;
     let groups = match flags.dry_run {
         true => Groups::of(&client),
         false => Groups::hold(&client, &|line| warn(line)),
@@ -128,7 +133,9 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
         connect(Mode::DryRun { keeps_existing: !flags.overwrite }).map_err(failed)?;
     rehearsal.rehearse(false).map_err(failed)?;
     rehearsal.check_writable().map_err(failed)?;
-    let (mut counts, libraries, indexes) = plan(flags, &mut source, rehearsal)?;
+    let (mut counts, libraries, indexes) =
+        plan(flags, &mut source, rehearsal).inspect_err(|_| note_set_aside())?;
+    note_set_aside();
     let skips = |what: &dyn std::fmt::Display| {
         flags.skip_unsupported.then(|| warn(format_args!("skipped: {what}"))).is_some()
     };
@@ -223,6 +230,11 @@ impl Source {
                 Ok(Source::Point(Box::new(stopped.remains)))
             }
             (None, [path]) if path.is_dir() => {
+                if let Err(DiskError::Locked { directory }) = FileDisk::open_stopped(path)
+                    && wal::owner(&FileDisk::open_read_only(path)).is_some()
+                {
+                    return Err(RestoreError::Running(directory).into());
+                }
                 let available = open_catalog(&flags.sources)?.coverage();
                 Err(ArchiveError::NotCovered { point: None, available }.into())
             }

@@ -56,6 +56,7 @@ impl Reactor {
         self.turn_until(deadline, |reactor| reactor.clients.is_empty())?;
         self.group.log.stop().map_err(Fatal::Log)?;
         self.group.finish_archive(start.after(FINISH_MAX));
+        self.stored_version.note_stop(&self.group.replica.node);
         self.stored_version.finish();
         self.health.evidence.finish();
         Ok(())

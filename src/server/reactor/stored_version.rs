@@ -8,7 +8,7 @@ use kvorum_protocol::cluster_version::{OLDEST, features_above, first_release};
 
 use kvorum_core::Node;
 use kvorum_storage::disk::Disk;
-use kvorum_storage::{history_id, wal};
+use kvorum_storage::{history_id, last_stop, wal};
 
 use crate::threads;
 
@@ -63,6 +63,16 @@ impl StoredVersion {
         }
         let loss = "older releases are not locked out of the data";
         self.write(loss, move |disk| wal::guard(disk, version));
+    }
+
+    /// Records the end of a sole voter's log, which is closed.
+    pub fn note_stop(&self, node: &Node) {
+        if node.leads()
+            && node.raft().voters().len() == 1
+            && let Err(error) = last_stop::keep(&*self.disk, node.raft().log().committed())
+        {
+            log::debug!("cannot write {}: {error}", self.disk.path(last_stop::NAME).display());
+        }
     }
 
     /// Starts to write a file. `loss` describes the consequence of a failure.

@@ -327,7 +327,9 @@ impl fmt::Display for Fault {
             Fault::Chain => f.write_str("the record does not follow the previous record"),
             Fault::Length => f.write_str("the record extends past the end of the segment"),
             Fault::BodyChecksum => f.write_str("record body checksum mismatch"),
-            Fault::SegmentHeader => f.write_str("the segment header is damaged"),
+            Fault::SegmentHeader => {
+                f.write_str("the segment header is damaged, or the file is foreign or outdated")
+            }
             Fault::FileLength { expected, found } => {
                 write!(f, "the file has {found} bytes instead of {expected}")
             }

@@ -127,6 +127,17 @@ fn a_machine_with_another_secret_is_named_until_it_reloads_the_right_one() {
 }
 
 #[test]
+fn a_machine_that_its_cluster_secret_cuts_off_is_named() {
+    let mut machines = Machines::start(3, "--groups 1");
+    machines.terminate(3);
+    // The others have read the file at their start.
+    fs::write(machines.data(3).with_file_name("secret"), "wrong".repeat(8)).unwrap();
+    machines.launch(3, "");
+    let finding = "the cluster secret of machine 3 differs";
+    machines.wait_for("it is named", |list| list["warnings"].to_string().contains(finding));
+}
+
+#[test]
 fn the_console_and_the_audit_log_cover_all_groups() {
     let (mut machines, console) = (Machines::prepare(1, "--groups 3"), free_address());
     let audit = machines.data(1).with_extension("audit");

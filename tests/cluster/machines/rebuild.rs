@@ -68,6 +68,13 @@ fn returning_machines_keep_the_lost_writes_until_the_operator_discards_them() {
     assert!(machines.run("machine list").contains(paths[3]));
     let all = machines.command(&format!("recover {}", paths.join(" "))).run();
     assert!(String::from_utf8_lossy(&all.stderr).contains("give only one"), "{all:?}");
+    let errors = |line: &str| String::from_utf8(machines.command(line).run().stderr).unwrap();
+    let (plan, running) = (
+        errors(&format!("machine replace 2 {} --dry-run", machines.entry(4))),
+        errors(&format!("recover {whole}")),
+    );
+    assert!(plan.contains(paths[3]) && !plan.contains(paths[0]), "{plan}");
+    assert!(running.contains(paths[0]) && running.contains("a node is running there"), "{running}");
     recover(&machines, &paths[..2].join(" "));
     assert_eq!(get(&machines), [true, true]);
 

@@ -30,10 +30,12 @@ impl Agent {
         };
         let archive = self.layout.settings.base.archive_dir.as_ref();
         let archive = archive.map(|it| format!("; its archive stays in {}", it.display()));
+        let advice = set_aside::advice(self.data()).map(|it| format!("; {it}"));
         Error::Refused(format!(
-            "machine {id} was removed from its store, and {fate}{}; to use it again, empty {data} \
+            "machine {id} was removed from its store, and {fate}{}{}; to use it again, empty {data} \
              and run `kvorum machine add`",
-            archive.unwrap_or_default()
+            archive.unwrap_or_default(),
+            advice.unwrap_or_default()
         ))
     }
 

@@ -16,7 +16,7 @@ use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
-use kvorum_storage::{hash_secret, history_id};
+use kvorum_storage::{hash_secret, history_id, last_stop};
 
 use super::repair::repair;
 use crate::service_manager::ServiceManager;
@@ -158,6 +158,10 @@ fn read(
             return Err(ServeError::Snapshot(damaged));
         }
         snapshot::set_aside(&**disk, &info).map_err(ServeError::Snapshot)?;
+    }
+    let found = replay.recovery.claimed_index();
+    if let Some(expected) = last_stop::read(&**disk).filter(|it| *it > found) {
+        return Err(ServeError::OldLog { path: disk.path(last_stop::NAME), expected, found });
     }
     remove_unused_links(&**disk);
     // The file rarely exists.
