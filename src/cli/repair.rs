@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use kvorum_server::{Repaired, ServeError, repair};
 use kvorum_storage::disk::{Disk, FileDisk};
-use kvorum_storage::wal::IDENTITY_NAME;
+use kvorum_storage::last_stop;
+use kvorum_storage::wal::{self, IDENTITY_NAME};
 
 use crate::Error;
 use crate::machine::for_members;
@@ -32,6 +33,14 @@ fn repair_member(directory: &Path) -> Result<(), Error> {
     let disk = FileDisk::open(directory, true).map_err(ServeError::Disk)?;
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let Some(repaired) = repair(&disk, directory, None)? else {
+        let identity = wal::read_identity(&*disk).ok().flatten();
+        let last = identity.and_then(|it| wal::last_entry(&*disk, &it).ok());
+        if let Some((expected, last)) = last_stop::read(&*disk).zip(last)
+            && expected > last.index
+        {
+            let (path, found) = (disk.path(last_stop::NAME), last.index);
+            return Err(ServeError::OldLog { path, expected, found }.into());
+        }
         writeln!(Stdout, "{}: nothing to repair", directory.display())?;
         return Ok(());
     };

@@ -78,7 +78,8 @@ pub fn advice(data: &Path) -> Option<String> {
 #[must_use]
 pub fn advice_for(paths: &[String]) -> String {
     format!(
-        "the only copy of writes that a rebuild has lost may be in {}, which `kvorum recover` reads",
+        "these directories may have the only copy of writes that a rebuild has lost, and `kvorum \
+         recover` can read them: {}",
         paths.join(" ")
     )
 }

@@ -71,8 +71,9 @@ pub(crate) fn make_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> io::Re
     }
 }
 
-/// Returns the free space, without what the reserve lacks of `kept_bytes`. That part is free for a
-/// moment whenever it passes to a snapshot or back, and no other file may take it then.
+/// Returns the free space minus the amount by which the reserve is smaller than `kept_bytes`. That
+/// amount is free for a moment whenever it passes to a snapshot or back, and the log must not take
+/// it then. During that snapshot it counts twice, which can only delay a segment.
 pub(crate) fn unreserved_bytes(disk: &dyn Disk, kept_bytes: u64) -> io::Result<u64> {
     // In the opposite order, a claim between the two calls would make the space count twice.
     let free = disk.free_bytes()?;

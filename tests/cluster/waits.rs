@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::thread;
 
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::{Command, Op, Read, Request};
+
 use crate::support::client::Raw;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::http::try_send;
@@ -11,7 +14,7 @@ use crate::support::process::output_of;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::Store;
-use crate::support::until;
+use crate::support::{deadline, until};
 
 /// Timeouts that even a loaded machine does not reach.
 const PATIENT: &[&str] = &["--quorum-timeout-ms=60000", "--election-timeout-ms=5000"];
@@ -185,6 +188,46 @@ fn reports_keep_their_places_in_transactions_that_fail_and_before_a_close() {
         +OK +QUEUED +QUEUED +QUEUED *3 :3 +OK $7 default :1 $7 default \
         -ERR Protocol error: invalid multibulk length ";
     assert_eq!(String::from_utf8(raw.rest()).unwrap().replace("\r\n", " "), expected);
+}
+
+#[test]
+fn info_in_a_transaction_sees_no_later_write() {
+    let server = Server::start(&[]);
+    let lines = ["SET a 1", "MULTI", "SET b 1", "INFO keyspace", "EXEC", "SET c 1"];
+    let replies = Resp::connect(server.address()).pipeline(&lines);
+    assert!(replies[4].contains("keys=2"), "{replies:?}");
+}
+
+/// Each protocol sends twenty writes with reads between them, while nothing can be committed.
+#[test]
+fn the_pipelines_of_other_protocols_are_in_the_log_before_their_first_reply() {
+    let mut places: Vec<Place> = (0..3).map(|_| Place::free()).collect();
+    let ports = [(); 3].map(|()| free_address());
+    for (place, port) in places.iter_mut().zip(&ports) {
+        place.arguments = vec![format!("--memcached-listen={port}")];
+    }
+    let mut cluster = Cluster::prepare_at(places, 3, PATIENT);
+    (1..=3).for_each(|id| cluster.start_node(id));
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let mut memcached = Raw::connect(&ports[leader - 1]);
+    memcached.send(b"set n 0 0 1\r\n0\r\n");
+    until("it is set", || {
+        ask(&mut Resp::connect(cluster.address(leader)), "INFO keyspace").find("keys=1")
+    });
+    let (mut binary, before) = (cluster.node(leader).binary(), last_index(&cluster));
+    followers.iter().for_each(|id| cluster.pause(*id));
+    let lines = "set a 0 0 1\r\nx\r\nget a\r\nincr n 1\r\nversion\r\ngets n\r\ntouch a 99\r\nmg a v\r\nmn\r\n\
+        delete a\r\n";
+    memcached.send(lines.repeat(5).as_bytes());
+    cluster.node(leader).wait_for_status("last", |last| last >= before + 20);
+    for _ in 0..20 {
+        let write = Request::Write(Command::new(Op::Set { key: b"k", value: b"v" }));
+        for request in [write, Request::Read(Read::Get(b"k"))] {
+            binary.send(RequestHead::default(), &request, deadline()).unwrap();
+        }
+    }
+    cluster.node(leader).wait_for_status("last", |last| last >= before + 40);
+    assert_eq!(cluster.node(leader).status_number("commit"), before);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use kvorum_protocol::{Command, Op, Read, Request};
 use crate::support::client::Text;
 use crate::support::disk::{self, SmallDisk};
 use crate::support::resp::{Resp, ask};
-use crate::support::server::Server;
+use crate::support::server::{Server, kvorum};
 use crate::support::strace::{self, DISK_SYNCS, DISK_WRITES, Strace};
 use crate::support::{deadline, until};
 
@@ -216,6 +216,8 @@ fn a_sole_voter_refuses_a_segment_from_before_its_last_stop() {
     }
     let exit = Server::try_start(server.data(), &[]).err().expect("it is refused");
     assert!(exit.error_line().contains("last-stop: the log ends at index"), "{}", exit.stderr);
+    let repair = kvorum().args(["repair", "--data"]).arg(server.data()).output().unwrap();
+    assert!(String::from_utf8_lossy(&repair.stderr).contains("last-stop: the log"), "{repair:?}");
     std::fs::remove_file(server.data().join("last-stop")).unwrap();
     server.start_again();
     assert_eq!(ask(&mut Resp::connect(server.address()), "GET k"), "$3 old");

@@ -62,8 +62,8 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns a warning for each machine that seems unreachable because of its cluster secret. Only
-/// the machine itself knows that.
+/// Returns a warning for each machine that seems unreachable because of its cluster secret. The
+/// leaders' reports lack that condition.
 fn cut_off_by_secret(
     flags: &Flags,
     placement: &Placement,
@@ -80,11 +80,8 @@ fn cut_off_by_secret(
     });
     let warning = |(machine, conditions): (&Machine, Option<Conditions>)| {
         conditions?.has(Condition::SecretDiffers).then(|| {
-            format!(
-                "the cluster secret of machine {} differs; give all machines the same \
-                 --cluster-secret-file",
-                machine.id
-            )
+            let remedy = Condition::SecretDiffers.row().remedy;
+            format!("the cluster secret of machine {} differs; {remedy}", machine.id)
         })
     };
     Ok(conditions.into_iter().filter_map(warning).collect())

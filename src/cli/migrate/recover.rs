@@ -119,7 +119,7 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     let client = flags.client.client()?;
     let note_set_aside = || {
         for advice in flags.sources.iter().filter_map(|it| set_aside::advice(it)) {
-            warn(format_args!("skipped the members that are set aside: {advice}"));
+            warn(format_args!("warning: skipped some subdirectories; {advice}"));
         }
     };
     let mut source = Source::open(flags).inspect_err(|_| note_set_aside())?;

@@ -4,8 +4,8 @@
 //! both have synced it. So the leader *announces* its own durable index to a follower whose clients
 //! wait, and that follower commits what it has synced of these entries.
 //!
-//! The leader announces only under a committed member list. A later list does not void that: a
-//! candidate that counts its votes by it has it in its log, and so has the announced entries.
+//! The leader announces only under a committed member list. A later list does not endanger those
+//! entries: a candidate that uses the later list has its entry, and so has all earlier ones.
 //!
 //! Its client can then have a reply before the leader has committed the entry. So a read that the
 //! leader confirms must also wait until one of these holds:

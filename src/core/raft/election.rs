@@ -117,7 +117,13 @@ impl Raft {
         self.local.write_vote();
         self.local.outbox.drop_gated();
         self.local.health.begin_term();
-        self.following = Following { matched: self.local.log.committed(), ..Following::default() };
+        let new = Following { matched: self.local.log.committed(), ..Following::default() };
+        inject_bug!(
+            self.local,
+            AnnouncementSurvivesTerm,
+            new = Following { announced: self.following.announced, ..new }
+        );
+        self.following = new;
         self.local.transitions.push_back(Transition::NewTerm);
     }
 

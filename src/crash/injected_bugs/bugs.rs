@@ -56,6 +56,9 @@ pub enum Bug {
     FollowerCountsAmongFive,
     /// A follower counts its entries of an old term as copies of the announced ones.
     FollowerCountsInOldTerm,
+    /// A follower counts the durable index that the leader of an earlier term has announced. Random
+    /// schedules rarely reveal it, so a golden trace does.
+    AnnouncementSurvivesTerm,
     /// A read at the leader does not wait for the entries that a follower may have committed.
     ReadMissesAnnouncedWrite,
     /// The commands of a pipeline run although an earlier one has blocked.

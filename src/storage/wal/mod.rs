@@ -78,7 +78,7 @@ pub struct LogBudget {
     pub reserve: ReserveUse,
 }
 
-/// The terms on which new segments get space on a full disk.
+/// The rules by which new segments get space on a full disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReserveUse {
     /// The space that they leave for the reserve, even while the file does not hold it.

@@ -56,7 +56,8 @@ fn each_known_bug_changes_a_trace() {
     };
     // The traces drive a `Node`. Blocked commands belong to the replica, which the simulator runs.
     let of_core = Bug::ALL.into_iter().filter(|bug| *bug != Bug::WakeUpLost);
-    let not_shown: Vec<Bug> = of_core.filter(is_hidden).collect();
+    let not_shown: Vec<Bug> =
+        of_core.chain([Bug::AnnouncementSurvivesTerm]).filter(is_hidden).collect();
     assert_eq!(not_shown, []);
     witnesses.finish();
 }

@@ -111,7 +111,7 @@ impl RespFrontend {
         let (limits, database) = (turn.server.limits(), self.state.database());
         let (mut builder, mut args, mut encoded) = (Pipeline::builder(), Args::new(), Vec::new());
         let mut rest = &input[..input.len().min(BYTES_MAX)];
-        // Like a transaction, it then has the keys of one slot.
+        // Where slots matter, a pipeline has the keys of one slot, as a transaction does.
         let has_slots = self.state.mode() == Mode::Cluster || turn.node.store().slots.is_sharded();
         let mut first_slot = None;
         let mut is_in_slot =

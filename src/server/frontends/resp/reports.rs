@@ -20,19 +20,40 @@ pub enum Report {
     Exec(OpenExec),
 }
 
+impl Report {
+    fn len(&self) -> usize {
+        match self {
+            Report::Single(_) => 1,
+            Report::Exec(exec) => exec.local.len(),
+        }
+    }
+}
+
 impl RespFrontend {
-    /// Whether a command may be deferred.
-    pub(super) fn may_defer(&self, args: Arguments<'_>) -> bool {
-        only_reports(args) && self.reports.len() < REPORTS_MAX
+    fn has_capacity_for(&self, reports: usize) -> bool {
+        reports + self.reports.iter().map(|(_, report)| report.len()).sum::<usize>() <= REPORTS_MAX
     }
 
-    /// Whether the node-local commands of the open transaction may be deferred.
+    /// Whether a command may be deferred.
+    pub(super) fn may_defer(&self, args: Arguments<'_>) -> bool {
+        only_reports(args) && self.has_capacity_for(1)
+    }
+
+    /// Whether the node-local commands of the open transaction, if any, may be deferred.
     pub(super) fn may_defer_queued(&self, client: &ClientState, turn: &Turn<'_>) -> bool {
+        let (commands, mut args) = (self.state.local_commands(), Args::new());
         let awaits_election = turn.server.discovery.awaits_election(turn.now.monotonic, turn.node);
-        let mut args = Args::new();
-        self.state.local_commands().iter().all(|command| {
+        // `MONITOR` lists them before the `EXEC`, and only if they have run.
+        let is_possible =
+            self.has_capacity_for(commands.len()) && !turn.server.observers.sees_all();
+        commands.iter().all(|command| {
             let args = args.load(command.call());
-            self.may_defer(args)
+            // These describe the data, and must not see the writes after their transaction.
+            let reports_data =
+                [&b"INFO"[..], b"MEMORY"].map(|it| args.get(0).eq_ignore_ascii_case(it));
+            is_possible
+                && only_reports(args)
+                && !reports_data.contains(&true)
                 && client.refusal_of(args, command.call().database()).is_none()
                 && !(awaits_election && reports_leader(args))
         })

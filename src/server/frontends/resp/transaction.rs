@@ -28,7 +28,7 @@ const EXPIRY_MARGIN_MS: u64 = 60_000;
 /// An `EXEC` whose node-local commands have yet to run.
 #[derive(Debug)]
 pub struct OpenExec {
-    local: Vec<LocalCommand>,
+    pub local: Vec<LocalCommand>,
     /// The neutral reply to the other commands, or the error that replaces it.
     reply: Vec<u8>,
 }
@@ -191,7 +191,6 @@ impl RespFrontend {
         }
         if let Some(exec) = open.take_if(|_| is_deferred) {
             self.replies.settle_command(Outcome::Waiting, (version, shape), command)?;
-            exec.local.iter().for_each(|command| self.report_local(client, turn, command, &[]));
             self.reports.push_back((tag, Report::Exec(exec)));
             self.run_reports(client, turn, out);
             return Ok(());
@@ -265,21 +264,10 @@ impl RespFrontend {
         } else {
             done = self.execute_local(client, turn, command, out);
         }
-        self.report_local(client, turn, command, &out[start..]);
-        done
-    }
-
-    /// Reports a node-local command of a transaction to the observers.
-    fn report_local(
-        &self,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
-        command: &LocalCommand,
-        encoded: &[u8],
-    ) {
         let mut args = Args::new();
-        let args = args.load(command.call());
+        let (args, encoded) = (args.load(call), &out[start..]);
         turn.report_queued(client, &CurrentCommand { frontend: self, args, encoded });
+        done
     }
 }
 

@@ -27,7 +27,7 @@ pub struct Released {
 
 /// The free-space check failed, so no write was attempted.
 #[derive(Debug, thiserror::Error)]
-#[error("{free_bytes} bytes are free, {needed_bytes} are needed")]
+#[error("{free_bytes} bytes are available, {needed_bytes} are needed")]
 pub struct TooLittleSpace {
     free_bytes: u64,
     needed_bytes: u64,
