@@ -21,7 +21,7 @@ use crate::words::is;
 const WORK_MAX: usize = 1 << 20;
 
 /// These change their key or send a message unless they fail, so they skip the dry run.
-const ALWAYS_WRITE: [CommandNumber; 19] = {
+const ALWAYS_WRITE: [CommandNumber; 21] = {
     use CommandNumber as N;
     [
         N::of("append"),
@@ -37,8 +37,10 @@ const ALWAYS_WRITE: [CommandNumber; 19] = {
         N::of("incrbyfloat"),
         N::of("lpush"),
         N::of("mset"),
+        N::of("pfmerge"),
         N::of("psetex"),
         N::of("publish"),
+        N::of("restore"),
         N::of("rpush"),
         N::of("setex"),
         N::of("spublish"),

@@ -259,6 +259,10 @@ impl KeyspaceMut for DryRun<'_> {
         self.change();
     }
 
+    fn is_dry_run(&self) -> bool {
+        true
+    }
+
     fn patch(&mut self, _: &[u8], _: usize, _: &[u8]) {
         self.change();
     }

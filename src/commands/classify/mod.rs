@@ -69,12 +69,12 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
 }
 
 /// Whether a write may run a script or a function, judged by the names of its commands alone.
+#[inline]
 #[must_use]
 pub fn may_run_script(command: &Command<'_>) -> bool {
     any_call(&Request::Write(*command), |call| {
-        let start = call.iter().next().map(|name| &name[..name.len().min(4)]);
-        start
-            .is_some_and(|it| ["EVAL", "FCAL", "ACL"].iter().any(|name| crate::words::is(it, name)))
+        let Some(&[a, b, c, ..]) = call.iter().next() else { return false };
+        matches!(&[a | 0x20, b | 0x20, c | 0x20], b"eva" | b"fca" | b"acl")
     })
 }
 

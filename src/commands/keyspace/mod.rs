@@ -317,6 +317,11 @@ pub trait KeyspaceMut: Keyspace {
         None
     }
 
+    /// Whether it stores nothing, and any change voids the result of the command.
+    fn is_dry_run(&self) -> bool {
+        false
+    }
+
     /// Sets or clears a key's expiry time. Returns false if the key does not exist.
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool;
 

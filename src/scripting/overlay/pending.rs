@@ -66,6 +66,8 @@ impl Content {
                 return own[at..][..bytes.len()].copy_from_slice(bytes);
             }
             Content::Owned(value) => OwnedValue::String(value.as_ref().bytes().to_vec()),
+            // A dry run has no draft, and a copy would cost as much as the value is long.
+            Content::Draft(_) if state.is_dry_run() => return state.patch(key, at, bytes),
             Content::Draft(draft) => {
                 if draft.patch(state, key, at, bytes) {
                     return;

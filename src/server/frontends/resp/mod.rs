@@ -233,15 +233,15 @@ impl Protocol for RespFrontend {
         }
         let RespFrontend { replies, state, catch_up, errors, .. } = self;
         catch_up.on_response(response);
+        let ((version, shape), command) = replies.waiting(tag);
         if may_have_errors(response) {
-            let ((version, shape), command) = replies.waiting(tag);
             response = error_in_mode(state.mode(), shape, response);
             errors.note_response(version.unwrap_or(state.version()), command, shape, response);
         }
         out.is_last = replies.len() == 1;
         if let Some(item) = item.filter(|item| out.sends(item.value().len()))
             && replies.is_oldest(tag)
-            && matches!(replies.oldest(), Some((Some(_), Shape::Value)))
+            && matches!((version, shape), (Some(_), Shape::Value))
         {
             send_bulk(out, item);
             return replies.complete(tag, out, |_, _| {});
@@ -250,12 +250,12 @@ impl Protocol for RespFrontend {
         if let Response::Reply { reply: bulk @ [b'$', ..], .. } = response
             && out.sends(bulk.len())
             && replies.is_oldest(tag)
-            && matches!(replies.oldest(), Some((Some(_), Shape::Read | Shape::Written)))
+            && matches!((version, shape), (Some(_), Shape::Read | Shape::Written))
         {
             out.send_encoded(bulk);
             return replies.complete(tag, out, |_, _| {});
         }
-        if let ((_, shape @ (Shape::Watch | Shape::Exec)), _) = replies.waiting(tag) {
+        if matches!(shape, Shape::Watch | Shape::Exec) {
             return self.complete_transaction(tag, shape, response, out);
         }
         replies.complete(tag, out, |(version, shape), out| {
