@@ -216,8 +216,8 @@ fn the_pipelines_of_other_protocols_are_in_the_log_before_their_first_reply() {
     });
     let (mut binary, before) = (cluster.node(leader).binary(), last_index(&cluster));
     followers.iter().for_each(|id| cluster.pause(*id));
-    let lines = "set a 0 0 1\r\nx\r\nget a\r\nincr n 1\r\nversion\r\ngets n\r\ntouch a 99\r\nmg a v\r\nmn\r\n\
-        delete a\r\n";
+    let lines = "set a 0 0 1\r\nx\r\nget a\r\nincr n 1\r\nversion\r\ngets n\r\n\
+        touch a 99\r\nmg a v\r\nmn\r\ndelete a\r\n";
     memcached.send(lines.repeat(5).as_bytes());
     cluster.node(leader).wait_for_status("last", |last| last >= before + 20);
     for _ in 0..20 {

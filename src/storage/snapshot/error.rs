@@ -104,9 +104,9 @@ pub enum SnapshotError {
     },
     /// The snapshot has the cluster ID of the log, but another history.
     #[error(
-        "{path} does not match the segment-*.log files beside it: either may come from another or an \
-         earlier cluster with the same member list; move out the files that were copied here, and \
-         put back this node's own"
+        "{path} does not match the segment-*.log files beside it: either may come from another or \
+         an earlier cluster with the same member list; move out the files that were copied here, \
+         and put back this node's own"
     )]
     OtherHistory {
         /// The file.

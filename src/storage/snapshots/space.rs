@@ -168,8 +168,8 @@ impl Space {
         unused.checked_ilog2().map_or(0, |bits| 1 << bits)
     }
 
-    /// Returns the log's use of the reserve. Its part for a snapshot comes first on a full disk. The
-    /// log gets the rest while keys are being deleted.
+    /// Returns the log's use of the reserve. Its part for a snapshot comes first on a full disk.
+    /// The log gets the rest while keys are being deleted.
     pub fn reserve_use(&self, now: Instant, is_over_limit: bool) -> ReserveUse {
         let may_shrink = is_over_limit && now < self.deletes_until;
         let is_kept = may_shrink || self.is_short();

@@ -32,8 +32,8 @@ impl Agent {
         let archive = archive.map(|it| format!("; its archive stays in {}", it.display()));
         let advice = set_aside::advice(self.data()).map(|it| format!("; {it}"));
         Error::Refused(format!(
-            "machine {id} was removed from its store, and {fate}{}{}; to use it again, empty {data} \
-             and run `kvorum machine add`",
+            "machine {id} was removed from its store, and {fate}{}{}; to use it again, empty \
+             {data} and run `kvorum machine add`",
             archive.unwrap_or_default(),
             advice.unwrap_or_default()
         ))
