@@ -39,7 +39,7 @@ fn repair_member(directory: &Path) -> Result<(), Error> {
             && expected > last.index
         {
             let (path, found) = (disk.path(last_stop::NAME), last.index);
-            return Err(ServeError::OldLog { path, expected, found }.into());
+            return Err(ServeError::Log(wal::WalError::OldLog { path, expected, found }).into());
         }
         writeln!(Stdout, "{}: nothing to repair", directory.display())?;
         return Ok(());

@@ -39,20 +39,6 @@ pub enum ServeError {
         /// The snapshot.
         snapshot: PathBuf,
     },
-    /// The log lacks entries that were committed at the last stop.
-    #[error(
-        "{path}: the log ends at index {found}, but had reached {expected} when the node last \
-         stopped; put back its most recent segment-*.log files, or delete this file to start \
-         without the later writes"
-    )]
-    OldLog {
-        /// The file `last-stop`.
-        path: PathBuf,
-        /// The index in that file.
-        expected: kvorum_protocol::LogIndex,
-        /// The end of the log.
-        found: kvorum_protocol::LogIndex,
-    },
     /// No node has ever used the directory.
     #[error("{directory}: not a kvorum data directory; check --data")]
     NoData {

@@ -113,6 +113,20 @@ pub enum WalError {
         /// The file.
         path: PathBuf,
     },
+    /// The log lacks entries that were committed at the last stop.
+    #[error(
+        "{path}: the log ends at index {found}, but had reached {expected} when the node last \
+         stopped; put back its most recent segment-*.log files, or delete this file to start \
+         without the later writes"
+    )]
+    OldLog {
+        /// The file `last-stop`.
+        path: PathBuf,
+        /// The index in that file.
+        expected: LogIndex,
+        /// The end of the log.
+        found: LogIndex,
+    },
     /// The log has grown since the repair that the file describes.
     #[error(
         "{path} is the plan of a completed repair, and would truncate later entries; delete it"

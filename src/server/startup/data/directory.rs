@@ -161,7 +161,8 @@ fn read(
     }
     let found = replay.recovery.claimed_index();
     if let Some(expected) = last_stop::read(&**disk).filter(|it| *it > found) {
-        return Err(ServeError::OldLog { path: disk.path(last_stop::NAME), expected, found });
+        let path = disk.path(last_stop::NAME);
+        return Err(ServeError::Log(WalError::OldLog { path, expected, found }));
     }
     remove_unused_links(&**disk);
     // The file rarely exists.
