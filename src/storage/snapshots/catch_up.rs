@@ -5,8 +5,9 @@
 //! *claims* the log. The leader retains that part, and paces the writes so that the free space
 //! lasts until the member has caught up.
 //!
-//! A member with a slower link could only catch up by slowing all writers for good. It has no
-//! claim, and neither has one that makes no progress.
+//! A member with a much slower link could only catch up by slowing all writers for good. It has no
+//! claim, and neither has one that makes no progress. The log is compacted as soon as a claim ends,
+//! which wastes the whole transfer, so no short dip of a figure may end one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +17,16 @@ use kvorum_protocol::{LogIndex, NodeId};
 
 /// Rates are measured over this time.
 const WINDOW: Duration = Duration::from_secs(1);
+
+/// A link is judged after this many windows with progress. The first may be almost empty.
+const WINDOWS_MIN: u32 = 3;
+
+/// A link counts as fast from this part of the rate of the writes. On a busy machine, a transfer is
+/// slower than its link, and gets faster once the writes are paced.
+const LINK_PART_MIN: f64 = 2.0 / 3.0;
+
+/// Writers get at most this part of the link's rate.
+const GAINING_PART: f64 = 0.8;
 
 /// The rate at which a member is expected to verify and load a snapshot, in bytes a second. It
 /// acknowledges nothing meanwhile, and may take three times as long, plus this time.
@@ -61,6 +72,11 @@ struct Link {
     meter: Meter,
     /// The highest recent rate; `None` until the first window has ended.
     rate: Option<f64>,
+    /// The number of windows with progress.
+    windows: u32,
+    /// The highest allowance since the member lags. The present one falls while value files are
+    /// retired, which slows the writes, but ends no claim.
+    allowance: u64,
     /// The end of the log when the window began. A member that has it has caught up.
     target: LogIndex,
 }
@@ -115,7 +131,8 @@ impl CatchUp {
         let load_s = figures.snapshot as f64 / LOAD_RATE;
         let silence_max = SILENCE_MAX + Duration::from_secs_f64(3.0 * load_s);
         let is_recent = |at: Option<Instant>, max| at.is_some_and(|at| now.since(at) < max);
-        let (mut before, mut remaining_s) = (std::mem::take(&mut self.links), None::<f64>);
+        let free = (figures.allowance - figures.allowance / 8).saturating_sub(figures.log) as f64;
+        let (mut before, mut rate_max) = (std::mem::take(&mut self.links), None::<f64>);
         (self.claimed, self.is_sending) = (None, false);
         for member in members
             .filter(|it| is_recent(it.heard_at, SILENCE_MAX) && is_recent(it.acked_at, silence_max))
@@ -125,24 +142,27 @@ impl CatchUp {
                 continue;
             }
             let meter = Meter(now, member.acked_bytes);
-            let mut link = link.unwrap_or(Link { meter, rate: None, target: figures.last });
+            let new = Link { meter, rate: None, windows: 0, allowance: 0, target: figures.last };
+            let mut link = link.unwrap_or(new);
+            link.allowance = link.allowance.max(figures.allowance);
             if let Some(rate) = link.meter.rate(now, member.acked_bytes).filter(|it| *it > 0.0) {
-                link.target = figures.last;
-                link.rate = Some(rate.max(link.rate.unwrap_or(0.0) * 7.0 / 8.0));
+                (link.target, link.windows) = (figures.last, link.windows.saturating_add(1));
+                link.rate = Some(rate.max(link.rate.unwrap_or(0.0) * 15.0 / 16.0));
             }
-            if figures.log <= figures.allowance && link.rate.is_none_or(|it| it >= self.write_rate)
+            let fast_rate = link.rate.filter(|it| *it >= self.write_rate * LINK_PART_MIN);
+            if figures.log <= link.allowance && (fast_rate.is_some() || link.windows < WINDOWS_MIN)
             {
                 self.claimed = Some(self.claimed.map_or(member.spares, |it| it.min(member.spares)));
                 self.is_sending |= member.snapshot_bytes_left.is_some();
                 let bytes = (member.snapshot_bytes_left.unwrap_or(0) + figures.log) as f64;
                 let load_s = member.snapshot_bytes_left.map_or(0.0, |_| load_s);
-                let own = link.rate.map(|rate| bytes / rate + load_s);
-                remaining_s = [remaining_s, own].into_iter().flatten().reduce(f64::max);
+                // The free space must last, and the member must gain on the writers.
+                let own = fast_rate.map(|it| (free / (bytes / it + load_s)).min(it * GAINING_PART));
+                rate_max = [rate_max, own].into_iter().flatten().reduce(f64::min);
             }
             self.links.insert(member.id, link);
         }
-        let free = (figures.allowance - figures.allowance / 8).saturating_sub(figures.log) as f64;
-        let rate = remaining_s.map(|it| (free / it).max(self.write_rate * RATE_PART_MIN));
+        let rate = rate_max.map(|it| it.max(self.write_rate * RATE_PART_MIN));
         // The margin is for writes that speed up before the next window ends.
         let rate = rate.filter(|rate| *rate < 2.0 * self.write_rate);
         self.pace = rate.map(|rate| {
@@ -165,6 +185,15 @@ mod tests {
     /// has space for 100 MB. Rates are in MB a second. Returns the lowest rate of the writes in any
     /// second, unless the member loses its claim.
     fn simulate(link: u64, offered: u64) -> Option<u64> {
+        simulate_with(|_| link, |_| 100, offered)
+    }
+
+    /// The link's rate and the log's space depend on the milliseconds since the transfer began.
+    fn simulate_with(
+        link: impl Fn(u64) -> u64,
+        space: impl Fn(u64) -> u64,
+        offered: u64,
+    ) -> Option<u64> {
         let (mut policy, mut appended, mut acked, mut loaded_ms) = (CatchUp::default(), 0, 0, 0);
         let (mut begun_at, mut acked_at, mut seconds) = (0, Instant::default(), Vec::new());
         for ms in (0..).step_by(20) {
@@ -176,7 +205,7 @@ mod tests {
             } else if acked >= 300 * MB && loaded_ms < 6000 {
                 loaded_ms += 20;
             } else {
-                (acked, acked_at) = (acked + link * MB / 50, now);
+                (acked, acked_at) = (acked + link(ms - 5000) * MB / 50, now);
             }
             let Some(log) = (appended - begun_at).checked_sub(acked.saturating_sub(301 * MB))
             else {
@@ -192,7 +221,8 @@ mod tests {
                 acked_bytes: acked,
                 snapshot_bytes_left: (loaded_ms < 6000).then(|| (300 * MB).saturating_sub(acked)),
             };
-            let (allowance, snapshot, last) = (100 * MB, 300 * MB, LogIndex(9));
+            let allowance = space(ms.saturating_sub(5000)) * MB;
+            let (snapshot, last) = (300 * MB, LogIndex(9));
             let figures =
                 Figures { appended, log, allowance, snapshot, covered: LogIndex(7), last };
             policy.update(now, figures, (ms >= 5000).then_some(member).into_iter());
@@ -209,6 +239,15 @@ mod tests {
         for (link, offered) in [(60, 20), (25, 20), (12, 10)] {
             assert!(simulate(link, offered) > Some(0), "{link} {offered}");
         }
+    }
+
+    #[test]
+    fn a_dip_of_a_figure_ends_no_claim() {
+        let slow_start = |ms| if ms < 1500 { 2 } else { 60 };
+        assert!(simulate_with(slow_start, |_| 100, 20) > Some(0));
+        let retired_files = |ms| if (9000..11_000).contains(&ms) { 40 } else { 100 };
+        assert!(simulate_with(|_| 60, retired_files, 20) > Some(0));
+        assert!(simulate(17, 20) > Some(0), "a busy machine");
     }
 
     #[test]
