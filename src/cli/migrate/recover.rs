@@ -41,7 +41,7 @@ use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::open_catalog;
 
-/// The size at which a request of `EXISTS` commands is sent.
+/// The size at which a request of lookups is sent, with the values that it is to compare.
 const LOOKUP_BYTES: usize = 64 << 10;
 
 /// The bytes of a state in memory that are encoded at a time.
@@ -85,6 +85,9 @@ pub(crate) struct RecoverFlags {
     /// List what would change, without writing
     #[arg(long)]
     dry_run: bool,
+    /// With --dry-run, also list the existing keys whose value differs from the source's
+    #[arg(long, requires = "dry_run", conflicts_with = "overwrite")]
+    compare: bool,
     /// List and skip the keys and libraries that the cluster would reject
     #[arg(long)]
     skip_unsupported: bool,
@@ -337,8 +340,7 @@ fn put(
             target.key_command(database, &words).map_err(Into::into)
         }
         Exported::Key { database, name, expires_at, value, .. } => {
-            let dumped = rdb::dump(value, Dialect::Redis8_8, usize::MAX).expect("it has no limit");
-            target.restore(database, name, expires_at, &dumped.0)
+            target.restore(database, name, expires_at, &payload_of(value))
         }
     };
     match stored {
@@ -347,12 +349,27 @@ fn put(
     }
 }
 
+/// Returns the payload of `DUMP` and `RESTORE`.
+fn payload_of(value: Value<'_>) -> Vec<u8> {
+    rdb::dump(value, Dialect::Redis8_8, usize::MAX).expect("it has no limit").0
+}
+
+/// A key of the source.
+struct Lookup {
+    database: u8,
+    name: Vec<u8>,
+    memory_bytes: u64,
+    /// With `--compare`, the reply to `DUMP` if the cluster has the same value.
+    payload: Option<Vec<u8>>,
+}
+
 /// The keys of one group that are to be looked up.
 #[derive(Default)]
 struct Lookups {
     reads: TransactionBuilder,
-    /// The database, the name and the memory of each.
-    keys: Vec<(u8, Vec<u8>, u64)>,
+    keys: Vec<Lookup>,
+    /// The total size of their payloads.
+    payload_bytes: usize,
     /// The memory of the keys that have been found missing.
     missing_bytes: u64,
 }
@@ -379,9 +396,14 @@ impl Changes<'_> {
     fn add_key(&mut self, database: u8, name: &[u8], value: Value<'_>) -> Result<(), Error> {
         let group = self.groups.position(name);
         let lookups = &mut self.lookups[group];
-        lookups.reads.call(database, [&b"EXISTS"[..], name].into_iter());
-        lookups.keys.push((database, name.to_vec(), memory_bytes(name, value)));
-        if lookups.reads.bytes() >= LOOKUP_BYTES { self.look_up(group) } else { Ok(()) }
+        let payload = self.flags.compare.then(|| payload_of(value));
+        let command = if self.flags.compare { "DUMP" } else { "EXISTS" };
+        lookups.reads.call(database, [command.as_bytes(), name].into_iter());
+        lookups.payload_bytes += payload.as_ref().map_or(0, Vec::len);
+        let memory_bytes = memory_bytes(name, value);
+        lookups.keys.push(Lookup { database, name: name.to_vec(), memory_bytes, payload });
+        let is_full = lookups.reads.bytes() + lookups.payload_bytes >= LOOKUP_BYTES;
+        if is_full { self.look_up(group) } else { Ok(()) }
     }
 
     /// Sends the pending lookups of a group.
@@ -398,10 +420,15 @@ impl Changes<'_> {
             Error::Command(format!("{}{remedy}", TargetError::Call(error)).into())
         })?;
         let keys = std::mem::take(&mut lookups.keys);
-        for ((database, name, bytes), reply) in keys.into_iter().zip(replies) {
-            let exists = reply == client::Value::Integer(1);
-            self.lookups[group].missing_bytes += if exists { 0 } else { bytes };
-            let is_kept = self.list(format_args!("db{database} {}", Name(&name)), exists)?;
+        lookups.payload_bytes = 0;
+        for (key, reply) in keys.into_iter().zip(replies) {
+            let exists = !matches!(reply, client::Value::Integer(0) | client::Value::Null);
+            self.lookups[group].missing_bytes += if exists { 0 } else { key.memory_bytes };
+            let what = format_args!("db{} {}", key.database, Name(&key.name));
+            if exists && key.payload.is_some_and(|it| reply.as_bytes() != Some(&it)) {
+                writeln!(self.listing, "{what}: differs")?;
+            }
+            let is_kept = self.list(what, exists)?;
             self.counts.keys += 1;
             self.counts.kept_keys += u64::from(is_kept);
         }

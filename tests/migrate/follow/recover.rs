@@ -31,12 +31,15 @@ fn chosen_keys_return_from_an_archive_and_from_a_backup() {
             .expect(0, "library \"library\": add\n")
             .expect(0, "would recover 3 keys, 1 function library; kept 1 existing key\n");
         recover(" --dry-run --overwrite").expect(0, "db0 \"balance\": overwrite\n");
+        recover(" --dry-run --compare").expect(0, "db0 \"balance\": differs\n");
         recover(" --key s* --database 0").expect(0, "recovered 1 key\n").expect(0, "--functions");
         assert_eq!(run(target, "PEXPIRETIME session"), ":4102444800000");
         recover("").expect(0, "recovered 2 keys, 1 function library; kept 2 existing keys\n");
         assert_eq!([run(target, "INCR balance"), run(target, "LLEN list")], [":101", ":3"]);
         recover(" --functions").expect(0, "recovered 0 keys; kept 1 existing function library");
         recover(" --key balance --overwrite").expect(0, "recovered 1 key\n");
+        let compared = recover(" --dry-run --compare");
+        assert_eq!(compared.stdout.lines().filter(|it| it.starts_with("db")).count(), 0);
         assert_eq!([run(target, "INCR balance"), run(target, "DBSIZE")], [":42", ":3"]);
     }
 }
