@@ -5,6 +5,7 @@
 //! A connection to one group of a sharded store adds `SHARD AWARE`. Nothing else is sent until the
 //! reply is [admitted](Home::admit).
 
+use kvorum_protocol::shards::GROUP_USER;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -168,7 +169,10 @@ impl Home {
             match response {
                 Response::Ok => length += bytes,
                 Response::Error { code: ErrorCode::Denied, message } => {
-                    let message = format!("{message} (user {})", login.user());
+                    let message = match login.user() {
+                        GROUP_USER => format!("{message} (authenticating with the store's secret)"),
+                        user => format!("{message} (user {user})"),
+                    };
                     return Err(Failure::Refused { code: Some(ErrorCode::Denied), message });
                 }
                 Response::Error { code: ErrorCode::UnknownCommand, .. } => {

@@ -139,7 +139,8 @@ fn of_unreachable(machine: &Machine) -> Option<String> {
     let id = machine.id;
     let finding = match machine.state() {
         State::Leaving => return None,
-        _ if machine.directory.is_none() => "has not joined yet",
+        // With another secret, it cannot authenticate, so the store never learns of the attempt.
+        _ if machine.directory.is_none() => "has not joined yet, or has another secret",
         State::Lost => "is unreachable, and self-repair has assigned its members to others",
         State::Active | State::Drained => "is unreachable",
     };

@@ -1,5 +1,6 @@
 //! Segments in a directory, with direct I/O where the file system has it.
 
+use crate::volume::TOO_SHORT;
 use std::cell::RefCell;
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -162,7 +163,7 @@ impl SegmentFile for DirectFile {
         with_aligned(skipped + len, |buffer| {
             let read = self.file()?.read_exact_at(buffer, (offset - skipped) as u64);
             read.map(|()| take(&buffer[skipped..][..len])).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => io::Error::other("the file is truncated"),
+                io::ErrorKind::UnexpectedEof => io::Error::other(TOO_SHORT),
                 _ => error,
             })
         })

@@ -3,6 +3,7 @@
 //! A *link* is a second name of a segment's file, in the data directory. It outlasts the process,
 //! and only the snapshots delete it.
 
+use crate::volume::TOO_SHORT;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
@@ -121,10 +122,7 @@ impl LinkedSegments {
         let linked = self.0.get(&number).ok_or_else(missing)?;
         match offset as usize + len as usize + CHECKSUM_BYTES <= linked.segment.len.load(Relaxed) {
             true => Ok(linked),
-            false => Err(damage(
-                linked.segment.file().path(),
-                "the file is truncated, or is not this node's own",
-            )),
+            false => Err(damage(linked.segment.file().path(), TOO_SHORT)),
         }
     }
 

@@ -105,6 +105,9 @@ pub trait Host: Send + Sync {
     fn abort(&self, damage: &Damage) -> !;
 }
 
+/// The cause of a read past the end of a file.
+pub(crate) const TOO_SHORT: &str = "the file is truncated, or is not this node's own";
+
 /// A value that cannot be read.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot read the value file {} at offset {offset}: {cause}", path.display())]

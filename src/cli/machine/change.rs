@@ -150,7 +150,8 @@ fn follow(flags: &PlanFlags, connection: &mut Connection, request: &Request) -> 
                 if std::mem::replace(&mut left, count) != count && count > 0 {
                     note(format_args!("{} remaining", counted(count, "group", "groups")));
                 }
-                list::findings(&placement, &survey)
+                let secrets = list::cut_off_by_secret(&flags.common, &placement, &survey)?;
+                [list::findings(&placement, &survey), secrets].concat()
             }
         };
         let now = Instant::now();

@@ -64,7 +64,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
 
 /// Returns a warning for each machine that seems unreachable because of its cluster secret. The
 /// leaders' reports lack that condition.
-fn cut_off_by_secret(
+pub(super) fn cut_off_by_secret(
     flags: &Flags,
     placement: &Placement,
     survey: &Survey,

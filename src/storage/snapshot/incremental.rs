@@ -138,7 +138,7 @@ impl Links {
         for &segment in &self.segments {
             let (Err(error), link) = (open(segment), link_name(segment.0)) else { continue };
             if error.kind() == io::ErrorKind::NotFound && Links::of(disk, name)? == *self {
-                let cause = "the file is missing".to_owned();
+                let cause = "the file is missing, or the key file is not this node's own".into();
                 let damage = Damage { path: disk.path(&link), offset: 0, cause };
                 return Err(SnapshotError::Values { path: disk.path(name), damage });
             }

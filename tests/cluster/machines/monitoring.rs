@@ -1,5 +1,6 @@
 //! The monitoring endpoint, the console and the audit log of a machine.
 
+use crate::support::process::Process;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::net::TcpListener;
@@ -135,6 +136,9 @@ fn a_machine_that_its_cluster_secret_cuts_off_is_named() {
     machines.launch(3, "");
     let finding = "the cluster secret of machine 3 differs";
     machines.wait_for("it is named", |list| list["warnings"].to_string().contains(finding));
+    let mut add =
+        Process::start(&mut machines.command(&format!("machine add {}", machines.entry(4))));
+    add.stderr.wait_for(finding);
 }
 
 #[test]
