@@ -35,11 +35,8 @@ fn repair_member(directory: &Path) -> Result<(), Error> {
     let Some(repaired) = repair(&disk, directory, None)? else {
         let identity = wal::read_identity(&*disk).ok().flatten();
         let last = identity.and_then(|it| wal::last_entry(&*disk, &it).ok());
-        if let Some((expected, last)) = last_stop::read(&*disk).zip(last)
-            && expected > last.index
-        {
-            let (path, found) = (disk.path(last_stop::NAME), last.index);
-            return Err(ServeError::Log(wal::WalError::OldLog { path, expected, found }).into());
+        if let Some(last) = last {
+            last_stop::check(&*disk, last.index).map_err(ServeError::Log)?;
         }
         writeln!(Stdout, "{}: nothing to repair", directory.display())?;
         return Ok(());

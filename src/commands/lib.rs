@@ -124,5 +124,5 @@ pub use table::plain::PlainCommand;
 pub use table::spelled::{Spelled, command_of};
 pub use table::{
     cluster_version_of, data_commands, first_key, is_command, likely_element, reports_leader,
-    role_of,
+    reports_memory, role_of,
 };

@@ -11,7 +11,6 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, Arguments, Reply, elements, parse_integer};
-use kvorum_protocol::shards::hash_slot;
 
 use crate::classify::blocking::blocking_of;
 use crate::keyspace::KeyspaceMut;
@@ -49,8 +48,7 @@ impl<'a> Pipeline<'a> {
     /// Returns the slot of a command's keys, unless they have none or several.
     #[must_use]
     pub fn slot(args: Arguments<'_>) -> Option<u16> {
-        let mut slots = resolve(args).ok()?.keys(args).map(|(at, _)| hash_slot(args.get(at)));
-        slots.next().filter(|first| slots.all(|slot| slot == *first))
+        resolve(args).ok()?.slot(args)
     }
 
     /// Returns the pipeline that a transaction is, if it is one.

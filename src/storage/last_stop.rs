@@ -9,7 +9,7 @@ use std::io;
 use kvorum_protocol::LogIndex;
 
 use crate::disk::Disk;
-use crate::wal::{self, with_checksum};
+use crate::wal::{self, WalError, with_checksum};
 
 /// The name of the file.
 pub const NAME: &str = "last-stop";
@@ -32,9 +32,18 @@ pub fn keep(disk: &dyn Disk, committed: LogIndex) -> io::Result<()> {
     text.map_or(Ok(()), |text| disk.replace_file(TMP_NAME, NAME, text.as_bytes()))
 }
 
-/// Returns that index, unless the file is missing, damaged or another member's.
-#[must_use]
-pub fn read(disk: &dyn Disk) -> Option<LogIndex> {
+/// Checks the index that the log has reached.
+///
+/// # Errors
+/// The log is from before the last clean stop.
+pub fn check(disk: &dyn Disk, found: LogIndex) -> Result<(), WalError> {
+    let expected = read(disk).filter(|it| *it > found);
+    expected
+        .map_or(Ok(()), |expected| Err(WalError::OldLog { path: disk.path(NAME), expected, found }))
+}
+
+/// Returns the stored index, unless the file is missing, damaged or another member's.
+fn read(disk: &dyn Disk) -> Option<LogIndex> {
     let bytes = disk.read(NAME).ok()?;
     let line = str::from_utf8(&bytes).ok()?.lines().nth(1)?;
     let committed = LogIndex(line.strip_prefix("index ")?.parse().ok()?);

@@ -10,6 +10,7 @@ use kvorum_protocol::catalog::arity_allows;
 use kvorum_protocol::cluster_version::{COMMANDS, Rules};
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::shards::hash_slot;
 
 use crate::command_error::{Checked, CommandError};
 use crate::connection::ConnectionState;
@@ -274,6 +275,12 @@ impl CommandSpec {
             .iter()
             .filter_map(KeySpec::fixed_range)
             .any(|range| range.contains(at, count))
+    }
+
+    /// Returns the slot of the keys, unless they have none or several.
+    pub(crate) fn slot(&self, args: Arguments<'_>) -> Option<u16> {
+        let mut slots = self.keys(args).map(|(at, _)| hash_slot(args.get(at)));
+        slots.next().filter(|first| slots.all(|slot| slot == *first))
     }
 
     /// Returns the position and the use of each key. An invalid number of keys yields none, because

@@ -303,6 +303,12 @@ pub fn reports_leader(args: Arguments<'_>) -> bool {
     resolve(args).is_ok_and(|row| row.about.role == Role::ReportsLeader)
 }
 
+/// Whether the command reports the size of the data and the process: `INFO` or `MEMORY`.
+#[must_use]
+pub fn reports_memory(args: Arguments<'_>) -> bool {
+    [&b"INFO"[..], b"MEMORY"].iter().any(|name| args.get(0).eq_ignore_ascii_case(name))
+}
+
 /// The command of this name.
 #[inline]
 fn command(name: &[u8]) -> Option<&'static CommandSpec> {

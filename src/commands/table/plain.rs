@@ -85,8 +85,7 @@ impl PlainCommand {
         if self.has_one_key && args.len() > 1 {
             return Some(hash_slot(args.get(1)));
         }
-        let mut slots = self.keys(args).map(hash_slot);
-        slots.next().filter(|first| slots.all(|slot| slot == *first))
+        self.row.slot(args)
     }
 
     /// Whether it only reads.

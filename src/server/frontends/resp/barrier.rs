@@ -5,7 +5,7 @@
 use kvorum_commands::{
     After, CommandNumber, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts,
     code_of_refusal, credentials, execute, is_subscription, replicate_call, reports_leader,
-    role_of,
+    reports_memory, role_of,
 };
 use kvorum_core::Refusal;
 use kvorum_protocol::resp::{Args, Arguments, Shape, encode, encode_bulk};
@@ -118,8 +118,7 @@ impl RespFrontend {
         let (descriptor, input_bytes, start) = (self.descriptor, self.input_bytes, out.len());
         let memory_bytes = input_bytes + out.capacity();
         let socket = SocketFacts { descriptor, input_bytes, output_bytes: 0, memory_bytes };
-        let wants_process = [&b"INFO"[..], b"MEMORY"];
-        let wants_process = wants_process.iter().any(|name| args.get(0).eq_ignore_ascii_case(name));
+        let wants_process = reports_memory(args);
         let mode = self.state.mode();
         let run = |facts: &Facts<'_>| execute(&mut self.state, args, facts, out);
         let after =

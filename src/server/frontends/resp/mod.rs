@@ -441,8 +441,8 @@ impl RespFrontend {
             self.track(client, turn, request);
         }
         let done = match action {
-            _ if pipelined.is_some() => {
-                self.send_pipelined_reply(pipelined.as_deref().unwrap_or_default(), command, out);
+            _ if let Some(reply) = &pipelined => {
+                self.send_pipelined_reply(reply, command, out);
                 Ok(())
             }
             Action::Request { request, .. }

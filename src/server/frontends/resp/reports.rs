@@ -2,7 +2,7 @@
 //! and `INFO`, until the earlier commands of their connection are answered. The later commands do
 //! not wait for them.
 
-use kvorum_commands::{LocalCommand, only_reports, reports_leader};
+use kvorum_commands::{LocalCommand, only_reports, reports_leader, reports_memory};
 use kvorum_protocol::resp::{Args, Arguments, Shape};
 
 use super::RespFrontend;
@@ -48,12 +48,10 @@ impl RespFrontend {
             self.has_capacity_for(commands.len()) && !turn.server.observers.sees_all();
         commands.iter().all(|command| {
             let args = args.load(command.call());
-            // These describe the data, and must not see the writes after their transaction.
-            let reports_data =
-                [&b"INFO"[..], b"MEMORY"].map(|it| args.get(0).eq_ignore_ascii_case(it));
             is_possible
                 && only_reports(args)
-                && !reports_data.contains(&true)
+                // Such a report must not include the writes after its transaction.
+                && !reports_memory(args)
                 && client.refusal_of(args, command.call().database()).is_none()
                 && !(awaits_election && reports_leader(args))
         })

@@ -159,11 +159,7 @@ fn read(
         }
         snapshot::set_aside(&**disk, &info).map_err(ServeError::Snapshot)?;
     }
-    let found = replay.recovery.claimed_index();
-    if let Some(expected) = last_stop::read(&**disk).filter(|it| *it > found) {
-        let path = disk.path(last_stop::NAME);
-        return Err(ServeError::Log(WalError::OldLog { path, expected, found }));
-    }
+    last_stop::check(&**disk, replay.recovery.claimed_index()).map_err(ServeError::Log)?;
     remove_unused_links(&**disk);
     // The file rarely exists.
     _ = disk.remove(VERIFY_NAME);
