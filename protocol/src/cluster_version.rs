@@ -251,6 +251,8 @@ rules! {
         lists_set_aside_members,
         /// A follower commits the entries that it and the leader have synced.
         commits_on_followers,
+        /// A leader may commit entries that no majority has synced.
+        commits_unsynced,
         /// A transaction that starts with `PIPELINE` ends at a command that would block.
         has_pipelines,
     }

@@ -125,7 +125,7 @@ pub struct ServerFacts<'a> {
 pub enum Fsync {
     /// After fdatasync.
     Always,
-    /// fdatasync comes at this interval, in milliseconds.
+    /// fdatasync comes at this interval, in milliseconds. 0 is `--fsync replicated`.
     EveryMs(u64),
     /// Left to the operating system.
     Never,

@@ -41,7 +41,8 @@ impl Distance {
         let value =
             |name| status.split(' ').find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
         let number = |name| value(name)?.parse().ok();
-        let sync_us = if value("fsync")? == "always" { number("sync_us")? } else { 0.0 };
+        let level = value("durability").or(value("fsync"))?;
+        let sync_us = if level == "always" { number("sync_us")? } else { 0.0 };
         let distance = Distance {
             sync_us,
             round_trip_us: number("round_trip_us"),

@@ -71,7 +71,7 @@ pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
 pub use classify::values::each_needed_value;
 pub use classify::{counts_as_write, each_read_key};
-pub use classify::{may_need_all_keys, may_run_script, runs_keyless_script};
+pub use classify::{may_need_all_keys, may_run_script, needs_sync, runs_keyless_script};
 pub use command_error::{code_of_refusal, host_and_port};
 pub use connection::push::{NEW_REPLICA, Push, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER};
 pub use connection::queue::{LocalCommand, TransactionLimits};

@@ -342,9 +342,11 @@ pub struct ServeFlags {
           default_missing_value = "true", help_heading = "Consistency and durability")]
     pub spread_leaders: Option<String>,
 
-    /// When to call fdatasync: before each acknowledgement, every MS milliseconds, or never
-    /// [default: always]
-    #[arg(long, value_name = "always|MS|never", help_heading = "Consistency and durability")]
+    /// When a write is acknowledged: once a majority has synced it (always), or also once all
+    /// voters have written it (replicated), or once a majority has written it, with a sync every MS
+    /// milliseconds or never [default: always]
+    #[arg(long, value_name = "always|replicated|MS|never")]
+    #[arg(help_heading = "Consistency and durability")]
     pub fsync: Option<String>,
 
     /// Take a snapshot when the log has grown by this percentage of the data size [default: 100]

@@ -36,8 +36,12 @@ impl Relaxed {
             Relaxed::ReadQuorum(quorum) => {
                 format!("r={quorum} is below a majority: reads may be stale")
             }
+            Relaxed::Fsync(Fsync::REPLICATED) => {
+                "fsync=replicated: a power cut of all voters can lose acknowledged writes"
+                    .to_owned()
+            }
             Relaxed::Fsync(fsync) => {
-                format!("fsync={fsync}: a power cut loses acknowledged writes")
+                format!("fsync={fsync}: a power cut of a majority can lose acknowledged writes")
             }
         }
     }
@@ -55,7 +59,7 @@ impl Config {
         if is_below(self.read_quorum) {
             relaxed.push(Relaxed::ReadQuorum(self.read_quorum));
         }
-        if self.fsync != Fsync::Always {
+        if self.fsync != Fsync::Always && (self.fsync != Fsync::REPLICATED || voters > 1) {
             relaxed.push(Relaxed::Fsync(self.fsync));
         }
         relaxed

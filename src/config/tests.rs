@@ -280,8 +280,8 @@ fn wrong_values_name_the_variable() {
     let line = Config::new(&raw).unwrap_err().to_string();
     assert_eq!(
         line,
-        "environment variable KVORUM_FSYNC: 'maybe' is not 'always', 'never' or a positive \
-         number of milliseconds"
+        "environment variable KVORUM_FSYNC: 'maybe' is not 'always', 'replicated', 'never' or \
+         milliseconds, such as 1000"
     );
 }
 

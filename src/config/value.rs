@@ -64,10 +64,11 @@ pub(super) fn size(word: &str, max: u64) -> Result<u64, String> {
 pub(super) fn fsync(word: &str) -> Result<Fsync, String> {
     match word.to_ascii_lowercase().as_str() {
         "always" => Ok(Fsync::Always),
+        "replicated" => Ok(Fsync::REPLICATED),
         "never" => Ok(Fsync::Never),
         _ => number(word, super::TIMEOUT_MS_MAX)
             .map(Fsync::EveryMs)
-            .map_err(|_| "'always', 'never' or a positive number of milliseconds".into()),
+            .map_err(|_| "'always', 'replicated', 'never' or milliseconds, such as 1000".into()),
     }
 }
 

@@ -38,6 +38,7 @@ pub enum Condition {
     CommitStalled,
     ReplicationPaused,
     ForwardingStalled,
+    AwaitingVoters,
 }
 
 /// The requests for keys that a member serves. Each level includes the ones before it.
@@ -73,7 +74,7 @@ pub struct Row {
 
 impl Condition {
     /// All conditions, in the order of their bits. Members exchange the bits, so append new ones.
-    pub const ALL: [Condition; 23] = [
+    pub const ALL: [Condition; 24] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
         Condition::ValueDiskFull,
@@ -97,6 +98,7 @@ impl Condition {
         Condition::CommitStalled,
         Condition::ReplicationPaused,
         Condition::ForwardingStalled,
+        Condition::AwaitingVoters,
     ];
 
     /// Returns the condition's row of the table.
@@ -280,6 +282,13 @@ impl Condition {
                 is_fit: false,
                 serves: Serves::LocalReads,
             },
+            Condition::AwaitingVoters => Row {
+                name: "awaiting_voters",
+                problem: "after a power failure, a missing voter may have the only copy of writes",
+                remedy: "start that voter, or remove it for good with `kvorum shard rebuild`",
+                is_fit: false,
+                serves: Serves::LocalReads,
+            },
         }
     }
 }
@@ -367,7 +376,8 @@ mod tests {
         let names = "log_disk_full log_disk_stalled value_disk_full value_disk_stalled \
             archive_failing archive_stalled indexes_large memory_full floor_full index_paused \
             disk_limit disk_too_small secret_differs settings_differ no_leader no_data behind \
-            outdated not_formed leaving commit_stalled replication_paused forwarding_stalled";
+            outdated not_formed leaving commit_stalled replication_paused forwarding_stalled \
+            awaiting_voters";
         let names = Vec::from_iter(names.split(' '));
         for (bit, condition) in Condition::ALL.into_iter().enumerate() {
             let set = Conditions::parse(&format!("of_a_later_release,{}", names[bit]));

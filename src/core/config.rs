@@ -6,7 +6,7 @@ use kvorum_commands::DatabaseLimits;
 pub use kvorum_commands::EvictionPolicy as Evict;
 use kvorum_protocol::{MemberList, NodeId, Quorum};
 
-use crate::raft::RaftConfig;
+use crate::raft::{RaftConfig, SyncSetting, UNSYNCED_ENTRIES_MAX};
 
 /// See [`NodeConfig::promotion_lag_max`]. Under load, even a healthy member lags by a few thousand
 /// entries.
@@ -86,6 +86,10 @@ pub struct NodeConfig {
     pub resend_timeout: Duration,
     /// The duration of the read lease, if this member requests and promises one.
     pub read_lease: Option<Duration>,
+    /// When the member syncs its log, and whether it confirms entries before that.
+    pub fsync: SyncSetting,
+    /// The most committed entries that no majority has synced. It must be equal on all members.
+    pub unsynced_entries_max: u32,
     /// A learner that lags by more entries is not promoted, because it could delay commits.
     pub promotion_lag_max: u64,
     /// The state hash is recorded at indexes that are multiples of this. It must be equal on all
@@ -124,6 +128,8 @@ impl NodeConfig {
             election_timeout: Duration::from_millis(300),
             resend_timeout: Duration::from_secs(10),
             read_lease: None,
+            fsync: SyncSetting::default(),
+            unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
             promotion_lag_max: PROMOTION_LAG_MAX,
             checkpoint_entries: CHECKPOINT_ENTRIES,
             slice_steps: SLICE_STEPS,
@@ -140,6 +146,8 @@ impl NodeConfig {
             election_timeout: self.election_timeout,
             resend_timeout: self.resend_timeout,
             read_lease: self.read_lease,
+            fsync: self.fsync,
+            unsynced_entries_max: self.unsynced_entries_max,
             request_timeout: self.quorum_timeout,
             promotion_lag_max: self.promotion_lag_max,
             log_cache_bytes: self.log_cache_bytes,

@@ -70,10 +70,10 @@ pub use node::{Node, NodeStatus, Shortcuts, Writers};
 pub use options::{DryRunOutcome, Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
-    ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
-    Health, HealthReport, Keepalive, Leadership, LogEnd, MemberProgress, NextSegment,
+    ChangeRefusal, ClockJump, ClusterEvent, DirtyFlag, Election, EntryId, EventKind, EventReason,
+    Fetch, Health, HealthReport, Keepalive, Leadership, LogEnd, MemberProgress, NextSegment,
     RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record, SnapshotFetch, SnapshotPart,
-    TransferError, Violation, majority, reached_by,
+    SyncSetting, SyncState, TransferError, Violation, majority, reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;

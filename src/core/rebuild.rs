@@ -67,7 +67,9 @@ impl Order {
     pub fn check(&self, cluster: ClusterId, node: &Node) -> Result<MemberList, &'static str> {
         let (log, voters) = (node.raft().log(), node.raft().voters());
         let lost_voters = voters.iter().filter(|id| self.lost.contains(id)).count();
-        if node.leader().is_some() || 2 * lost_voters < voters.len() {
+        let is_awaited =
+            node.raft().sync_state().awaited_voters().iter().any(|id| self.lost.contains(id));
+        if node.leader().is_some() || 2 * lost_voters < voters.len() && !is_awaited {
             return Err("the group has a majority");
         }
         if (cluster, log.end().index) != (self.cluster, self.last) || log.is_loading() {

@@ -16,7 +16,7 @@ use kvorum_state::sessions::SessionBounds;
 use kvorum_state::store::HashSecret;
 use kvorum_state::store::tier::{self, Tier, Tiering};
 
-use crate::raft::{EntryId, LogEnd, LogStart, Terms};
+use crate::raft::{DirtyFlag, EntryId, LogEnd, LogStart, Terms};
 use crate::requests::authorization::last_user_change_in;
 use crate::snapshot::SnapshotHead;
 
@@ -35,6 +35,8 @@ pub struct Recovery {
     pub(super) log: LogStart,
     pub(super) term: Term,
     pub(super) voted_for: Option<NodeId>,
+    /// The dirty flag that the start has found.
+    pub flag: DirtyFlag,
     /// The node that owns the log.
     own: Option<NodeId>,
     /// Member lists by entry index: the last one known to be committed, and all later ones.
@@ -83,6 +85,7 @@ impl Recovery {
             log: LogStart::default(),
             term: Term(0),
             voted_for: None,
+            flag: DirtyFlag::default(),
             own: None,
             lists: Vec::new(),
             was_always_alone: true,
@@ -123,6 +126,7 @@ impl Recovery {
             },
             term: Term(0),
             voted_for: None,
+            flag: DirtyFlag::default(),
             own: None,
             lists: vec![(members_index, members)],
             was_always_alone: false,

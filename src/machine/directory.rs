@@ -19,8 +19,8 @@ use kvorum_protocol::shards::{Message as _, ROOT};
 use kvorum_server::disks::VALUES_DIRECTORY;
 use kvorum_server::{ServeError, new_secret};
 use kvorum_storage::disk::{Disk, FileDisk};
-use kvorum_storage::snapshot;
 use kvorum_storage::wal::{self, IDENTITY_NAME, Identity};
+use kvorum_storage::{dirty_flag, snapshot};
 
 use crate::Error;
 
@@ -35,8 +35,11 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 16] = [
+const NODE_FILES: [&str; 19] = [
     "archive.json",
+    dirty_flag::NAMES[0],
+    dirty_flag::NAMES[1],
+    dirty_flag::NAMES[2],
     "hash-secret",
     kvorum_storage::history_id::NAME,
     "install",

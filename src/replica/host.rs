@@ -1,7 +1,7 @@
 //! The interface between a replica and its disk, network, clients and clock.
 
-use kvorum_core::{Instant, Now};
-use kvorum_protocol::LogIndex;
+use kvorum_core::{DirtyFlag, Instant, Now};
+use kvorum_protocol::{LogIndex, Lsn};
 use kvorum_storage::Group;
 use kvorum_storage::budget::Volumes;
 use kvorum_storage::wal::LogBudget;
@@ -16,6 +16,10 @@ pub enum LogJob {
     Reserve(usize),
     /// Writes and syncs records. The next group follows once this one is durable.
     Append(Group),
+    /// Syncs the records up to this one in the background, unless `--fsync` is `always`.
+    Sync(Lsn),
+    /// Stores the dirty flag.
+    Flag(DirtyFlag),
     /// Drops the segments up to an index that a snapshot covers.
     Release(LogIndex),
     /// Limits the space that the log takes beyond its records.

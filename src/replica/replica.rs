@@ -84,7 +84,7 @@ impl<C: Credentials> Replica<C> {
     }
 
     /// Takes the log writer's status. If a group has become durable, calls `sync_time` for its disk
-    /// time, and returns the new end of the durable log.
+    /// time. Returns the new end of the synced log, if it has advanced.
     pub fn on_log_status(
         &mut self,
         status: &LogStatus,
@@ -92,9 +92,10 @@ impl<C: Credentials> Replica<C> {
     ) -> Option<LogTail> {
         self.snapshots.note_log(status.appended_bytes, status.log_bytes);
         self.disk.open_segment_bytes = status.open_bytes;
-        let durable = self.log.on_status(status, &mut self.node)?;
-        self.group_commit.note_sync(sync_time());
-        Some(durable)
+        if status.durable > self.node.raft().log().durable_lsn() {
+            self.group_commit.note_sync(sync_time());
+        }
+        self.log.on_status(status, &mut self.node)
     }
 
     /// Takes the result of a snapshot job.

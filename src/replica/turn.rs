@@ -123,6 +123,12 @@ impl<H: Host> Turn<'_, H> {
         if let Some(upto) = snapshots.step(&self.now, clock, is_idle, node, &mut out.replies) {
             self.host.write_log(LogJob::Release(upto));
         }
+        if let Some(upto) = self.node().raft_mut().sync_state_mut().take_sync_request() {
+            self.host.write_log(LogJob::Sync(upto));
+        }
+        if let Some(flag) = self.node().raft_mut().sync_state_mut().take_flag_request() {
+            self.host.write_log(LogJob::Flag(flag));
+        }
         self.host.end_turn(&self.now)?;
         let out = &mut self.host.replica().out;
         if !out.replies.is_empty() {

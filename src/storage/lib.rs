@@ -13,12 +13,14 @@
 //! - [`SnapshotWork`]: the disk I/O for snapshots.
 //! - [`budget`]: divides the disk among all these files.
 //! - [`archive`]: copies snapshots and the log for point-in-time recovery, and restores from them.
+//! - [`dirty_flag`]: records that unsynced entries may have been confirmed.
 //! - [`hash_secret`]: persists the secret that determines the key order.
 //! - [`history_id`]: recognizes a snapshot of another cluster with the same cluster ID.
 //! - [`last_stop`]: recognizes an old log of a sole voter.
 
 pub mod archive;
 pub mod budget;
+pub mod dirty_flag;
 pub mod disk;
 mod group_commit;
 mod group_writer;

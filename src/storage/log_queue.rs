@@ -20,7 +20,7 @@ const GROWTH_MAX: Duration = Duration::from_millis(1);
 /// slow disk appear stuck, and the leader would transfer leadership.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
-/// The log's term and last index as of one record. Once that record is durable, a restart recovers
+/// The log's term and last index as of one record. Once that record is synced, a restart recovers
 /// this state or a later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogTail {
@@ -43,11 +43,13 @@ pub struct LogQueue {
     durable: Lsn,
     /// When the last batch was sealed.
     sealed_at: Instant,
-    /// The log tail at each record that is not yet durable.
+    /// The log tail at each record that is not yet synced.
     tails: VecDeque<(Lsn, LogTail)>,
     /// The log tail at the newest record.
     newest: LogTail,
     group_bytes_max: usize,
+    /// The number of dirty flags whose result the core has.
+    flags: u64,
 }
 
 impl LogQueue {
@@ -69,6 +71,7 @@ impl LogQueue {
             tails: VecDeque::new(),
             newest: recovered,
             group_bytes_max,
+            flags: 0,
         }
     }
 
@@ -123,13 +126,16 @@ impl LogQueue {
         Some(Group { records, committed })
     }
 
-    /// Passes the log's status to the core. Returns the durable tail if it has advanced.
+    /// Passes the log's status to the core. Returns the synced tail if it has advanced.
     pub fn on_status(&mut self, status: &LogStatus, node: &mut Node) -> Option<LogTail> {
-        node.durable(status.durable);
+        node.raft_mut().log_mut().mark_stored(status.durable, status.synced);
+        if std::mem::replace(&mut self.flags, status.flag.0) != status.flag.0 {
+            node.raft_mut().sync_state_mut().flag_stored(status.flag.1.map(|flag| flag.level));
+        }
         node.set_log_capacity(status.staged, status.room_bytes, status.next_segment);
         self.durable = status.durable;
         let mut newest = None;
-        while let Some((_, tail)) = self.tails.pop_front_if(|(lsn, _)| *lsn <= status.durable) {
+        while let Some((_, tail)) = self.tails.pop_front_if(|(lsn, _)| *lsn <= status.synced) {
             newest = Some(tail);
         }
         newest

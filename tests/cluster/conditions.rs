@@ -59,6 +59,7 @@ rows! {
     CommitStalled => commit_stalled,
     ReplicationPaused => replication_paused,
     ForwardingStalled => forwarding_stalled,
+    AwaitingVoters => awaiting_voters,
 }
 
 /// Three nodes with the ports of all protocols. Node 1 is the one that gets a condition.
@@ -613,6 +614,19 @@ fn leaving(condition: Condition) {
     let log = ward.cluster.wait_for_end(1).stderr;
     assert!(log.contains(&format!("condition leaving: {condition}")), "{log}");
     assert!(log.contains("closed 2 connections"), "{log}");
+}
+
+fn awaiting_voters(condition: Condition) {
+    let mut ward = Ward::prepare(&["--fsync=never"], &["--fsync=never"]).start();
+    super::durability::await_level(&ward.cluster, "relaxed");
+    (1..=3).for_each(|id| ward.cluster.kill(id));
+    for id in 1..=2 {
+        super::durability::reboot(&ward.cluster.data(id));
+        ward.cluster.start_node(id);
+    }
+    ward.check(condition);
+    ward.cluster.start_node(3);
+    ward.check_end(condition);
 }
 
 fn no_leader(condition: Condition) {

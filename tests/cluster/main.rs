@@ -4,6 +4,7 @@ mod blocking;
 mod clients;
 mod conditions;
 mod details;
+mod durability;
 mod events;
 mod examples;
 mod failover;

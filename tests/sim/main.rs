@@ -8,6 +8,7 @@
 //! - [`shards`]: those of several groups that move slots.
 //! - [`limits`]: those of a group that fills its disks.
 //! - [`links`]: those of a group whose links are slow, or drop large messages.
+//! - [`power`]: those of a group that acknowledges writes before a sync, and loses power.
 //! - [`search`]: those of a group with a search index.
 //!
 //! # Running it
@@ -25,6 +26,7 @@
 mod cluster;
 mod limits;
 mod links;
+mod power;
 mod runner;
 mod search;
 mod seeded_bugs;
@@ -81,7 +83,7 @@ fn bug() -> Option<Bug> {
     let all =
         [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS, &Bug::OF_LINKS].concat();
     let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS, &Bug::OF_READ_LEASES].concat();
-    let all = [&all[..], &Bug::OF_SHORTCUTS].concat();
+    let all = [&all[..], &Bug::OF_SHORTCUTS, &Bug::OF_DURABILITY].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }

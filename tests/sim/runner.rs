@@ -13,6 +13,7 @@ use kvorum::crash::injected_bugs::Bug;
 use crate::cluster::Cluster;
 use crate::limits::{self, Limits};
 use crate::links::{self, Links};
+use crate::power::{self, Power};
 use crate::search::{self, Searches};
 use crate::shards::{self, Store};
 use crate::world::time::SECOND;
@@ -55,6 +56,7 @@ fn simulate(seed: u64, bug: Option<Bug>, trace: Trace) -> Report {
         seed if shards::has_seed(seed) => run_test::<Store>,
         seed if limits::SEEDS.contains(&seed) => run_test::<Limits>,
         seed if links::SEEDS.contains(&seed) => run_test::<Links>,
+        seed if power::SEEDS.contains(&seed) => run_test::<Power>,
         seed if search::SEEDS.contains(&seed) => run_test::<Searches>,
         _ => run_test::<Cluster>,
     };

@@ -62,11 +62,19 @@ fn every_seeded_bug_of_a_shortcut_is_found() {
     find_all(&Bug::OF_SHORTCUTS, "sim/cluster/shortcut_witnesses.txt");
 }
 
+#[test]
+fn every_seeded_bug_of_durability_is_found() {
+    find_all(&Bug::OF_DURABILITY, "sim/power_witnesses.txt");
+}
+
 /// Returns the seed at which the searches for a bug begin.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
         Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
+        Bug::CommitsBeforeBarrier | Bug::PromotionCommitsUnsynced => {
+            crate::power::SCRIPTED_SEEDS.start
+        }
         Bug::WakeUpLost => BLOCKING_SEEDS,
         Bug::FollowerCountsInOldTerm => PINNED_SEEDS,
         Bug::ReadNotPinned | Bug::PinnedWriteResent => PINNED_SEEDS + LEASE_SEEDS,
@@ -74,6 +82,7 @@ fn first_seed(bug: Bug) -> u64 {
         _ if Bug::OF_READ_LEASES.contains(&bug) => LEASE_SEEDS,
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
         _ if Bug::OF_LINKS.contains(&bug) => crate::links::SEEDS.start,
+        _ if Bug::OF_DURABILITY.contains(&bug) => crate::power::SEEDS.start,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,
         _ if Bug::OF_REBUILDS.contains(&bug) => shards::REBUILD_SEEDS.start,

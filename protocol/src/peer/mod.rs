@@ -5,6 +5,7 @@
 //! - [`wire`] encodes and decodes messages, and [`frame`] delimits frames.
 //! - [`handshake`] runs on each connection before the first message.
 
+mod durability;
 mod forward;
 pub mod frame;
 pub mod handshake;
@@ -17,6 +18,8 @@ mod secret;
 mod trace;
 pub mod wire;
 
+#[doc(hidden)]
+pub use durability::{Durability, Level, Notice};
 pub use forward::{Forward, ForwardReport};
 pub use introduction::Introduction;
 #[doc(hidden)]

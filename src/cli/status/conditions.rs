@@ -17,7 +17,7 @@ pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
     lines.extend(difference(rows, "database_limits", Some("none")));
     for row in rows {
         let is_covered = |condition: &Condition| match condition {
-            Condition::NoLeader if has_no_leader(rows) => true,
+            Condition::NoLeader | Condition::AwaitingVoters if has_no_leader(rows) => true,
             Condition::Outdated | Condition::NotFormed if is_suspended(rows) => true,
             Condition::SettingsDiffer if has_difference => true,
             // The machines' warnings have only the conditions that reach a leader.

@@ -10,6 +10,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Cause, Client, Connection, Failure, Options, Reply};
+use kvorum_core::conditions::Condition;
 use kvorum_machine::polling::ask_all;
 use kvorum_machine::replies::{describe_error, pairs, remedy};
 use kvorum_machine::shard::store::{addresses, status_of, suspension_of};
@@ -242,6 +243,10 @@ fn uptime_seconds(client: &Client, server: &str) -> Option<u64> {
 
 /// Explains why there is no leader. `uptime` is that of the node that has run longest.
 fn no_leader_message(rows: &[Row], uptime: u64) -> String {
+    let awaited = rows.iter().filter_map(|row| row.field("awaited_voters"));
+    if let Some(voters) = awaited.filter(|it| !it.is_empty()).min_by_key(|it| it.len()) {
+        return format!("no leader without node {voters}: {}", Condition::AwaitingVoters);
+    }
     let Some((running, voters)) = missing_quorum(rows) else {
         return "no leader is elected yet; if this persists, check the logs of the nodes"
             .to_owned();

@@ -9,6 +9,7 @@ pub(crate) mod read_only;
 pub(crate) mod values;
 
 use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments};
 
@@ -18,7 +19,7 @@ use crate::keyspace::{Keyspace, Target};
 use crate::spec::StateHandler;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::KeyUse;
-use crate::spec::traits::Reach;
+use crate::spec::traits::{Reach, Role};
 use crate::table::resolve;
 use crate::table::spelled::Spelled;
 
@@ -76,6 +77,27 @@ pub fn may_run_script(command: &Command<'_>) -> bool {
         let Some(&[a, b, c, ..]) = call.iter().next() else { return false };
         matches!(&[a | 0x20, b | 0x20, c | 0x20], b"eva" | b"fca" | b"acl")
     })
+}
+
+/// Whether a majority must sync an entry before it is committed, whatever `--fsync` is. Other
+/// systems act on these entries: on locks, revisions, users, and the owners of slots.
+#[must_use]
+pub fn needs_sync(command: &Command<'_>) -> bool {
+    const FAMILIES: [&str; 9] =
+        ["acl", "catalog", "changes", "config", "consul", "import", "lease", "lock", "shard"];
+    match command.op {
+        // The end of a lease passes a lock on.
+        Op::Remove(removal) => removal.iter().any(|it| it.database == LEASES),
+        Op::Membership(_) | Op::Raise { .. } => true,
+        _ => any_call(&Request::Write(*command), |call| {
+            let name = CommandNumber::of_call(call).name().unwrap_or_default();
+            let is_script = || {
+                resolve(Args::new().load(call)).is_ok_and(|it| it.about.role == Role::RunsAsUser)
+            };
+            let family = name.split('|').next().unwrap_or_default();
+            call.is_etcd() || FAMILIES.contains(&family) && !is_script()
+        }),
+    }
 }
 
 /// Whether a request runs a script or a function that declares no key.

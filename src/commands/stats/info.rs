@@ -277,6 +277,7 @@ fn kvorum(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "read_quorum:{}\r\n", cluster.read_quorum)?;
     match facts.server.fsync {
         Fsync::Always => write!(text, "fsync:always\r\n"),
+        Fsync::EveryMs(0) => write!(text, "fsync:replicated\r\n"),
         Fsync::EveryMs(interval) => write!(text, "fsync:{interval}\r\n"),
         Fsync::Never => write!(text, "fsync:never\r\n"),
     }?;

@@ -81,8 +81,8 @@ fn persistence(
         policy.inspect(|it| conversion.omits(it, "it has no effect without `appendonly yes`"));
         conversion.differs(
             "appendonly",
-            "it is off, but kvorum syncs every write to its log before it replies; for lower \
-             latency, set fsync = \"1000\"",
+            "it is off, but kvorum syncs every write to its log before it replies; for the \
+             speed of memory, set fsync = \"replicated\" with three nodes, or \"1000\" for a cache",
         );
         return Ok(());
     }
@@ -90,7 +90,8 @@ fn persistence(
     if fsync != "always" {
         conversion.differs(
             "appendfsync",
-            "as in Redis, a power cut can lose acknowledged writes; remove `fsync` to prevent that",
+            "as in Redis, a power cut can lose acknowledged writes; with three nodes, fsync = \
+             \"replicated\" loses none unless all three lose power, and \"always\" loses none",
         );
     }
     Ok(())

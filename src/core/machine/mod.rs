@@ -10,11 +10,13 @@ mod snapshots;
 mod subscribers;
 mod versions;
 
+use kvorum_commands::needs_sync;
 use kvorum_commands::{DatabaseLimits, lists_keys};
 use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
+use kvorum_protocol::peer::Level;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, NodeId, Op, Quorum, Read};
 use kvorum_state::State;
 use kvorum_state::outcome::{Applied, Outcome};
@@ -176,6 +178,13 @@ impl Machine {
         }
         let limit = batch_limit(self);
         self.raft.seal(now, self.cluster_version(), limit);
+        if self.config.fsync.level > Level::Always {
+            let log = self.raft.log();
+            let batch = log.batch_with(log.end().index).expect("it is not committed");
+            if batch.entries().any(|(_, command)| needs_sync(&command)) {
+                self.raft.sync_state_mut().require_sync();
+            }
+        }
     }
 
     /// Checks that the cluster has enough voters for `quorum`.

@@ -5,6 +5,7 @@
 use kvorum_commands::VersionFacts;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::peer::Level;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term, cluster_version};
 use kvorum_state::settings;
 
@@ -150,7 +151,8 @@ impl Machine {
             return Ok(());
         }
         let version = version();
-        if version == cluster_version::OLDEST {
+        // The other levels of `--fsync` take effect only with a later version.
+        if version == cluster_version::OLDEST && self.config.fsync.level == Level::Always {
             return Ok(());
         }
         self.raise_version(in_force, version)

@@ -15,6 +15,7 @@ mod values;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
+use kvorum_protocol::peer::Level;
 use kvorum_protocol::{LogIndex, Lsn};
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
@@ -90,7 +91,8 @@ impl Node {
             lists.insert(0, (LogIndex(0), config.members.clone()));
         }
         let (log, term, voted_for) = (recovery.log, recovery.term, recovery.voted_for);
-        let stored = Stored { log, log_capacity_bytes, term, voted_for, lists, snapshot };
+        let flag = recovery.flag;
+        let stored = Stored { log, log_capacity_bytes, term, voted_for, lists, snapshot, flag };
         let mut raft = Raft::new(config.for_raft(), stored);
         let first_query_id = raft.random() >> 1;
         let mut node = Node {
@@ -113,7 +115,7 @@ impl Node {
         node
     }
 
-    /// Reports that all records up to `upto` are durable.
+    /// Reports that all records up to `upto` are durable and synced.
     pub fn durable(&mut self, upto: Lsn) {
         self.machine.raft.log_mut().mark_durable(upto);
     }
@@ -177,6 +179,14 @@ impl Node {
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
     /// [`poll`](Node::poll) must follow before any request.
     pub fn decide(&mut self) {
+        if self.config().fsync.level > Level::Always {
+            let (rules, demands_sync) =
+                (self.state().metadata.rules(), self.store().demands_sync());
+            self.machine.raft.sync_state_mut().set_rules(rules, demands_sync);
+            if self.requests.awaits_copies() {
+                self.machine.raft.sync_state_mut().want_sync();
+            }
+        }
         self.machine.raft.decide();
         self.follow_raft();
     }

@@ -214,6 +214,10 @@ impl Node {
     /// This node neither leads nor forwards, or too many waits are pending.
     #[inline]
     pub fn wait(&mut self, now: &Now, to: ReplyTo, wait: Wait) -> Result<Option<Copies>, Refusal> {
-        self.requests.wait(&self.machine, now, to, wait)
+        let copies = self.requests.wait(&self.machine, now, to, wait);
+        if self.requests.awaits_copies() {
+            self.machine.raft.sync_state_mut().want_sync();
+        }
+        copies
     }
 }

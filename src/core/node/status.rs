@@ -96,7 +96,9 @@ impl Node {
     #[must_use]
     pub fn awaits_only_acks(&self) -> bool {
         let raft = &self.machine.raft;
-        raft.awaits_first_ack() && !raft.has_records() && !self.requests.writes.has_others()
+        raft.sync_state().awaits_first_ack()
+            && !raft.has_records()
+            && !self.requests.writes.has_others()
     }
 
     /// Returns the configuration.

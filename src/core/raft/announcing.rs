@@ -1,7 +1,7 @@
 //! Lets a follower commit its clients' writes, which saves them a round trip.
 //!
 //! Where the leader and one voter are a majority, an entry of the current term is committed once
-//! both have synced it. So the leader *announces* its own durable index to a follower whose clients
+//! both have synced it. So the leader *announces* its own synced index to a follower whose clients
 //! wait, and that follower commits what it has synced of these entries.
 //!
 //! The leader announces only under a committed member list. A later list does not endanger those
@@ -50,7 +50,7 @@ impl Progress {
 impl Leading {
     /// Sends the durable index to the members that wait for it.
     pub(super) fn announce_durable(&mut self, local: &mut Local) {
-        let (term, last) = (local.election.term(), local.log.durable());
+        let (term, last) = (local.election.term(), local.log.synced());
         for member in &mut self.members {
             if last > member.announced.max(local.log.committed())
                 && member.awaits_announcement(local)
@@ -81,8 +81,8 @@ impl Leading {
 impl Following {
     /// Commits the announced entries that are durable here.
     pub(super) fn commit_announced(&self, local: &mut Local) {
-        let held = self.announced.min(self.matched).min(local.log.durable());
-        inject_bug!(local, FollowerCountsInOldTerm, held = self.announced.min(local.log.durable()));
+        let held = self.announced.min(self.matched).min(local.log.synced());
+        inject_bug!(local, FollowerCountsInOldTerm, held = self.announced.min(local.log.synced()));
         if held <= local.log.committed() {
             return;
         }

@@ -90,8 +90,8 @@ impl Default for Rounds {
 
 impl Rounds {
     /// Returns a heartbeat with the commit index and the last round.
-    pub(super) fn heartbeat(&self, local: &Local) -> Message {
-        let (term, commit) = (local.election.term(), local.log.committed());
+    pub(super) fn heartbeat(&self, local: &Local, to: NodeId) -> Message {
+        let (term, commit) = (local.election.term(), local.commit_for(to));
         Message::Heartbeat { term, commit, round: self.last }
     }
 
@@ -123,7 +123,7 @@ impl Leading {
         voters.truncate(needed);
         for voter in voters {
             voter.sent_commit = local.log.committed();
-            local.send(voter.id, self.rounds.heartbeat(local));
+            local.send(voter.id, self.rounds.heartbeat(local, voter.id));
         }
     }
 }

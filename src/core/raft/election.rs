@@ -1,7 +1,7 @@
 //! Elections: campaigning, voting and stepping down.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::{Level, Message, Notice};
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
 use crate::raft::event::{EventKind, EventReason};
@@ -12,6 +12,7 @@ use crate::raft::log::EntryId;
 use crate::raft::outbox::Record;
 use crate::raft::receive::Violation;
 use crate::raft::role::RaftRole;
+use crate::raft::unsynced::Policy;
 use crate::raft::{Raft, Transition};
 use crate::time::{Instant, Now};
 
@@ -89,10 +90,11 @@ impl Raft {
             self.local.election_timer.retry_soon(self.local.now, &mut self.local.rng);
         }
         self.local.record_pre_vote(is_leader_dead);
-        self.local.election.become_pre_candidate();
+        self.local.election.become_pre_candidate(self.local.own_vote_level());
         self.local.transitions.push_back(Transition::LeaderLost);
         let (end, term) = (*self.local.log.end(), Term(self.local.election.term().0 + 1));
         let (last, last_term) = (end.index, end.term);
+        self.local.announce_uncertainty();
         self.local.send_to_voters(&Message::PreVoteRequest { term, last, last_term });
         self.win_election();
     }
@@ -101,7 +103,7 @@ impl Raft {
     fn start_election(&mut self, reason: EventReason) {
         self.local.postpone_election();
         let vote_lsn = self.local.log.take_lsn();
-        self.local.election.become_candidate(vote_lsn);
+        self.local.election.become_candidate(vote_lsn, self.local.own_vote_level());
         self.begin_term();
         let (end, term) = (*self.local.log.end(), self.local.election.term());
         let (last, last_term) = (end.index, end.term);
@@ -117,6 +119,7 @@ impl Raft {
         self.local.write_vote();
         self.local.outbox.drop_gated();
         self.local.health.begin_term();
+        self.local.policy = Policy::default();
         let new = Following { matched: self.local.log.committed(), ..Following::default() };
         inject_bug!(
             self.local,
@@ -147,7 +150,13 @@ impl Raft {
     fn become_leader(&mut self) {
         let next = self.local.log.end().index.next();
         self.local.clocks.reset_extrapolation();
-        let first_index = self.local.log.next_index();
+        if !self.local.election.has_quorum() {
+            self.local.skip_lost_entries();
+        }
+        let (first_index, synced_commit) =
+            (self.local.log.next_index(), self.local.log.committed());
+        // The sync of the vote has covered the log, so this node can no longer lose those entries.
+        self.local.policy = Policy { barrier: first_index, synced_commit, ..Policy::default() };
         self.local.election.become_leader(first_index);
         self.local.transitions.push_back(Transition::Elected);
         let reason = match self.local.election.is_lone_voter() {
@@ -221,11 +230,15 @@ impl Raft {
         last: LogIndex,
         last_term: Term,
     ) {
-        let granted = term > self.local.election.term()
-            && !self.has_live_leader()
-            && self.local.is_up_to_date(last, last_term);
-        let term = if granted { term } else { self.local.election.term() };
-        self.local.send(from, Message::PreVoteReply { term, granted });
+        let is_free = term > self.local.election.term() && !self.has_live_leader();
+        let (local, last) = (&mut self.local, EntryId { term: last_term, index: last });
+        match local.vote_level(last).filter(|_| is_free) {
+            Some(level) => local.send_vote(from, term, level, Notice::PreVote),
+            None => {
+                let term = local.election.term();
+                local.send(from, Message::PreVoteReply { term, granted: false });
+            }
+        }
     }
 
     /// Starts an election for a leadership transfer. It skips the pre-vote, and voters take part
@@ -280,7 +293,7 @@ impl Local {
             return self.election.may_campaign() && !self.log.is_loading()
         );
         self.election.may_campaign()
-            && !self.log.lacks_former_end()
+            && (!self.log.lacks_former_end() || self.uncertainty.exists())
             && !self.log.is_loading()
             && self.now >= self.abstains_until
     }
@@ -323,17 +336,17 @@ impl Local {
 
     /// Whether a candidate's log is at least as up to date as this node's (Raft paper, section
     /// 5.4.1).
-    fn is_up_to_date(&self, last: LogIndex, last_term: Term) -> bool {
-        inject_bug!(self, LongerLogWins, return last >= self.log.end().index);
+    pub(super) fn is_up_to_date(&self, last: EntryId) -> bool {
+        inject_bug!(self, LongerLogWins, return last.index >= self.log.end().index);
         let own = self.log.claim();
         inject_bug!(self, RepairForgetsFormerEnd, own = self.log.end().id());
-        EntryId { term: last_term, index: last } >= own
+        last >= own
     }
 
-    pub(super) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term) {
+    pub(super) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term, level: Level) {
         let is_pre_candidate = self.election.role() == RaftRole::PreCandidate;
         if is_pre_candidate && term == Term(self.election.term().0 + 1) {
-            self.election.grant(from);
+            self.election.grant(from, level);
         }
     }
 
@@ -344,28 +357,31 @@ impl Local {
             Some(voted_for) => voted_for == from,
         };
         inject_bug!(self, VotesTwice && self.election.voted_for().is_some(), is_free = true);
-        let granted = is_free && self.is_up_to_date(last, last_term);
-        if granted && self.election.voted_for() != Some(from) {
+        let (term, last) = (self.election.term(), EntryId { term: last_term, index: last });
+        let Some(level) = self.vote_level(last).filter(|_| is_free) else {
+            return self.send(from, Message::VoteReply { term, granted: false });
+        };
+        if self.election.voted_for() != Some(from) {
             let vote_lsn = self.log.take_lsn();
             self.election.vote_for(from, vote_lsn);
             self.write_vote();
         }
-        if granted {
-            self.postpone_election();
-            // A new leader needs the voters' clocks before it seals its first batch.
-            self.send_clock_now(from);
-        }
-        let term = self.election.term();
-        self.send(from, Message::VoteReply { term, granted });
+        self.postpone_election();
+        // A new leader needs the voters' clocks before it seals its first batch.
+        self.send_clock_now(from);
+        self.send_vote(from, term, level, Notice::Vote { claim: self.log.claim().index });
     }
 
-    /// Handles a vote reply of the current term.
-    pub(super) fn on_vote_reply(&mut self, from: NodeId, granted: bool) {
-        if self.election.role() != RaftRole::Candidate {
-            return;
+    /// Handles a granted vote of the current term.
+    pub(super) fn on_vote_granted(&mut self, from: NodeId, level: Level) {
+        if self.election.role() == RaftRole::Candidate {
+            self.election.grant(from, level);
         }
-        if granted {
-            self.election.grant(from);
+    }
+
+    /// Handles a rejected vote of the current term.
+    pub(super) fn on_vote_rejected(&mut self, from: NodeId) {
+        if self.election.role() != RaftRole::Candidate {
             return;
         }
         self.election.refuse(from);

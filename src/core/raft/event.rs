@@ -57,6 +57,10 @@ pub enum EventKind {
     MemberMoved(NodeId),
     /// A member was removed.
     MemberRemoved(NodeId),
+    /// This leader's log ends at this index, and later entries may have been committed.
+    WritesMayBeLost(LogIndex),
+    /// This node is no longer uncertain.
+    Recovered,
 }
 
 /// The cause of a [`ClusterEvent`].
@@ -114,17 +118,23 @@ pub enum EventReason {
     Committed(LogIndex),
     /// This node installed a snapshot from the leader.
     SnapshotInstalled,
+    /// Too many voters may have lost their unsynced entries.
+    PowerFailure,
+    /// This node has synced the leader's log.
+    LogSynced,
 }
 
 impl ClusterEvent {
     /// Whether the event indicates a fault, and not only a planned change or a recovery.
     #[must_use]
     pub fn is_warning(&self) -> bool {
-        use EventKind::{LeaderLost, MemberUnreachable, QuorumLost, TransferAborted};
+        use EventKind::{
+            LeaderLost, MemberUnreachable, QuorumLost, TransferAborted, WritesMayBeLost,
+        };
         use EventReason::{ElectionTimeout, LeaderDisconnected};
         matches!(
             (self.kind, self.reason),
-            (QuorumLost | MemberUnreachable(_) | TransferAborted(_), _)
+            (QuorumLost | MemberUnreachable(_) | TransferAborted(_) | WritesMayBeLost(_), _)
                 | (LeaderLost(_), ElectionTimeout | LeaderDisconnected)
         )
     }
@@ -153,6 +163,8 @@ impl EventKind {
             EventKind::MemberDemoted(_) => "member_demoted",
             EventKind::MemberMoved(_) => "member_moved",
             EventKind::MemberRemoved(_) => "member_removed",
+            EventKind::WritesMayBeLost(_) => "writes_may_be_lost",
+            EventKind::Recovered => "recovered",
         }
     }
 }
@@ -185,6 +197,10 @@ impl fmt::Display for EventKind {
             EventKind::MemberDemoted(id) => write!(f, "node {id} demoted to learner"),
             EventKind::MemberMoved(id) => write!(f, "node {id} has new addresses"),
             EventKind::MemberRemoved(id) => write!(f, "node {id} removed"),
+            EventKind::WritesMayBeLost(last) => {
+                write!(f, "acknowledged writes after index {last} may be lost")
+            }
+            EventKind::Recovered => f.write_str("this node is no longer uncertain"),
         }
     }
 }
@@ -215,6 +231,10 @@ impl fmt::Display for EventReason {
             EventReason::MessageReceived => f.write_str("message received"),
             EventReason::Committed(index) => write!(f, "membership committed at index {index}"),
             EventReason::SnapshotInstalled => f.write_str("snapshot installed"),
+            EventReason::PowerFailure => {
+                f.write_str("a majority may have lost power before its sync; see --fsync")
+            }
+            EventReason::LogSynced => f.write_str("it has synced the leader's log"),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::{Append, Lease, Message};
+use kvorum_protocol::peer::{Append, Durability, Lease, Message};
 use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
 use crate::conditions::Condition;
@@ -74,6 +74,10 @@ pub struct Following {
     pub parked: Parked,
     /// The durable index in the last acknowledgement.
     pub acked_durable: LogIndex,
+    /// The [confirmation](super::unsynced) that has followed it.
+    pub confirmed: Option<Durability>,
+    /// An [uncertain](super::uncertainty) member's target.
+    pub target: Option<LogIndex>,
     /// The leader's commit index, which may be ahead of `matched`.
     pub leader_commit: LogIndex,
     /// The leader's durable index, as it has last [announced](super::announcing) it.
@@ -219,19 +223,20 @@ impl Following {
     fn acknowledge(&mut self, local: &mut Local) {
         let Some(leader) = local.election.leader() else { return };
         let matched = self.matched;
-        let durable = local.log.durable().min(matched);
+        let durable = local.log.synced().min(matched);
         inject_bug!(local, AcksBeforeDurable, durable = matched);
-        if !self.owes_ack && durable == self.acked_durable {
+        let confirmed = self.progress(local, leader);
+        if !self.owes_ack && durable == self.acked_durable && confirmed == self.confirmed {
             return;
         }
-        self.owes_ack = false;
-        self.acked_durable = durable;
+        (self.owes_ack, self.acked_durable, self.confirmed) = (false, durable, confirmed);
         let (term, claim) = (local.election.term(), local.log.durable_claim());
         // A repair may have removed entries that only this node has committed. A new round would
         // tell the leader that there are none.
-        let round =
-            if claim.term == term && claim.index > local.log.durable() { 0 } else { self.round };
+        let is_short = claim.term == term && local.log.lost_until() > local.log.synced();
+        let round = if is_short { 0 } else { self.round };
         local.send(leader, Message::Ack { term, round, matched, durable });
+        confirmed.into_iter().for_each(|frame| local.notify(leader, frame));
         local.send_clock(&[leader]);
     }
 }

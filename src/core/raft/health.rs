@@ -55,7 +55,7 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
         // A short request timeout must not cause elections.
         CommitStalled => config.request_timeout.max(config.election_timeout * ISOLATION_TIMEOUTS),
         // These also occur briefly at a start, or while a secret is rotated.
-        NoLeader | NoData | Outdated | NotFormed | SecretDiffers => {
+        NoLeader | NoData | Outdated | NotFormed | SecretDiffers | AwaitingVoters => {
             config.election_timeout * ISOLATION_TIMEOUTS
         }
     }
@@ -89,6 +89,7 @@ pub struct Health {
     outage_at: Option<Instant>,
     /// The last durable record at the last check.
     durable: Lsn,
+    synced: Lsn,
     /// The end of the log at the last check.
     end: LogIndex,
     /// The commit index that the member has to reach next, and when that was the leader's.
@@ -328,21 +329,27 @@ impl Raft {
         let (is_lagging, has_data, commit) =
             (self.check_lag(), self.has_data(), self.known_commit());
         let is_stalled = self.leading.as_mut().is_some_and(|it| it.check_stall(&self.local));
+        let awaits_voters = !self.sync_state().awaited_voters().is_empty();
         let local = &mut self.local;
         let (log, health) = (&local.log, &mut local.health);
         let is_waiting = log.staged_bytes() > 0 || local.election.vote_lsn() > log.durable_lsn();
         let is_unchanged =
             std::mem::replace(&mut health.durable, log.durable_lsn()) == log.durable_lsn();
+        let awaits_sync = (std::mem::replace(&mut health.synced, log.synced_lsn())
+            == log.synced_lsn())
+            && local.syncs.requested > log.synced_lsn();
         let is_full = log.capacity().is_last();
         inject_bug!(local, FullDiskGoesUnnoticed, is_full = false);
         // A single node is never without a leader or behind one, except while it starts.
         let has_peers = !local.membership.is_alone();
         let has_leader = local.election.leader().is_some();
+        local.uncertainty.has_uncertain_peer &= !has_leader;
         health.has_data = has_data;
         let is_too_small = health.space.check(commit.is_some_and(|it| it.0 <= log.end().index));
         health.set_cause(Condition::DiskTooSmall, is_too_small);
         health.set_cause(Condition::LogDiskFull, is_full);
-        health.set_cause(Condition::LogDiskStalled, is_waiting && is_unchanged);
+        health.set_cause(Condition::LogDiskStalled, is_waiting && is_unchanged || awaits_sync);
+        health.set_cause(Condition::AwaitingVoters, awaits_voters);
         health.set_cause(Condition::NoLeader, has_peers && !has_leader);
         health.set_cause(Condition::NoData, has_peers && !has_data);
         health.set_cause(Condition::Behind, has_peers && has_leader && is_lagging);

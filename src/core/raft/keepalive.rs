@@ -42,7 +42,9 @@ impl Raft {
         }
         let term = self.local.election.term();
         if let Some(leading) = &self.leading {
-            let (commit, round) = (self.local.log.committed(), leading.rounds.last);
+            let commits = leading.members.iter().map(|member| self.local.commit_for(member.id));
+            let (commit, round) =
+                (commits.fold(self.local.log.committed(), Ord::min), leading.rounds.last);
             inject_bug!(self.local, KeepaliveCommitsEarly, commit = self.local.log.end().index);
             let message = Message::Heartbeat { term, commit, round };
             return Some(Keepalive { to: None, message });

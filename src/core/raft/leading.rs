@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::APPEND_BYTES_SOFT;
-use kvorum_protocol::peer::{Append, Message};
+use kvorum_protocol::peer::{Append, Level, Message};
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Term};
 
 use crate::raft::confirming::Rounds;
@@ -14,7 +14,7 @@ use crate::raft::local::Local;
 use crate::raft::member_changes::is_voter;
 use crate::raft::outbox::Fetch;
 use crate::raft::progress::Progress;
-use crate::raft::quorum::{majority, reached_by};
+use crate::raft::quorum::majority;
 use crate::raft::read_lease::LeaderLease;
 use crate::raft::receive::Violation;
 use crate::raft::stall::Stall;
@@ -43,8 +43,6 @@ pub struct Leading {
     commit_notice_at: Instant,
     /// When to run the next check-quorum (Raft thesis, section 6.2).
     check_quorum_at: Instant,
-    /// The commit index in the last message to all.
-    pub sent_commit: LogIndex,
     /// The last durable index that it has [announced](super::announcing) to any member.
     pub(super) announced: LogIndex,
     /// The earliest time at which this leader tries again to step down because it is unfit.
@@ -70,7 +68,6 @@ impl Leading {
             heartbeat_at: now,
             commit_notice_at: Instant::NEVER,
             check_quorum_at: now.after(election_timeout),
-            sent_commit: LogIndex(0),
             announced: LogIndex(0),
             step_down_at: now,
             stall: Stall::new(now),
@@ -141,12 +138,14 @@ impl Leading {
     pub(super) fn send_heartbeats(&mut self, local: &mut Local) {
         self.heartbeat_at = local.now.after(local.heartbeat_interval());
         self.lease.is_due = true;
-        (self.sent_commit, self.commit_notice_at) = (local.log.committed(), Instant::NEVER);
+        self.commit_notice_at = Instant::NEVER;
+        self.members.iter_mut().for_each(|member| member.sent_commit = local.commit_for(member.id));
         self.rounds.note_broadcast();
         let members: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
         for member in &members {
-            local.send(*member, self.rounds.heartbeat(local));
+            local.send(*member, self.rounds.heartbeat(local, *member));
         }
+        self.send_policy(local, true);
         local.send_clock(&members);
     }
 
@@ -225,7 +224,7 @@ impl Leading {
             let last = sent.last().expect("at least the first").header().last_index();
             let member = self.member_mut(to).expect("the recipient is a member");
             member.sent(last, bytes, local.now);
-            member.sent_commit = local.log.committed();
+            member.sent_commit = local.commit_for(to);
             local.send_append(to, prev, sent);
         }
     }
@@ -237,19 +236,20 @@ impl Leading {
         }
         self.announce_awaited_commits(local);
         self.schedule_commit_notice(local);
+        self.send_policy(local, false);
     }
 
     /// Sends the commit index at once to the members whose clients wait for it.
     fn announce_awaited_commits(&mut self, local: &mut Local) {
-        let commit = local.log.committed();
         // The Append of the open batch will carry the commit index soon enough for watchers.
         let is_idle = local.log.open_entries() == 0;
         for member in &mut self.members {
+            let commit = local.commit_for(member.id);
             let awaited = if member.has_watchers && is_idle { commit } else { member.awaited };
-            let self_committed = member.announced.min(member.durable);
-            if member.sent_commit.max(self.sent_commit).max(self_committed) < commit.min(awaited) {
+            let self_committed = member.announced.min(member.synced);
+            if member.sent_commit.max(self_committed) < commit.min(awaited) {
                 member.sent_commit = commit;
-                local.send(member.id, self.rounds.heartbeat(local));
+                local.send(member.id, self.rounds.heartbeat(local, member.id));
             }
         }
     }
@@ -259,6 +259,9 @@ impl Leading {
         let id = member.id;
         if let Some(prev) = member.probe_due() {
             local.send_append(id, prev, Vec::new());
+            return;
+        }
+        if !member.is_voter && local.delays_learners() {
             return;
         }
         let end = local.log.end().index;
@@ -296,10 +299,9 @@ impl Leading {
     /// Schedules an early heartbeat to announce the commit index. Under continuous writes, the
     /// Appends carry it instead.
     fn schedule_commit_notice(&mut self, local: &Local) {
-        let (now, committed) = (local.now, local.log.committed());
-        let is_news = |member: &Progress| member.sent_commit.max(self.sent_commit) < committed;
+        let is_news = |member: &Progress| member.sent_commit < local.commit_for(member.id);
         self.commit_notice_at = match self.members.iter().any(is_news) {
-            true => self.commit_notice_at.min(now.after(COMMIT_NOTICE_DELAY)),
+            true => self.commit_notice_at.min(local.now.after(COMMIT_NOTICE_DELAY)),
             false => Instant::NEVER,
         };
     }
@@ -337,9 +339,9 @@ impl Raft {
             return self.local.transitions.push_back(Transition::Connected);
         };
         let Some(progress) = leading.member_mut(member) else { return };
-        progress.is_disconnected = false;
+        (progress.is_disconnected, progress.setting) = (false, None);
         progress.probe(self.local.now);
-        self.local.send(member, leading.rounds.heartbeat(&self.local));
+        self.local.send(member, leading.rounds.heartbeat(&self.local, member));
     }
 
     /// Reports that the connection to `member` broke, for an unknown reason. Membership changes do
@@ -374,43 +376,21 @@ impl Raft {
         leading.send_batches(&mut self.local, member, batches.into_iter());
     }
 
-    /// Returns the last index that is durable on at least `voters` voters, according to their
-    /// acknowledgements and the local disk.
-    pub(crate) fn held_by(&self, voters: usize) -> LogIndex {
-        let Some(leading) = &self.leading else { return LogIndex(0) };
-        let own = self.local.log.durable();
-        inject_bug!(self.local, CountsOwnUnsynced, own = self.local.log.end().index);
-        let counts = |member: &&Progress| member.is_voter;
-        inject_bug!(self.local, LearnersCount, counts = |_: &&Progress| true);
-        let others = leading.members.iter().filter(counts).map(|member| member.durable);
-        let own = std::iter::repeat_n(own, self.local.own_votes());
-        reached_by(voters, others.chain(own)).unwrap_or_default()
-    }
-
-    /// Whether this leader is writing entries that no other member has acknowledged, so that its
-    /// own sync cannot commit them.
-    pub(crate) fn awaits_first_ack(&self) -> bool {
-        let own = self.local.log.durable();
-        self.leading.as_ref().is_some_and(|leading| {
-            leading.members.iter().any(|member| member.is_voter)
-                && leading.members.iter().all(|member| member.durable <= own)
-                && !leading.members.iter().any(|member| member.awaits_announcement(&self.local))
-                && own < self.local.log.end().index
-        })
-    }
-
     /// Commits the entries that are durable on a majority. Replicas are counted only for entries of
     /// the leader's own term (Raft paper, section 5.4.2).
     pub(super) fn advance_commit(&mut self) {
-        if !self.local.election.is_leader() {
-            return;
-        }
+        let Some(leading) = &self.leading else { return };
         let needed = majority(self.local.election.voters().len());
         inject_bug!(self.local, CommitsWithoutQuorum, needed = 1);
-        let held = self.held_by(needed);
-        let is_own_term = self.local.log.terms().term_at(held) == Some(self.local.election.term());
+        let synced = leading.held_at(&self.local, Level::Always, needed);
+        let held = leading.unsynced_commit(&self.local, synced);
+        let is_own_term = self.local.log.terms().term_at(held) == Some(self.term());
         inject_bug!(self.local, CommitsOldTerm, is_own_term = true);
-        if held > self.local.log.committed() && is_own_term {
+        if !is_own_term {
+            return;
+        }
+        self.local.policy.synced_commit = self.local.policy.synced_commit.max(synced);
+        if held > self.local.log.committed() {
             self.local.log.commit(held);
             if self.local.settle_members()
                 && let Some(leading) = &mut self.leading
@@ -459,7 +439,7 @@ impl Local {
 
     /// Sends the entries after `prev`, whose term is 0 if it is beyond the end of the log.
     fn send_append(&mut self, to: NodeId, prev: LogIndex, batches: Vec<Batch>) {
-        let (term, commit) = (self.election.term(), self.log.committed());
+        let (term, commit) = (self.election.term(), self.commit_for(to));
         let prev_term = self.log.terms().term_at(prev).unwrap_or(Term(0));
         self.send(to, Message::Append(Append { term, prev, prev_term, commit, batches }));
     }

@@ -8,6 +8,7 @@ use kvorum_protocol::{Lsn, NodeId};
 use rand::rngs::SmallRng;
 
 use crate::raft::clock::Clocks;
+use crate::raft::dirty_flag::FlagState;
 use crate::raft::election_timer::ElectionTimer;
 use crate::raft::health::Health;
 use crate::raft::log::Log;
@@ -16,6 +17,8 @@ use crate::raft::outbox::{Outbox, Record};
 use crate::raft::recorder::EventRecorder;
 use crate::raft::role::Election;
 use crate::raft::throttle::Throttle;
+use crate::raft::uncertainty::Uncertainty;
+use crate::raft::unsynced::{Policy, Syncs};
 use crate::raft::{RaftConfig, Transition};
 use crate::time::Instant;
 
@@ -32,6 +35,10 @@ pub(super) struct Local {
     pub(super) membership: Membership,
     pub(super) clocks: Clocks,
     pub(super) throttle: Throttle,
+    pub(super) policy: Policy,
+    pub(super) syncs: Syncs,
+    pub(super) flag: FlagState,
+    pub(super) uncertainty: Uncertainty,
     /// The time of the last event.
     pub(super) now: Instant,
     pub(super) rng: SmallRng,

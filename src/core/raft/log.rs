@@ -10,6 +10,8 @@
 //! ```
 //!
 //! `durable` can be anywhere up to `end`. It lags `committed` when other members' disks are faster.
+//! With `--fsync always`, an entry is durable once it is synced. Otherwise it is durable once the
+//! kernel has it, so that it survives the process, and `synced` follows later.
 
 use std::collections::VecDeque;
 
@@ -119,6 +121,10 @@ pub struct Log {
     staged_bytes: usize,
     durable_lsn: Lsn,
     durable: LogIndex,
+    /// The record and the last index of each batch that is durable and not synced, in order.
+    unsynced: VecDeque<(Lsn, LogIndex)>,
+    synced_lsn: Lsn,
+    synced: LogIndex,
     /// The last committed batch.
     committed: LogEnd,
     applied: LogIndex,
@@ -170,6 +176,9 @@ impl Log {
             staged_bytes: 0,
             durable_lsn: last_lsn,
             durable: end.index,
+            unsynced: VecDeque::new(),
+            synced_lsn: last_lsn,
+            synced: end.index,
             applied: committed.index,
             committed,
             uncommitted_bytes: uncommitted.iter().map(|batch| batch.bytes().len()).sum(),
@@ -287,6 +296,10 @@ impl Log {
         let durable = self.durable.min(self.end.index);
         inject_bug!(self, DurableMarkSurvivesTruncation, durable = self.durable);
         self.durable = durable;
+        while self.unsynced.pop_back_if(|(_, last)| *last > self.end.index).is_some() {}
+        let synced = self.synced.min(self.end.index);
+        inject_bug!(self, DurableMarkSurvivesTruncation, synced = self.synced);
+        self.synced = synced;
         self.terms.truncate(self.end.index);
         self.discard_open();
         (self.take_lsn(), Record::Truncate { end: self.end })
@@ -301,6 +314,7 @@ impl Log {
         assert!(end.index > self.committed.index, "what is committed is never taken back");
         assert_ne!(self.terms.term_at(end.index), Some(end.term), "it is in the log");
         self.staged.clear();
+        self.unsynced.clear();
         self.tail.clear();
         self.unapplied_bytes = 0;
         (self.staged_bytes, self.uncommitted_bytes, self.kept_bytes) = (0, 0, 0);
@@ -308,6 +322,7 @@ impl Log {
         (self.end, self.committed, self.terms) = (end, end, terms);
         self.end.reach(&mut self.former_end);
         (self.durable, self.applied, self.floor) = (end.index, end.index, end.index);
+        self.synced = end.index;
         self.discard_open();
         (self.take_lsn(), Record::Install { end })
     }
@@ -331,18 +346,28 @@ impl Log {
         self.kept_bytes_max = bytes;
     }
 
-    /// Marks all records up to `upto` as durable.
+    /// Marks all records up to `upto` as durable and synced.
     pub fn mark_durable(&mut self, upto: Lsn) {
+        self.mark_stored(upto, upto);
+    }
+
+    /// Marks all records up to `upto` as durable, and those up to `synced` as synced.
+    pub fn mark_stored(&mut self, upto: Lsn, synced: Lsn) {
+        assert!((self.synced_lsn..=upto).contains(&synced), "a sync covers written records");
         assert!(upto < self.next_lsn, "durable {upto}, but only {} was given out", self.next_lsn);
         assert!(upto >= self.durable_lsn, "durable positions never go back");
-        self.durable_lsn = upto;
+        (self.durable_lsn, self.synced_lsn) = (upto, synced);
         while let Some(staged) = self.staged.pop_front_if(|staged| staged.lsn <= upto) {
             self.durable = staged.last_index;
             self.staged_bytes -= staged.bytes;
+            self.unsynced.push_back((staged.lsn, staged.last_index));
         }
-        // Until this record is durable, other members rely on entries that only `former_end`
+        while let Some((_, last)) = self.unsynced.pop_front_if(|(lsn, _)| *lsn <= synced) {
+            self.synced = last;
+        }
+        // Until this record is synced, other members rely on entries that only `former_end`
         // represents.
-        if self.regained_by.take_if(|lsn| *lsn <= upto).is_some() {
+        if self.regained_by.take_if(|lsn| *lsn <= synced).is_some() {
             self.former_end = EntryId::default();
         }
     }
@@ -610,6 +635,21 @@ impl Log {
         self.durable
     }
 
+    /// Position of the last record, durable or not.
+    pub fn last_lsn(&self) -> Lsn {
+        Lsn(self.next_lsn.0 - 1)
+    }
+
+    /// Position of the last record that is synced.
+    pub fn synced_lsn(&self) -> Lsn {
+        self.synced_lsn
+    }
+
+    /// Index of the last synced entry: the end of a batch.
+    pub fn synced(&self) -> LogIndex {
+        self.synced
+    }
+
     /// Index of the last committed entry: the end of a batch.
     #[inline]
     pub fn committed(&self) -> LogIndex {
@@ -626,8 +666,9 @@ impl Log {
     /// may rely on all entries up to it.
     #[must_use]
     pub fn lost_until(&self) -> LogIndex {
-        let claim = self.durable_claim();
-        if claim.index == self.durable() { LogIndex(0) } else { claim.index }
+        let term = self.terms.term_at(self.synced).expect("synced entries are in the log");
+        let claim = EntryId { term, index: self.synced }.max(self.former_end);
+        if claim.index == self.synced { LogIndex(0) } else { claim.index }
     }
 
     /// Returns the first index of each term among the committed entries that are not compacted.

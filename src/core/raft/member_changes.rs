@@ -209,6 +209,7 @@ impl Raft {
         list.encode(&mut bytes);
         let index = self.local.log.push(&Command::new(Op::Membership(&bytes)));
         self.seal(now, cluster_version, limit);
+        self.sync_state_mut().require_sync();
         self.local.membership.append(index, list);
         self.local.follow_members();
         if let Some(leading) = &mut self.leading {
@@ -219,7 +220,8 @@ impl Raft {
 }
 
 impl Local {
-    fn is_recent(&self, member: &Progress) -> bool {
+    /// Whether a member is connected, and has responded within an election timeout.
+    pub(super) fn is_recent(&self, member: &Progress) -> bool {
         let timeout = self.config.election_timeout;
         let has_responded = |last_contact| self.now.since(last_contact) < timeout;
         member.last_contact.is_some_and(has_responded)

@@ -7,6 +7,8 @@
 //!   follower's side; `local`: the state that both borrow.
 //! - `confirming`: the proof of leadership that a read needs; `read_lease`: a proof without
 //!   messages.
+//! - `unsynced`: commits before a majority's sync, with the `dirty_flag`; `uncertainty`: elections
+//!   after a power failure.
 //! - `receive`: message dispatch; `outbox`: the output; `install`: snapshots and compaction.
 //! - `membership`: the current member list; `member_changes`: membership changes.
 //! - `clock`: log time; `throttle`: slowing writers down for a lagging voter; `keepalive`: staying
@@ -18,6 +20,7 @@ mod announcing;
 mod capacity;
 mod clock;
 mod confirming;
+mod dirty_flag;
 mod election;
 mod election_timer;
 mod event;
@@ -44,13 +47,15 @@ mod stall;
 mod terms;
 mod throttle;
 mod transfer;
+mod uncertainty;
+mod unsynced;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::MemoryLimit;
-use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::{Level, Message};
 use kvorum_protocol::{Batch, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Quorum, Term};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -58,6 +63,7 @@ use rand::{RngExt, SeedableRng};
 pub(crate) use crate::raft::announcing::ANNOUNCEMENT_ID;
 use crate::raft::capacity::LogCapacity;
 use crate::raft::clock::Clocks;
+use crate::raft::dirty_flag::FlagState;
 use crate::raft::election_timer::ElectionTimer;
 use crate::raft::following::Following;
 use crate::raft::leading::Leading;
@@ -67,12 +73,15 @@ use crate::raft::membership::Membership;
 use crate::raft::outbox::Outbox;
 use crate::raft::recorder::EventRecorder;
 use crate::raft::throttle::Throttle;
+use crate::raft::uncertainty::Uncertainty;
+use crate::raft::unsynced::{Policy, Syncs};
 use crate::time::{Instant, Now};
 
 pub use capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use clock::ClockJump;
 pub(crate) use confirming::RoundDemand;
 pub use confirming::{Condition, Leadership};
+pub use dirty_flag::DirtyFlag;
 pub use event::{ClusterEvent, EventKind, EventReason};
 pub use health::{Health, HealthReport};
 pub use keepalive::Keepalive;
@@ -89,6 +98,8 @@ pub(crate) use space::Excessive;
 pub(crate) use stall::BYTES_PER_TIMEOUT;
 pub use terms::Terms;
 pub use transfer::TransferError;
+pub(crate) use unsynced::UNSYNCED_ENTRIES_MAX;
+pub use unsynced::{SyncSetting, SyncState};
 
 /// The settings of Raft. [`NodeConfig`](crate::NodeConfig) describes them.
 pub(crate) struct RaftConfig {
@@ -104,6 +115,16 @@ pub(crate) struct RaftConfig {
     pub(crate) seed: u64,
     /// The default W and R, for which a membership change must leave enough voters.
     pub(crate) quorums: [Quorum; 2],
+    pub(crate) fsync: SyncSetting,
+    pub(crate) unsynced_entries_max: u32,
+}
+
+impl RaftConfig {
+    /// Whether the log is written before it is synced.
+    #[inline]
+    fn may_confirm(&self) -> bool {
+        self.fsync.level > Level::Always
+    }
 }
 
 /// The durable state from which a member starts.
@@ -117,6 +138,7 @@ pub(crate) struct Stored {
     pub(crate) lists: Vec<(LogIndex, MemberList)>,
     /// The end of the snapshot, if the log on disk does not reach it.
     pub(crate) snapshot: Option<LogEnd>,
+    pub(crate) flag: DirtyFlag,
 }
 
 /// A change to which the application must react before it calls Raft again.
@@ -169,6 +191,10 @@ impl Raft {
             abstains_until: Instant::default(),
             clocks: Clocks::default(),
             throttle: Throttle::default(),
+            policy: Policy::default(),
+            syncs: Syncs::default(),
+            flag: FlagState::new(stored.flag),
+            uncertainty: Uncertainty::default(),
             now: Instant::default(),
             rng: SmallRng::seed_from_u64(config.seed),
             events: EventRecorder::default(),
@@ -181,6 +207,10 @@ impl Raft {
             config,
         };
         local.log.capacity = LogCapacity::new(stored.log_capacity_bytes);
+        if stored.flag.level > Level::Always && !stored.flag.is_certain {
+            local.uncertainty.since_start =
+                Some((stored.flag.level, local.rng.random::<u64>() | 1));
+        }
         local.follow_members();
         if let Some(end) = stored.snapshot {
             local.continue_after_snapshot(end);
@@ -220,12 +250,16 @@ impl Raft {
             None if self.local.election.vote_lsn() > self.local.log.durable_lsn() => Instant::NEVER,
             None => self.local.election_timer.deadline().unwrap_or_default(),
         };
-        of_role.min(self.local.health.deadline())
+        let flag = self.local.flag.deadline(self.local.wanted_level(), self.local.now);
+        of_role.min(self.local.health.deadline()).min(self.local.syncs.deadline()).min(flag)
     }
 
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
     pub(crate) fn decide(&mut self) {
         self.win_election();
+        if self.local.is_buffered() {
+            self.sync_state_mut().update_durability();
+        }
         self.advance_commit();
         self.following.commit_announced(&mut self.local);
     }
@@ -244,6 +278,7 @@ impl Raft {
     pub(crate) fn skip(&mut self, count: u32) {
         let gap = self.local.log.skip(self.local.election.term(), count);
         self.local.keep_record(gap);
+        self.sync_state_mut().require_sync();
     }
 
     /// Sends a message of the application, in order with those of Raft.
@@ -377,7 +412,11 @@ impl Raft {
     /// Returns the replication progress of the other members. Empty unless this node is the leader.
     pub fn progress(&self) -> impl Iterator<Item = MemberProgress> {
         self.leading.iter().flat_map(|leading| &leading.members).map(|member| {
-            let summary = member.summary();
+            let mut summary = member.summary();
+            if !member.is_voter && self.local.is_buffered() {
+                // No election asks a learner, so its copy alone does not keep an entry.
+                summary.synced = summary.synced.min(self.local.policy.synced_commit);
+            }
             inject_bug!(
                 self.local,
                 OutrunsLaggingMember,

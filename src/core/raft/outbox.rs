@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use kvorum_protocol::peer::{Lease, Message, SnapshotChunk};
+use kvorum_protocol::peer::{Durability, Lease, Message, SnapshotChunk};
 use kvorum_protocol::{Batch, LogIndex, Lsn, NodeId, Term};
 
 use crate::raft::log::LogEnd;
@@ -93,6 +93,7 @@ pub(crate) struct Ready {
     pub(crate) records: Vec<(Lsn, Record)>,
     pub(crate) messages: Vec<(NodeId, Message)>,
     pub(crate) leases: Vec<(NodeId, Lease)>,
+    pub(crate) notices: Vec<(NodeId, Durability)>,
     pub(crate) fetches: Vec<Fetch>,
     pub(crate) snapshot_fetches: Vec<SnapshotFetch>,
     /// Snapshot chunks received from the leader.
@@ -105,6 +106,8 @@ pub(super) struct Outbox {
     pub(super) ready: Ready,
     /// Messages held, in order, until the record at the given LSN is durable.
     gated: VecDeque<(Lsn, NodeId, Message)>,
+    /// DURABILITY frames, which are held in the same way.
+    pub(super) notices: VecDeque<(Lsn, NodeId, Durability)>,
     /// The members with an outstanding [`Fetch`].
     pub(super) log_fetches: BTreeSet<NodeId>,
     /// The members with an outstanding [`SnapshotFetch`].
@@ -133,6 +136,7 @@ impl Outbox {
     /// Drops the held messages, which a new term makes obsolete.
     pub(super) fn drop_gated(&mut self) {
         self.gated.clear();
+        self.notices.clear();
     }
 
     /// Releases the messages that have waited for a record up to `durable`.
@@ -140,5 +144,9 @@ impl Outbox {
         while let Some((_, to, message)) = self.gated.pop_front_if(|gated| gated.0 <= durable) {
             self.ready.messages.push((to, message));
         }
+        while let Some((_, to, frame)) = self.notices.pop_front_if(|held| held.0 <= durable) {
+            self.ready.notices.push((to, frame));
+        }
+        self.notices.drain(..self.notices.len().saturating_sub(GATED_MAX));
     }
 }

@@ -14,6 +14,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use kvorum_protocol::peer::{Durability, Level};
 use kvorum_protocol::{LogIndex, NodeId};
 
 use crate::raft::outbox::SnapshotPart;
@@ -70,8 +71,8 @@ struct Sending {
 
 /// The leader's view of one member's replication progress.
 ///
-/// Invariants: `durable <= matched < next`. A voter's `durable` never decreases within a term,
-/// unless the member reports a log repair. `matched` can decrease after the member crashes.
+/// Invariants: `synced <= durable <= matched < next`. A voter's `synced` never decreases within a
+/// term, unless the member reports a log repair. The others can decrease after the member crashes.
 #[derive(Debug)]
 pub struct Progress {
     /// The member.
@@ -86,8 +87,17 @@ pub struct Progress {
     pub is_voter: bool,
     /// The last index at which its log matches the leader's.
     pub matched: LogIndex,
-    /// The last matching index that is durable on the member.
+    /// The last matching index that the member has synced or [confirmed](super::unsynced).
     pub durable: LogIndex,
+    /// The level of that confirmation.
+    pub(super) level: Level,
+    /// The last matching index that it has synced.
+    pub synced: LogIndex,
+    /// The level of its `--fsync`, once it has responded on this connection.
+    pub(super) setting: Option<Level>,
+    /// The ID and the target of its [uncertain](super::uncertainty) process.
+    pub(super) recovery: Option<(u64, LogIndex)>,
+    pub(super) sent_policy: Option<Durability>,
     /// The highest round that it has confirmed.
     pub round: u64,
     /// When it confirmed that round.
@@ -132,6 +142,11 @@ impl Progress {
             is_voter,
             matched: LogIndex(0),
             durable: LogIndex(0),
+            level: Level::Always,
+            synced: LogIndex(0),
+            setting: None,
+            recovery: None,
+            sent_policy: None,
             round: 0,
             round_at: now,
             promise: None,
@@ -160,9 +175,9 @@ impl Progress {
         if !self.is_voter {
             // A learner has made no promises and may return with an empty log, so stale progress
             // must not qualify it for promotion.
-            self.durable = LogIndex(0);
+            self.synced = LogIndex(0);
         }
-        self.matched = self.durable;
+        (self.durable, self.matched) = (self.synced, self.synced);
         self.forget_in_flight();
         self.moved_at = now;
     }
@@ -314,6 +329,7 @@ impl Progress {
             id: self.id,
             matched: self.matched,
             durable: self.durable,
+            synced: self.synced,
             spares: self.spares(),
             heard_at: self.last_contact,
             acked_at: self.acked_at,
@@ -324,11 +340,12 @@ impl Progress {
 
     /// Records an acknowledgement. Reordered ones never move the progress back.
     pub fn acknowledge(&mut self, matched: LogIndex, durable: LogIndex, now: Instant) {
+        self.setting.get_or_insert(Level::Always);
         if matched > self.matched || durable > self.durable {
             (self.moved_at, self.backoff) = (now, 1);
         }
         self.matched = self.matched.max(matched);
-        self.durable = self.durable.max(durable);
+        (self.durable, self.synced) = (self.durable.max(durable), self.synced.max(durable));
         // Only this acknowledgement can answer the probe. Earlier ones may predate a crash.
         if matches!(self.mode, Mode::Probe { asked: Some(asked) } if asked <= matched) {
             self.mode = Mode::Stream;
@@ -341,6 +358,19 @@ impl Progress {
                 self.mode = Mode::Stream;
             }
         }
+        self.open_window(now);
+    }
+
+    /// Records a confirmation. It counts only as far as the acknowledgement before it has arrived.
+    pub(super) fn confirm(&mut self, written: LogIndex, level: Level, now: Instant) {
+        if written.min(self.matched) > self.durable {
+            (self.durable, self.level) = (written.min(self.matched), level);
+            (self.moved_at, self.backoff) = (now, 1);
+            self.open_window(now);
+        }
+    }
+
+    fn open_window(&mut self, now: Instant) {
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|sent| sent.0 <= self.durable) {
             self.in_flight_bytes -= bytes;
             self.acked_at = Some(now);
@@ -350,15 +380,14 @@ impl Progress {
 
     /// Resets the progress of a member that has lost acknowledged entries.
     pub fn forget_durable(&mut self) {
-        self.durable = LogIndex(0);
-        self.matched = LogIndex(0);
+        (self.synced, self.durable, self.matched) = Default::default();
     }
 
     /// Handles a rejection of `prev`. The logs may match up to `hint`.
     pub fn reject(&mut self, prev: LogIndex, hint: LogIndex, now: Instant) {
         // A voter keeps the entries that it acknowledged as durable. A learner has made no promises
         // and may return with an empty data directory.
-        let is_durable = prev <= self.durable;
+        let is_durable = prev <= self.synced;
         let is_stale = is_durable && self.is_voter
             || self.mode == Mode::Wait
             || matches!(self.mode, Mode::Probe { asked } if asked != Some(prev));
@@ -366,7 +395,7 @@ impl Progress {
             return;
         }
         if is_durable {
-            self.durable = LogIndex(0);
+            self.synced = LogIndex(0);
         }
         self.probe(now);
         self.next = LogIndex(hint.0.min(prev.0 - 1)).max(self.durable).next();
@@ -398,6 +427,8 @@ pub struct MemberProgress {
     pub matched: LogIndex,
     /// The last matching index that is durable on the member.
     pub durable: LogIndex,
+    /// The last one of these entries that it has synced.
+    pub synced: LogIndex,
     /// When its last message arrived.
     pub heard_at: Option<Instant>,
     /// When it last acknowledged new entries or a part of a snapshot.

@@ -2,7 +2,7 @@
 //! calls the handler.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::{Level, Message};
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
 use crate::raft::local::Local;
@@ -20,6 +20,10 @@ pub struct Violation(pub &'static str);
 
 impl Local {
     fn on_durable_request(&mut self, from: NodeId, id: u64) {
+        // Its log may lack a write that the read must see.
+        if self.uncertainty.since_start.is_some() {
+            return;
+        }
         let EntryId { term: last_term, index: last } = self.log.durable_claim();
         let term = self.election.term();
         self.send(from, Message::DurableReply { term, id, last, last_term });
@@ -47,13 +51,14 @@ impl Raft {
             return Err(Violation("its term is implausibly high"));
         }
         self.local.events.on_message(self.local.election.term(), from);
+        self.local.uncertainty.note_contact(from, now.monotonic);
         match *message {
             Message::PreVoteRequest { term, last, last_term } => {
                 self.on_pre_vote_request(from, term, last, last_term);
                 return Ok(false);
             }
             Message::PreVoteReply { term, granted: true } => {
-                self.local.on_pre_vote_granted(from, term);
+                self.local.on_pre_vote_granted(from, term, Level::Always);
                 return Ok(false);
             }
             // A node that was partitioned must not depose a working leader.
@@ -88,7 +93,10 @@ impl Raft {
             Message::VoteRequest { last, last_term, .. } => {
                 self.local.on_vote_request(from, last, last_term);
             }
-            Message::VoteReply { granted, .. } => self.local.on_vote_reply(from, granted),
+            Message::VoteReply { granted: true, .. } => {
+                self.local.on_vote_granted(from, Level::Always)
+            }
+            Message::VoteReply { granted: false, .. } => self.local.on_vote_rejected(from),
             Message::AppendReject { prev, hint, hint_term, is_repaired, .. } => {
                 let Some(leading) = &mut self.leading else { return Ok(()) };
                 if is_repaired {

@@ -1,6 +1,7 @@
 //! Term, vote and role (Raft paper, section 5.2), with pre-vote (thesis, section 9.6).
 
 use kvorum_protocol::facts::NodeRole;
+use kvorum_protocol::peer::Level;
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
 
 use crate::raft::quorum::majority;
@@ -56,8 +57,9 @@ pub struct Election {
     role: RaftRole,
     /// The leader of the current term, if known.
     leader: Option<NodeId>,
-    /// The voters that granted the (pre-)vote, including this node. No duplicates.
-    granted: Vec<NodeId>,
+    /// The voters that granted the (pre-)vote, including this node, with their
+    /// [uncertainty](super::uncertainty). No duplicates.
+    granted: Vec<(NodeId, Level)>,
     /// The voters that rejected the vote. No duplicates.
     refused: Vec<NodeId>,
     /// The members whose process is known to be dead. No duplicates.
@@ -94,19 +96,19 @@ impl Election {
         if self.may_campaign() { RaftRole::Follower } else { RaftRole::Learner }
     }
 
-    /// Starts a pre-vote.
-    pub fn become_pre_candidate(&mut self) {
+    /// Starts a pre-vote. `level` is the uncertainty of this node's own vote.
+    pub fn become_pre_candidate(&mut self, level: Level) {
         assert!(self.may_campaign() && !self.is_leader());
         self.role = RaftRole::PreCandidate;
         self.leader = None;
         self.granted.clear();
         self.refused.clear();
-        self.grant(self.id);
+        self.grant(self.id, level);
     }
 
     /// Starts an election: the next term, with its vote for itself. The caller writes both as the
     /// record at `vote_lsn`.
-    pub fn become_candidate(&mut self, vote_lsn: Lsn) {
+    pub fn become_candidate(&mut self, vote_lsn: Lsn, level: Level) {
         assert!(self.may_campaign() && !self.is_leader());
         self.term = Term(self.term.0 + 1);
         self.voted_for = Some(self.id);
@@ -115,14 +117,18 @@ impl Election {
         self.leader = None;
         self.granted.clear();
         self.refused.clear();
-        self.grant(self.id);
+        self.grant(self.id, level);
     }
 
     /// Records a granted vote. Idempotent.
-    pub fn grant(&mut self, voter: NodeId) {
-        if self.voters.contains(&voter) && !self.granted.contains(&voter) {
-            self.granted.push(voter);
+    pub fn grant(&mut self, voter: NodeId, level: Level) {
+        if self.voters.contains(&voter) && !self.has_vote_of(voter) {
+            self.granted.push((voter, level));
         }
+    }
+
+    fn has_vote_of(&self, voter: NodeId) -> bool {
+        self.granted.iter().any(|(id, _)| *id == voter)
     }
 
     /// Records a rejected vote. Idempotent.
@@ -153,8 +159,7 @@ impl Election {
     /// Whether rejections and dead voters make a majority impossible.
     pub fn is_refused(&self) -> bool {
         let is_left = |voter: &&NodeId| {
-            self.granted.contains(voter)
-                || !self.refused.contains(voter) && !self.lost.contains(voter)
+            self.has_vote_of(**voter) || !self.refused.contains(voter) && !self.lost.contains(voter)
         };
         let left = self.voters.iter().filter(is_left).count();
         left < majority(self.voters.len())
@@ -165,9 +170,16 @@ impl Election {
         self.granted.len()
     }
 
-    /// Whether a majority has granted its vote.
+    /// Whether the votes prove that this node has all committed entries. Without uncertain voters,
+    /// any majority does.
+    pub fn has_quorum(&self) -> bool {
+        let count = |max| self.granted.iter().filter(|(_, level)| *level <= max).count();
+        count(Level::Replicated) >= majority(self.voters.len()) && count(Level::Always) > 0
+    }
+
+    /// Whether a quorum or all voters have granted their votes.
     pub fn is_granted(&self) -> bool {
-        self.votes() >= majority(self.voters.len())
+        self.has_quorum() || self.votes() >= self.voters.len().max(1)
     }
 
     /// Becomes the leader. `first_index` is the no-op that the caller appends.
@@ -321,13 +333,13 @@ mod tests {
     fn a_majority_elects() {
         for (count, needed) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)] {
             let mut election = Election::new(NodeId(1), voters(count), Term(4), None);
-            election.become_candidate(Lsn(1));
+            election.become_candidate(Lsn(1), Level::Always);
             assert_eq!((election.term(), election.voted_for()), (Term(5), Some(NodeId(1))));
             for voter in 2..=count {
                 let votes = voter - 1;
                 assert_eq!(election.is_granted(), votes >= needed, "{votes} of {count}");
-                election.grant(NodeId(voter));
-                election.grant(NodeId(voter));
+                election.grant(NodeId(voter), Level::Always);
+                election.grant(NodeId(voter), Level::Always);
             }
             assert!(election.is_granted());
         }
@@ -337,13 +349,13 @@ mod tests {
     fn a_dead_voter_counts_as_a_rejection() {
         let mut election = Election::new(NodeId(1), voters(3), Term(4), None);
         election.lose(NodeId(3));
-        election.become_candidate(Lsn(1));
+        election.become_candidate(Lsn(1), Level::Always);
         assert!(!election.is_refused());
         election.refuse(NodeId(2));
         assert!(election.is_refused());
         election.find(NodeId(3));
         assert!(!election.is_refused());
-        election.grant(NodeId(3));
+        election.grant(NodeId(3), Level::Always);
         election.lose(NodeId(3));
         assert!(election.is_granted() && !election.is_refused(), "its vote was given");
     }
@@ -354,18 +366,18 @@ mod tests {
         assert_eq!(election.role(), RaftRole::Learner);
         election.set_voters(voters(3), false);
         assert_eq!(election.role(), RaftRole::Follower);
-        election.become_candidate(Lsn(1));
-        election.grant(NodeId(1));
+        election.become_candidate(Lsn(1), Level::Always);
+        election.grant(NodeId(1), Level::Always);
         election.become_leader(LogIndex(1));
         election.set_voters(voters(2), true);
         assert!(election.is_leader() && !election.is_voter());
         election.become_follower(None);
         assert_eq!(election.role(), RaftRole::Follower);
         // It may still become the leader, with the votes of the others.
-        election.become_candidate(Lsn(2));
-        election.grant(NodeId(1));
+        election.become_candidate(Lsn(2), Level::Always);
+        election.grant(NodeId(1), Level::Always);
         assert!(!election.is_granted());
-        election.grant(NodeId(2));
+        election.grant(NodeId(2), Level::Always);
         assert!(election.is_granted());
         election.become_follower(None);
         election.set_voters(voters(2), false);
@@ -375,8 +387,8 @@ mod tests {
     #[test]
     fn votes_of_non_members_and_learners_do_not_count() {
         let mut election = Election::new(NodeId(1), voters(3), Term(0), None);
-        election.become_candidate(Lsn(1));
-        election.grant(NodeId(9));
+        election.become_candidate(Lsn(1), Level::Always);
+        election.grant(NodeId(9), Level::Always);
         assert!(!election.is_granted());
         let learner = Election::new(NodeId(9), voters(3), Term(0), None);
         assert_eq!(learner.role(), RaftRole::Learner);

@@ -18,6 +18,10 @@ struct Cluster {
 const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn start(id: NodeId) -> Raft {
+    start_with(id, SyncSetting::default(), Stored::default())
+}
+
+fn start_with(id: NodeId, fsync: SyncSetting, stored: Stored) -> Raft {
     let member = |id| Member {
         id,
         role: Role::Voter,
@@ -37,8 +41,10 @@ fn start(id: NodeId) -> Raft {
         log_cache_bytes: 1 << 20,
         seed: id.0.into(),
         quorums: [Quorum::Majority; 2],
+        fsync,
+        unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
     };
-    Raft::new(config, Stored { lists, log_capacity_bytes: 1 << 30, ..Stored::default() })
+    Raft::new(config, Stored { lists, log_capacity_bytes: 1 << 30, ..stored })
 }
 
 impl Cluster {
@@ -93,6 +99,11 @@ impl Cluster {
             let is_lost = isolated == Some(id) || isolated == Some(to);
             if !is_lost && self.member(to).accept(&now, id, &message).unwrap() {
                 self.member(to).step(id, message).unwrap();
+            }
+        }
+        for (to, frame) in std::mem::take(&mut self.member(id).ready().notices) {
+            if isolated != Some(id) && isolated != Some(to) {
+                self.member(to).sync_state_mut().receive_durability(id, frame);
             }
         }
     }
@@ -235,15 +246,15 @@ fn only_a_follower_with_watchers_receives_a_commit_at_once() {
 fn the_sync_of_a_leader_matters_once_a_follower_has_acknowledged() {
     let mut cluster = Cluster::elected();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    assert!(!cluster.member(leader).awaits_first_ack());
+    assert!(!cluster.member(leader).sync_state().awaits_first_ack());
     cluster.stalled = vec![leader];
     cluster.propose(leader);
     cluster.turn(leader);
-    assert!(cluster.member(leader).awaits_first_ack());
-    assert!(!cluster.member(follower).awaits_first_ack());
+    assert!(cluster.member(leader).sync_state().awaits_first_ack());
+    assert!(!cluster.member(follower).sync_state().awaits_first_ack());
     cluster.turn(follower);
     cluster.turn(follower);
-    assert!(!cluster.member(leader).awaits_first_ack());
+    assert!(!cluster.member(leader).sync_state().awaits_first_ack());
 }
 
 #[test]
@@ -306,4 +317,67 @@ fn long_commands_do_not_hide_that_a_member_is_behind() {
     cluster.member(follower).health_mut().excuse_lag();
     cluster.run_for(Duration::from_secs(1));
     assert!(cluster.member(follower).health().conditions().has(Condition::Behind));
+}
+
+fn connect_all(cluster: &mut Cluster) {
+    for (id, other) in IDS.into_iter().flat_map(|id| IDS.map(|other| (id, other))) {
+        cluster.member(id).sync_state_mut().set_rules(Rules::of(NEWEST), false);
+        cluster.member(id).set_version_of(other, NEWEST);
+    }
+}
+
+#[test]
+fn after_a_power_failure_a_repaired_voter_takes_part_only_in_a_unanimous_election() {
+    let (term, index) = (Term(1), LogIndex(1 << 22));
+    for is_repaired_one_certain in [false, true] {
+        let start = |id| {
+            let is_repaired = id == IDS[0];
+            let former_end = if is_repaired { EntryId { term, index } } else { EntryId::default() };
+            let is_certain = is_repaired && is_repaired_one_certain;
+            let flag = DirtyFlag { level: Level::Replicated, is_certain };
+            let log = LogStart { former_end, ..LogStart::default() };
+            start_with(id, SyncSetting::default(), Stored { log, term, flag, ..Stored::default() })
+        };
+        let (members, isolated) = (IDS.map(start).into(), Some(IDS[2]));
+        let mut cluster = Cluster { members, now: Now::default(), isolated, stalled: Vec::new() };
+        connect_all(&mut cluster);
+        cluster.run();
+        assert_eq!(cluster.followers(), IDS, "the missing voter may have the lost entries");
+        assert_eq!(cluster.member(IDS[0]).sync_state().awaited_voters(), [IDS[2]]);
+        cluster.isolated = None;
+        cluster.run();
+        let leader = cluster.leader();
+        cluster.assert_converged(leader);
+        let committed = cluster.member(leader).log().committed();
+        assert!(committed.0 > index.0 + u64::from(UNSYNCED_ENTRIES_MAX));
+    }
+}
+
+#[test]
+fn the_interval_starts_at_the_first_unsynced_entry_and_the_flag_outlasts_the_sync() {
+    let fsync = SyncSetting { level: Level::Relaxed, interval: Some(Duration::from_millis(200)) };
+    let members = IDS.map(|id| start_with(id, fsync, Stored::default())).into();
+    let mut cluster = Cluster { members, now: Now::default(), isolated: None, stalled: Vec::new() };
+    connect_all(&mut cluster);
+    cluster.run();
+    let leader = cluster.leader();
+    let log = cluster.member(leader).log_mut();
+    log.mark_applied(log.committed(), 0);
+    let flag = cluster.member(leader).sync_state_mut().take_flag_request().unwrap();
+    cluster.member(leader).sync_state_mut().flag_stored(Some(flag.level));
+    cluster.stalled = vec![leader];
+    for is_due in [false, false, true] {
+        cluster.propose(leader);
+        cluster.run_for(Duration::from_millis(100));
+        assert_eq!(cluster.member(leader).sync_state_mut().take_sync_request().is_some(), is_due);
+    }
+    cluster.isolated = Some(leader);
+    cluster.run();
+    assert_eq!(cluster.member(leader).sync_state_mut().take_flag_request(), None);
+    cluster.stalled.clear();
+    cluster.run();
+    assert_eq!(
+        cluster.member(leader).sync_state_mut().take_flag_request(),
+        Some(DirtyFlag::default())
+    );
 }

@@ -169,10 +169,9 @@ impl Leading {
         inject_bug!(local, UnfitLeaderStays, return);
         let Some(condition) = local.health.reason_to_step_down(&local.config) else { return };
         let is_fit = |member: &&Progress| match condition {
-            // A longer durable log proves a working disk, before any report has arrived.
+            // A longer synced log proves a working disk, before any report has arrived.
             Condition::LogDiskStalled => {
-                member.durable > local.log.durable()
-                    && local.health.conditions_of(member.id).is_fit()
+                member.synced > local.log.synced() && local.health.conditions_of(member.id).is_fit()
             }
             _ => local.health.is_known_fit(member.id),
         };

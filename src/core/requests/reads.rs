@@ -544,12 +544,12 @@ impl Requests {
                 continue;
             }
             for voter in machine.raft.voters().to_vec() {
-                if voter == machine.config.id {
+                if voter != machine.config.id {
+                    machine.raft.send(voter, Message::DurableRequest { term, id });
+                } else if !machine.raft.sync_state().is_uncertain() {
                     let EntryId { term: last_term, index: last } =
                         machine.raft.log().durable_claim();
                     self.queries.answer(id, voter, last_term, last);
-                } else {
-                    machine.raft.send(voter, Message::DurableRequest { term, id });
                 }
             }
         }

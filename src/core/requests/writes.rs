@@ -147,7 +147,8 @@ impl Requests {
             return;
         }
         let all = machine.raft.voters().len();
-        let held: Vec<_> = (1..=all).map(|voters| machine.raft.held_by(voters)).collect();
+        let held: Vec<_> =
+            (1..=all).map(|voters| machine.raft.sync_state().held_by(voters)).collect();
         // A W above the current number of voters cannot be reached.
         let held_by = |voters| match voters {
             ALL_VOTERS => held[all - 1],
@@ -189,7 +190,7 @@ impl Requests {
             return Ok(None);
         }
         self.forwarding.poll_soon(machine);
-        let (own, others) = (machine.raft.log().durable(), self.durable_elsewhere(machine));
+        let (own, others) = (machine.raft.log().synced(), self.durable_elsewhere(machine));
         Ok(self.waits.admit(now.monotonic, to, wait, own, &others))
     }
 
@@ -203,11 +204,16 @@ impl Requests {
             return waits.for_each(|to| self.replies.refuse(to, Refusal::LeaderChanged));
         }
         self.forwarding.locate_awaited_writes(machine, &mut self.waits);
-        let own = machine.raft.log().durable();
+        let own = machine.raft.log().synced();
         let others = self.durable_elsewhere(machine);
         self.waits.answer(now, own, &others, |to, copies| {
             self.replies.reply(to, Answer::Copies(copies));
         });
+    }
+
+    /// Whether a request waits for the syncs of more members than a commit needs.
+    pub(crate) fn awaits_copies(&self) -> bool {
+        self.waits.count() > 0 || self.forwarding.awaits_replication()
     }
 
     fn durable_elsewhere(&self, machine: &Machine) -> Vec<LogIndex> {

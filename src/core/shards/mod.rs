@@ -43,6 +43,7 @@ use kvorum_state::store::extension::ExtraEnvelope;
 use kvorum_state::store::published::Published;
 use kvorum_state::store::tier::{Tier, Waiter};
 
+use crate::conditions::Condition;
 use crate::machine::Machine;
 use crate::shards::announcer::{Announcer, Description};
 use crate::shards::mover::Mover;
@@ -342,6 +343,7 @@ impl Shards {
             is_rotating: extension.is_rotating(),
             lacking_secret: leader.map(|it| it.upkeep.lacking_secret(machine)).unwrap_or_default(),
             join_token: None,
+            awaits_voters: machine.raft.health().conditions().has(Condition::AwaitingVoters),
             users_version: record.map_or(0, |record| record.users_version),
         }
     }

@@ -50,6 +50,26 @@ pub enum Bug {
     ReadsWithoutRound,
     /// The commit of an entry that was sent before a read arrived confirms the read.
     SentEntryConfirmsRead,
+    /// An uncertain voter's vote counts like any other.
+    UncertainVoteCounts,
+    /// At `replicated`, the confirmations of a majority commit an entry.
+    ReplicatedNeedsMajority,
+    /// A leader commits unsynced entries before a majority has synced the barrier.
+    CommitsBeforeBarrier,
+    /// A member confirms entries before its dirty flag is stored.
+    ConfirmsWithoutFlag,
+    /// An uncertain member clears its dirty flag, so a restart makes it certain.
+    UncertaintyForgotten,
+    /// A member is certain as soon as it has a leader.
+    CertainWithoutTarget,
+    /// A leader that may lack committed entries reuses their indexes.
+    NoGapAfterLoss,
+    /// Commits run any distance ahead of a majority's sync.
+    UnsyncedCommitsUnbounded,
+    /// A learner commits entries that no majority has synced.
+    LearnerCommitsUnsynced,
+    /// A learner commits them as soon as its promotion is appended.
+    PromotionCommitsUnsynced,
     /// A dry run replies before its read is confirmed.
     DryRunWithoutRead,
     /// The leader and one follower count as a majority of five voters.
@@ -354,6 +374,20 @@ impl Bug {
         Bug::RunsAfterBlockedCommand,
         Bug::ReadNotPinned,
         Bug::PinnedWriteResent,
+    ];
+
+    /// The bugs of commits before a sync, which need power failures.
+    pub const OF_DURABILITY: [Bug; 10] = [
+        Bug::UncertainVoteCounts,
+        Bug::ReplicatedNeedsMajority,
+        Bug::CommitsBeforeBarrier,
+        Bug::ConfirmsWithoutFlag,
+        Bug::UncertaintyForgotten,
+        Bug::CertainWithoutTarget,
+        Bug::NoGapAfterLoss,
+        Bug::UnsyncedCommitsUnbounded,
+        Bug::LearnerCommitsUnsynced,
+        Bug::PromotionCommitsUnsynced,
     ];
 
     /// The bugs that need links which are slow, or drop large messages.

@@ -324,7 +324,9 @@ impl Remote {
             ));
         }
         let advice = match error.cause() {
-            Cause::NoLeader => "; if most voters are lost for good, run `kvorum shard rebuild`",
+            Cause::NoLeader => {
+                "; start the missing voters, or if they are lost, run `kvorum shard rebuild`"
+            }
             _ => "",
         };
         let cause = describe_error(&error);

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Lane, Lease, Message, Presence, Reason, Rejection, Secret};
+use kvorum_protocol::peer::{
+    Durability, Lane, Lease, Message, Presence, Reason, Rejection, Secret,
+};
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 use kvorum_storage::LogTail;
 use kvorum_storage::disk::Disk;
@@ -294,11 +296,11 @@ impl Peers {
         }
     }
 
-    /// Queues a frame of the read lease, or drops it if the member is not connected.
-    pub fn send_lease(&mut self, to: NodeId, lease: &Lease) {
+    /// Queues a frame on the control lane, or drops it if the member is not connected.
+    pub fn send_notice(&mut self, to: NodeId, encode: impl FnOnce(&mut Vec<u8>)) {
         let id = self.routes.get(&to).and_then(|route| route.open_link(Lane::Control));
         if let Some(link) = id.and_then(|id| self.links.get_mut(&id)) {
-            link.outbox.append(|out| lease.encode_frame(out));
+            link.outbox.append(encode);
             mark_dirty(link, &mut self.dirty);
         }
     }
@@ -421,6 +423,10 @@ impl Peers {
         }
         if let Some(lease) = Lease::decode_frame(frame)? {
             node.raft_mut().read_lease().into_iter().for_each(|it| it.receive(from, lease));
+            return Ok(());
+        }
+        if let Some(notice) = Durability::decode_frame(frame)? {
+            node.raft_mut().sync_state_mut().receive_durability(from, notice);
             return Ok(());
         }
         match wire::decode(frame)? {

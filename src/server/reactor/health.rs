@@ -55,7 +55,10 @@ impl HealthMonitor {
             let name = condition.row().name;
             if conditions.has(condition) {
                 let (problem, remedy) = describe(condition, node.suspension());
-                log::warn!("condition {name}: {problem}; {remedy}");
+                let awaited = node.raft().sync_state().awaited_voters();
+                let awaited = awaited.iter().filter(|_| condition == Condition::AwaitingVoters);
+                let nodes = String::from_iter(awaited.map(|id| format!("; node {id} is missing")));
+                log::warn!("condition {name}: {problem}; {remedy}{nodes}");
             } else {
                 log::info!("condition {name} has ended");
             }

@@ -390,6 +390,8 @@ impl Host for Reactor {
         match job {
             LogJob::Reserve(batch_bytes) => self.group.log.make_space(batch_bytes),
             LogJob::Append(group) => self.group.log.submit(group),
+            LogJob::Sync(upto) => self.group.log.request_sync(upto),
+            LogJob::Flag(flag) => self.group.log.store_flag(flag),
             LogJob::Release(upto) => self.group.log.release(upto),
             LogJob::Budget(budget) => self.group.log.set_budget(budget),
         }

@@ -1,5 +1,7 @@
 //! Status replies: WHO_IS_LEADER, STATUS and MEMBERS, and INFO and HOTKEYS for non-RESP clients.
 
+use kvorum_config::Fsync;
+use kvorum_core::conditions::Condition;
 use std::fmt::{self, Display, Write as _};
 
 use kvorum_commands::{CommandNumber, Mode, describe_node};
@@ -140,6 +142,20 @@ fn line(turn: &Turn<'_>) -> String {
     }
     if let Some(is_held) = turn.holds_read_lease() {
         line += if is_held { " read_lease=yes" } else { " read_lease=no" };
+    }
+    let raft = turn.node.raft();
+    if turn.server.config.fsync != Fsync::Always {
+        line += &format!(
+            " durability={} synced={}",
+            raft.sync_state().level().name(),
+            raft.log().synced()
+        );
+    }
+    if raft.sync_state().is_uncertain() {
+        line += " uncertain=yes";
+    }
+    if raft.health().conditions().has(Condition::AwaitingVoters) {
+        line += &format!(" awaited_voters={}", list(raft.sync_state().awaited_voters()));
     }
     if turn.node.suspension().is_some() {
         line += " suspended=yes";

@@ -1,9 +1,10 @@
 //! Builds the reactor from the results of the earlier startup stages.
 
+use kvorum_config::Fsync;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_core::{Evict, Node, NodeConfig};
+use kvorum_core::{Evict, Node, NodeConfig, SyncSetting};
 use kvorum_protocol::limits::INCREMENTAL_LOG_BYTES_MIN;
 use kvorum_protocol::peer::Secret;
 use kvorum_protocol::shards::ROOT;
@@ -83,6 +84,7 @@ impl Prepared {
         let awaited = data.recovery.open_change_of_users();
         warn_of_shared_eviction(&settings);
         let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
+        warn_of_old_version(&config, &node);
         configure(&mut node, &settings, &credentials);
         let snapshots = snapshots_config(
             (&config, settings.incremental_snapshots),
@@ -233,6 +235,24 @@ fn warn_of_shared_eviction(settings: &Settings) {
     }
 }
 
+fn warn_of_old_version(config: &Config, node: &Node) {
+    let is_old = node.applied().0 > 1 || node.config().held_version.is_some();
+    if config.fsync != Fsync::Always && is_old && !node.state().metadata.rules().commits_unsynced {
+        log::warn!(
+            "--fsync {} means always until cluster version 11, which needs this release on all \
+             members, without --hold-cluster-version",
+            config.fsync
+        );
+    }
+}
+
+/// Returns when the log is synced. The archive copies only synced entries, so it needs an interval.
+fn sync_setting(config: &Config) -> SyncSetting {
+    let setting = config.fsync.setting();
+    let for_archive = config.archive_dir.as_ref().map(|_| Duration::from_secs(1));
+    SyncSetting { interval: setting.interval.into_iter().chain(for_archive).min(), ..setting }
+}
+
 /// Builds the core's configuration.
 fn node_config(settings: &Settings, start: Start) -> NodeConfig {
     let config = &settings.base;
@@ -240,6 +260,7 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
         held_version: settings.hold_cluster_version,
         database_limits: settings.database_limits.clone(),
         read_lease: settings.read_lease,
+        fsync: sync_setting(config),
         joins: start.joins,
         write_quorum: config.write_quorum,
         read_quorum: config.read_quorum,

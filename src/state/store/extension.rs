@@ -222,6 +222,9 @@ pub struct StatusExtension {
     /// Its log time.
     #[prost(uint64, tag = 113)]
     pub commit_time_ms: u64,
+    /// Whether a majority responds to the member, but cannot elect a leader after a power failure.
+    #[prost(bool, tag = 114)]
+    pub awaits_voters: bool,
 }
 
 impl ExtraStep {

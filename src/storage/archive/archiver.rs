@@ -80,7 +80,7 @@ pub struct Order {
     pub floor: LogIndex,
     /// The last committed batch.
     pub committed: LogEnd,
-    /// The last entry that is in the log's files.
+    /// The last synced entry. If it is committed, no election can lose it.
     pub durable: LogIndex,
     /// The first index of each term from `floor` to `committed`.
     pub terms: Vec<(LogIndex, Term)>,

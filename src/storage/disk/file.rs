@@ -6,7 +6,10 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{OnceLock, Weak};
 
-use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
+use rustix::fs::{
+    Advice, AtFlags, CWD, FallocateFlags, OFlags, StatxFlags, fadvise, fallocate, fcntl_getfl,
+    fcntl_setfl, statx,
+};
 
 use kvorum_values::{Damage, ValueFiles};
 
@@ -20,6 +23,9 @@ use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, Throttle, advice}
 
 /// With less free space, a removed file is freed at once.
 const AMPLE_FREE_BYTES: u64 = 1 << 30;
+
+/// `STATX_MNT_ID_UNIQUE` of Linux 6.8. Earlier kernels give a new mount the ID of a former one.
+const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
 /// A data directory, opened either exclusively or read-only.
 pub struct FileDisk {
@@ -182,6 +188,15 @@ impl Disk for FileDisk {
         }
     }
 
+    fn cache_id(&self) -> Option<String> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let mask = UNIQUE_MOUNT_ID | StatxFlags::INO;
+        let found = statx(CWD, &self.directory, AtFlags::empty(), mask).ok()?;
+        // A copy of the directory has another inode.
+        (found.stx_mask & mask.bits() == mask.bits())
+            .then(|| format!("{} {} {}", boot.trim(), found.stx_mnt_id, found.stx_ino))
+    }
+
     fn report_damage(&self, damage: &Damage) {
         self.value_files.get().and_then(Weak::upgrade).inspect(|files| files.report(damage));
     }
@@ -322,6 +337,15 @@ impl DiskFile for File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
+    }
+
+    fn use_page_cache(&self) {
+        // After a failure, the writes are only slower.
+        _ = fcntl_getfl(self).and_then(|flags| fcntl_setfl(self, flags - OFlags::DIRECT));
+    }
+
+    fn evict(&self, bytes: u64) {
+        _ = std::num::NonZero::new(bytes).map(|it| fadvise(self, 0, Some(it), Advice::DontNeed));
     }
 
     fn is_at(&self, path: &Path) -> Option<bool> {

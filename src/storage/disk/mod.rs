@@ -140,12 +140,18 @@ pub trait Disk: Send + Sync {
         Ok(())
     }
 
+    /// Returns a name for the page cache that holds the unsynced writes to this directory. It
+    /// changes whenever those may have been lost, and is `None` if that cannot be known.
+    fn cache_id(&self) -> Option<String> {
+        None
+    }
+
     /// Notifies the node that runs on this directory, if any, of a damaged value in its snapshot.
     fn report_damage(&self, _damage: &kvorum_values::Damage) {}
 }
 
 /// An open file of whole blocks.
-pub trait DiskFile: Send {
+pub trait DiskFile: Send + Sync {
     /// Writes all of `bytes`. `offset` and the length must be multiples of [`BLOCK_BYTES`], and
     /// `bytes` must come from an [`AlignedBuffer`].
     ///
@@ -189,6 +195,12 @@ pub trait DiskFile: Send {
     /// would succeed without writing them (Rebello et al., "Can Applications Recover from fsync
     /// Failures?", ATC 2020).
     fn sync(&self) -> io::Result<()>;
+
+    /// Ends direct I/O, so that a write returns as soon as the kernel has its bytes.
+    fn use_page_cache(&self) {}
+
+    /// Drops the first `bytes`, which are synced, from the page cache.
+    fn evict(&self, _bytes: u64) {}
 
     /// Returns whether `path` still refers to this file, which has not been removed or replaced.
     /// Returns `None` on a disk where that cannot happen.

@@ -127,19 +127,33 @@ fn entries_are_synced_according_to_the_fsync_policy() {
 }
 
 #[test]
-fn a_sync_interval_starts_at_the_first_unsynced_write() {
+fn a_background_sync_covers_the_records_before_its_start() {
     let temp = tempfile::tempdir().unwrap();
-    let mut log = open(temp.path(), Fsync::EveryMs(20));
-    let start = Instant::now();
-    let at = |ms| start + Duration::from_millis(ms);
+    let mut log = open(temp.path(), Fsync::Never);
     let first = noop(LogEnd::default(), 0);
     let second = noop(LogEnd::of(first.header()), 0);
-    log.maintain(start).unwrap();
     write(&mut log, vec![(Lsn(1), Record::Batch(first))], LogIndex(0));
-    assert_eq!(log.maintain(at(5)).unwrap(), Some(at(25)));
+    assert!(log.begin_sync().is_none());
+    log.request_sync(Lsn(2));
+    let job = log.begin_sync().unwrap();
     write(&mut log, vec![(Lsn(2), Record::Batch(second))], LogIndex(0));
-    assert_eq!(log.maintain(at(10)).unwrap(), Some(at(25)));
-    assert!(log.writer.durable() < log.writer.written());
-    log.maintain(at(25)).unwrap();
-    assert_eq!(log.writer.durable(), Lsn(2));
+    assert!(log.begin_sync().is_none(), "one at a time");
+    log.finish_sync(&job, job.run()).unwrap();
+    assert_eq!((log.status().durable, log.status().synced), (Lsn(2), Lsn(1)));
+    assert!(log.begin_sync().is_some());
+}
+
+#[test]
+fn a_new_segment_needs_no_sync_and_survives_a_kill() {
+    let temp = tempfile::tempdir().unwrap();
+    let (mut log, mut end) = (open(temp.path(), Fsync::Never), LogEnd::default());
+    for lsn in 1..=300 {
+        let batch = noop(end, 0);
+        end = LogEnd::of(batch.header());
+        write(&mut log, vec![(Lsn(lsn), Record::Batch(batch))], LogIndex(0));
+    }
+    assert_eq!(log.status().synced, Lsn(0));
+    assert!(dump(temp.path()).contains("segment-0000000000000002.log bytes="));
+    drop(log);
+    assert_eq!(open(temp.path(), Fsync::Always).status().synced, Lsn(300));
 }

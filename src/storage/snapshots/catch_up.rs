@@ -215,6 +215,7 @@ mod tests {
                 id: NodeId(2),
                 matched: LogIndex(0),
                 durable: LogIndex(if loaded_ms < 6000 { 0 } else { 7 }),
+                synced: LogIndex(0),
                 spares: LogIndex(7),
                 heard_at: Some(now),
                 acked_at: Some(acked_at),

@@ -77,6 +77,8 @@ pub struct SegmentHeader {
     pub commit: LogIndex,
     /// Term, vote and end of the replicated log before the first record.
     pub state: LogState,
+    /// Whether the segment was started before the previous one was synced.
+    pub is_early: bool,
 }
 
 /// What the first block of a segment holds.
@@ -116,6 +118,7 @@ impl SegmentHeader {
         bytes[102..104].copy_from_slice(&voted_for.map_or(0, |node| node.0).to_le_bytes());
         put_u64(&mut bytes, 104, former_end.index.0);
         put_u64(&mut bytes, 112, former_end.term.0);
+        put_u32(&mut bytes, 120, self.is_early.into());
         let crc = crc32fast::hash(&bytes[..124]);
         put_u32(&mut bytes, 124, crc);
         bytes
@@ -153,6 +156,7 @@ impl SegmentHeader {
             first_lsn: Lsn(u64_at(bytes, 48)),
             prev: u32_at(bytes, 12),
             commit: LogIndex(u64_at(bytes, 64)),
+            is_early: u32_at(bytes, 120) == 1,
             state: LogState {
                 term: Term(u64_at(bytes, 56)),
                 voted_for: Some(node(102)).filter(|node| node.0 != 0),
@@ -303,6 +307,7 @@ mod tests {
 
     fn segment_header() -> SegmentHeader {
         SegmentHeader {
+            is_early: false,
             identity: Identity { cluster: ClusterId(1 << 60), node: NodeId(3), incarnation: 77 },
             sequence: 9,
             segment_bytes: 4 << 20,

@@ -17,8 +17,8 @@
 //! # Caveats
 //! - Corruption of the last synced group looks like a torn write until another record follows it.
 //!   To close this gap, [`Writer::maintain`] appends a *mark* record after one idle second, as do
-//!   [`Writer::close`] and recovery. Writing a mark requires a sync, so with `--fsync never` the
-//!   gap stays open until the next segment starts or the node stops.
+//!   [`Writer::close`] and recovery. A mark follows only synced records, so with `--fsync never`
+//!   the gap can stay open for long.
 //! - If the newest segment files are deleted, the log just ends earlier. Only the node's peers
 //!   detect this.
 
@@ -53,8 +53,8 @@ pub use repair::{Repair, diagnose, last_entry};
 pub(crate) use salvage::agrees_with;
 pub use salvage::{Remainder, Salvaged, continues_from, owner, read_committed, salvage};
 pub use state::{Discontinuity, LogState};
-pub use writer::Writer;
 pub(crate) use writer::is_out_of_space;
+pub use writer::{SyncJob, Writer};
 
 use kvorum_protocol::ClusterId;
 use kvorum_protocol::limits::{BATCH_BYTES_MAX, BATCH_BYTES_SOFT, LOG_BYTES_BETWEEN_SNAPSHOTS_MAX};

@@ -10,9 +10,7 @@ use kvorum_protocol::{LogIndex, Lsn};
 
 use super::error::{Fault, RecordDefect, WalError};
 use super::identity::{self, IDENTITY_NAME, IDENTITY_TMP_NAME, Identity};
-use super::layout::{
-    FileName, HeaderBlock, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name,
-};
+use super::layout::{FileName, HeaderBlock, RecordHeader, SegmentHeader, segment_name};
 use super::record::RecordView;
 use super::repair::REPAIR_TMP_NAME;
 use super::scan::{FoundRecord, InvalidRecord, Next, Position, SegmentScan, Stop};
@@ -126,8 +124,12 @@ pub(super) struct ReadLog {
     pub sealed: VecDeque<Sealed>,
     /// The last segment that is in use.
     pub last: LastSegment,
+    /// The segment before it, unless that is known to be durable.
+    pub unsynced: Option<LastSegment>,
     /// Prepared and not used: sequence numbers and lengths.
     pub spares: Vec<(u64, u64)>,
+    /// The blocks of the first spare that an early start has left, which must be wiped.
+    pub abandoned_blocks: Vec<usize>,
     pub bytes: u64,
 }
 
@@ -277,11 +279,18 @@ impl<'a> Reader<'a> {
         if found > expected || found < expected && !self.is_last(sequence, later_segments) {
             return Err(self.corrupt(sequence, 0, Fault::FileLength { expected, found }));
         }
+        let follows = |log: &ReadLog| Position::at_start_of(&header) == log.last.position;
+        if header.is_early
+            && self.log.as_ref().is_some_and(|log| !follows(log))
+            && is_spare(&contents, self.identity, sequence)
+        {
+            return self.unused(sequence, &contents);
+        }
         self.check_start(&header)?;
         let visited = self.visitor.segment(&header);
         visited.map_err(|source| WalError::Output { source })?;
         let last = self.replay(contents, &header, later_segments)?;
-        self.append(last);
+        self.append(last, header.is_early);
         Ok(())
     }
 
@@ -295,10 +304,14 @@ impl<'a> Reader<'a> {
 
     /// Records a spare segment. No segment in use may follow it.
     fn unused(&mut self, sequence: u64, contents: &Contents) -> Result<(), WalError> {
-        let is_spare = is_spare(contents, self.identity, sequence);
-        let Some(log) = self.log.as_mut().filter(|_| is_spare) else {
+        let blocks = unsynced_blocks(contents, self.identity, sequence);
+        let Some((log, blocks)) = self.log.as_mut().zip(blocks) else {
             return Err(self.corrupt(sequence, 0, Fault::SegmentHeader));
         };
+        if log.spares.is_empty() {
+            let has_header = SegmentHeader::decode(contents) != HeaderBlock::Unused;
+            log.abandoned_blocks = has_header.then_some(0).into_iter().chain(blocks).collect();
+        }
         log.spares.push((sequence, contents.len() as u64));
         Ok(())
     }
@@ -325,7 +338,7 @@ impl<'a> Reader<'a> {
         if Position::at_start_of(header) == log.last.position {
             return Ok(());
         }
-        // A segment starts only after all earlier records are durable, so durable data is lost.
+        // The segment proves that all earlier records were durable, so durable data is lost.
         let (sequence, stop) = self.previous.expect("a segment was read before");
         let fault = match stop.fault {
             Fault::NoRecord | Fault::OtherSegment => {
@@ -389,14 +402,16 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds a segment to the log read so far.
-    fn append(&mut self, last: LastSegment) {
-        let mut sealed = VecDeque::new();
+    fn append(&mut self, last: LastSegment, is_early: bool) {
+        let (mut sealed, mut unsynced) = (VecDeque::new(), None);
         if let Some(before) = self.log.take() {
             sealed = before.sealed;
             sealed.push_back(before.last.sealed());
+            unsynced = (is_early && last.synced == 0).then_some(before.last);
         }
         let bytes = self.read_bytes;
-        self.log = Some(ReadLog { sealed, last, spares: Vec::new(), bytes });
+        let (spares, abandoned_blocks) = Default::default();
+        self.log = Some(ReadLog { sealed, last, unsynced, spares, abandoned_blocks, bytes });
     }
 
     /// Passes a group's records to the visitor, and returns their highest index.
@@ -442,13 +457,19 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Returns whether a segment without a header is a spare. A spare has no records of its own, since
-/// the header is durable before the first record is written. All blocks are checked, because a
-/// fault that zeroed the header may have zeroed the first records too.
+/// Returns whether no record shows that any part of a segment was durable. Without a valid start,
+/// it is then a spare. All blocks are checked, because a fault that zeroed the header may have
+/// zeroed the first records too.
 pub(super) fn is_spare(contents: &[u8], identity: &Identity, sequence: u64) -> bool {
-    let body = contents.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
-    let mut blocks = body.chunks(BLOCK_BYTES);
-    !blocks.any(|block| RecordHeader::claims(block, identity.incarnation, sequence))
+    unsynced_blocks(contents, identity, sequence).is_some()
+}
+
+/// Returns the offsets of a segment's groups, if all were written before its first sync.
+fn unsynced_blocks(contents: &[u8], identity: &Identity, sequence: u64) -> Option<Vec<usize>> {
+    let blocks = (0..).step_by(BLOCK_BYTES).zip(contents.chunks(BLOCK_BYTES)).skip(1);
+    let own = blocks.filter(|it| RecordHeader::claims(it.1, identity.incarnation, sequence));
+    let is_unsynced = |block| RecordHeader::decode(block).is_ok_and(|it| it.0.synced == 0);
+    own.map(|(offset, block)| is_unsynced(block).then_some(offset)).collect()
 }
 
 pub(super) fn io_error(

@@ -276,7 +276,7 @@ fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recover
     identity::write(&*disk, &identity)
         .map_err(|source| io_error(&*disk, "write", IDENTITY_NAME, source))?;
     let active = Active {
-        file: spare.file,
+        file: spare.file.into(),
         sequence: 1,
         bytes: spare.bytes,
         offset: SEGMENT_HEADER_BYTES as u64,
@@ -304,7 +304,7 @@ fn resume(
     identity: Identity,
     log: ReadLog,
 ) -> Result<(Writer, Recovered), WalError> {
-    let ReadLog { sealed, last, spares, bytes } = log;
+    let ReadLog { sealed, last, unsynced, spares, abandoned_blocks, bytes } = log;
     let (position, end, ends_with_mark) = (last.position, last.end, last.ends_with_mark);
     let Sealed { sequence, bytes: segment_bytes, last_index } = last.sealed();
     let name = segment_name(sequence);
@@ -322,13 +322,17 @@ fn resume(
             fault: Fault::FileLength { expected: segment_bytes, found },
         });
     }
+    if let Some(before) = unsynced {
+        let name = segment_name(before.sequence);
+        settle(&*disk, &name, before).map_err(|source| io_error(&*disk, "write", &name, source))?;
+    }
     let file =
         settle(&*disk, &name, last).map_err(|source| io_error(&*disk, "write", &name, source))?;
-    let spare = take_spares(&*disk, &spares)?;
+    let spare = take_spares(&*disk, &spares, &abandoned_blocks)?;
     // The previous process may not have synced the directory. Do so before acknowledging writes.
     disk.sync_dir().map_err(|source| io_error(&*disk, "sync", "", source))?;
     let active = Active {
-        file,
+        file: file.into(),
         sequence,
         bytes: segment_bytes,
         offset: end as u64,
@@ -390,18 +394,27 @@ fn settle(disk: &dyn Disk, name: &str, last: LastSegment) -> io::Result<Box<dyn 
     if !tail.is_empty() {
         file.write_at(last.synced as u64, tail.as_slice())?;
     }
-    let mut zeros = AlignedBuffer::new();
-    zeros.extend_zeros(BLOCK_BYTES);
-    for block in &last.torn_blocks {
-        file.write_at(*block as u64, zeros.as_slice())?;
-    }
-    file.sync()?;
+    wipe(&*file, &last.torn_blocks)?;
     Ok(file)
+}
+
+/// Overwrites blocks with zeros, and syncs the file.
+fn wipe(file: &dyn DiskFile, blocks: &[usize]) -> io::Result<()> {
+    // A direct write for each block would take minutes on a network volume.
+    for run in blocks.chunk_by(|one, next| next - one == BLOCK_BYTES) {
+        let start = run[0] as u64;
+        write_zeros(file, start..start + (run.len() * BLOCK_BYTES) as u64, Pace::Full)?;
+    }
+    file.sync()
 }
 
 /// Opens the first prepared segment as the spare. There should be no others; any that exist are
 /// empty and are removed.
-fn take_spares(disk: &dyn Disk, spares: &[(u64, u64)]) -> Result<Option<Spare>, WalError> {
+fn take_spares(
+    disk: &dyn Disk,
+    spares: &[(u64, u64)],
+    abandoned_blocks: &[usize],
+) -> Result<Option<Spare>, WalError> {
     let Some(((sequence, bytes), more)) = spares.split_first() else { return Ok(None) };
     for (sequence, _) in more {
         let name = segment_name(*sequence);
@@ -409,5 +422,8 @@ fn take_spares(disk: &dyn Disk, spares: &[(u64, u64)]) -> Result<Option<Spare>, 
     }
     let name = segment_name(*sequence);
     let file = disk.open(&name).map_err(|source| io_error(disk, "open", &name, source))?;
+    if !abandoned_blocks.is_empty() {
+        wipe(&*file, abandoned_blocks).map_err(|source| io_error(disk, "write", &name, source))?;
+    }
     Ok(Some(Spare { sequence: *sequence, bytes: *bytes, filled: *bytes, file }))
 }

@@ -359,6 +359,7 @@ mod tests {
             prev: 99,
             commit: LogIndex(0),
             state: LogState::default(),
+            is_early: false,
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::error::Error;
 
+use kvorum::config::Fsync;
 use kvorum::core::{LogEnd, Node, NodeConfig, Recovery};
 use kvorum::snapshot::{self, SnapshotInfo};
-use kvorum::storage::{IncrementalConfig, LogQueue, Snapshots, SnapshotsConfig};
+use kvorum::storage::{IncrementalConfig, LogQueue, Snapshots, SnapshotsConfig, dirty_flag};
 use kvorum::wal::{self, Fetcher, Identity, WalConfig};
 use kvorum_protocol::LogIndex;
 use kvorum_replica::Replica;
@@ -62,7 +63,7 @@ impl<T: Test> World<T> {
         T::observe(self, place, Observation::Recovered(&image, snapshot))?;
 
         let (disk, now) = (self.machines[place].disk.handle(), self.clock(place));
-        let mut log = LogThread::new(writer, self.epoch);
+        let mut log = LogThread::new(writer, self.fsync(place), self.epoch);
         if self.machines[place].disk_bytes.is_some() {
             log.set_budget(Default::default());
         }
@@ -94,12 +95,17 @@ impl<T: Test> World<T> {
         self.maintain_log(place)
     }
 
+    fn fsync(&self, place: Place) -> Fsync {
+        self.machines[place].fsync.unwrap_or(Fsync::Always)
+    }
+
     fn config(&mut self, place: Place) -> NodeConfig {
         let machine = &self.machines[place];
         let members = self.first_members(machine.group).clone();
         let base = NodeConfig {
             joins: members.get(machine.id).is_none(),
             held_version: machine.held_version,
+            fsync: self.fsync(place).setting(),
             checkpoint_entries: CHECKPOINT_ENTRIES,
             seed: self.chance.seed(),
             ..NodeConfig::new(machine.id, members)
@@ -132,6 +138,10 @@ impl<T: Test> World<T> {
         }
         .of(node);
         recovery.bug = self.bug;
+        match self.machines[place].fsync.map(|_| dirty_flag::take(&*disk)).transpose() {
+            Ok(flag) => recovery.flag = flag.unwrap_or_default(),
+            Err(error) => return Ok(Err(error.into())),
+        }
         let config = WalConfig {
             segment_bytes_min: self.setup.disk.segment_bytes / 2,
             segment_bytes_max: self.setup.disk.segment_bytes,
@@ -184,6 +194,16 @@ impl<T: Test> World<T> {
                 Ok(())
             }
         }
+    }
+
+    /// Closes the log of a running process, and ends it.
+    pub fn stop_cleanly(&mut self, place: Place, down: Time) -> Checked {
+        let closed = self.machines[place].process.take().map(|process| process.log.close());
+        let machine = &self.machines[place];
+        let is_right = machine.is_doomed || closed.as_ref().is_some_and(Result::is_ok);
+        machine.ensure(is_right, "a log closes", format_args!("{closed:?}"))?;
+        self.kill(place, Death::Process, down);
+        Ok(())
     }
 
     /// Ends a process, and restarts it after `down`.

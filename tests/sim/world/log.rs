@@ -4,14 +4,15 @@
 use std::time::{Duration, Instant};
 
 use kvorum::config::Fsync;
-use kvorum::core::{Fetch, NextSegment, Record};
+use kvorum::core::{DirtyFlag, Fetch, NextSegment, Record};
 use kvorum::storage::{Group, GroupWriter, LogStatus};
-use kvorum::wal::{LogBudget, WalError, Writer};
+use kvorum::wal::{LogBudget, SyncJob, WalError, Writer};
 use kvorum_protocol::{LogIndex, Lsn, Op};
 
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
 use super::trace::words_of_record;
 use super::{Checked, Death, Event, Input, Observation, Place, Process, ProcessEvent, Test, World};
+use crate::memory_disk::Moment;
 
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
@@ -57,8 +58,8 @@ enum Next {
 }
 
 impl LogThread {
-    pub fn new(writer: Writer, epoch: Instant) -> LogThread {
-        let writer = GroupWriter::new(writer, Fsync::Always);
+    pub fn new(writer: Writer, fsync: Fsync, epoch: Instant) -> LogThread {
+        let writer = GroupWriter::new(writer, fsync);
         LogThread {
             status: writer.status(),
             writer,
@@ -99,6 +100,15 @@ impl LogThread {
         self.status = self.writer.status();
         let count = self.records.partition_point(|(lsn, _)| *lsn <= self.status.durable);
         Ok(self.records.drain(..count).collect())
+    }
+
+    pub fn request_sync(&mut self, upto: Lsn) {
+        self.writer.request_sync(upto);
+    }
+
+    /// Ends the log as a clean stop does.
+    pub fn close(self) -> Result<(), WalError> {
+        self.writer.close()
     }
 
     pub fn release(&mut self, index: LogIndex) {
@@ -150,10 +160,26 @@ impl<T: Test> World<T> {
     }
 
     fn begin_sync(&mut self, place: Place) {
+        let duration = match self.process(place).log.writer.needs_sync() {
+            true => {
+                let next_segment = self.process(place).log.writer.status().next_segment;
+                let fills_up =
+                    self.machines[place].fills_at_roll && next_segment == NextSegment::Coming;
+                self.draw_sync_time_with(place, fills_up)
+            }
+            false => self.chance.between(5, 100) * MICROSECOND,
+        };
+        self.process(place).log.sync_time = duration;
+        self.schedule_for(place, duration, ProcessEvent::Synced);
+    }
+
+    pub(super) fn draw_sync_time(&mut self, place: Place) -> Time {
+        self.draw_sync_time_with(place, false)
+    }
+
+    fn draw_sync_time_with(&mut self, place: Place, fills_up: bool) -> Time {
         let DiskOptions { sync, slow_share, slow_sync, .. } = self.setup.disk;
         let mut duration = 20 * MICROSECOND + self.chance.wait(sync);
-        let next_segment = self.process(place).log.writer.status().next_segment;
-        let fills_up = self.machines[place].fills_at_roll && next_segment == NextSegment::Coming;
         if fills_up {
             self.fill_disk(place);
         }
@@ -161,9 +187,29 @@ impl<T: Test> World<T> {
         if fills_up || self.chance.happens(slow_share) {
             duration += self.chance.between(0, slow_sync);
         }
-        duration += self.machines[place].stalled_until.saturating_sub(self.now);
-        self.process(place).log.sync_time = duration;
-        self.schedule_for(place, duration, ProcessEvent::Synced);
+        duration + self.machines[place].stalled_until.saturating_sub(self.now)
+    }
+
+    pub(super) fn finish_background_sync(
+        &mut self,
+        place: Place,
+        job: &SyncJob,
+        began: Moment,
+    ) -> Checked {
+        self.machines[place].disk.begin_syncs_at(began);
+        let result = job.run();
+        self.machines[place].disk.end_syncs();
+        self.note_node(place, || "background sync".to_owned());
+        match self.process(place).log.writer.finish_sync(job, result) {
+            Ok(()) => self.maintain_log(place),
+            Err(error) => self.fail_log(place, &error),
+        }
+    }
+
+    pub(super) fn store_flag(&mut self, place: Place, flag: DirtyFlag) -> Checked {
+        self.note_node(place, || format!("stores {flag:?}"));
+        self.process(place).log.writer.store_flag(flag);
+        self.maintain_log(place)
     }
 
     pub(super) fn finish_sync(&mut self, place: Place) -> Checked {
@@ -186,6 +232,7 @@ impl<T: Test> World<T> {
         let log = &mut self.process(place).log;
         let next = log.maintain(now);
         let has_progress = log.reported != Some(log.status);
+        let job = log.writer.begin_sync();
         match next {
             Ok(Next::Sync) => self.begin_sync(place),
             Ok(Next::Rest(Some(at))) => {
@@ -197,6 +244,12 @@ impl<T: Test> World<T> {
             }
             Ok(Next::Rest(None)) => {}
             Err(error) => return self.fail_log(place, &error),
+        }
+        if let Some(job) = job {
+            let (duration, began) =
+                (self.draw_sync_time(place), self.machines[place].disk.moment());
+            let duration = duration + self.machines[place].lags_until.saturating_sub(self.now);
+            self.schedule_for(place, duration, ProcessEvent::SyncedInBackground(job, began));
         }
         if has_progress {
             self.wake(place);

@@ -2,10 +2,11 @@
 
 use std::fmt::{self, Display};
 
+use kvorum::config::Fsync;
 use kvorum::core::{Node, SnapshotPart};
 use kvorum::storage::SnapshotDone;
 use kvorum::wal::Fetcher;
-use kvorum_protocol::peer::{Lease, Message};
+use kvorum_protocol::peer::{Durability, Lease, Message};
 use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Role};
 use kvorum_replica::Replica;
@@ -26,6 +27,8 @@ pub struct Machine {
     pub id: NodeId,
     /// The cluster version that the node is configured to hold.
     pub held_version: Option<u16>,
+    /// The setting of the next process. `None` is `always` on a disk that never had a dirty flag.
+    pub fsync: Option<Fsync>,
     pub clock: Clock,
     pub disk: MemoryDisk,
     /// The size of the disk, if the node has a budget for it.
@@ -42,6 +45,8 @@ pub struct Machine {
     pub is_full: bool,
     /// No sync of the log ends before this time.
     pub stalled_until: Time,
+    /// No background sync ends before this time.
+    pub lags_until: Time,
     /// Whether the disk becomes full when the log begins its next segment.
     pub fills_at_roll: bool,
     /// Whether a sector is damaged, so that the log may fail to open.
@@ -70,6 +75,7 @@ pub struct Process {
 pub enum Input {
     Message(NodeId, Message),
     Lease(NodeId, Lease),
+    Notice(NodeId, Durability),
     Connected(Place),
     Lost(NodeId),
     Fetched(NodeId, LogIndex, Vec<Batch>),
@@ -87,6 +93,7 @@ impl Machine {
             group,
             id,
             held_version: None,
+            fsync: None,
             clock: Clock { pace: 1000, wall_offset_ms: 0, suspended: 0 },
             disk: MemoryDisk::new(),
             disk_bytes: None,
@@ -97,6 +104,7 @@ impl Machine {
             turn_at: Time::MAX,
             is_full: false,
             stalled_until: 0,
+            lags_until: 0,
             fills_at_roll: false,
             is_damaged: false,
             is_doomed: false,

@@ -23,15 +23,17 @@ use std::time::Instant;
 
 use kvorum::core::state::State;
 use kvorum::core::{
-    Fetch, LogEnd, Node, NodeConfig, Now, Output, Record, Reply, SessionBounds, SnapshotFetch,
-    SnapshotHead,
+    DirtyFlag, Fetch, LogEnd, Node, NodeConfig, Now, Output, Record, Reply, SessionBounds,
+    SnapshotFetch, SnapshotHead,
 };
 use kvorum::crash::injected_bugs::Bug;
 use kvorum::storage::LogTail;
+use kvorum::wal::SyncJob;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, Lsn, MemberList};
 use kvorum_replica::Replica;
 
+use crate::memory_disk::Moment;
 use chance::Chance;
 use image::LogImage;
 use network::{Network, NetworkOptions, Packet};
@@ -164,6 +166,9 @@ enum ProcessEvent {
     Refused(Place),
     Input(Box<Input>),
     Synced,
+    /// A background sync ends. It covers the writes before this moment.
+    SyncedInBackground(SyncJob, Moment),
+    StoreFlag(DirtyFlag),
     MaintainLog,
     ReadLog(Fetch),
     ReadSnapshot(SnapshotFetch),
@@ -274,6 +279,10 @@ impl<T: Test> World<T> {
                 }
                 ProcessEvent::Input(input) => self.give(place, *input),
                 ProcessEvent::Synced => self.finish_sync(place)?,
+                ProcessEvent::SyncedInBackground(job, began) => {
+                    self.finish_background_sync(place, &job, began)?
+                }
+                ProcessEvent::StoreFlag(flag) => self.store_flag(place, flag)?,
                 ProcessEvent::MaintainLog => self.maintain_log(place)?,
                 ProcessEvent::ReadLog(fetch) => self.read_log(place, &fetch)?,
                 ProcessEvent::ReadSnapshot(fetch) => self.read_snapshot(place, &fetch),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Lane, Lease, Message};
+use kvorum_protocol::peer::{Durability, Lane, Lease, Message};
 
 use super::chance::Chance;
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
@@ -261,6 +261,12 @@ impl<T: Test> World<T> {
         self.send_frame((from, to), (&frame.into(), false), || format!("{lease:?}"))
     }
 
+    pub(super) fn send_notice(&mut self, from: Place, to: Place, notice: &Durability) -> Checked {
+        let mut frame = Vec::new();
+        notice.encode_frame(&mut frame);
+        self.send_frame((from, to), (&frame.into(), false), || format!("{notice:?}"))
+    }
+
     fn send_frame(
         &mut self,
         (from, to): (Place, Place),
@@ -304,6 +310,7 @@ impl<T: Test> World<T> {
         match decoded {
             Ok(Payload::Message(message)) => self.give(to, Input::Message(id, message)),
             Ok(Payload::Lease(lease)) => self.give(to, Input::Lease(id, lease)),
+            Ok(Payload::Notice(notice)) => self.give(to, Input::Notice(id, notice)),
             Err(error) => {
                 self.note_node(to, || format!("closes the connection to n{id}: {error}"));
                 self.reconnect(packet.from, to);
@@ -325,6 +332,7 @@ fn encode(message: &Message) -> Bytes {
 enum Payload {
     Message(Message),
     Lease(Lease),
+    Notice(Durability),
 }
 
 fn decode(frame: &Bytes) -> Result<Payload, DecodeError> {
@@ -334,6 +342,9 @@ fn decode(frame: &Bytes) -> Result<Payload, DecodeError> {
     }
     if let Some(lease) = Lease::decode_frame(frame)? {
         return Ok(Payload::Lease(lease));
+    }
+    if let Some(notice) = Durability::decode_frame(frame)? {
+        return Ok(Payload::Notice(notice));
     }
     match wire::decode(frame)? {
         Frame::Message(message) => Ok(Payload::Message(message)),

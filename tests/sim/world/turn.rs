@@ -86,6 +86,11 @@ impl<T: Test> Host for Turn<'_, T> {
             LogJob::Append(group) => return assert!(self.group.replace(group).is_none()),
             LogJob::Reserve(batch_bytes) => self.process.log.make_space(batch_bytes),
             LogJob::Budget(budget) => self.process.log.set_budget(budget),
+            LogJob::Sync(upto) => self.process.log.request_sync(upto),
+            LogJob::Flag(flag) => {
+                let duration = self.world.draw_sync_time(self.place);
+                self.world.schedule_for(self.place, duration, ProcessEvent::StoreFlag(flag));
+            }
             LogJob::Release(index) => {
                 self.world.note_node(self.place, || format!("drops its log up to {index}"));
                 self.process.log.release(index);
@@ -123,6 +128,9 @@ impl<T: Test> Host for Turn<'_, T> {
         }
         for (to, lease) in &replica.out.leases {
             world.send_lease(place, first + place_of(*to), lease)?;
+        }
+        for (to, notice) in &replica.out.notices {
+            world.send_notice(place, first + place_of(*to), notice)?;
         }
         let reads = replica.out.fetches.drain(..).map(ProcessEvent::ReadLog);
         for read in
@@ -218,6 +226,9 @@ impl<T: Test> Turn<'_, T> {
             }
             Input::Lease(from, lease) => {
                 node.raft_mut().read_lease().into_iter().for_each(|it| it.receive(from, lease))
+            }
+            Input::Notice(from, notice) => {
+                node.raft_mut().sync_state_mut().receive_durability(from, notice)
             }
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);

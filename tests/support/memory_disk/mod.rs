@@ -54,6 +54,8 @@ struct State {
     writes: u64,
     /// Syncs cover the writes before this moment only.
     sync_began: Option<Moment>,
+    /// The number of power cuts so far.
+    boot: u64,
     crashed: bool,
     space_bytes: Option<usize>,
     hides_its_limit: bool,
@@ -204,8 +206,17 @@ impl MemoryDisk {
     /// Makes syncs cover only the writes up to now, until [`end_syncs`](MemoryDisk::end_syncs). To
     /// simulate a slow sync, call this at its start, and the log's sync at its end.
     pub fn begin_syncs(&self) {
-        let mut state = self.state();
-        state.sync_began = Some(Moment(state.writes));
+        self.begin_syncs_at(self.moment());
+    }
+
+    /// Like `begin_syncs`, for a sync that has begun earlier.
+    pub fn begin_syncs_at(&self, moment: Moment) {
+        self.state().sync_began = Some(moment);
+    }
+
+    /// Returns the point after all writes so far.
+    pub fn moment(&self) -> Moment {
+        Moment(self.state().writes)
     }
 
     /// Makes syncs cover all preceding writes again.
@@ -295,7 +306,8 @@ impl MemoryDisk {
                 apply(&mut names, change);
             }
         }
-        let state = State { files, live: names.clone(), durable: names, ..State::default() };
+        let boot = state.boot + 1;
+        let state = State { files, live: names.clone(), durable: names, boot, ..State::default() };
         MemoryDisk(Arc::new(Mutex::new(state)))
     }
 
@@ -389,6 +401,10 @@ impl State {
 }
 
 impl Disk for MemoryDisk {
+    fn cache_id(&self) -> Option<String> {
+        Some(self.state().boot.to_string())
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         PathBuf::from("memory").join(name)
     }

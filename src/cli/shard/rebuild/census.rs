@@ -111,13 +111,14 @@ impl Census {
         BTreeMap::from_iter(members.map(|it| (it.id, it))).into_values().collect()
     }
 
-    /// Whether most voters of a group respond.
+    /// Whether most voters of a group respond, and need no other voter to elect a leader.
     pub fn has_majority(&self, group: &Group) -> bool {
-        self.latest(group).is_some_and(|(_, Report { status, .. })| {
+        self.latest(group).is_some_and(|(_, Report { status, extension, .. })| {
             let lost = self.lost(group, &status.group);
             let voters = status.group.members.iter().filter(|it| it.is_voter);
             let missing = voters.clone().filter(|it| lost.iter().any(|lost| lost.id == it.id));
-            2 * missing.count() < voters.count()
+            let missing = missing.count();
+            2 * missing < voters.count() && !(extension.awaits_voters && missing > 0)
         })
     }
 

@@ -54,13 +54,18 @@ impl Replication {
 }
 
 impl Forwarding {
-    /// Returns the last durable index of each member, as far as this node knows it. The entries
+    /// Returns the last synced index of each member, as far as this node knows it. The entries
     /// are those of the current leader's log.
     pub(crate) fn durable_on_members(&self, machine: &Machine) -> Vec<(NodeId, LogIndex)> {
         if let Some(report) = &self.report {
             return report.durable.clone();
         }
         durable_at_leader(machine)
+    }
+
+    /// Whether an applied write waits for its W.
+    pub(crate) fn awaits_replication(&self) -> bool {
+        !self.replication.writes.is_empty()
     }
 
     /// Holds the answer to the write at `index` until `voters` voters have stored it.
@@ -166,9 +171,9 @@ impl Forwarding {
     }
 }
 
-/// Returns the last durable index of each member. Empty unless this node is the leader.
+/// Returns the last synced index of each member. Empty unless this node is the leader.
 pub(super) fn durable_at_leader(machine: &Machine) -> Vec<(NodeId, LogIndex)> {
-    let others = machine.raft.progress().map(|member| (member.id, member.durable));
-    let own = machine.raft.is_leader().then(|| (machine.config.id, machine.raft.log().durable()));
+    let others = machine.raft.progress().map(|member| (member.id, member.synced));
+    let own = machine.raft.is_leader().then(|| (machine.config.id, machine.raft.log().synced()));
     others.chain(own).collect()
 }

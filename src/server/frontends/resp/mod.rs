@@ -35,10 +35,10 @@ use crate::frontends::reply_queue::ReplyQueue;
 use crate::listener;
 use crate::output::{Fanout, Frames, Replies};
 use crate::request::{
-    CatchUp, ClientState, DecodedCommand, Lifecycle, Outcome, Pause, RequestOptions, Served,
-    ServerContext, Turn,
+    CatchUp, ClientState, DecodedCommand, Lifecycle, Pause, RequestOptions, Served, ServerContext,
+    Turn,
 };
-use kvorum_config::{FollowerWrites, Fsync};
+use kvorum_config::FollowerWrites;
 
 use errors::{Errors, may_have_errors};
 use modes::error_in_mode;
@@ -50,9 +50,6 @@ use transaction::OpenExec;
 
 /// How a GET begins.
 const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
-
-/// `WAITAOF` cannot confirm durability unless every write is synced.
-const WAITAOF_NEEDS_FSYNC: &str = "WAITAOF cannot be used unless --fsync is always";
 
 /// The RESP state of a connection.
 #[derive(Debug)]
@@ -590,18 +587,13 @@ impl RespFrontend {
     ) -> Result<(), Pause> {
         let (version, command) = (self.reply_version(), self.state.command());
         let tag = self.replies.next_tag();
-        let mut emit = |response: &Response<'_>| {
+        let emit = |response: &Response<'_>| {
             self.errors.note_response(self.state.version(), command, shape, response);
             if let Some(version) = version {
                 self.replies.reply(out, |out| encode(out, version, shape, response));
             }
         };
-        let outcome = if shape == Shape::Waitaof && turn.server.config.fsync != Fsync::Always {
-            emit(&Response::Error { code: ErrorCode::BadRequest, message: WAITAOF_NEEDS_FSYNC });
-            Outcome::Answered
-        } else {
-            client.wait(turn, tag, wait, emit)
-        };
+        let outcome = client.wait(turn, tag, wait, emit);
         self.replies.settle_command(outcome, (version, shape), command)
     }
 }

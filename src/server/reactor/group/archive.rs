@@ -82,7 +82,7 @@ fn order(now: &Now, node: &Node) -> Order {
     Order {
         floor: node.raft().log().floor(),
         committed: node.raft().log().committed_end(),
-        durable: node.status().durable,
+        durable: node.raft().log().synced(),
         terms: node.raft().log().committed_terms(),
         now_ms: now.wall_ms,
     }

@@ -1,5 +1,6 @@
 //! Recovers a data directory: the newest valid snapshot, and the log after it.
 
+use kvorum_core::DirtyFlag;
 use std::cell::OnceCell;
 use std::num::NonZero;
 use std::path::{self, Path};
@@ -16,7 +17,7 @@ use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
-use kvorum_storage::{hash_secret, history_id, last_stop};
+use kvorum_storage::{dirty_flag, hash_secret, history_id, last_stop};
 
 use super::repair::repair;
 use crate::service_manager::ServiceManager;
@@ -52,7 +53,9 @@ pub fn open(
     tiering: Option<&Tiering>,
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
-    let error = match read(config, disk, cluster, tiering, manager) {
+    let flag = dirty_flag::take(&**disk).map_err(ServeError::system("read the dirty flag"))?;
+    let read = || read(config, disk, (cluster, flag), tiering, manager);
+    let error = match read() {
         Err(error @ ServeError::Snapshot(SnapshotError::Values { .. }))
             if is_suspect(&**disk)
                 && snapshot::missing_links(&**disk).is_ok_and(|it| it.is_empty()) =>
@@ -73,7 +76,7 @@ pub fn open(
         Ok(None) => return Err(error),
     };
     log::warn!("{repaired}");
-    read(config, disk, cluster, tiering, manager)
+    read()
 }
 
 /// Describes the directory's location and contents, so that a start in the wrong working directory
@@ -102,7 +105,7 @@ fn is_damage(error: &ServeError) -> bool {
 fn read(
     config: &Config,
     disk: &Arc<dyn Disk>,
-    cluster: Option<ClusterId>,
+    (cluster, flag): (Option<ClusterId>, DirtyFlag),
     tiering: Option<&Tiering>,
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
@@ -119,6 +122,7 @@ fn read(
         Some((head, state)) => Recovery::from_snapshot(head, state),
         None => Recovery::new(secret).with_tiering(tiering.cloned()),
     };
+    recovery.flag = flag;
     let reserved = recovery.reserve_script_memory().map_err(Into::into);
     reserved.map_err(ServeError::system("map the memory for scripts (raise ulimit -v)"))?;
     manager.status("replaying the log");
@@ -140,7 +144,13 @@ fn read(
         }
         Err(error) => return Err(ServeError::Log(error)),
     };
-    if let Some(cut) = &recovered.cut {
+    if !flag.is_certain {
+        log::warn!(
+            "the node has stopped with unsynced writes (see --fsync), and may have lost those \
+             after index {}; it recovers them from any other voter that has them",
+            replay.recovery.last_index()
+        );
+    } else if let Some(cut) = &recovered.cut {
         log::warn!(
             "{}: truncated an incomplete write at offset {} ({}); no acknowledged data was lost",
             cut.path.display(),

@@ -4,17 +4,21 @@
 //! and reads the result from [`LogThread::status`]. At most one group is in flight, and the next
 //! one grows meanwhile, so batches grow with the disk's latency.
 //!
+//! Unless `--fsync` is `always`, it writes to the page cache, and a second thread runs the syncs.
+//!
 //! Linux AIO cannot replace the thread: `io_submit` blocks while the file system is frozen for a
 //! volume snapshot, even with `RWF_NOWAIT`.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::LogIndex;
-use kvorum_storage::wal::{LogBudget, WalError, Writer};
+use kvorum_core::DirtyFlag;
+use kvorum_protocol::{LogIndex, Lsn};
+use kvorum_storage::wal::{LogBudget, SyncJob, WalError, Writer};
 use kvorum_storage::{Group, GroupWriter, LogStatus};
 use mio::Waker;
 
@@ -33,8 +37,11 @@ pub struct SyncTiming {
     pub window: Duration,
 }
 
+/// A finished background sync, its result and its duration.
+struct Synced(SyncJob, std::io::Result<()>, Duration);
+
 /// State shared by the reactor and the log thread.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Mailbox {
     group: Option<Group>,
     /// Entries up to this index may be dropped.
@@ -42,6 +49,10 @@ struct Mailbox {
     /// A batch of this length waits for space.
     wanted_bytes: Option<usize>,
     budget: Option<LogBudget>,
+    /// The records up to this one must be synced.
+    sync: Option<Lsn>,
+    synced: Option<Synced>,
+    flag: Option<DirtyFlag>,
     status: Option<Result<LogStatus, WalError>>,
     timing: SyncTiming,
     /// The thread sleeps on `group_signal`.
@@ -53,7 +64,7 @@ struct Mailbox {
     stop: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Shared {
     mailbox: Mutex<Mailbox>,
     group_signal: Condvar,
@@ -65,6 +76,16 @@ const NO_PANIC: &str = "neither side panics while it holds the mailbox";
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Mailbox> {
         self.mailbox.lock().expect(NO_PANIC)
+    }
+
+    /// Leaves a task for the log thread.
+    fn order(&self, change: impl FnOnce(&mut Mailbox)) {
+        let mut mailbox = self.lock();
+        change(&mut mailbox);
+        if mailbox.thread_waits {
+            drop(mailbox);
+            self.group_signal.notify_one();
+        }
     }
 
     /// Leaves a status for the reactor. An error always wakes it.
@@ -84,7 +105,6 @@ impl Shared {
 }
 
 /// The reactor's handle of the thread.
-#[derive(Debug)]
 pub struct LogThread {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -107,8 +127,10 @@ impl LogThread {
         let theirs = Arc::clone(&shared);
         let log = GroupWriter::new(writer, fsync);
         let times = Arc::new(SyncTimes::default());
+        let syncer = (fsync != Fsync::Always).then(|| start_syncer(Arc::clone(&shared)));
         let log_loop = LogLoop {
             log,
+            syncer: syncer.transpose()?,
             shared: theirs,
             waker,
             reported: None,
@@ -128,7 +150,7 @@ impl LogThread {
 
     /// Submits a group. The previous one must have been reported durable.
     pub fn submit(&mut self, group: Group) {
-        self.order(|mailbox| {
+        self.shared.order(|mailbox| {
             assert!(mailbox.group.is_none(), "one group at a time");
             mailbox.group = Some(group);
         });
@@ -136,27 +158,27 @@ impl LogThread {
 
     /// Allows the log to drop entries up to `index`, which snapshots cover and no member needs.
     pub fn release(&mut self, index: LogIndex) {
-        self.order(|mailbox| mailbox.release = Some(index));
+        self.shared.order(|mailbox| mailbox.release = Some(index));
     }
 
     /// Asks the log to make space for a waiting batch of `batch_bytes`.
     pub fn make_space(&mut self, batch_bytes: usize) {
-        self.order(|mailbox| mailbox.wanted_bytes = Some(batch_bytes));
+        self.shared.order(|mailbox| mailbox.wanted_bytes = Some(batch_bytes));
     }
 
     /// Limits the space that the log takes beyond its records.
     pub fn set_budget(&mut self, budget: LogBudget) {
-        self.order(|mailbox| mailbox.budget = Some(budget));
+        self.shared.order(|mailbox| mailbox.budget = Some(budget));
     }
 
-    /// Leaves a task for the thread.
-    fn order(&self, change: impl FnOnce(&mut Mailbox)) {
-        let mut mailbox = self.shared.lock();
-        change(&mut mailbox);
-        if mailbox.thread_waits {
-            drop(mailbox);
-            self.shared.group_signal.notify_one();
-        }
+    /// Requests a background sync of the records up to `upto`.
+    pub fn request_sync(&mut self, upto: Lsn) {
+        self.shared.order(|mailbox| mailbox.sync = Some(upto));
+    }
+
+    /// Stores the dirty flag.
+    pub fn store_flag(&mut self, flag: DirtyFlag) {
+        self.shared.order(|mailbox| mailbox.flag = Some(flag));
     }
 
     /// Requests a wake-up for the next status, before the reactor sleeps. Returns false if a status
@@ -220,9 +242,23 @@ impl Drop for LogThread {
     }
 }
 
+/// Starts the thread that runs background syncs. It ends with the sender.
+fn start_syncer(shared: Arc<Shared>) -> std::io::Result<Sender<SyncJob>> {
+    let (sender, jobs) = channel::<SyncJob>();
+    let run = move || {
+        for job in jobs {
+            let (start, result) = (Instant::now(), job.run());
+            let synced = Synced(job, result, start.elapsed());
+            shared.order(|mailbox| mailbox.synced = Some(synced));
+        }
+    };
+    threads::spawn("kvorum-sync", run).map(|_| sender)
+}
+
 /// The thread's side.
 struct LogLoop {
     log: GroupWriter,
+    syncer: Option<Sender<SyncJob>>,
     shared: Arc<Shared>,
     waker: Arc<Waker>,
     reported: Option<LogStatus>,
@@ -239,6 +275,9 @@ enum Task {
     /// Make space for a batch of this length.
     MakeSpace(usize),
     Budget(LogBudget),
+    Sync(Lsn),
+    Synced(Synced),
+    Flag(DirtyFlag),
     /// The deadline that `maintain` returned has passed.
     Maintain,
     Stop,
@@ -273,6 +312,19 @@ impl LogLoop {
                     self.log.set_budget(budget);
                     false
                 }
+                Task::Sync(upto) => {
+                    self.log.request_sync(upto);
+                    false
+                }
+                Task::Synced(Synced(job, result, took)) => {
+                    self.log.finish_sync(&job, result)?;
+                    self.times.add(took);
+                    false
+                }
+                Task::Flag(flag) => {
+                    self.log.store_flag(flag);
+                    false
+                }
                 Task::Maintain => self.log.has_space_again(),
                 Task::Group(group) => {
                     self.log.stage(&group);
@@ -283,6 +335,9 @@ impl LogLoop {
             let timing = if is_due { self.write(entries)? } else { SyncTiming::default() };
             (wake_at, _) = self.measure(|log| log.maintain(Instant::now()))?;
             self.publish_status();
+            if let Some((syncer, job)) = self.syncer.as_ref().zip(self.log.begin_sync()) {
+                syncer.send(job).expect("the thread runs as long as its sender exists");
+            }
             self.busy_poll.wait(timing.window, || self.shared.lock().group.is_some().then_some(()));
         }
     }
@@ -332,6 +387,15 @@ impl LogLoop {
             }
             if let Some(index) = mailbox.release.take() {
                 return Task::Release(index);
+            }
+            if let Some(synced) = mailbox.synced.take() {
+                return Task::Synced(synced);
+            }
+            if let Some(upto) = mailbox.sync.take() {
+                return Task::Sync(upto);
+            }
+            if let Some(flag) = mailbox.flag.take() {
+                return Task::Flag(flag);
             }
             if let Some(group) = mailbox.group.take() {
                 return Task::Group(group);
@@ -392,11 +456,16 @@ impl SyncTimes {
         self.busy_since_us.store(0, Relaxed);
         let took = began_at.elapsed();
         if has_synced {
-            self.syncs.add(took);
-            let (recent, new) = (self.recent_us.load(Relaxed), micros(took).max(1));
-            self.recent_us.store(if recent == 0 { new } else { (7 * recent + new) / 8 }, Relaxed);
+            self.add(took);
         }
         took
+    }
+
+    /// Records the duration of a sync.
+    fn add(&self, took: Duration) {
+        self.syncs.add(took);
+        let (recent, new) = (self.recent_us.load(Relaxed), micros(took).max(1));
+        self.recent_us.store(if recent == 0 { new } else { (7 * recent + new) / 8 }, Relaxed);
     }
 
     /// Returns the duration of the recent syncs, if there were any.

@@ -331,6 +331,14 @@ impl<'a> LeasedKeys<'a> {
 }
 
 impl Store {
+    /// Whether any write can have an effect that a power failure must not undo: deleting a key
+    /// passes its lock to a waiter, and an export that follows copies the write.
+    #[inline]
+    #[must_use]
+    pub fn demands_sync(&self) -> bool {
+        !self.leases.waiters.is_empty() || self.journal.active.is_some()
+    }
+
     /// Returns the item of a lease.
     #[must_use]
     pub fn lease(&self, id: LogIndex) -> Option<&Item> {

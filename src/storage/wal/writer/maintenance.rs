@@ -93,13 +93,16 @@ impl Writer {
         let idle = self.idle.take_if(|idle| idle.lsn == lsn).unwrap_or(Idle { lsn, since: now });
         let due = idle.since + MARK_AFTER;
         self.idle = Some(idle);
-        if self.durable < self.staged_lsn {
+        if self.durable < self.staged_lsn || self.active.synced < self.active.offset {
             return Ok(None);
         }
         if now < due {
             return Ok(Some(due));
         }
-        self.mark()?;
+        match self.buffered {
+            Some(_) => self.write_mark()?,
+            None => self.mark()?,
+        }
         // If the disk was full, retry the mark later.
         Ok(self.refused.is_some().then_some(now + RETRY_PAUSE))
     }

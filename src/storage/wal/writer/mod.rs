@@ -1,5 +1,6 @@
 //! The log writer: stages records, writes them as a group of whole blocks, and syncs them.
 
+mod background;
 mod capacity;
 mod maintenance;
 
@@ -23,7 +24,10 @@ use super::record::{KIND_REPAIR, KIND_STATE, STATE_BYTES, encode_body, encode_st
 use super::scan::Position;
 use super::spare::{Released, Spare, Spares};
 use super::state::LogState;
+use crate::dirty_flag;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES};
+use background::Buffered;
+pub use background::SyncJob;
 use maintenance::{Idle, Refused};
 
 /// Appends to the log.
@@ -44,6 +48,10 @@ pub struct Writer {
     denied_until: Option<Instant>,
     /// Segments before the active one, oldest first.
     sealed: VecDeque<Sealed>,
+    /// The index up to which they may be dropped.
+    released: LogIndex,
+    /// `Some` if the writes go to the page cache.
+    buffered: Option<Buffered>,
     /// Staged records, each with space for its header. Starts at a block boundary.
     buffer: AlignedBuffer,
     staged: Vec<Staged>,
@@ -73,7 +81,7 @@ pub struct Writer {
 
 /// The segment that is written.
 pub(super) struct Active {
-    pub file: Box<dyn DiskFile>,
+    pub file: Arc<dyn DiskFile>,
     pub sequence: u64,
     pub bytes: u64,
     /// Where the next group goes.
@@ -133,6 +141,8 @@ impl Writer {
             wanted_bytes: 0,
             denied_until: None,
             sealed,
+            released: LogIndex(0),
+            buffered: None,
             buffer: AlignedBuffer::new(),
             staged: Vec::new(),
             staged_lsn: position.lsn,
@@ -281,6 +291,9 @@ impl Writer {
     /// Every error is fatal.
     pub fn sync(&mut self) -> Result<Lsn, WalError> {
         self.check_running()?;
+        while let Some(job) = self.sync_job() {
+            self.finish_sync(&job, job.run())?;
+        }
         if self.active.synced < self.active.offset {
             self.active.file.sync().map_err(|source| self.stop("sync", source))?;
             self.active.synced = self.active.offset;
@@ -319,6 +332,12 @@ impl Writer {
         self.sealed.iter().map(|sealed| sealed.bytes).sum::<u64>() + self.active.offset
     }
 
+    /// Returns the directory.
+    #[must_use]
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
     /// Returns the owner of the log.
     #[must_use]
     pub fn identity(&self) -> &Identity {
@@ -333,6 +352,12 @@ impl Writer {
     /// # Errors
     /// Every error is fatal.
     pub fn mark(&mut self) -> Result<(), WalError> {
+        self.write_mark()?;
+        self.sync().map(drop)
+    }
+
+    /// Like `mark`, without the sync of the mark itself.
+    fn write_mark(&mut self) -> Result<(), WalError> {
         assert!(self.staged.is_empty(), "a mark requires that all records are written");
         self.sync()?;
         // For a full segment, the next segment's header serves as the mark.
@@ -351,9 +376,7 @@ impl Writer {
             if !was_refused {
                 log::error!("{error}");
             }
-            return Ok(());
         }
-        self.sync()?;
         Ok(())
     }
 
@@ -376,7 +399,12 @@ impl Writer {
     /// Releases the sealed segments with no entries after `index`, which a snapshot covers.
     /// [`maintain`](Writer::maintain) recycles or removes them.
     pub fn release(&mut self, index: LogIndex) {
-        while let Some(oldest) = self.sealed.front().filter(|sealed| sealed.last_index <= index) {
+        self.released = index;
+        // After a power failure, the log may end in the segment before an early one.
+        let kept = usize::from(self.active.synced == 0);
+        while self.sealed.len() > kept
+            && let Some(oldest) = self.sealed.front().filter(|sealed| sealed.last_index <= index)
+        {
             self.spares.release(Released { sequence: oldest.sequence, bytes: oldest.bytes });
             self.sealed.pop_front();
         }
@@ -469,7 +497,8 @@ impl Writer {
     }
 
     /// Rolls over to a next segment with space for `needed` bytes. Syncs the old segment and then
-    /// the new header, so the new segment proves that all earlier records are durable.
+    /// the new header, so the new segment proves that all earlier records are durable. A buffered
+    /// writer starts it [early](background), and waits only if the old one is still early.
     fn roll(&mut self, needed: u64) -> Result<(), WalError> {
         let sequence = self.active.sequence + 1;
         let bytes = needed + SEGMENT_HEADER_BYTES as u64;
@@ -478,8 +507,15 @@ impl Writer {
             path: self.disk.path(&segment_name(sequence)),
             source,
         })?;
-        self.sync()?;
-        let header = start_header(&self.identity, &spare, &self.written);
+        let is_early = self.buffered.is_some();
+        if !is_early || self.active.synced == 0 {
+            self.sync()?;
+        }
+        if is_early {
+            spare.file.use_page_cache();
+        }
+        let header =
+            SegmentHeader { is_early, ..start_header(&self.identity, &spare, &self.written) };
         if let Err(source) = write_header(&*spare.file, &header) {
             if !is_out_of_space(&source) {
                 return Err(self.stop_at(sequence, "write", source));
@@ -488,17 +524,21 @@ impl Writer {
             self.spares.give_back(spare);
             return Err(self.refuse(sequence, source));
         }
-        spare.file.sync().map_err(|source| self.stop_at(sequence, "sync", source))?;
+        let previous = self.sync_job();
+        match &mut self.buffered {
+            Some(buffered) => buffered.previous = previous,
+            None => spare.file.sync().map_err(|source| self.stop_at(sequence, "sync", source))?,
+        }
         self.refused = None;
         let Active { sequence: full, bytes, last_index, .. } = self.active;
         self.filled = spare.filled;
         self.config.segment_bytes_max = self.budgeted_bytes_max;
         self.active = Active {
-            file: spare.file,
+            file: spare.file.into(),
             sequence,
             bytes: spare.bytes,
             offset: SEGMENT_HEADER_BYTES as u64,
-            synced: SEGMENT_HEADER_BYTES as u64,
+            synced: if is_early { 0 } else { SEGMENT_HEADER_BYTES as u64 },
             last_index: self.written.state.end.index,
         };
         self.sealed.push_back(Sealed { sequence: full, bytes, last_index });
@@ -515,7 +555,7 @@ impl Writer {
         // Use a lower threshold than for a new segment, because clients wait for these zeros.
         let are_small = self.group_bytes < self.config.large_group_bytes / 4;
         let end = self.active.offset + length;
-        if end > self.filled && are_small {
+        if end > self.filled && are_small && self.buffered.is_none() {
             self.filled = self.active.bytes.min(end + PIECE_BYTES as u64);
             self.buffer.extend_zeros(usize::try_from(self.filled - end).expect("at most a piece"));
         }
@@ -531,6 +571,9 @@ impl Writer {
 
     fn stop_at(&mut self, sequence: u64, action: &'static str, source: std::io::Error) -> WalError {
         self.stopped = true;
+        if self.buffered.is_some() {
+            dirty_flag::distrust_cache(&*self.disk);
+        }
         WalError::Io { action, path: self.disk.path(&segment_name(sequence)), source }
     }
 
@@ -553,6 +596,7 @@ pub(super) fn start_header(
         prev: position.chain,
         commit: position.commit,
         state: position.state,
+        is_early: false,
     }
 }
 

@@ -1,0 +1,151 @@
+//! The DURABILITY frame, with which members confirm entries before they have synced them. It is
+//! sent only to nodes that accept cluster version 11.
+
+use super::frame::{self, kind};
+use super::wire::{fields, leader_term};
+use crate::error::DecodeError;
+use crate::types::{LogIndex, Term};
+
+/// The condition under which an entry is committed, from the safest to the fastest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub enum Level {
+    /// A majority of the voters has synced it.
+    #[default]
+    Always,
+    /// Or all voters have written it to their kernel.
+    Replicated,
+    /// Or a majority has written it to its kernel.
+    Relaxed,
+}
+
+impl Level {
+    /// All levels, in the order of their numbers.
+    pub const ALL: [Level; 3] = [Level::Always, Level::Replicated, Level::Relaxed];
+
+    /// Returns the name in STATUS and in the log.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["always", "replicated", "relaxed"][self as usize]
+    }
+}
+
+/// A DURABILITY frame. Losing one costs only time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Durability {
+    /// The sender's term, or the term of a pre-vote.
+    pub term: Term,
+    /// The level that the notice refers to.
+    pub level: Level,
+    /// The purpose of the frame.
+    pub notice: Notice,
+}
+
+/// The purpose of a [`Durability`] frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Notice {
+    /// Follows a member's ACK, and confirms entries at the level.
+    Progress {
+        /// The level of the member's `--fsync`.
+        setting: Level,
+        /// The last entry that it confirms.
+        written: LogIndex,
+        /// Its clients wait until the members have synced this entry.
+        wanted: LogIndex,
+        /// A random ID of its process while it is uncertain, and otherwise 0.
+        start: u64,
+    },
+    /// The leader commits entries at the level.
+    Policy {
+        /// The member should sync this entry at once.
+        wanted: LogIndex,
+        /// The member's `start`, or 0.
+        start: u64,
+        /// That process is certain once it has synced this entry.
+        target: LogIndex,
+    },
+    /// A granted vote of a voter that may have lost entries which it has confirmed at the level.
+    Vote {
+        /// The end of its log, or its former end after a repair.
+        claim: LogIndex,
+    },
+    /// Such a pre-vote.
+    PreVote,
+}
+
+impl Durability {
+    /// Appends the frame to `out`.
+    pub fn encode_frame(&self, out: &mut Vec<u8>) {
+        let (purpose, setting, numbers) = match self.notice {
+            Notice::Progress { setting, written, wanted, start } => {
+                (0, setting, [written.0, wanted.0, start])
+            }
+            Notice::Policy { wanted, start, target } => {
+                (1, Level::Always, [target.0, wanted.0, start])
+            }
+            Notice::Vote { claim } => (2, Level::Always, [claim.0, 0, 0]),
+            Notice::PreVote => (3, Level::Always, [0; 3]),
+        };
+        let flags = purpose | (self.level as u8) << 2 | (setting as u8) << 4;
+        let start = frame::begin(out, kind::DURABILITY, flags);
+        for field in [self.term.0].into_iter().chain(numbers) {
+            out.extend_from_slice(&field.to_le_bytes());
+        }
+        frame::finish(out, start, 0);
+    }
+
+    /// Decodes a complete frame. Returns `None` for a frame of another kind.
+    ///
+    /// # Errors
+    /// The checksum, the flags or the body is invalid.
+    #[inline]
+    pub fn decode_frame(bytes: &[u8]) -> Result<Option<Durability>, DecodeError> {
+        if bytes.get(8) != Some(&kind::DURABILITY) {
+            return Ok(None);
+        }
+        let (_, flags, body) = frame::open(bytes)?;
+        let level = |bits: u8| {
+            Level::ALL.get(usize::from(bits)).copied().ok_or(DecodeError::Invalid("frame flags"))
+        };
+        let (level, setting) = (level(flags >> 2 & 3)?, level(flags >> 4)?);
+        let [term, index, wanted, start] = fields(body)?;
+        let (index, wanted) = (LogIndex(index), LogIndex(wanted));
+        let notice = match flags & 3 {
+            0 => Notice::Progress { setting, written: index, wanted, start },
+            1 => Notice::Policy { wanted, start, target: index },
+            2 => Notice::Vote { claim: index },
+            _ => Notice::PreVote,
+        };
+        Ok(Some(Durability { term: leader_term(term)?, level, notice }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::frame::{Phase, frame_bytes};
+
+    #[test]
+    fn a_frame_round_trips_and_damage_is_detected() {
+        let (index, wanted, start) = (LogIndex(1), LogIndex(2), 3);
+        let notices = [
+            Notice::Progress { setting: Level::Relaxed, written: index, wanted, start },
+            Notice::Policy { wanted, start, target: index },
+            Notice::Vote { claim: index },
+            Notice::PreVote,
+        ];
+        for (notice, level) in notices.into_iter().zip(Level::ALL.into_iter().cycle()) {
+            let (frame, mut bytes) = (Durability { term: Term(5), level, notice }, Vec::new());
+            frame.encode_frame(&mut bytes);
+            assert_eq!(frame_bytes(&bytes, Phase::Open), Ok(Some(bytes.len())));
+            assert_eq!(Durability::decode_frame(&bytes), Ok(Some(frame)));
+            for at in 0..bytes.len() {
+                let mut damaged = bytes.clone();
+                damaged[at] ^= 1;
+                assert!(!matches!(Durability::decode_frame(&damaged), Ok(Some(_))), "byte {at}");
+            }
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The levels of `--fsync` below `always`: their waits, and kills and power failures.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::support::cluster::Cluster;
+use crate::support::process::{Run as _, succeeds};
+use crate::support::resp::Resp;
+use crate::support::server::{Server, kvorum};
+use crate::support::strace::{self, Strace};
+use crate::support::{tool, until};
+
+/// Waits until the running nodes confirm entries at a level.
+pub fn await_level(cluster: &Cluster, level: &str) {
+    for id in cluster.running() {
+        until(level, || {
+            let has = |name: &str| cluster.data(id).join(name).exists();
+            let has_flag = match level {
+                "always" => !has("dirty-replicated"),
+                _ => has(&format!("dirty-{level}")),
+            };
+            (has_flag && cluster.node(id).status("durability") == level).then_some(())
+        });
+    }
+}
+
+/// Lets the next start of a killed node find another page cache.
+pub fn reboot(data: &Path) {
+    fs::write(data.join("dirty-cache"), "another boot").unwrap();
+}
+
+/// Whether this kernel can prove that a page cache has survived.
+fn has_cache_ids() -> bool {
+    use kvorum::disk::{Disk as _, FileDisk};
+    let id = FileDisk::open_read_only(Path::new(".")).cache_id();
+    crate::support::is_allowed(id.map(drop).ok_or_else(|| "it needs Linux 6.8".to_owned()))
+}
+
+fn run(cluster: &Cluster, id: usize, line: &str) -> String {
+    until(line, || {
+        // A node without a leader may close the connection.
+        let mut client = Resp::connect(cluster.address(id));
+        client.send(&Vec::from_iter(line.split(' ')));
+        Some(client.try_next()?.trim_end().to_owned()).filter(|reply| !reply.starts_with('-'))
+    })
+}
+
+/// Copies the directory of a running node, as a later power failure may leave it.
+fn image(cluster: &Cluster, id: usize) -> PathBuf {
+    let copy = cluster.data(id).with_extension("image");
+    cluster.pause(id);
+    tool("cp", &["-a", cluster.data(id).to_str().unwrap(), copy.to_str().unwrap()]);
+    cluster.resume(id);
+    copy
+}
+
+fn cut_power(cluster: &mut Cluster, id: usize, image: &Path) {
+    cluster.kill(id);
+    fs::remove_dir_all(cluster.data(id)).unwrap();
+    fs::rename(image, cluster.data(id)).unwrap();
+    reboot(&cluster.data(id));
+}
+
+/// Starts three nodes that never sync, and waits until each has synced the same entries.
+fn start_unsynced() -> Cluster {
+    let cluster = Cluster::start_with(3, 0, &["--fsync", "never"]);
+    await_level(&cluster, "relaxed");
+    let mut client = Resp::connect(cluster.address(cluster.leader()));
+    client.pipeline(&["SET synced 1", "WAITAOF 1 2 0"]);
+    cluster
+}
+
+#[test]
+fn no_write_waits_for_a_sync_except_for_a_lock() {
+    if !strace::is_allowed() {
+        return;
+    }
+    for (fsync, level) in [("replicated", "replicated"), ("20", "relaxed")] {
+        let cluster = Cluster::start_with(3, 0, &["--fsync", fsync]);
+        await_level(&cluster, level);
+        let leader = cluster.leader();
+        let delay = |id| Strace::inject(cluster.node(id).pid(), "fdatasync", "delay_enter=600ms");
+        let delays = [1, 2, 3].map(delay);
+        let mut client = Resp::connect(cluster.address(leader));
+        let mut is_synced_before_reply = |line: &str| {
+            let last = cluster.node(leader).status_number("last");
+            client.pipeline(&[line]);
+            (1..=3).any(|id| cluster.node(id).status_number("synced") > last)
+        };
+        until("a write is acknowledged before its sync", || {
+            (!is_synced_before_reply("INCR counter")).then_some(())
+        });
+        // The second client is queued, and gets the lock through the deletion.
+        for line in ["LOCK lock 600000 holder", "LOCK lock 600000 waiter", "DEL lock"] {
+            assert!(is_synced_before_reply(line), "{line}");
+        }
+        delays.into_iter().for_each(Strace::detach);
+    }
+}
+
+#[test]
+fn replicated_is_always_without_all_voters_or_the_cluster_version() {
+    let mut cluster = Cluster::start_with(3, 0, &["--fsync", "replicated"]);
+    await_level(&cluster, "replicated");
+    let follower = cluster.followers()[0];
+    assert_eq!(cluster.terminate(follower).code, Some(0));
+    assert!(!cluster.data(follower).join("dirty-replicated").exists());
+    await_level(&cluster, "always");
+    assert_eq!(run(&cluster, cluster.leader(), "SET key 1"), "+OK");
+    cluster.start_node(follower);
+    await_level(&cluster, "replicated");
+
+    let flags = ["--fsync", "replicated", "--hold-cluster-version", "10"];
+    let mut held = Cluster::start_with(3, 0, &flags);
+    let leader = held.leader();
+    assert_eq!(run(&held, leader, "SET key 1"), "+OK");
+    assert_eq!(held.node(leader).status("durability"), "always");
+    assert!(held.terminate(leader).stderr.contains("until cluster version 11"));
+}
+
+#[test]
+fn after_a_kill_of_all_processes_a_majority_continues() {
+    if !has_cache_ids() {
+        return;
+    }
+    let mut cluster = start_unsynced();
+    (1..=3).for_each(|id| {
+        until("the proof", || {
+            fs::metadata(cluster.data(id).join("dirty-cache"))
+                .ok()
+                .filter(|it| it.len() > 0)
+                .map(drop)
+        })
+    });
+    run(&cluster, 1, "SET key 1");
+    (1..=3).for_each(|id| cluster.kill(id));
+    (1..=2).for_each(|id| cluster.start_node(id));
+    assert_eq!(run(&cluster, 1, "EXISTS key"), ":1");
+}
+
+#[test]
+fn a_voter_that_has_lost_power_elects_no_leader_without_the_write() {
+    let mut cluster = start_unsynced();
+    let (leader, [lagging, cut]) = (cluster.leader(), cluster.followers().try_into().unwrap());
+    cluster.terminate(lagging);
+    let image = image(&cluster, cut);
+    run(&cluster, leader, "SET key 1");
+    cluster.pause(leader);
+    cut_power(&mut cluster, cut, &image);
+    [lagging, cut].into_iter().for_each(|id| cluster.start_node(id));
+    let servers = [lagging, cut].map(|id| cluster.address(id)).join(",");
+    until("the status names the voter", || {
+        let output = kvorum().args(["status", "-u", &servers]).run();
+        String::from_utf8_lossy(&output.stderr).find(&format!("without node {leader}:"))
+    });
+    cluster.resume(leader);
+    assert_eq!(run(&cluster, cut, "EXISTS key"), ":1");
+    until("it is certain", || {
+        (!cluster.text(cut).ask("STATUS").contains("uncertain")).then_some(())
+    });
+}
+
+#[test]
+fn after_a_power_failure_of_all_voters_no_version_is_issued_twice() {
+    let mut cluster = start_unsynced();
+    let images = [1, 2, 3].map(|id| image(&cluster, id));
+    (0..20).for_each(|_| _ = run(&cluster, 1, "INCR lost"));
+    let issued = cluster.node(1).status_number("applied");
+    (1..=3).for_each(|id| cluster.pause(id));
+    (1..=3).for_each(|id| cut_power(&mut cluster, id, &images[id - 1]));
+    (1..=3).for_each(|id| cluster.start_node(id));
+    assert_eq!(run(&cluster, 1, "EXISTS synced lost"), ":1");
+    assert!(cluster.node(1).status_number("applied") > issued);
+    let logs = String::from_iter((1..=3).map(|id| cluster.terminate(id).stderr));
+    assert!(logs.contains("may be lost"), "{logs}");
+}
+
+#[test]
+fn a_rebuild_ends_the_wait_for_a_lost_voter() {
+    let mut cluster = start_unsynced();
+    (1..=3).for_each(|id| cluster.kill(id));
+    for id in 1..=2 {
+        reboot(&cluster.data(id));
+        cluster.start_node(id);
+    }
+    until("the wait", || cluster.text(1).ask("STATUS").find("awaiting_voters"));
+    succeeds(kvorum().args(["shard", "rebuild", "--yes", "-u", &cluster.servers()]));
+    assert_eq!(run(&cluster, 1, "EXISTS synced"), ":1");
+    assert_eq!(run(&cluster, 2, "SET key 1"), "+OK");
+}
+
+#[test]
+fn waitaof_causes_a_sync_on_one_node() {
+    let server = Server::start(&["--fsync", "never"]);
+    until("the level", || server.data().join("dirty-relaxed").exists().then_some(()));
+    let mut client = Resp::connect(server.address());
+    client.pipeline(&["SET key 1"]);
+    assert_eq!(client.pipeline(&["WAITAOF 1 0 0"]), ["*2 :1 :0 "]);
+    assert_eq!(server.status("synced"), server.status("last"));
+}
+
+#[test]
+fn a_learner_counts_for_wait_only_once_the_voters_have_synced() {
+    if !strace::is_allowed() {
+        return;
+    }
+    let cluster = Cluster::start_with(1, 1, &["--fsync", "never"]);
+    until("the level", || cluster.data(1).join("dirty-relaxed").exists().then_some(()));
+    let delay = Strace::inject(cluster.node(1).pid(), "fdatasync", "delay_enter=300ms");
+    let last = cluster.node(1).status_number("last");
+    let mut client = Resp::connect(cluster.address(1));
+    assert_eq!(client.pipeline(&["SET key 1", "WAIT 1 0"]), ["+OK ", ":1 "]);
+    assert!(cluster.node(1).status_number("synced") > last);
+    delay.detach();
+}
