@@ -45,13 +45,17 @@ fn run(cluster: &Cluster, id: usize, line: &str) -> String {
     })
 }
 
-/// Copies the directory of a running node, as a later power failure may leave it.
-fn image(cluster: &Cluster, id: usize) -> PathBuf {
-    let copy = cluster.data(id).with_extension("image");
-    cluster.pause(id);
-    tool("cp", &["-a", cluster.data(id).to_str().unwrap(), copy.to_str().unwrap()]);
-    cluster.resume(id);
-    copy
+/// Copies the directories of running nodes at one moment, as a later power failure may leave them.
+fn images<const N: usize>(cluster: &Cluster, ids: [usize; N]) -> [PathBuf; N] {
+    ids.into_iter().for_each(|id| cluster.pause(id));
+    let copies = ids.map(|id| {
+        let copy = cluster.data(id).with_extension("image");
+        _ = fs::remove_dir_all(&copy);
+        tool("cp", &["-a", cluster.data(id).to_str().unwrap(), copy.to_str().unwrap()]);
+        copy
+    });
+    ids.into_iter().for_each(|id| cluster.resume(id));
+    copies
 }
 
 fn cut_power(cluster: &mut Cluster, id: usize, image: &Path) {
@@ -65,8 +69,11 @@ fn cut_power(cluster: &mut Cluster, id: usize, image: &Path) {
 fn start_unsynced() -> Cluster {
     let cluster = Cluster::start_with(3, 0, &["--fsync", "never"]);
     await_level(&cluster, "relaxed");
-    let mut client = Resp::connect(cluster.address(cluster.leader()));
-    client.pipeline(&["SET synced 1", "WAITAOF 1 2 0"]);
+    until("all have synced a write", || {
+        let mut client = Resp::connect(cluster.address(cluster.leader()));
+        let replies = client.pipeline(&["SET synced 1", "WAITAOF 1 2 0"]);
+        (replies == ["+OK ", "*2 :1 :2 "]).then_some(())
+    });
     cluster
 }
 
@@ -143,9 +150,19 @@ fn a_voter_that_has_lost_power_elects_no_leader_without_the_write() {
     let mut cluster = start_unsynced();
     let (leader, [lagging, cut]) = (cluster.leader(), cluster.followers().try_into().unwrap());
     cluster.terminate(lagging);
-    let image = image(&cluster, cut);
-    run(&cluster, leader, "SET key 1");
-    cluster.pause(leader);
+    // An election meanwhile would sync the log, which no power failure can undo.
+    let image = until("a write that is not synced", || {
+        let synced = || ["term", "synced"].map(|name| cluster.node(cut).status(name));
+        run(&cluster, leader, "DEL key");
+        let (before, [image]) = (synced(), images(&cluster, [cut]));
+        run(&cluster, leader, "SET key 1");
+        cluster.pause(leader);
+        if synced() == before {
+            return Some(image);
+        }
+        cluster.resume(leader);
+        None
+    });
     cut_power(&mut cluster, cut, &image);
     [lagging, cut].into_iter().for_each(|id| cluster.start_node(id));
     let servers = [lagging, cut].map(|id| cluster.address(id)).join(",");
@@ -163,7 +180,7 @@ fn a_voter_that_has_lost_power_elects_no_leader_without_the_write() {
 #[test]
 fn after_a_power_failure_of_all_voters_no_version_is_issued_twice() {
     let mut cluster = start_unsynced();
-    let images = [1, 2, 3].map(|id| image(&cluster, id));
+    let images = images(&cluster, [1, 2, 3]);
     (0..20).for_each(|_| _ = run(&cluster, 1, "INCR lost"));
     let issued = cluster.node(1).status_number("applied");
     (1..=3).for_each(|id| cluster.pause(id));
