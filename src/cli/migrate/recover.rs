@@ -397,8 +397,10 @@ impl Changes<'_> {
         let group = self.groups.position(name);
         let lookups = &mut self.lookups[group];
         let payload = self.flags.compare.then(|| payload_of(value));
-        let command = if self.flags.compare { "DUMP" } else { "EXISTS" };
-        lookups.reads.call(database, [command.as_bytes(), name].into_iter());
+        lookups.reads.call(database, [b"EXISTS", name].into_iter());
+        if payload.is_some() {
+            lookups.reads.call(database, [b"DUMP", name].into_iter());
+        }
         lookups.payload_bytes += payload.as_ref().map_or(0, Vec::len);
         let memory_bytes = memory_bytes(name, value);
         lookups.keys.push(Lookup { database, name: name.to_vec(), memory_bytes, payload });
@@ -421,12 +423,24 @@ impl Changes<'_> {
         })?;
         let keys = std::mem::take(&mut lookups.keys);
         lookups.payload_bytes = 0;
-        for (key, reply) in keys.into_iter().zip(replies) {
-            let exists = !matches!(reply, client::Value::Integer(0) | client::Value::Null);
-            self.lookups[group].missing_bytes += if exists { 0 } else { key.memory_bytes };
+        let mut replies = replies.into_iter();
+        for key in keys {
             let what = format_args!("db{} {}", key.database, Name(&key.name));
-            if exists && key.payload.is_some_and(|it| reply.as_bytes() != Some(&it)) {
-                writeln!(self.listing, "{what}: differs")?;
+            let exists = match replies.next() {
+                Some(client::Value::Error(error)) => {
+                    return Err(Error::Command(format!("cannot look up {what}: {error}").into()));
+                }
+                reply => reply == Some(client::Value::Integer(1)),
+            };
+            self.lookups[group].missing_bytes += if exists { 0 } else { key.memory_bytes };
+            match key.payload.and_then(|payload| Some((payload, replies.next()?))) {
+                Some((_, client::Value::Error(error))) => {
+                    writeln!(self.listing, "{what}: not compared: {error}")?
+                }
+                Some((payload, client::Value::Bytes(found))) if found != payload => {
+                    writeln!(self.listing, "{what}: differs")?
+                }
+                _ => {}
             }
             let is_kept = self.list(what, exists)?;
             self.counts.keys += 1;

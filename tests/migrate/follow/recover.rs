@@ -45,6 +45,22 @@ fn chosen_keys_return_from_an_archive_and_from_a_backup() {
 }
 
 #[test]
+fn a_value_that_is_too_large_to_compare_is_not_listed_as_different() {
+    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let (target, backup) = (server.address(), directory.path().join("backup"));
+    run(target, "RPUSH list small; SET same 1");
+    cli(target, &format!("backup {}", backup.display())).expect(0, "");
+    let (client, element) =
+        (Client::connect([target], Options::default()).unwrap(), "x".repeat(7 << 20));
+    for _ in 0..20 {
+        client.command(&["RPUSH", "list", &element]).unwrap();
+    }
+    let compared = cli(target, &format!("recover {} --dry-run --compare", backup.display()));
+    compared.expect(0, "db0 \"list\": not compared: ").expect(0, "kept 2 existing keys");
+    assert!(!compared.stdout.contains("differs"), "{}", compared.stdout);
+}
+
+#[test]
 fn a_backup_of_a_sharded_store_is_recovered_into_it() {
     let (store, directory) = (Store::start(&[1, 1]), tempfile::tempdir().unwrap());
     store.move_key("b", 2);
