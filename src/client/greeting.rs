@@ -5,7 +5,6 @@
 //! A connection to one group of a sharded store adds `SHARD AWARE`. Nothing else is sent until the
 //! reply is [admitted](Home::admit).
 
-use kvorum_protocol::shards::GROUP_USER;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,6 +14,7 @@ use kvorum_protocol::binary::{
     decode_response, encode_request,
 };
 use kvorum_protocol::command::Call;
+use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{ClusterMark, ErrorCode, Kinship, Password, Quorum, Read, Request, Response};
 use kvorum_tls::Session;
 

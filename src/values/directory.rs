@@ -1,6 +1,5 @@
 //! Segments in a directory, with direct I/O where the file system has it.
 
-use crate::volume::TOO_SHORT;
 use std::cell::RefCell;
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -13,6 +12,7 @@ use memmap2::{Advice, Mmap, MmapOptions, UncheckedAdvice};
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::links::{is_out_of_space, link_name};
+use crate::volume::TOO_SHORT;
 use crate::volume::{ALIGNMENT, SegmentFile, Volume};
 
 const EXTENSION: &str = "values";

@@ -3,7 +3,6 @@
 //! A *link* is a second name of a segment's file, in the data directory. It outlasts the process,
 //! and only the snapshots delete it.
 
-use crate::volume::TOO_SHORT;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
@@ -12,6 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::queue::lock;
 use crate::segment::{CHECKSUM_BYTES, Extent, Owner, Place, Record, Salt, Segment, Shared};
+use crate::volume::TOO_SHORT;
 use crate::volume::{Damage, Host, SegmentFile};
 
 /// A link is not the snapshot's own if this many of its records fail their checks, and none passes.

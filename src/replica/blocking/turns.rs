@@ -5,15 +5,15 @@
 //! leaves one element for each member with an older ticket, but only for [`TURN_WAIT_MAX`], in case
 //! that member has failed. Tickets affect only fairness: the log decides who gets an element.
 
-use super::admission::sources_of_pop;
-use kvorum_commands::Blocking;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_commands::Blocking;
 use kvorum_core::{Node, Now};
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 
 use super::Waiters;
+use super::admission::sources_of_pop;
 use super::source::{Source, Target};
 
 /// How long an element is left for a client of another node.

@@ -1,10 +1,10 @@
 //! Status replies: WHO_IS_LEADER, STATUS and MEMBERS, and INFO and HOTKEYS for non-RESP clients.
 
-use kvorum_config::Fsync;
-use kvorum_core::conditions::Condition;
 use std::fmt::{self, Display, Write as _};
 
 use kvorum_commands::{CommandNumber, Mode, describe_node};
+use kvorum_config::Fsync;
+use kvorum_core::conditions::Condition;
 use kvorum_core::limits::Gauge;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response, shards};

@@ -1,9 +1,9 @@
 //! Builds the reactor from the results of the earlier startup stages.
 
-use kvorum_config::Fsync;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_config::Fsync;
 use kvorum_core::{Evict, Node, NodeConfig, SyncSetting};
 use kvorum_protocol::limits::INCREMENTAL_LOG_BYTES_MIN;
 use kvorum_protocol::peer::Secret;

@@ -1,6 +1,5 @@
 //! The monitoring endpoint, the console and the audit log of a machine.
 
-use crate::support::process::Process;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::net::TcpListener;
@@ -15,6 +14,7 @@ use super::{KEYS, assert_divided, fill};
 use crate::support::http::{get, metric, try_get, try_send};
 use crate::support::machines::Machines;
 use crate::support::ports::free_address;
+use crate::support::process::Process;
 use crate::support::until;
 
 /// Waits for a response with a status and a text, and returns its body.

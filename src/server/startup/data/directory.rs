@@ -1,6 +1,5 @@
 //! Recovers a data directory: the newest valid snapshot, and the log after it.
 
-use kvorum_core::DirtyFlag;
 use std::cell::OnceCell;
 use std::num::NonZero;
 use std::path::{self, Path};
@@ -8,6 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_core::DirtyFlag;
 use kvorum_core::{Recovery, ReplayError, SessionBounds, SnapshotHead};
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{ClusterId, LogIndex, Lsn};
