@@ -224,7 +224,7 @@ impl Condition {
             Condition::NoData => Row {
                 name: "no_data",
                 problem: "the node has not received the cluster's data yet",
-                remedy: "wait until it has caught up; if it should have data, check --data",
+                remedy: "wait until it has caught up; if its log is empty, check --data",
                 is_fit: false,
                 serves: Serves::Nothing,
             },

@@ -22,7 +22,7 @@
 //!    the other members (`raft/leading.rs`).
 //! 3. On each follower, [`Node::receive`] appends the batch to the log (`raft/following.rs`). The
 //!    follower acknowledges it once it is durable.
-//! 4. [`Node::durable`] reports that the local record is synced.
+//! 4. The shell reports that the local record is synced.
 //! 5. [`Node::poll`] commits the entries that are durable on a majority (`raft::quorum`), applies
 //!    them ([`state::apply`]) and replies. A retried write is found in the
 //!    [`sessions`](state::sessions) and answered without being applied again.
@@ -70,10 +70,10 @@ pub use node::{Node, NodeStatus, Shortcuts, Writers};
 pub use options::{DryRunOutcome, Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
-    ChangeRefusal, ClockJump, ClusterEvent, DirtyFlag, Election, EntryId, EventKind, EventReason,
-    Fetch, Health, HealthReport, Keepalive, Leadership, LogEnd, MemberProgress, NextSegment,
-    RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record, SnapshotFetch, SnapshotPart,
-    SyncSetting, SyncState, TransferError, Violation, majority, reached_by,
+    Ballot, ChangeRefusal, ClockJump, ClusterEvent, DirtyFlag, Election, EntryId, EventKind,
+    EventReason, Fetch, Health, HealthReport, Keepalive, Leadership, LogEnd, MemberProgress,
+    NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record, SnapshotFetch,
+    SnapshotPart, SyncSetting, SyncState, TransferError, Violation, majority, reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvorum_commands::{CommandNumber, SlowCommand, Work};
 use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
-use kvorum_protocol::peer::{Durability, Lease, Message, SnapshotChunk};
+use kvorum_protocol::peer::{Control, Message, SnapshotChunk};
 use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{Copies, LogIndex, Lsn, MemberList, NodeId, Response, ValueList};
 use kvorum_state::outcome::{Applied, Outcome};
@@ -23,10 +23,8 @@ pub struct Output {
     pub records: Vec<(Lsn, Record)>,
     /// Messages for other nodes, in sending order.
     pub messages: Vec<(NodeId, Message)>,
-    /// Requests and promises for the read lease, to be sent after the messages.
-    pub leases: Vec<(NodeId, Lease)>,
-    /// DURABILITY frames, to be sent after the messages.
-    pub notices: Vec<(NodeId, Durability)>,
+    /// Further frames, to be sent after the messages.
+    pub controls: Vec<(NodeId, Control)>,
     /// Parts of the log to read back from the disk.
     pub fetches: Vec<Fetch>,
     /// Parts of snapshots to read from the disk.
@@ -203,8 +201,7 @@ impl Output {
     pub fn clear(&mut self) {
         self.records.clear();
         self.messages.clear();
-        self.leases.clear();
-        self.notices.clear();
+        self.controls.clear();
         self.fetches.clear();
         self.snapshot_fetches.clear();
         self.snapshot_parts.clear();
@@ -248,8 +245,7 @@ impl Output {
     /// Takes Raft's output, except for the records.
     pub(crate) fn take_peer_output(&mut self, ready: &mut Ready) {
         self.messages.append(&mut ready.messages);
-        self.leases.append(&mut ready.leases);
-        self.notices.append(&mut ready.notices);
+        self.controls.append(&mut ready.controls);
         self.fetches.append(&mut ready.fetches);
         self.snapshot_fetches.append(&mut ready.snapshot_fetches);
         self.snapshot_parts.append(&mut ready.snapshot_chunks);

@@ -4,6 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::support::cluster::Cluster;
+use crate::support::disk::{self, StallingDisk};
+use crate::support::http::metric;
+use crate::support::ports::free_address;
 use crate::support::process::{Run as _, succeeds};
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
@@ -78,7 +81,7 @@ fn start_unsynced() -> Cluster {
 }
 
 #[test]
-fn no_write_waits_for_a_sync_except_for_a_lock() {
+fn no_write_waits_for_a_sync_except_for_a_lock_or_an_export() {
     if !strace::is_allowed() {
         return;
     }
@@ -101,6 +104,13 @@ fn no_write_waits_for_a_sync_except_for_a_lock() {
         for line in ["LOCK lock 600000 holder", "LOCK lock 600000 waiter", "DEL lock"] {
             assert!(is_synced_before_reply(line), "{line}");
         }
+        // `export --follow` begins with this command.
+        client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
+        assert!(client.next().starts_with(':'));
+        let last = cluster.node(leader).status_number("last");
+        client.pipeline(&["INCR counter"]);
+        assert!((1..=3).any(|id| cluster.node(id).status_number("synced") > last));
+        assert_eq!(cluster.node(leader).status("durability"), "always");
         delays.into_iter().for_each(Strace::detach);
     }
 }
@@ -193,6 +203,69 @@ fn after_a_power_failure_of_all_voters_no_version_is_issued_twice() {
 }
 
 #[test]
+fn a_leader_that_has_kept_its_log_reports_no_loss() {
+    let mut cluster = start_unsynced();
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let term = cluster.node(leader).status("term");
+    followers.iter().for_each(|id| cluster.kill(*id));
+    // Only the leader has this entry, so no other voter can win.
+    let last = cluster.node(leader).status_number("last");
+    Resp::connect(cluster.address(leader)).pipeline(&["SET key 1"]);
+    let is_best = cluster.node(leader).status_number("last") > last
+        && cluster.node(leader).status("term") == term;
+    until("it steps down", || (cluster.node(leader).status("role") != "leader").then_some(()));
+    for id in followers {
+        reboot(&cluster.data(id));
+        cluster.start_node(id);
+    }
+    assert_eq!(run(&cluster, leader, "EXISTS synced"), ":1");
+    let log = cluster.terminate(leader).stderr;
+    assert!(!is_best || !log.contains("may be lost"), "{log}");
+}
+
+#[test]
+fn power_failures_of_real_file_systems_lose_only_what_the_level_allows() {
+    if !disk::is_allowed() {
+        return;
+    }
+    for (fsync, level, safe_cuts) in [("replicated", "replicated", 2), ("never", "relaxed", 1)] {
+        let disks = [(); 3].map(|()| StallingDisk::with_journal(256));
+        let mut cluster = Cluster::prepare(3, 0, &["--fsync", fsync]);
+        for (id, disk) in (1..).zip(&disks) {
+            cluster.keep_data_in(id, disk.disk.path().join("data"));
+            cluster.start_node(id);
+        }
+        for cuts in 1..=3 {
+            await_level(&cluster, level);
+            let (leader, mut ids) = (cluster.leader(), cluster.followers());
+            ids.insert(0, leader);
+            ids.truncate(cuts);
+            // A retry after an election adds no second member.
+            let add = |member: usize| run(&cluster, leader, &format!("SADD set{cuts} {member}"));
+            (0..50).for_each(|member| _ = add(member));
+            until("a sync", || {
+                let lines = [&format!("INCR syncs{cuts}"), "WAITAOF 1 1 0"];
+                let replies = Resp::connect(cluster.address(leader)).pipeline(&lines);
+                replies[1].starts_with("*2 :1 ").then_some(())
+            });
+            (50..100).for_each(|member| _ = add(member));
+            let issued = cluster.node(leader).status_number("applied");
+
+            ids.iter().for_each(|id| cluster.pause(*id));
+            for id in &ids {
+                disks[id - 1].cut_power(|| cluster.kill(*id));
+            }
+            ids.iter().for_each(|id| cluster.start_node(*id));
+            let counts = [1, 2, 3].map(|id| run(&cluster, id, &format!("SCARD set{cuts}")));
+            assert!(counts.iter().all(|count| *count == counts[0]), "{counts:?}");
+            let kept: usize = counts[0][1..].parse().unwrap();
+            assert!(kept >= if cuts <= safe_cuts { 100 } else { 50 }, "{fsync}, {cuts}: {kept}");
+            assert!(cluster.node(leader).status_number("applied") > issued);
+        }
+    }
+}
+
+#[test]
 fn a_rebuild_ends_the_wait_for_a_lost_voter() {
     let mut cluster = start_unsynced();
     (1..=3).for_each(|id| cluster.kill(id));
@@ -214,6 +287,22 @@ fn waitaof_causes_a_sync_on_one_node() {
     client.pipeline(&["SET key 1"]);
     assert_eq!(client.pipeline(&["WAITAOF 1 0 0"]), ["*2 :1 :0 "]);
     assert_eq!(server.status("synced"), server.status("last"));
+}
+
+#[test]
+fn a_stalled_background_sync_shows_in_the_metrics() {
+    if !strace::is_allowed() {
+        return;
+    }
+    let http = free_address();
+    let server = Server::start(&["--fsync", "20", "--http-listen", &http]);
+    until("the level", || server.data().join("dirty-relaxed").exists().then_some(()));
+    let delay = Strace::inject(server.pid(), "fdatasync", "delay_enter=2s");
+    Resp::connect(server.address()).pipeline(&["SET key 1"]);
+    until("the sync is pending", || {
+        metric(&http, "kvorum_log_write_pending_seconds").filter(|it| *it > 0.5)
+    });
+    delay.detach();
 }
 
 #[test]

@@ -454,6 +454,30 @@ mod previous_release {
     }
 
     #[test]
+    fn a_relaxed_fsync_takes_effect_at_the_end_of_an_upgrade_from_0_1_4() {
+        let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
+        let mut cluster = Cluster::prepare(3, 0, &["--fsync", "1000"]);
+        (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
+        let rounds = under_load(&cluster.servers(), |rounds| {
+            restart(&mut cluster, 1, &[]);
+            await_rounds(rounds, 20);
+            assert_eq!(cluster.node(1).status("durability"), "always");
+            // The old release must read a log that was written through the page cache.
+            cluster.kill(1);
+            start_old(&mut cluster, 1, &old);
+            for id in 1..=3 {
+                await_rounds(rounds, 20);
+                restart(&mut cluster, id, &[]);
+            }
+            crate::durability::await_level(&cluster, "relaxed");
+            await_rounds(rounds, 20);
+        });
+        for id in 1..=3 {
+            assert_eq!(ask(&cluster, id, "LLEN list"), format!(":{rounds}"));
+        }
+    }
+
+    #[test]
     fn an_old_member_that_starts_late_is_refused_until_it_is_upgraded() {
         let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
         let mut cluster = Cluster::prepare(3, 0, &[]);

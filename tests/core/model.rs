@@ -379,7 +379,7 @@ impl World {
 
     fn make_durable(&mut self, records: usize) {
         self.durable = self.written().min(Lsn(self.durable.0 + records as u64));
-        self.node.durable(self.durable);
+        self.node.raft_mut().log_mut().mark_durable(self.durable);
     }
 
     fn crash(&mut self, kept: usize) {

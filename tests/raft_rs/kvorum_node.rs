@@ -91,7 +91,7 @@ impl KvorumNode {
     /// The sync that is under way ends.
     pub fn synced(&mut self) {
         self.durable = self.syncing.take().expect("a sync is under way");
-        self.node.durable(self.durable);
+        self.node.raft_mut().log_mut().mark_durable(self.durable);
         self.turn();
     }
 

@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::{Election, majority, reached_by};
-use kvorum_protocol::peer::Level;
+use kvorum::core::{Ballot, Election, majority, reached_by};
 use kvorum_protocol::{NodeId, Term};
 
 use kvorum_test_support::package::package;
@@ -73,7 +72,7 @@ fn vote(case: &Case, voters: &[u16]) -> String {
     let mut raft = Election::new(ids[0], ids, Term(1), None);
     for (voter, vote) in case.said(voters, "votes") {
         match vote {
-            "y" => raft.grant(NodeId(voter), Level::Always),
+            "y" => raft.grant(NodeId(voter), Ballot::default()),
             _ => raft.refuse(NodeId(voter)),
         }
     }

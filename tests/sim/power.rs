@@ -1,5 +1,6 @@
 //! Power failures of any set of machines, at the levels of `--fsync` below `always`. An
 //! acknowledged write may be lost only as the manual's table allows, and the nodes always agree.
+//! A read misses an acknowledged write only if that write is lost for good.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,12 +8,15 @@ use std::time::Duration;
 
 use kvorum::config::Fsync;
 use kvorum::core::{
-    Answer, Node, NodeConfig, Now, Output, RaftRole, Reply, ReplyTo, SessionBounds,
+    Answer, Node, NodeConfig, Now, Output, RaftRole, ReadContext, ReadOutcome, Reply, ReplyTo,
+    SessionBounds,
 };
 use kvorum::crash::injected_bugs::Bug;
 use kvorum::storage::{SnapshotSizes, Trigger};
 use kvorum_protocol::command::Call;
-use kvorum_protocol::{Change, Command, LogIndex, MemberList, Op, Role, Term};
+use kvorum_protocol::{
+    Change, Command, LogIndex, MemberList, Op, Quorum, Read, Response, Role, Term,
+};
 use kvorum_replica::{Origin, Replica};
 
 use crate::memory_disk::{Failure, Loss};
@@ -35,6 +39,7 @@ pub const SCRIPTED_SEEDS: Range<u64> = 2_590_000_000..SEEDS.end;
 const GROUP: u32 = 1;
 const FAULTS: usize = 30;
 const OPERATOR: Origin = Origin::Client(2);
+const READER: Origin = Origin::Client(3);
 
 type World = crate::world::World<Power>;
 
@@ -53,10 +58,12 @@ pub struct Options {
     has_lease: bool,
     changes_members: bool,
     is_scripted: bool,
+    /// The one voter whose log gets damaged.
+    damaged: Option<Place>,
 }
 
 /// A write of its own key.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Write {
     /// Whether it takes a lock, which is never lost.
     is_lock: bool,
@@ -64,9 +71,11 @@ struct Write {
     failures: u32,
     /// Its version, once it is acknowledged or synced.
     version: Option<LogIndex>,
-    /// Whether a voter has applied and synced it.
+    /// Whether a voter with a sound disk has applied and synced it.
     is_synced: bool,
     is_lost: bool,
+    /// Whether a read that began after the acknowledgement has not found it.
+    is_missed: bool,
 }
 
 #[derive(Default)]
@@ -74,6 +83,8 @@ pub struct Power {
     writes: Vec<Write>,
     /// The writes that a node submits in its next turn.
     next: Vec<(Place, OpNumber)>,
+    /// The acknowledged writes whose keys a node reads in its next turn.
+    reads: Vec<(Place, OpNumber, Quorum)>,
     change: Option<Change>,
     /// The write that has got each version.
     versions: BTreeMap<LogIndex, OpNumber>,
@@ -135,12 +146,15 @@ impl Test for Power {
             retry_interval: 5 * MILLISECOND,
             events_max: 3_000_000,
         };
+        let changes_members = chance.happens(0.3);
+        let has_damage = voters >= 3 && !changes_members && !is_scripted && chance.happens(0.4);
         let options = Options {
             settings,
             unsynced_entries_max: chance.one_of(&[4, 32, 256]),
             has_lease: chance.happens(0.2),
-            changes_members: chance.happens(0.3),
+            changes_members,
             is_scripted,
+            damaged: has_damage.then_some(0),
         };
         World::new(Power::default(), options, setup, chance, bug)
     }
@@ -201,6 +215,19 @@ impl Test for Power {
             let to = ReplyTo { forwards: true, ..Origin::Client(1).reply_to(number) };
             node.write_as(now, to, &Command::new(op), &Default::default(), None);
         }
+        for (_, number, quorum) in world.test.reads.extract_if(.., |it| it.0 == place) {
+            let options = kvorum::core::Options { quorum: Some(quorum), timeout: None };
+            let context = ReadContext {
+                to: READER.reply_to(number),
+                after: LogIndex(0),
+                hash: None,
+                options,
+            };
+            let (key, mut scratch) = (number.to_le_bytes(), Vec::new());
+            let outcome = node.read(now, &context, &Read::Get(&key), &mut scratch);
+            world.test.writes[number as usize].is_missed |=
+                matches!(outcome, Ok(ReadOutcome::Ready(Response::NotFound, _)));
+        }
         if let Some(change) = world.test.change.take_if(|_| node.leads()) {
             _ = node.change_members(now, OPERATOR.reply_to(0), &change, None, None);
         }
@@ -210,7 +237,9 @@ impl Test for Power {
     fn on_output(world: &mut World, place: Place, node: &Node, _: &mut Output) -> Checked {
         let (raft, test) = (node.raft(), &mut world.test);
         let version_of = |number: usize| Some(node.state().get(&key_of(number))?.0);
-        let is_voter = raft.election().is_voter() && raft.membership().is_settled();
+        let is_voter = raft.election().is_voter()
+            && raft.membership().is_settled()
+            && world.options.damaged != Some(place);
         for (number, write) in test.writes.iter_mut().enumerate().rev().take(40) {
             if let Some(version) =
                 version_of(number).filter(|it| is_voter && *it <= raft.log().synced())
@@ -227,6 +256,11 @@ impl Test for Power {
     }
 
     fn reply(world: &mut World, _: Place, _: &mut Replica, reply: &Reply) -> Checked {
+        if Origin::of(reply.to) == READER {
+            let write = &mut world.test.writes[reply.to.tag as usize];
+            write.is_missed |= matches!(reply.answer, Answer::NotFound);
+            return Ok(());
+        }
         let (Answer::Written { version } | Answer::Reply { version, .. }) = reply.answer else {
             return Ok(());
         };
@@ -263,7 +297,10 @@ impl World {
             let is_present = node.state().get(&key_of(number)).is_some_and(|it| it.0 == version);
             let failed = voters.iter().filter(|id| write.failures >> place_of(**id) & 1 == 1);
             let may_be_lost = failed.count() >= needed && !write.is_synced && !write.is_lock;
-            let is_right = if is_present { !write.is_lost } else { write.is_lost || may_be_lost };
+            let is_right = match is_present {
+                true => !write.is_lost && !write.is_missed,
+                false => write.is_lost || may_be_lost,
+            };
             let rule = "a write is lost only as its level allows";
             self.machines[place].ensure(is_right, rule, format_args!("{number}: {write:?}"))?;
             write.is_lost = !is_present;
@@ -280,13 +317,23 @@ impl World {
         if self.node(place).is_some_and(|node| node.leader().is_some()) {
             let (is_lock, number) =
                 (!self.options.is_scripted && self.chance.happens(0.02), self.test.writes.len());
-            let (failures, version, is_synced, is_lost) = Default::default();
-            self.test.writes.push(Write { is_lock, failures, version, is_synced, is_lost });
+            self.test.writes.push(Write { is_lock, ..Write::default() });
             self.test.next.push((place, OpNumber::from_le_bytes(key_of(number))));
             self.wake(place);
         }
+        self.read(any);
         let pause = self.chance.magnitude(200 * MICROSECOND, 30 * MILLISECOND);
         self.run_for(pause)
+    }
+
+    /// Reads the key of the newest acknowledged write.
+    fn read(&mut self, place: Place) {
+        let Some((_, &number)) = self.test.versions.last_key_value() else { return };
+        if self.node(place).is_some() && self.chance.happens(0.5) {
+            let quorum = self.chance.one_of(&[Quorum::Majority, Quorum::Majority, Quorum::All]);
+            self.test.reads.push((place, number, quorum));
+            self.wake(place);
+        }
     }
 
     fn write_for(&mut self, duration: Time) -> Checked {
@@ -387,6 +434,11 @@ impl World {
                 self.test.change = change;
             }
             2 => self.network.mend(),
+            3 if let Some(place) = self.options.damaged => {
+                self.note_failure(place);
+                // A damaged segment header can rule out a repair, and then needs an operator.
+                self.damage_log(place, 1);
+            }
             3 => self.give(any, Input::Transfer(None)),
             _ => {
                 for place in set {

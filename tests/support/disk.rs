@@ -106,9 +106,37 @@ pub struct StallingDisk {
 
 impl StallingDisk {
     pub fn new(mebibytes: u64) -> StallingDisk {
+        StallingDisk::make(&EXT4, mebibytes)
+    }
+
+    /// Creates a file system that survives [`cut_power`](Self::cut_power).
+    pub fn with_journal(mebibytes: u64) -> StallingDisk {
+        StallingDisk::make(&["mkfs.ext4", "-q"], mebibytes)
+    }
+
+    fn make(make: &[&str], mebibytes: u64) -> StallingDisk {
         let backing = SmallDisk::new(2 * mebibytes);
-        let disk = SmallDisk::try_make(&EXT4, mebibytes, &backing.path()).unwrap();
+        let disk = SmallDisk::try_make(make, mebibytes, &backing.path()).unwrap();
         StallingDisk { disk, backing }
+    }
+
+    /// Mounts the disk again, without the writes that have not reached the device by now. `kill`
+    /// must end all processes that use it.
+    pub fn cut_power(&self, kill: impl FnOnce()) {
+        let scratch = tempfile::tempdir().expect("a temporary directory can be made");
+        let paths = [
+            self.disk.directory.path().join("image"),
+            scratch.path().join("copy"),
+            self.disk.path(),
+        ];
+        let [image, copy, mount] = paths.each_ref().map(|path| path.to_str().expect("UTF-8"));
+        let frozen = self.backing.freeze();
+        tool("cp", &["--sparse=always", image, copy]);
+        drop(frozen);
+        kill();
+        until("the disk is unmounted", || try_tool("umount", &[mount]).ok());
+        tool("cp", &["--sparse=always", "--remove-destination", copy, image]);
+        tool("mount", &["-o", "loop", image, mount]);
     }
 
     /// Stalls all requests until the result is dropped. A loop device executes them in order, so

@@ -2,7 +2,7 @@
 //! sent only to nodes that accept cluster version 11.
 
 use super::frame::{self, kind};
-use super::wire::{fields, leader_term};
+use super::wire::{fields, leader_term, put};
 use crate::error::DecodeError;
 use crate::types::{LogIndex, Term};
 
@@ -68,17 +68,20 @@ pub enum Notice {
     },
     /// A granted vote of a voter that may have lost entries which it has confirmed at the level.
     Vote {
-        /// The end of its log, or its former end after a repair.
+        /// The end of its log before a repair, if the candidate lacks that entry. Otherwise 0.
         claim: LogIndex,
     },
     /// Such a pre-vote.
-    PreVote,
+    PreVote {
+        /// As in a vote.
+        claim: LogIndex,
+    },
 }
 
 impl Durability {
     /// Appends the frame to `out`.
     pub fn encode_frame(&self, out: &mut Vec<u8>) {
-        let (purpose, setting, numbers) = match self.notice {
+        let (purpose, setting, [index, wanted, start]) = match self.notice {
             Notice::Progress { setting, written, wanted, start } => {
                 (0, setting, [written.0, wanted.0, start])
             }
@@ -86,14 +89,10 @@ impl Durability {
                 (1, Level::Always, [target.0, wanted.0, start])
             }
             Notice::Vote { claim } => (2, Level::Always, [claim.0, 0, 0]),
-            Notice::PreVote => (3, Level::Always, [0; 3]),
+            Notice::PreVote { claim } => (3, Level::Always, [claim.0, 0, 0]),
         };
         let flags = purpose | (self.level as u8) << 2 | (setting as u8) << 4;
-        let start = frame::begin(out, kind::DURABILITY, flags);
-        for field in [self.term.0].into_iter().chain(numbers) {
-            out.extend_from_slice(&field.to_le_bytes());
-        }
-        frame::finish(out, start, 0);
+        put(out, kind::DURABILITY, flags, &[self.term.0, index, wanted, start], 0);
     }
 
     /// Decodes a complete frame. Returns `None` for a frame of another kind.
@@ -116,36 +115,8 @@ impl Durability {
             0 => Notice::Progress { setting, written: index, wanted, start },
             1 => Notice::Policy { wanted, start, target: index },
             2 => Notice::Vote { claim: index },
-            _ => Notice::PreVote,
+            _ => Notice::PreVote { claim: index },
         };
         Ok(Some(Durability { term: leader_term(term)?, level, notice }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::peer::frame::{Phase, frame_bytes};
-
-    #[test]
-    fn a_frame_round_trips_and_damage_is_detected() {
-        let (index, wanted, start) = (LogIndex(1), LogIndex(2), 3);
-        let notices = [
-            Notice::Progress { setting: Level::Relaxed, written: index, wanted, start },
-            Notice::Policy { wanted, start, target: index },
-            Notice::Vote { claim: index },
-            Notice::PreVote,
-        ];
-        for (notice, level) in notices.into_iter().zip(Level::ALL.into_iter().cycle()) {
-            let (frame, mut bytes) = (Durability { term: Term(5), level, notice }, Vec::new());
-            frame.encode_frame(&mut bytes);
-            assert_eq!(frame_bytes(&bytes, Phase::Open), Ok(Some(bytes.len())));
-            assert_eq!(Durability::decode_frame(&bytes), Ok(Some(frame)));
-            for at in 0..bytes.len() {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= 1;
-                assert!(!matches!(Durability::decode_frame(&damaged), Ok(Some(_))), "byte {at}");
-            }
-        }
     }
 }

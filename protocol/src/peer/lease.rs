@@ -2,7 +2,7 @@
 //! accept cluster version 10.
 
 use super::frame::{self, kind};
-use super::wire::{fields, leader_term};
+use super::wire::{fields, leader_term, put};
 use crate::error::DecodeError;
 use crate::types::Term;
 
@@ -25,11 +25,8 @@ pub struct Lease {
 impl Lease {
     /// Appends the frame to `out`.
     pub fn encode_frame(&self, out: &mut Vec<u8>) {
-        let start = frame::begin(out, kind::LEASE, self.is_promise.into());
-        for field in [self.term.0, self.monotonic_ns, self.wall_ms, self.duration_ms] {
-            out.extend_from_slice(&field.to_le_bytes());
-        }
-        frame::finish(out, start, 0);
+        let fields = [self.term.0, self.monotonic_ns, self.wall_ms, self.duration_ms];
+        put(out, kind::LEASE, self.is_promise.into(), &fields, 0);
     }
 
     /// Decodes a complete frame. Returns `None` for a frame of another kind.
@@ -47,28 +44,5 @@ impl Lease {
         let [term, monotonic_ns, wall_ms, duration_ms] = fields(body)?;
         let (is_promise, term) = (flags == 1, leader_term(term)?);
         Ok(Some(Lease { is_promise, term, monotonic_ns, wall_ms, duration_ms }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::peer::frame::{Phase, frame_bytes};
-
-    #[test]
-    fn a_frame_round_trips_and_damage_is_detected() {
-        for is_promise in [false, true] {
-            let lease =
-                Lease { is_promise, term: Term(5), monotonic_ns: 1, wall_ms: 2, duration_ms: 3 };
-            let mut bytes = Vec::new();
-            lease.encode_frame(&mut bytes);
-            assert_eq!(frame_bytes(&bytes, Phase::Open), Ok(Some(bytes.len())));
-            assert_eq!(Lease::decode_frame(&bytes), Ok(Some(lease)));
-            for at in 0..bytes.len() {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= 1;
-                assert!(!matches!(Lease::decode_frame(&damaged), Ok(Some(_))), "byte {at}");
-            }
-        }
     }
 }

@@ -5,6 +5,7 @@
 //! - [`wire`] encodes and decodes messages, and [`frame`] delimits frames.
 //! - [`handshake`] runs on each connection before the first message.
 
+mod control;
 mod durability;
 mod forward;
 pub mod frame;
@@ -18,6 +19,8 @@ mod secret;
 mod trace;
 pub mod wire;
 
+#[doc(hidden)]
+pub use control::Control;
 #[doc(hidden)]
 pub use durability::{Durability, Level, Notice};
 pub use forward::{Forward, ForwardReport};

@@ -81,23 +81,28 @@ pub fn may_run_script(command: &Command<'_>) -> bool {
 
 /// Whether a majority must sync an entry before it is committed, whatever `--fsync` is. Other
 /// systems act on these entries: on locks, revisions, users, and the owners of slots.
+#[inline]
 #[must_use]
 pub fn needs_sync(command: &Command<'_>) -> bool {
-    const FAMILIES: [&str; 9] =
-        ["acl", "catalog", "changes", "config", "consul", "import", "lease", "lock", "shard"];
     match command.op {
+        Op::Call(call) => call_needs_sync(call),
+        Op::Transaction(_) => any_call(&Request::Write(*command), call_needs_sync),
         // The end of a lease passes a lock on.
         Op::Remove(removal) => removal.iter().any(|it| it.database == LEASES),
         Op::Membership(_) | Op::Raise { .. } => true,
-        _ => any_call(&Request::Write(*command), |call| {
-            let name = CommandNumber::of_call(call).name().unwrap_or_default();
-            let is_script = || {
-                resolve(Args::new().load(call)).is_ok_and(|it| it.about.role == Role::RunsAsUser)
-            };
-            let family = name.split('|').next().unwrap_or_default();
-            call.is_etcd() || FAMILIES.contains(&family) && !is_script()
-        }),
+        _ => false,
     }
+}
+
+fn call_needs_sync(call: Call<'_>) -> bool {
+    const FAMILIES: [&[u8]; 9] = [
+        b"acl", b"catalog", b"changes", b"config", b"consul", b"import", b"lease", b"lock",
+        b"shard",
+    ];
+    let name = call.iter().next().unwrap_or_default();
+    let is_script =
+        || resolve(Args::new().load(call)).is_ok_and(|it| it.about.role == Role::RunsAsUser);
+    call.is_etcd() || FAMILIES.iter().any(|it| name.eq_ignore_ascii_case(it)) && !is_script()
 }
 
 /// Whether a request runs a script or a function that declares no key.

@@ -2,7 +2,7 @@
 //! that [reads an index](Role::ReadsIndex) runs in steps outside the table, on its node's index.
 
 use kvorum_protocol::cluster_version::{RELEASE_0_1_4, RELEASE_0_1_5, Rules};
-use kvorum_protocol::command::Call;
+use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::limits::{DATABASES, SETTINGS};
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 use kvorum_protocol::{LogIndex, Op};
@@ -153,18 +153,24 @@ pub fn reads_index(call: Call<'_>) -> bool {
 }
 
 /// Whether a write drops an index, and so may have to wait for the deletion of its documents.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn drops_index(op: &Op<'_>) -> bool {
-    let drops = |call: Call<'_>| {
-        let Some([_, _, b'.', name @ ..]) = call.iter().next() else { return false };
-        name.strip_prefix(b"_").unwrap_or(name).get(..4).is_some_and(|it| is(it, "DROP"))
-    };
     match op {
-        Op::Call(call) => drops(*call),
-        Op::Transaction(all) => all.calls(true).chain(all.calls(false)).any(drops),
+        Op::Call(call) => is_drop(*call),
+        Op::Transaction(all) => has_drop(*all),
         _ => false,
     }
+}
+
+#[inline(always)]
+fn is_drop(call: Call<'_>) -> bool {
+    let Some([_, _, b'.', name @ ..]) = call.iter().next() else { return false };
+    name.strip_prefix(b"_").unwrap_or(name).get(..4).is_some_and(|it| is(it, "DROP"))
+}
+
+fn has_drop(all: Transaction<'_>) -> bool {
+    all.calls(true).chain(all.calls(false)).any(is_drop)
 }
 
 /// Whether a command that defines an index drops it with its documents.

@@ -10,13 +10,11 @@ mod snapshots;
 mod subscribers;
 mod versions;
 
-use kvorum_commands::needs_sync;
-use kvorum_commands::{DatabaseLimits, lists_keys};
+use kvorum_commands::{DatabaseLimits, lists_keys, needs_sync};
 use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
-use kvorum_protocol::peer::Level;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, NodeId, Op, Quorum, Read};
 use kvorum_state::State;
 use kvorum_state::outcome::{Applied, Outcome};
@@ -57,6 +55,8 @@ pub struct Machine {
     index_builds: IndexBuilds,
     pub(crate) reported_users: ReportedUsers,
     pub(crate) subscribers: subscribers::Subscribers,
+    /// Whether the open batch has an entry that [`needs_sync`].
+    open_needs_sync: bool,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub(crate) bug: Option<kvorum_crash::injected_bugs::Bug>,
@@ -79,6 +79,7 @@ impl Machine {
             raft,
             state,
             applying: Applying::default(),
+            open_needs_sync: false,
             version_state: VersionState::new(recovered_version),
             exhausted_until: None,
             refused: None,
@@ -178,13 +179,16 @@ impl Machine {
         }
         let limit = batch_limit(self);
         self.raft.seal(now, self.cluster_version(), limit);
-        if self.config.fsync.level > Level::Always {
-            let log = self.raft.log();
-            let batch = log.batch_with(log.end().index).expect("it is not committed");
-            if batch.entries().any(|(_, command)| needs_sync(&command)) {
-                self.raft.sync_state_mut().require_sync();
-            }
+        if std::mem::take(&mut self.open_needs_sync) {
+            self.raft.sync_state_mut().require_sync();
         }
+    }
+
+    /// Adds an entry to the open batch.
+    #[inline(always)]
+    pub(crate) fn push(&mut self, command: &Command<'_>) -> LogIndex {
+        self.open_needs_sync |= self.config.fsync.may_confirm() && needs_sync(command);
+        self.raft.log_mut().push(command)
     }
 
     /// Checks that the cluster has enough voters for `quorum`.
@@ -232,7 +236,7 @@ impl Machine {
         let bytes = self.raft.log().open_bytes() + command.encoded_len();
         let fits =
             self.raft.log().capacity().holds(bytes) && !limits::full_log::refuses(self, command);
-        fits.then(|| self.raft.log_mut().push(command))
+        fits.then(|| self.push(command))
     }
 
     /// Appends an expiry entry that names at most one thing, unless the log is full.

@@ -5,7 +5,6 @@
 use kvorum_commands::VersionFacts;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
-use kvorum_protocol::peer::Level;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term, cluster_version};
 use kvorum_state::settings;
 
@@ -152,7 +151,7 @@ impl Machine {
         }
         let version = version();
         // The other levels of `--fsync` take effect only with a later version.
-        if version == cluster_version::OLDEST && self.config.fsync.level == Level::Always {
+        if version == cluster_version::OLDEST && !self.config.fsync.may_confirm() {
             return Ok(());
         }
         self.raise_version(in_force, version)
@@ -174,7 +173,7 @@ impl Machine {
     fn push_raise(&mut self, version: u16) -> LogIndex {
         self.version_state.raised = version;
         let secret = self.state.store.secret().0.to_le_bytes();
-        self.raft.log_mut().push(&Command::new(Op::Raise { version, secret: &secret }))
+        self.push(&Command::new(Op::Raise { version, secret: &secret }))
     }
 
     /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
@@ -194,7 +193,7 @@ impl Machine {
             false => self.cluster_version(),
         };
         match version {
-            cluster_version::OLDEST => self.raft.log_mut().push(&Command::new(Op::Noop)),
+            cluster_version::OLDEST => self.push(&Command::new(Op::Noop)),
             _ => self.push_raise(version),
         }
     }

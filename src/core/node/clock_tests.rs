@@ -69,7 +69,7 @@ impl World {
             while node.poll(&mut out) {}
             node.seal(&now, &mut out);
             for (lsn, record) in out.records.drain(..) {
-                node.durable(lsn);
+                node.raft_mut().log_mut().mark_durable(lsn);
                 if let Record::Batch(batch) = record {
                     let header = batch.header();
                     let (term, first) = (header.term.0, header.first_index.0);

@@ -15,8 +15,8 @@ mod values;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::Level;
-use kvorum_protocol::{LogIndex, Lsn};
+use kvorum_protocol::peer::Control;
+use kvorum_protocol::{LogIndex, Lsn, NodeId};
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
@@ -45,7 +45,8 @@ pub use status::{NodeStatus, Writers};
 /// from a seed. There are four kinds of methods:
 ///
 /// - **requests**: [`write`](Node::write) and [`read`](Node::read) admit or answer a request;
-/// - **events**: [`durable`](Node::durable), [`set_log_capacity`](Node::set_log_capacity),
+/// - **events**: [`receive_control`](Node::receive_control),
+///   [`set_log_capacity`](Node::set_log_capacity),
 ///   [`receive`](Node::receive), [`tick`](Node::tick) and similar methods only change state;
 /// - **output**: [`poll`](Node::poll) commits, applies, replies and sends, and [`seal`](Node::seal)
 ///   batches the writes of the turn;
@@ -115,9 +116,17 @@ impl Node {
         node
     }
 
-    /// Reports that all records up to `upto` are durable and synced.
-    pub fn durable(&mut self, upto: Lsn) {
-        self.machine.raft.log_mut().mark_durable(upto);
+    /// Handles a control frame of a member.
+    pub fn receive_control(&mut self, from: NodeId, frame: Control) {
+        let raft = &mut self.machine.raft;
+        match frame {
+            Control::Lease(lease) => {
+                if let Some(read_lease) = raft.read_lease() {
+                    read_lease.receive(from, lease);
+                }
+            }
+            Control::Durability(frame) => raft.sync_state_mut().receive_durability(from, frame),
+        }
     }
 
     /// Reports the guaranteed log capacity after the record at `written`, including the next
@@ -179,13 +188,11 @@ impl Node {
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
     /// [`poll`](Node::poll) must follow before any request.
     pub fn decide(&mut self) {
-        if self.config().fsync.level > Level::Always {
+        if self.config().fsync.may_confirm() {
             let (rules, demands_sync) =
                 (self.state().metadata.rules(), self.store().demands_sync());
             self.machine.raft.sync_state_mut().set_rules(rules, demands_sync);
-            if self.requests.awaits_copies() {
-                self.machine.raft.sync_state_mut().want_sync();
-            }
+            self.requests.request_syncs(&mut self.machine);
         }
         self.machine.raft.decide();
         self.follow_raft();

@@ -215,9 +215,7 @@ impl Node {
     #[inline]
     pub fn wait(&mut self, now: &Now, to: ReplyTo, wait: Wait) -> Result<Option<Copies>, Refusal> {
         let copies = self.requests.wait(&self.machine, now, to, wait);
-        if self.requests.awaits_copies() {
-            self.machine.raft.sync_state_mut().want_sync();
-        }
+        self.requests.request_syncs(&mut self.machine);
         copies
     }
 }

@@ -1,7 +1,7 @@
 //! Elections: campaigning, voting and stepping down.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::{Level, Message, Notice};
+use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
 use crate::raft::event::{EventKind, EventReason};
@@ -12,6 +12,7 @@ use crate::raft::log::EntryId;
 use crate::raft::outbox::Record;
 use crate::raft::receive::Violation;
 use crate::raft::role::RaftRole;
+use crate::raft::uncertainty::Ballot;
 use crate::raft::unsynced::Policy;
 use crate::raft::{Raft, Transition};
 use crate::time::{Instant, Now};
@@ -90,7 +91,7 @@ impl Raft {
             self.local.election_timer.retry_soon(self.local.now, &mut self.local.rng);
         }
         self.local.record_pre_vote(is_leader_dead);
-        self.local.election.become_pre_candidate(self.local.own_vote_level());
+        self.local.election.become_pre_candidate(self.local.own_ballot());
         self.local.transitions.push_back(Transition::LeaderLost);
         let (end, term) = (*self.local.log.end(), Term(self.local.election.term().0 + 1));
         let (last, last_term) = (end.index, end.term);
@@ -103,7 +104,7 @@ impl Raft {
     fn start_election(&mut self, reason: EventReason) {
         self.local.postpone_election();
         let vote_lsn = self.local.log.take_lsn();
-        self.local.election.become_candidate(vote_lsn, self.local.own_vote_level());
+        self.local.election.become_candidate(vote_lsn, self.local.own_ballot());
         self.begin_term();
         let (end, term) = (*self.local.log.end(), self.local.election.term());
         let (last, last_term) = (end.index, end.term);
@@ -232,8 +233,8 @@ impl Raft {
     ) {
         let is_free = term > self.local.election.term() && !self.has_live_leader();
         let (local, last) = (&mut self.local, EntryId { term: last_term, index: last });
-        match local.vote_level(last).filter(|_| is_free) {
-            Some(level) => local.send_vote(from, term, level, Notice::PreVote),
+        match local.ballot(last).filter(|_| is_free) {
+            Some(ballot) => local.send_pre_vote(from, term, ballot),
             None => {
                 let term = local.election.term();
                 local.send(from, Message::PreVoteReply { term, granted: false });
@@ -343,10 +344,10 @@ impl Local {
         last >= own
     }
 
-    pub(super) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term, level: Level) {
+    pub(super) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term, ballot: Ballot) {
         let is_pre_candidate = self.election.role() == RaftRole::PreCandidate;
         if is_pre_candidate && term == Term(self.election.term().0 + 1) {
-            self.election.grant(from, level);
+            self.election.grant(from, ballot);
         }
     }
 
@@ -358,7 +359,7 @@ impl Local {
         };
         inject_bug!(self, VotesTwice && self.election.voted_for().is_some(), is_free = true);
         let (term, last) = (self.election.term(), EntryId { term: last_term, index: last });
-        let Some(level) = self.vote_level(last).filter(|_| is_free) else {
+        let Some(ballot) = self.ballot(last).filter(|_| is_free) else {
             return self.send(from, Message::VoteReply { term, granted: false });
         };
         if self.election.voted_for() != Some(from) {
@@ -369,13 +370,13 @@ impl Local {
         self.postpone_election();
         // A new leader needs the voters' clocks before it seals its first batch.
         self.send_clock_now(from);
-        self.send_vote(from, term, level, Notice::Vote { claim: self.log.claim().index });
+        self.send_vote(from, term, ballot);
     }
 
     /// Handles a granted vote of the current term.
-    pub(super) fn on_vote_granted(&mut self, from: NodeId, level: Level) {
+    pub(super) fn on_vote_granted(&mut self, from: NodeId, ballot: Ballot) {
         if self.election.role() == RaftRole::Candidate {
-            self.election.grant(from, level);
+            self.election.grant(from, ballot);
         }
     }
 

@@ -1,9 +1,9 @@
 //! The leader's side: heartbeats, replication and commit.
 
-use kvorum_protocol::cluster_version::Rules;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Level, Message};
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Term};
@@ -339,7 +339,8 @@ impl Raft {
             return self.local.transitions.push_back(Transition::Connected);
         };
         let Some(progress) = leading.member_mut(member) else { return };
-        (progress.is_disconnected, progress.setting) = (false, None);
+        progress.is_disconnected = false;
+        progress.has_current_setting = false;
         progress.probe(self.local.now);
         self.local.send(member, leading.rounds.heartbeat(&self.local, member));
     }

@@ -357,13 +357,16 @@ impl Log {
         assert!(upto < self.next_lsn, "durable {upto}, but only {} was given out", self.next_lsn);
         assert!(upto >= self.durable_lsn, "durable positions never go back");
         (self.durable_lsn, self.synced_lsn) = (upto, synced);
+        while let Some((_, last)) = self.unsynced.pop_front_if(|(lsn, _)| *lsn <= synced) {
+            self.synced = last;
+        }
         while let Some(staged) = self.staged.pop_front_if(|staged| staged.lsn <= upto) {
             self.durable = staged.last_index;
             self.staged_bytes -= staged.bytes;
-            self.unsynced.push_back((staged.lsn, staged.last_index));
-        }
-        while let Some((_, last)) = self.unsynced.pop_front_if(|(lsn, _)| *lsn <= synced) {
-            self.synced = last;
+            match staged.lsn <= synced {
+                true => self.synced = staged.last_index,
+                false => self.unsynced.push_back((staged.lsn, staged.last_index)),
+            }
         }
         // Until this record is synced, other members rely on entries that only `former_end`
         // represents.
@@ -560,8 +563,12 @@ impl Log {
     /// Returns the last entry that was ever durable here and on which other members may rely.
     #[must_use]
     pub fn durable_claim(&self) -> EntryId {
-        let term = self.terms.term_at(self.durable).expect("durable entries are in the log");
-        EntryId { term, index: self.durable }.max(self.former_end)
+        self.claim_at(self.durable)
+    }
+
+    fn claim_at(&self, index: LogIndex) -> EntryId {
+        let term = self.terms.term_at(index).expect("durable entries are in the log");
+        EntryId { term, index }.max(self.former_end)
     }
 
     /// Returns the end of the last committed batch.
@@ -666,8 +673,7 @@ impl Log {
     /// may rely on all entries up to it.
     #[must_use]
     pub fn lost_until(&self) -> LogIndex {
-        let term = self.terms.term_at(self.synced).expect("synced entries are in the log");
-        let claim = EntryId { term, index: self.synced }.max(self.former_end);
+        let claim = self.claim_at(self.synced);
         if claim.index == self.synced { LogIndex(0) } else { claim.index }
     }
 

@@ -98,6 +98,7 @@ pub(crate) use space::Excessive;
 pub(crate) use stall::BYTES_PER_TIMEOUT;
 pub use terms::Terms;
 pub use transfer::TransferError;
+pub use uncertainty::Ballot;
 pub(crate) use unsynced::UNSYNCED_ENTRIES_MAX;
 pub use unsynced::{SyncSetting, SyncState};
 
@@ -117,14 +118,6 @@ pub(crate) struct RaftConfig {
     pub(crate) quorums: [Quorum; 2],
     pub(crate) fsync: SyncSetting,
     pub(crate) unsynced_entries_max: u32,
-}
-
-impl RaftConfig {
-    /// Whether the log is written before it is synced.
-    #[inline]
-    fn may_confirm(&self) -> bool {
-        self.fsync.level > Level::Always
-    }
 }
 
 /// The durable state from which a member starts.
@@ -250,8 +243,7 @@ impl Raft {
             None if self.local.election.vote_lsn() > self.local.log.durable_lsn() => Instant::NEVER,
             None => self.local.election_timer.deadline().unwrap_or_default(),
         };
-        let flag = self.local.flag.deadline(self.local.wanted_level(), self.local.now);
-        of_role.min(self.local.health.deadline()).min(self.local.syncs.deadline()).min(flag)
+        of_role.min(self.local.health.deadline()).min(self.local.sync_deadline())
     }
 
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.

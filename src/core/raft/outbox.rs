@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use kvorum_protocol::peer::{Durability, Lease, Message, SnapshotChunk};
+use kvorum_protocol::peer::{Control, Durability, Message, SnapshotChunk};
 use kvorum_protocol::{Batch, LogIndex, Lsn, NodeId, Term};
 
 use crate::raft::log::LogEnd;
@@ -92,8 +92,7 @@ pub struct SnapshotPart {
 pub(crate) struct Ready {
     pub(crate) records: Vec<(Lsn, Record)>,
     pub(crate) messages: Vec<(NodeId, Message)>,
-    pub(crate) leases: Vec<(NodeId, Lease)>,
-    pub(crate) notices: Vec<(NodeId, Durability)>,
+    pub(crate) controls: Vec<(NodeId, Control)>,
     pub(crate) fetches: Vec<Fetch>,
     pub(crate) snapshot_fetches: Vec<SnapshotFetch>,
     /// Snapshot chunks received from the leader.
@@ -107,7 +106,7 @@ pub(super) struct Outbox {
     /// Messages held, in order, until the record at the given LSN is durable.
     gated: VecDeque<(Lsn, NodeId, Message)>,
     /// DURABILITY frames, which are held in the same way.
-    pub(super) notices: VecDeque<(Lsn, NodeId, Durability)>,
+    notices: VecDeque<(Lsn, NodeId, Durability)>,
     /// The members with an outstanding [`Fetch`].
     pub(super) log_fetches: BTreeSet<NodeId>,
     /// The members with an outstanding [`SnapshotFetch`].
@@ -133,6 +132,14 @@ impl Outbox {
         self.gated.push_back((gate, to, message));
     }
 
+    /// Queues a frame that may be sent once the record at `gate` is durable.
+    pub(super) fn notify(&mut self, to: NodeId, frame: Durability, gate: Lsn) {
+        if self.notices.len() == GATED_MAX {
+            self.notices.pop_front();
+        }
+        self.notices.push_back((gate, to, frame));
+    }
+
     /// Drops the held messages, which a new term makes obsolete.
     pub(super) fn drop_gated(&mut self) {
         self.gated.clear();
@@ -145,8 +152,7 @@ impl Outbox {
             self.ready.messages.push((to, message));
         }
         while let Some((_, to, frame)) = self.notices.pop_front_if(|held| held.0 <= durable) {
-            self.ready.notices.push((to, frame));
+            self.ready.controls.push((to, Control::Durability(frame)));
         }
-        self.notices.drain(..self.notices.len().saturating_sub(GATED_MAX));
     }
 }

@@ -93,8 +93,10 @@ pub struct Progress {
     pub(super) level: Level,
     /// The last matching index that it has synced.
     pub synced: LogIndex,
-    /// The level of its `--fsync`, once it has responded on this connection.
+    /// The level of its `--fsync`, once it has responded.
     pub(super) setting: Option<Level>,
+    /// Whether that was on this connection. A restart may have changed the setting.
+    pub(super) has_current_setting: bool,
     /// The ID and the target of its [uncertain](super::uncertainty) process.
     pub(super) recovery: Option<(u64, LogIndex)>,
     pub(super) sent_policy: Option<Durability>,
@@ -145,6 +147,7 @@ impl Progress {
             level: Level::Always,
             synced: LogIndex(0),
             setting: None,
+            has_current_setting: false,
             recovery: None,
             sent_policy: None,
             round: 0,
@@ -340,7 +343,10 @@ impl Progress {
 
     /// Records an acknowledgement. Reordered ones never move the progress back.
     pub fn acknowledge(&mut self, matched: LogIndex, durable: LogIndex, now: Instant) {
-        self.setting.get_or_insert(Level::Always);
+        // A DURABILITY frame follows, unless the setting is `always`.
+        if !std::mem::replace(&mut self.has_current_setting, true) {
+            self.setting = Some(Level::Always);
+        }
         if matched > self.matched || durable > self.durable {
             (self.moved_at, self.backoff) = (now, 1);
         }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::Rules;
-use kvorum_protocol::peer::Lease;
+use kvorum_protocol::peer::{Control, Lease};
 
 use crate::raft::Raft;
 use crate::raft::leading::Leading;
@@ -102,7 +102,11 @@ impl Leading {
             duration_ms: milliseconds(duration),
         };
         let voters = self.members.iter().filter(|it| it.is_voter);
-        local.outbox.ready.leases.extend(voters.map(|member| (member.id, request)));
+        local
+            .outbox
+            .ready
+            .controls
+            .extend(voters.map(|member| (member.id, Control::Lease(request))));
     }
 }
 
@@ -147,13 +151,13 @@ impl ReadLease<'_> {
             raft.local.promise_end = Some(now.monotonic.after(duration));
             let duration_ms = request.duration_ms.min(milliseconds(duration));
             let promise = Lease { is_promise: true, duration_ms, ..request };
-            raft.local.outbox.ready.leases.push((leader, promise));
+            raft.local.outbox.ready.controls.push((leader, Control::Lease(promise)));
         }
     }
 
     /// Handles a LEASE frame. It changes neither the term nor the leader: the heartbeat before it
     /// does that.
-    pub fn receive(self, from: NodeId, lease: Lease) {
+    pub(crate) fn receive(self, from: NodeId, lease: Lease) {
         let ReadLease { raft, duration: own } = self;
         if lease.term != raft.term() {
             return;

@@ -2,11 +2,12 @@
 //! calls the handler.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::{Level, Message};
+use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
 use crate::raft::local::Local;
 use crate::raft::log::EntryId;
+use crate::raft::uncertainty::Ballot;
 use crate::raft::{ANNOUNCEMENT_ID, Raft};
 use crate::time::Now;
 
@@ -58,7 +59,7 @@ impl Raft {
                 return Ok(false);
             }
             Message::PreVoteReply { term, granted: true } => {
-                self.local.on_pre_vote_granted(from, term, Level::Always);
+                self.local.on_pre_vote_granted(from, term, Ballot::default());
                 return Ok(false);
             }
             // A node that was partitioned must not depose a working leader.
@@ -94,7 +95,7 @@ impl Raft {
                 self.local.on_vote_request(from, last, last_term);
             }
             Message::VoteReply { granted: true, .. } => {
-                self.local.on_vote_granted(from, Level::Always)
+                self.local.on_vote_granted(from, Ballot::default())
             }
             Message::VoteReply { granted: false, .. } => self.local.on_vote_rejected(from),
             Message::AppendReject { prev, hint, hint_term, is_repaired, .. } => {

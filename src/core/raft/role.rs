@@ -5,6 +5,7 @@ use kvorum_protocol::peer::Level;
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
 
 use crate::raft::quorum::majority;
+use crate::raft::uncertainty::Ballot;
 use crate::refusal::Refusal;
 
 /// The role of a node in its current term.
@@ -55,11 +56,13 @@ pub struct Election {
     /// durable, because a vote lost in a crash could be cast twice.
     vote_lsn: Lsn,
     role: RaftRole,
+    /// The last term in which this process was the leader.
+    led_term: Option<Term>,
     /// The leader of the current term, if known.
     leader: Option<NodeId>,
     /// The voters that granted the (pre-)vote, including this node, with their
     /// [uncertainty](super::uncertainty). No duplicates.
-    granted: Vec<(NodeId, Level)>,
+    granted: Vec<(NodeId, Ballot)>,
     /// The voters that rejected the vote. No duplicates.
     refused: Vec<NodeId>,
     /// The members whose process is known to be dead. No duplicates.
@@ -81,6 +84,7 @@ impl Election {
             voted_for,
             vote_lsn: Lsn(0),
             role: RaftRole::Learner,
+            led_term: None,
             leader: None,
             granted: Vec::new(),
             refused: Vec::new(),
@@ -96,19 +100,19 @@ impl Election {
         if self.may_campaign() { RaftRole::Follower } else { RaftRole::Learner }
     }
 
-    /// Starts a pre-vote. `level` is the uncertainty of this node's own vote.
-    pub fn become_pre_candidate(&mut self, level: Level) {
+    /// Starts a pre-vote. `ballot` is this node's own vote.
+    pub(super) fn become_pre_candidate(&mut self, ballot: Ballot) {
         assert!(self.may_campaign() && !self.is_leader());
         self.role = RaftRole::PreCandidate;
         self.leader = None;
         self.granted.clear();
         self.refused.clear();
-        self.grant(self.id, level);
+        self.grant(self.id, ballot);
     }
 
     /// Starts an election: the next term, with its vote for itself. The caller writes both as the
     /// record at `vote_lsn`.
-    pub fn become_candidate(&mut self, vote_lsn: Lsn, level: Level) {
+    pub(super) fn become_candidate(&mut self, vote_lsn: Lsn, ballot: Ballot) {
         assert!(self.may_campaign() && !self.is_leader());
         self.term = Term(self.term.0 + 1);
         self.voted_for = Some(self.id);
@@ -117,13 +121,13 @@ impl Election {
         self.leader = None;
         self.granted.clear();
         self.refused.clear();
-        self.grant(self.id, level);
+        self.grant(self.id, ballot);
     }
 
     /// Records a granted vote. Idempotent.
-    pub fn grant(&mut self, voter: NodeId, level: Level) {
+    pub fn grant(&mut self, voter: NodeId, ballot: Ballot) {
         if self.voters.contains(&voter) && !self.has_vote_of(voter) {
-            self.granted.push((voter, level));
+            self.granted.push((voter, ballot));
         }
     }
 
@@ -173,13 +177,19 @@ impl Election {
     /// Whether the votes prove that this node has all committed entries. Without uncertain voters,
     /// any majority does.
     pub fn has_quorum(&self) -> bool {
-        let count = |max| self.granted.iter().filter(|(_, level)| *level <= max).count();
+        let count = |max| self.granted.iter().filter(|(_, it)| it.level <= max).count();
         count(Level::Replicated) >= majority(self.voters.len()) && count(Level::Always) > 0
     }
 
-    /// Whether a quorum or all voters have granted their votes.
+    /// Returns the former ends of the repaired voters that have voted for a shorter log.
+    pub(super) fn claims(&self) -> impl Iterator<Item = LogIndex> {
+        self.granted.iter().map(|(_, it)| it.claim).filter(|claim| claim.0 > 0)
+    }
+
+    /// Whether a quorum has granted its votes, or all voters, with a minority of claims.
     pub fn is_granted(&self) -> bool {
-        self.has_quorum() || self.votes() >= self.voters.len().max(1)
+        let all = self.voters.len();
+        self.has_quorum() || self.votes() >= all.max(1) && self.claims().count() < majority(all)
     }
 
     /// Becomes the leader. `first_index` is the no-op that the caller appends.
@@ -187,6 +197,12 @@ impl Election {
         assert!(self.role == RaftRole::Candidate && self.is_granted());
         self.role = RaftRole::Leader { first_index };
         self.leader = Some(self.id);
+        self.led_term = Some(self.term);
+    }
+
+    /// Whether `term` is the last one in which this process was the leader.
+    pub fn has_led(&self, term: Term) -> bool {
+        self.led_term == Some(term)
     }
 
     /// Becomes a follower or learner in the current term.
@@ -333,13 +349,13 @@ mod tests {
     fn a_majority_elects() {
         for (count, needed) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)] {
             let mut election = Election::new(NodeId(1), voters(count), Term(4), None);
-            election.become_candidate(Lsn(1), Level::Always);
+            election.become_candidate(Lsn(1), Ballot::default());
             assert_eq!((election.term(), election.voted_for()), (Term(5), Some(NodeId(1))));
             for voter in 2..=count {
                 let votes = voter - 1;
                 assert_eq!(election.is_granted(), votes >= needed, "{votes} of {count}");
-                election.grant(NodeId(voter), Level::Always);
-                election.grant(NodeId(voter), Level::Always);
+                election.grant(NodeId(voter), Ballot::default());
+                election.grant(NodeId(voter), Ballot::default());
             }
             assert!(election.is_granted());
         }
@@ -349,13 +365,13 @@ mod tests {
     fn a_dead_voter_counts_as_a_rejection() {
         let mut election = Election::new(NodeId(1), voters(3), Term(4), None);
         election.lose(NodeId(3));
-        election.become_candidate(Lsn(1), Level::Always);
+        election.become_candidate(Lsn(1), Ballot::default());
         assert!(!election.is_refused());
         election.refuse(NodeId(2));
         assert!(election.is_refused());
         election.find(NodeId(3));
         assert!(!election.is_refused());
-        election.grant(NodeId(3), Level::Always);
+        election.grant(NodeId(3), Ballot::default());
         election.lose(NodeId(3));
         assert!(election.is_granted() && !election.is_refused(), "its vote was given");
     }
@@ -366,18 +382,18 @@ mod tests {
         assert_eq!(election.role(), RaftRole::Learner);
         election.set_voters(voters(3), false);
         assert_eq!(election.role(), RaftRole::Follower);
-        election.become_candidate(Lsn(1), Level::Always);
-        election.grant(NodeId(1), Level::Always);
+        election.become_candidate(Lsn(1), Ballot::default());
+        election.grant(NodeId(1), Ballot::default());
         election.become_leader(LogIndex(1));
         election.set_voters(voters(2), true);
         assert!(election.is_leader() && !election.is_voter());
         election.become_follower(None);
         assert_eq!(election.role(), RaftRole::Follower);
         // It may still become the leader, with the votes of the others.
-        election.become_candidate(Lsn(2), Level::Always);
-        election.grant(NodeId(1), Level::Always);
+        election.become_candidate(Lsn(2), Ballot::default());
+        election.grant(NodeId(1), Ballot::default());
         assert!(!election.is_granted());
-        election.grant(NodeId(2), Level::Always);
+        election.grant(NodeId(2), Ballot::default());
         assert!(election.is_granted());
         election.become_follower(None);
         election.set_voters(voters(2), false);
@@ -387,8 +403,8 @@ mod tests {
     #[test]
     fn votes_of_non_members_and_learners_do_not_count() {
         let mut election = Election::new(NodeId(1), voters(3), Term(0), None);
-        election.become_candidate(Lsn(1), Level::Always);
-        election.grant(NodeId(9), Level::Always);
+        election.become_candidate(Lsn(1), Ballot::default());
+        election.grant(NodeId(9), Ballot::default());
         assert!(!election.is_granted());
         let learner = Election::new(NodeId(9), voters(3), Term(0), None);
         assert_eq!(learner.role(), RaftRole::Learner);

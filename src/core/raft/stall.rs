@@ -77,7 +77,7 @@ impl Leading {
                 matches!(it, LogDiskFull | LogDiskStalled | DiskTooSmall | ReplicationPaused)
             })
         };
-        let working = Vec::from_iter(self.live_voters(local).filter(stores_entries));
+        let working = Vec::from_iter(self.certain_voters(local).filter(stores_entries));
         let best = working.iter().max_by_key(|member| member.matched).map(|member| member.id);
         let Some(best) = best.filter(|_| working.len() >= majority(local.election.voters().len()))
         else {

@@ -1,6 +1,7 @@
 //! Elections and replication among three members, without a state machine.
 
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
+use kvorum_protocol::peer::Control;
 use kvorum_protocol::{Command, Member, Op, Role, cluster_version};
 
 use super::*;
@@ -13,22 +14,31 @@ struct Cluster {
     isolated: Option<NodeId>,
     /// The members whose records do not become durable.
     stalled: Vec<NodeId>,
+    /// The members whose records become durable, but are not synced.
+    unsynced: Vec<NodeId>,
 }
 
 const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+const RELAXED: SyncSetting =
+    SyncSetting { level: Level::Relaxed, interval: Some(Duration::from_millis(200)) };
+
+fn lists(learner: Option<NodeId>) -> Vec<(LogIndex, MemberList)> {
+    let member = |id| Member {
+        id,
+        role: if Some(id) == learner { Role::Learner } else { Role::Voter },
+        client: format!("client:{id}"),
+        peer: format!("peer:{id}"),
+    };
+    vec![(LogIndex(0), MemberList::new(IDS.map(member).into()).unwrap())]
+}
 
 fn start(id: NodeId) -> Raft {
     start_with(id, SyncSetting::default(), Stored::default())
 }
 
 fn start_with(id: NodeId, fsync: SyncSetting, stored: Stored) -> Raft {
-    let member = |id| Member {
-        id,
-        role: Role::Voter,
-        client: format!("client:{id}"),
-        peer: format!("peer:{id}"),
-    };
-    let lists = vec![(LogIndex(0), MemberList::new(IDS.map(member).into()).unwrap())];
+    let lists = if stored.lists.is_empty() { lists(None) } else { stored.lists.clone() };
     let config = RaftConfig {
         id,
         heartbeat: Duration::from_millis(50),
@@ -48,11 +58,14 @@ fn start_with(id: NodeId, fsync: SyncSetting, stored: Stored) -> Raft {
 }
 
 impl Cluster {
+    fn new(start: impl FnMut(NodeId) -> Raft) -> Cluster {
+        let (now, isolated, stalled, unsynced) = Default::default();
+        Cluster { members: IDS.map(start).into(), now, isolated, stalled, unsynced }
+    }
+
     /// Starts the members, and waits for the first election.
     fn elected() -> Cluster {
-        let members = IDS.map(start).into();
-        let mut cluster =
-            Cluster { members, now: Now::default(), isolated: None, stalled: Vec::new() };
+        let mut cluster = Cluster::new(start);
         cluster.run();
         cluster
     }
@@ -75,6 +88,7 @@ impl Cluster {
 
     fn turn(&mut self, id: NodeId) {
         let (now, isolated, is_stalled) = (self.now, self.isolated, self.stalled.contains(&id));
+        let is_unsynced = self.unsynced.contains(&id);
         let raft = self.member(id);
         raft.tick(&now);
         raft.decide();
@@ -92,8 +106,10 @@ impl Cluster {
         } else {
             raft.acknowledge();
         }
-        if !is_stalled && let Some((lsn, _)) = std::mem::take(&mut raft.ready().records).pop() {
-            raft.log_mut().mark_durable(lsn);
+        if !is_stalled {
+            raft.ready().records.clear();
+            let (last, synced) = (raft.log().last_lsn(), raft.log().synced_lsn());
+            raft.log_mut().mark_stored(last, if is_unsynced { synced } else { last });
         }
         for (to, message) in std::mem::take(&mut raft.ready().messages) {
             let is_lost = isolated == Some(id) || isolated == Some(to);
@@ -101,7 +117,8 @@ impl Cluster {
                 self.member(to).step(id, message).unwrap();
             }
         }
-        for (to, frame) in std::mem::take(&mut self.member(id).ready().notices) {
+        for (to, frame) in std::mem::take(&mut self.member(id).ready().controls) {
+            let Control::Durability(frame) = frame else { panic!("no member has a read lease") };
             if isolated != Some(id) && isolated != Some(to) {
                 self.member(to).sync_state_mut().receive_durability(id, frame);
             }
@@ -338,8 +355,7 @@ fn after_a_power_failure_a_repaired_voter_takes_part_only_in_a_unanimous_electio
             let log = LogStart { former_end, ..LogStart::default() };
             start_with(id, SyncSetting::default(), Stored { log, term, flag, ..Stored::default() })
         };
-        let (members, isolated) = (IDS.map(start).into(), Some(IDS[2]));
-        let mut cluster = Cluster { members, now: Now::default(), isolated, stalled: Vec::new() };
+        let mut cluster = Cluster { isolated: Some(IDS[2]), ..Cluster::new(start) };
         connect_all(&mut cluster);
         cluster.run();
         assert_eq!(cluster.followers(), IDS, "the missing voter may have the lost entries");
@@ -355,9 +371,7 @@ fn after_a_power_failure_a_repaired_voter_takes_part_only_in_a_unanimous_electio
 
 #[test]
 fn the_interval_starts_at_the_first_unsynced_entry_and_the_flag_outlasts_the_sync() {
-    let fsync = SyncSetting { level: Level::Relaxed, interval: Some(Duration::from_millis(200)) };
-    let members = IDS.map(|id| start_with(id, fsync, Stored::default())).into();
-    let mut cluster = Cluster { members, now: Now::default(), isolated: None, stalled: Vec::new() };
+    let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
     connect_all(&mut cluster);
     cluster.run();
     let leader = cluster.leader();
@@ -380,4 +394,104 @@ fn the_interval_starts_at_the_first_unsynced_entry_and_the_flag_outlasts_the_syn
         cluster.member(leader).sync_state_mut().take_flag_request(),
         Some(DirtyFlag::default())
     );
+}
+
+#[test]
+fn a_learner_gets_no_entry_before_the_leader_has_synced_the_first_one_of_its_term() {
+    let [voters @ .., learner] = IDS;
+    let stored = || Stored { lists: lists(Some(learner)), ..Stored::default() };
+    let start = |id| start_with(id, RELAXED, stored());
+    let mut cluster = Cluster { unsynced: voters.into(), ..Cluster::new(start) };
+    connect_all(&mut cluster);
+    cluster.run();
+    let ends = IDS.map(|id| cluster.member(id).log().end().index.0);
+    assert_eq!(ends, [1, 1, 0]);
+    cluster.unsynced.clear();
+    cluster.run();
+    let leader = cluster.leader();
+    cluster.assert_converged(leader);
+}
+
+#[test]
+fn a_leader_whose_syncs_stall_hands_over_although_it_still_writes() {
+    let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
+    connect_all(&mut cluster);
+    cluster.run();
+    let leader = cluster.leader();
+    cluster.unsynced = vec![leader];
+    let index = cluster.propose(leader);
+    cluster.run_for(Duration::from_millis(100));
+    assert_eq!(cluster.member(leader).log().durable(), index);
+    assert!(cluster.member(leader).sync_state_mut().take_sync_request().is_some());
+    cluster.run();
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn an_uncertain_voter_does_not_count_for_a_read_quorum() {
+    for is_certain in [false, true] {
+        let flag = DirtyFlag { level: Level::Relaxed, is_certain };
+        let mut raft = start_with(IDS[0], RELAXED, Stored { flag, ..Stored::default() });
+        let request = Message::DurableRequest { term: Term(0), id: 7 };
+        if raft.accept(&Now::default(), IDS[1], &request).unwrap() {
+            raft.step(IDS[1], request).unwrap();
+        }
+        let is_reply = |it: &(_, Message)| matches!(it.1, Message::DurableReply { id: 7, .. });
+        assert_eq!(raft.ready().messages.iter().any(is_reply), is_certain);
+    }
+}
+
+#[test]
+fn a_majority_of_repaired_voters_elects_no_leader_without_their_entries() {
+    let (term, index) = (Term(1), LogIndex(5000));
+    let mut cluster = Cluster::new(|id| {
+        let former_end = if id == IDS[2] { EntryId::default() } else { EntryId { term, index } };
+        let flag = DirtyFlag { level: Level::Replicated, is_certain: false };
+        let log = LogStart { former_end, ..LogStart::default() };
+        start_with(id, SyncSetting::default(), Stored { log, term, flag, ..Stored::default() })
+    });
+    connect_all(&mut cluster);
+    cluster.run();
+    assert_eq!(cluster.followers(), IDS);
+    assert_eq!(IDS.map(|id| cluster.member(id).term()), [term; 3]);
+}
+
+#[test]
+fn a_stalled_leader_stays_while_its_successor_would_need_an_uncertain_vote() {
+    let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
+    connect_all(&mut cluster);
+    cluster.run();
+    let (leader, uncertain) = (cluster.leader(), cluster.followers()[0]);
+    cluster.unsynced = vec![leader];
+    cluster.propose(leader);
+    cluster.run_for(Duration::from_millis(100));
+    assert!(cluster.member(leader).sync_state_mut().take_sync_request().is_some());
+    // Its sync is ahead of the leader's, but does not reach its target.
+    cluster.unsynced.push(uncertain);
+    cluster.propose(leader);
+    cluster.run_for(Duration::from_millis(100));
+    cluster.member(uncertain).local.uncertainty.since_start = Some((Level::Relaxed, 1));
+    cluster.run();
+    assert_eq!(cluster.leader(), leader);
+    cluster.unsynced.pop();
+    cluster.run();
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn the_safer_setting_of_a_voter_outlasts_a_new_connection() {
+    let setting = |id| if id == IDS[2] { SyncSetting::default() } else { RELAXED };
+    let start = |id| start_with(id, setting(id), Stored::default());
+    let mut cluster = Cluster { isolated: Some(IDS[2]), ..Cluster::new(start) };
+    connect_all(&mut cluster);
+    for (isolated, level) in
+        [(Some(IDS[2]), Level::Relaxed), (None, Level::Always), (Some(IDS[2]), Level::Always)]
+    {
+        cluster.isolated = isolated;
+        let now = cluster.now;
+        IDS[..2].iter().for_each(|id| cluster.member(*id).member_connected(&now, IDS[2]));
+        cluster.run();
+        let leader = cluster.leader();
+        assert_eq!(cluster.member(leader).sync_state().level(), level);
+    }
 }

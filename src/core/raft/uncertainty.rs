@@ -18,6 +18,7 @@
 //! A repaired voter normally votes as if it still had its lost entries. After a power failure, no
 //! log may have them. So while any voter is known to be uncertain, it also votes and campaigns with
 //! its actual log, which counts only towards a unanimous win. The gap then covers its former end.
+//! Such votes must be a minority, so that an entry which a majority has synced is never dropped.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +47,15 @@ pub(super) struct Uncertainty {
     contacts: BTreeMap<NodeId, Instant>,
     /// Whether an uncertain voter has sent a frame since this member last had a leader.
     pub has_uncertain_peer: bool,
-    /// The highest index that a voter has had before a repair.
-    pub claimed: LogIndex,
+}
+
+/// The limits of a granted vote or pre-vote. An ordinary one has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ballot {
+    /// The level at which the voter may have lost entries.
+    pub level: Level,
+    /// The end of the voter's log before a repair, if the candidate lacks that entry. Otherwise 0.
+    pub claim: LogIndex,
 }
 
 impl Uncertainty {
@@ -77,25 +85,36 @@ impl Uncertainty {
 }
 
 impl Local {
-    /// Returns the level of the vote for a candidate whose log ends with `last`, or `None` if that
-    /// log is not up to date (Raft paper, section 5.4.1).
-    pub(super) fn vote_level(&self, last: EntryId) -> Option<Level> {
+    /// Returns the vote for a candidate whose log ends with `last`, or `None` if that log is not up
+    /// to date (Raft paper, section 5.4.1).
+    pub(super) fn ballot(&self, last: EntryId) -> Option<Ballot> {
         let level = self.uncertainty.level();
         inject_bug!(self, UncertainVoteCounts, level = Level::Always);
         if self.is_up_to_date(last) {
-            return Some(level);
+            return Some(Ballot { level, claim: LogIndex(0) });
         }
-        (self.uncertainty.exists() && last >= self.log.end().id()).then_some(Level::Relaxed)
+        let ballot = Ballot { level: Level::Relaxed, claim: self.log.claim().index };
+        (self.uncertainty.exists() && last >= self.log.end().id()).then_some(ballot)
     }
 
-    /// Grants a vote, or with [`Notice::PreVote`] a pre-vote for `term`.
-    pub(super) fn send_vote(&mut self, to: NodeId, term: Term, level: Level, notice: Notice) {
-        match (level, notice) {
-            (Level::Always, Notice::Vote { .. }) => {
-                self.send(to, Message::VoteReply { term, granted: true })
-            }
-            (Level::Always, _) => self.send(to, Message::PreVoteReply { term, granted: true }),
-            _ => self.notify(to, Durability { term, level, notice }),
+    /// Grants a vote.
+    pub(super) fn send_vote(&mut self, to: NodeId, term: Term, Ballot { level, claim }: Ballot) {
+        match level {
+            Level::Always => self.send(to, Message::VoteReply { term, granted: true }),
+            _ => self.notify(to, Durability { term, level, notice: Notice::Vote { claim } }),
+        }
+    }
+
+    /// Grants a pre-vote for `term`.
+    pub(super) fn send_pre_vote(
+        &mut self,
+        to: NodeId,
+        term: Term,
+        Ballot { level, claim }: Ballot,
+    ) {
+        match level {
+            Level::Always => self.send(to, Message::PreVoteReply { term, granted: true }),
+            _ => self.notify(to, Durability { term, level, notice: Notice::PreVote { claim } }),
         }
     }
 
@@ -115,18 +134,20 @@ impl Local {
         }
     }
 
-    /// Returns the level of a candidate's vote for itself.
-    pub(super) fn own_vote_level(&self) -> Level {
-        self.vote_level(self.log.end().id()).unwrap_or_default()
+    /// Returns a candidate's vote for itself.
+    pub(super) fn own_ballot(&self) -> Ballot {
+        self.ballot(self.log.end().id()).unwrap_or_default()
     }
 
     /// On a candidate that has won without a quorum, skips the versions that may have been issued.
     pub(super) fn skip_lost_entries(&mut self) {
         inject_bug!(self, NoGapAfterLoss, return);
         let (term, last) = (self.election.term(), self.log.end().index);
-        self.events.record(term, EventKind::WritesMayBeLost(last), EventReason::PowerFailure);
-        let repaired =
-            self.uncertainty.claimed.max(self.log.claim().index).0.saturating_sub(last.0);
+        let repaired = self.election.claims().max().unwrap_or_default().0.saturating_sub(last.0);
+        // A leader has all entries of its term, and no voter has synced one of a later term.
+        if repaired > 0 || !self.election.has_led(self.log.end().term) {
+            self.events.record(term, EventKind::WritesMayBeLost(last), EventReason::PowerFailure);
+        }
         let count = repaired.try_into().unwrap_or(u32::MAX);
         let gap = self.log.skip(term, self.config.unsynced_entries_max.saturating_add(count));
         self.keep_record(gap);

@@ -39,6 +39,7 @@ use crate::raft::local::Local;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::{majority, reached_by};
 use crate::raft::role::RaftRole;
+use crate::raft::uncertainty::Ballot;
 use crate::time::Instant;
 
 /// The bound of rule 3. It must be equal on all members, of all releases.
@@ -54,6 +55,14 @@ pub struct SyncSetting {
     pub level: Level,
     /// At [`Level::Relaxed`], the longest time until it syncs an entry. Otherwise it syncs at once.
     pub interval: Option<Duration>,
+}
+
+impl SyncSetting {
+    /// Whether the member writes its log before it syncs it.
+    #[inline]
+    pub(crate) fn may_confirm(&self) -> bool {
+        self.level > Level::Always
+    }
 }
 
 /// A member's state of the current term.
@@ -81,12 +90,6 @@ pub(super) struct Syncs {
     is_allowed: bool,
     /// Whether the applied state demands a sync of all entries.
     is_demanded: bool,
-}
-
-impl Syncs {
-    pub fn deadline(&self) -> Instant {
-        self.due_at.unwrap_or(Instant::NEVER)
-    }
 }
 
 impl Local {
@@ -129,7 +132,17 @@ impl Local {
     /// Whether this member can lose entries that it has sent or confirmed, and then be uncertain.
     #[inline]
     pub(super) fn is_buffered(&self) -> bool {
-        self.config.may_confirm() || self.flag.level() > Level::Always
+        self.config.fsync.may_confirm() || self.flag.level() > Level::Always
+    }
+
+    /// Returns the next time at which a sync or a change of the flag is due.
+    #[inline]
+    pub(super) fn sync_deadline(&self) -> Instant {
+        if !self.is_buffered() {
+            return Instant::NEVER;
+        }
+        let flag = self.flag.deadline(self.wanted_level(), self.now);
+        self.syncs.due_at.map_or(flag, |at| at.min(flag))
     }
 
     /// Whether the state demands a sync of all entries, or may once the barrier is applied.
@@ -144,7 +157,7 @@ impl Local {
 
     /// Sends a frame as soon as the current term and vote are durable.
     pub(super) fn notify(&mut self, to: NodeId, frame: Durability) {
-        self.outbox.notices.push_back((self.election.vote_lsn(), to, frame));
+        self.outbox.notify(to, frame, self.election.vote_lsn());
     }
 }
 
@@ -264,7 +277,11 @@ impl SyncState<&Raft> {
     /// Returns the level at which the leader commits, as far as this member knows.
     #[must_use]
     pub fn level(&self) -> Level {
-        self.0.local.policy.level.min(self.0.local.config.fsync.level)
+        let local = &self.0.local;
+        match local.syncs.is_demanded {
+            true => Level::Always,
+            false => local.policy.level.min(local.config.fsync.level),
+        }
     }
 
     /// Returns the last index that at least `voters` voters hold as durably as the level requires.
@@ -285,7 +302,7 @@ impl SyncState<&Raft> {
     pub(crate) fn awaits_first_ack(&self) -> bool {
         let own = self.0.local.log.durable();
         self.0.leading.as_ref().is_some_and(|leading| {
-            !self.0.local.config.may_confirm()
+            !self.0.local.config.fsync.may_confirm()
                 && leading.members.iter().any(|member| member.is_voter)
                 && leading.members.iter().all(|member| member.durable <= own)
                 && !leading.members.iter().any(|member| member.awaits_announcement(&self.0.local))
@@ -298,7 +315,8 @@ impl SyncState<&mut Raft> {
     /// Updates the level, the certainty and the dirty flag. It precedes every confirmation.
     pub(super) fn update_durability(&mut self) {
         let local = &mut self.0.local;
-        if let Some(leading) = self.0.leading.as_ref().filter(|_| local.config.may_confirm()) {
+        if let Some(leading) = self.0.leading.as_ref().filter(|_| local.config.fsync.may_confirm())
+        {
             local.policy.level = leading.choose_level(local);
             let has_learner = leading.members.iter().any(|it| !it.is_voter && local.is_recent(it));
             let wanted = match local.syncs_everything() {
@@ -313,19 +331,18 @@ impl SyncState<&mut Raft> {
     }
 
     /// Handles a DURABILITY frame. It changes neither the term nor the leader.
-    pub fn receive_durability(&mut self, from: NodeId, frame: Durability) {
+    pub(crate) fn receive_durability(&mut self, from: NodeId, frame: Durability) {
         let (local, Durability { term, level, notice }) = (&mut self.0.local, frame);
         local.events.on_message(local.election.term(), from);
         local.uncertainty.has_uncertain_peer |= local.election.leader().is_none()
             && !matches!(notice, Notice::Policy { .. } | Notice::Progress { start: 0, .. });
         local.uncertainty.note_contact(from, local.now);
         match (notice, &mut self.0.leading) {
-            (Notice::PreVote, _) => local.on_pre_vote_granted(from, term, level),
-            _ if term != local.election.term() => {}
-            (Notice::Vote { claim }, _) => {
-                local.uncertainty.claimed = local.uncertainty.claimed.max(claim);
-                local.on_vote_granted(from, level);
+            (Notice::PreVote { claim }, _) => {
+                local.on_pre_vote_granted(from, term, Ballot { level, claim })
             }
+            _ if term != local.election.term() => {}
+            (Notice::Vote { claim }, _) => local.on_vote_granted(from, Ballot { level, claim }),
             (Notice::Progress { .. }, Some(leading)) => leading.on_progress(local, from, frame),
             (Notice::Policy { wanted, start, target }, None) => {
                 (local.policy.level, local.policy.wanted) =
@@ -361,7 +378,8 @@ impl SyncState<&mut Raft> {
     pub fn take_sync_request(&mut self) -> Option<Lsn> {
         let local = &mut self.0.local;
         let (last, synced) = (local.log.last_lsn(), local.log.synced());
-        if !local.config.may_confirm() || last <= local.syncs.requested.max(local.log.synced_lsn())
+        if !local.config.fsync.may_confirm()
+            || last <= local.syncs.requested.max(local.log.synced_lsn())
         {
             local.syncs.due_at = None;
             return None;
@@ -373,7 +391,7 @@ impl SyncState<&mut Raft> {
             || local.uncertainty.start() != 0
             || local.policy.wanted > synced
             || local.log.end().index.0.saturating_sub(synced.0) > lag_max.into()
-            || local.syncs.deadline() <= local.now;
+            || local.syncs.due_at.is_some_and(|at| at <= local.now);
         is_due.then(|| {
             (local.syncs.requested, local.syncs.due_at) = (last, None);
             last

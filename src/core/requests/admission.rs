@@ -130,7 +130,7 @@ impl Admission {
         if machine.gauges().are_checked() && !admits(machine, may_wait, command)? {
             return Ok(None);
         }
-        let index = machine.raft.log_mut().push(command);
+        let index = machine.push(command);
         if !machine.state.store.limits.is_empty() {
             machine.limits.databases.add(&machine.state.store.limits, index, command);
         }
@@ -173,7 +173,7 @@ impl Admission {
             inject_bug!(
                 machine,
                 RefusedButLogged && machine.raft.election().role() == crate::RaftRole::Candidate,
-                machine.raft.log_mut().push(command)
+                machine.push(command)
             );
             return Err(machine.raft.election().not_leader());
         }

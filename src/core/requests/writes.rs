@@ -211,9 +211,11 @@ impl Requests {
         });
     }
 
-    /// Whether a request waits for the syncs of more members than a commit needs.
-    pub(crate) fn awaits_copies(&self) -> bool {
-        self.waits.count() > 0 || self.forwarding.awaits_replication()
+    /// Makes the members sync, if a request waits for more copies than a commit needs.
+    pub(crate) fn request_syncs(&self, machine: &mut Machine) {
+        if self.waits.count() > 0 || self.forwarding.awaits_replication() {
+            machine.raft.sync_state_mut().want_sync();
+        }
     }
 
     fn durable_elsewhere(&self, machine: &Machine) -> Vec<LogIndex> {

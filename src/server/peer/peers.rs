@@ -1,16 +1,13 @@
 //! The reactor's interface to the other members. Each turn calls [`Peers::receive`] for incoming
 //! messages, [`Peers::send`] for the core's messages, and finally [`Peers::flush`].
 
-use super::round_trips::RoundTrips;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{
-    Durability, Lane, Lease, Message, Presence, Reason, Rejection, Secret,
-};
+use kvorum_protocol::peer::{Control, Lane, Message, Presence, Reason, Rejection, Secret};
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 use kvorum_storage::LogTail;
 use kvorum_storage::disk::Disk;
@@ -25,6 +22,7 @@ use super::link::{End, Link, Origin, Stage};
 use super::log_throttle::LogThrottle;
 use super::resolve::Resolver;
 use super::roster::Roster;
+use super::round_trips::RoundTrips;
 use super::route::{Route, lane_index};
 use super::security::{Security, refine_end};
 use crate::listener::Listener;
@@ -297,10 +295,10 @@ impl Peers {
     }
 
     /// Queues a frame on the control lane, or drops it if the member is not connected.
-    pub fn send_notice(&mut self, to: NodeId, encode: impl FnOnce(&mut Vec<u8>)) {
+    pub fn send_control(&mut self, to: NodeId, frame: &Control) {
         let id = self.routes.get(&to).and_then(|route| route.open_link(Lane::Control));
         if let Some(link) = id.and_then(|id| self.links.get_mut(&id)) {
-            link.outbox.append(encode);
+            link.outbox.append(|out| frame.encode_frame(out));
             mark_dirty(link, &mut self.dirty);
         }
     }
@@ -421,12 +419,8 @@ impl Peers {
             self.presence.push((from, link.id, presence));
             return Ok(());
         }
-        if let Some(lease) = Lease::decode_frame(frame)? {
-            node.raft_mut().read_lease().into_iter().for_each(|it| it.receive(from, lease));
-            return Ok(());
-        }
-        if let Some(notice) = Durability::decode_frame(frame)? {
-            node.raft_mut().sync_state_mut().receive_durability(from, notice);
+        if let Some(control) = Control::decode_frame(frame)? {
+            node.receive_control(from, control);
             return Ok(());
         }
         match wire::decode(frame)? {

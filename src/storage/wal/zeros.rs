@@ -11,8 +11,8 @@ use crate::disk::{AlignedBuffer, DiskFile, PIECE_BYTES, Throttle};
 pub struct Demand {
     /// Off while the writer needs the segment soon.
     pub throttle: Throttle,
-    /// Its last groups were [large](super::WalConfig::large_group_bytes).
-    pub has_large_groups: AtomicBool,
+    /// Its last groups were [large](super::WalConfig::large_group_bytes), or buffered.
+    pub skips_zeros: AtomicBool,
 }
 
 /// The rate of zero-filling.
@@ -25,9 +25,9 @@ pub enum Pace<'a> {
 }
 
 impl Pace<'_> {
-    /// Whether the log writes so much that zeros would only take its bandwidth.
+    /// Whether zeros would only take the log's bandwidth.
     fn spares_bandwidth(self) -> bool {
-        matches!(self, Pace::Background(demand) if demand.has_large_groups.load(Ordering::Relaxed))
+        matches!(self, Pace::Background(demand) if demand.skips_zeros.load(Ordering::Relaxed))
     }
 
     /// Runs a short disk operation at this pace.

@@ -294,7 +294,7 @@ impl Machine {
     /// The disk has synced up to `upto`, or all that it was given.
     pub fn durable(&mut self, upto: Option<Lsn>) -> String {
         let durable = self.disk.sync(upto);
-        self.node.durable(durable);
+        self.node.raft_mut().log_mut().mark_durable(durable);
         format!("durable lsn={durable}\n")
     }
 

@@ -6,7 +6,7 @@ use kvorum::config::Fsync;
 use kvorum::core::{Node, SnapshotPart};
 use kvorum::storage::SnapshotDone;
 use kvorum::wal::Fetcher;
-use kvorum_protocol::peer::{Durability, Lease, Message};
+use kvorum_protocol::peer::{Control, Message};
 use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Role};
 use kvorum_replica::Replica;
@@ -74,8 +74,7 @@ pub struct Process {
 
 pub enum Input {
     Message(NodeId, Message),
-    Lease(NodeId, Lease),
-    Notice(NodeId, Durability),
+    Control(NodeId, Control),
     Connected(Place),
     Lost(NodeId),
     Fetched(NodeId, LogIndex, Vec<Batch>),

@@ -5,6 +5,7 @@
 //! invariants. All randomness comes from one seed, so a seed always gives the same run.
 
 pub mod chance;
+mod damage;
 pub mod image;
 mod life;
 mod log;

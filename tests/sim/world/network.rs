@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Durability, Lane, Lease, Message};
+use kvorum_protocol::peer::{Control, Lane, Message};
 
 use super::chance::Chance;
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
@@ -255,16 +255,10 @@ impl<T: Test> World<T> {
         self.send_frame((from, to), (&encode(message), is_data), || words(message))
     }
 
-    pub(super) fn send_lease(&mut self, from: Place, to: Place, lease: &Lease) -> Checked {
+    pub(super) fn send_control(&mut self, from: Place, to: Place, control: &Control) -> Checked {
         let mut frame = Vec::new();
-        lease.encode_frame(&mut frame);
-        self.send_frame((from, to), (&frame.into(), false), || format!("{lease:?}"))
-    }
-
-    pub(super) fn send_notice(&mut self, from: Place, to: Place, notice: &Durability) -> Checked {
-        let mut frame = Vec::new();
-        notice.encode_frame(&mut frame);
-        self.send_frame((from, to), (&frame.into(), false), || format!("{notice:?}"))
+        control.encode_frame(&mut frame);
+        self.send_frame((from, to), (&frame.into(), false), || format!("{control:?}"))
     }
 
     fn send_frame(
@@ -309,8 +303,7 @@ impl<T: Test> World<T> {
         self.machines[to].ensure(is_right, rule, format_args!("from n{id}: {decoded:?}"))?;
         match decoded {
             Ok(Payload::Message(message)) => self.give(to, Input::Message(id, message)),
-            Ok(Payload::Lease(lease)) => self.give(to, Input::Lease(id, lease)),
-            Ok(Payload::Notice(notice)) => self.give(to, Input::Notice(id, notice)),
+            Ok(Payload::Control(control)) => self.give(to, Input::Control(id, control)),
             Err(error) => {
                 self.note_node(to, || format!("closes the connection to n{id}: {error}"));
                 self.reconnect(packet.from, to);
@@ -331,8 +324,7 @@ fn encode(message: &Message) -> Bytes {
 #[derive(Debug)]
 enum Payload {
     Message(Message),
-    Lease(Lease),
-    Notice(Durability),
+    Control(Control),
 }
 
 fn decode(frame: &Bytes) -> Result<Payload, DecodeError> {
@@ -340,11 +332,8 @@ fn decode(frame: &Bytes) -> Result<Payload, DecodeError> {
     if frame_bytes(frame, Phase::Open)? != Some(frame.len()) {
         return Err(DecodeError::Invalid("frame length"));
     }
-    if let Some(lease) = Lease::decode_frame(frame)? {
-        return Ok(Payload::Lease(lease));
-    }
-    if let Some(notice) = Durability::decode_frame(frame)? {
-        return Ok(Payload::Notice(notice));
+    if let Some(control) = Control::decode_frame(frame)? {
+        return Ok(Payload::Control(control));
     }
     match wire::decode(frame)? {
         Frame::Message(message) => Ok(Payload::Message(message)),

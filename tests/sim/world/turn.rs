@@ -126,11 +126,8 @@ impl<T: Test> Host for Turn<'_, T> {
         for (to, message) in &replica.out.messages {
             world.send(place, first + place_of(*to), message)?;
         }
-        for (to, lease) in &replica.out.leases {
-            world.send_lease(place, first + place_of(*to), lease)?;
-        }
-        for (to, notice) in &replica.out.notices {
-            world.send_notice(place, first + place_of(*to), notice)?;
+        for (to, control) in &replica.out.controls {
+            world.send_control(place, first + place_of(*to), control)?;
         }
         let reads = replica.out.fetches.drain(..).map(ProcessEvent::ReadLog);
         for read in
@@ -224,12 +221,7 @@ impl<T: Test> Turn<'_, T> {
                     what,
                 )?;
             }
-            Input::Lease(from, lease) => {
-                node.raft_mut().read_lease().into_iter().for_each(|it| it.receive(from, lease))
-            }
-            Input::Notice(from, notice) => {
-                node.raft_mut().sync_state_mut().receive_durability(from, notice)
-            }
+            Input::Control(from, control) => node.receive_control(from, control),
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
                 world.note_node(place, || format!("is connected to n{id}"));

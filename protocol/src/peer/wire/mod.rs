@@ -41,7 +41,9 @@ pub enum Frame {
 /// # Panics
 /// If the batches of an Append exceed [`PEER_FRAME_BYTES_MAX`].
 pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
-    let put = |out: &mut Vec<u8>, kind, flag: bool, fields: &[u64]| put(out, kind, flag, fields, 0);
+    let put = |out: &mut Vec<u8>, kind, flag: bool, fields: &[u64]| {
+        put(out, kind, flag.into(), fields, 0)
+    };
     match *message {
         Message::PreVoteRequest { term, last, last_term } => {
             put(out, kind::PRE_VOTE_REQUEST, false, &[term.0, last.0, last_term.0]);
@@ -115,7 +117,7 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
 
 /// Appends the frame of [`Frame::Durable`] to `out`.
 pub fn encode_durable(term: Term, last: LogIndex, out: &mut Vec<u8>) {
-    put(out, kind::DURABLE, false, &[term.0, last.0], 0);
+    put(out, kind::DURABLE, 0, &[term.0, last.0], 0);
 }
 
 fn encode_append<'a>(append: &'a Append, out: &mut Vec<u8>) -> &'a [Batch] {
@@ -125,7 +127,7 @@ fn encode_append<'a>(append: &'a Append, out: &mut Vec<u8>) -> &'a [Batch] {
         APPEND_HEAD_BYTES + trailing_bytes <= PEER_FRAME_BYTES_MAX,
         "an Append is over its limit"
     );
-    put(out, kind::APPEND, false, &[term.0, prev.0, prev_term.0, commit.0], trailing_bytes);
+    put(out, kind::APPEND, 0, &[term.0, prev.0, prev_term.0, commit.0], trailing_bytes);
     batches
 }
 
@@ -140,8 +142,8 @@ fn encode_chunk(chunk: &SnapshotChunk, out: &mut Vec<u8>) {
     frame::finish(out, start, 0);
 }
 
-fn put(out: &mut Vec<u8>, kind: u8, flag: bool, fields: &[u64], trailing_bytes: usize) {
-    let start = frame::begin(out, kind, if flag { FLAG } else { 0 });
+pub(super) fn put(out: &mut Vec<u8>, kind: u8, flags: u8, fields: &[u64], trailing_bytes: usize) {
+    let start = frame::begin(out, kind, flags);
     fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
     frame::finish(out, start, trailing_bytes);
 }

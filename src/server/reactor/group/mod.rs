@@ -262,12 +262,9 @@ impl RaftGroup {
             for (to, message) in &out.messages {
                 peers.send(now, *to, message);
             }
-            out.leases
-                .iter()
-                .for_each(|(to, lease)| peers.send_notice(*to, |out| lease.encode_frame(out)));
-            out.notices
-                .iter()
-                .for_each(|(to, frame)| peers.send_notice(*to, |out| frame.encode_frame(out)));
+            for (to, frame) in &out.controls {
+                peers.send_control(*to, frame);
+            }
         }
         if let Some(reader) = &mut self.reader {
             out.fetches.drain(..).for_each(|fetch| reader.submit(fetch));

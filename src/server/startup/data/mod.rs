@@ -103,8 +103,8 @@ pub fn open(
             .map(|head| Invitation { cluster, members: head.members, index: head.members_index });
         log::warn!(
             "the log was repaired and ends at index {} instead of index {} of term {}; until it \
-             has caught up, this node cannot become leader and votes only for candidates whose \
-             log is at least that recent",
+             has caught up, this node votes only for candidates whose log is at least that recent, \
+             except in an election by all voters after a power failure",
             recovery.last_index(),
             former.index,
             former.term

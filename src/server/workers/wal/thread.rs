@@ -318,6 +318,7 @@ impl LogLoop {
                 }
                 Task::Synced(Synced(job, result, took)) => {
                     self.log.finish_sync(&job, result)?;
+                    self.times.syncing_since_us.store(0, Relaxed);
                     self.times.add(took);
                     false
                 }
@@ -336,6 +337,9 @@ impl LogLoop {
             (wake_at, _) = self.measure(|log| log.maintain(Instant::now()))?;
             self.publish_status();
             if let Some((syncer, job)) = self.syncer.as_ref().zip(self.log.begin_sync()) {
+                self.times
+                    .syncing_since_us
+                    .store(micros(self.times.start.elapsed()).max(1), Relaxed);
                 syncer.send(job).expect("the thread runs as long as its sender exists");
             }
             self.busy_poll.wait(timing.window, || self.shared.lock().group.is_some().then_some(()));
@@ -430,6 +434,8 @@ pub struct SyncTimes {
     recent_us: AtomicU64,
     /// When the current disk operation began, in microseconds since `start`; 0 when idle.
     busy_since_us: AtomicU64,
+    /// The same for the background sync.
+    syncing_since_us: AtomicU64,
 }
 
 impl Default for SyncTimes {
@@ -439,6 +445,7 @@ impl Default for SyncTimes {
             syncs: SharedHistogram::default(),
             recent_us: AtomicU64::new(0),
             busy_since_us: AtomicU64::new(0),
+            syncing_since_us: AtomicU64::new(0),
         }
     }
 }
@@ -478,11 +485,12 @@ impl SyncTimes {
         self.syncs.get()
     }
 
-    /// Returns how long the current disk operation has been running.
+    /// Returns how long the oldest current disk operation has been running.
     pub fn busy_for(&self) -> Duration {
-        match self.busy_since_us.load(Relaxed) {
-            0 => Duration::ZERO,
-            since => self.start.elapsed().saturating_sub(Duration::from_micros(since)),
+        let starts = [&self.busy_since_us, &self.syncing_since_us].map(|it| it.load(Relaxed));
+        match starts.into_iter().filter(|since| *since != 0).min() {
+            None => Duration::ZERO,
+            Some(since) => self.start.elapsed().saturating_sub(Duration::from_micros(since)),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Prepares the next segment (the *spare*) in advance, under its final name, by zero-filling a new
-//! file or recycling a released segment. A rollover then costs two single-block syncs, and a full
-//! disk is detected a whole segment early.
+//! file or recycling a released segment. A rollover then costs at most two single-block syncs, and
+//! a full disk is detected a whole segment early.
 
 mod prepare;
 mod worker;
@@ -143,9 +143,9 @@ impl Spares {
         }
     }
 
-    /// Records whether recent groups were large, in which case zero-filling is not worthwhile.
-    pub fn note_groups(&mut self, are_large: bool) {
-        self.demand.has_large_groups.store(are_large, Relaxed);
+    /// Sets whether a new file is only allocated, because zero-filling is not worthwhile.
+    pub fn skip_zeros(&mut self, skips: bool) {
+        self.demand.skips_zeros.store(skips, Relaxed);
     }
 
     fn set_urgent(&self, is_urgent: bool) {
