@@ -127,8 +127,8 @@ groups:
         annotations:
           summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
-            Every write waits for an fsync on a majority. Move the data directory to a dedicated or faster disk. If only
-            this node is slow, transfer leadership away from it (kvorum transfer).
+            With --fsync always, every write waits for an fsync on a majority. Move the data directory to a dedicated or
+            faster disk. If only this node is slow, transfer leadership away from it (kvorum transfer).
 
       - alert: KvorumDiskStuck
         expr: kvorum_log_write_pending_seconds > 2

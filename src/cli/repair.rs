@@ -46,7 +46,8 @@ fn repair_member(directory: &Path) -> Result<(), Error> {
     writeln!(
         Stdout,
         "start it as before; until it has recovered index {}, the node cannot become the leader \
-         and votes only for candidates that have this entry",
+         and votes only for candidates that have this entry, unless all voters must vote after a \
+         power failure",
         former_end.index
     )?;
     Ok(())

@@ -318,7 +318,7 @@ pub struct ServeFlags {
           default_missing_value = "true", help_heading = "Cluster")]
     pub repair_from_peers: Option<String>,
 
-    /// W: the number of voters that must store a write durably before it is acknowledged [default:
+    /// W: the number of voters that must store a write before it is acknowledged [default:
     /// majority]
     #[arg(long, value_name = "majority|all|N", help_heading = "Consistency and durability")]
     pub write_quorum: Option<String>,

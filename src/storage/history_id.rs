@@ -3,7 +3,8 @@
 //!
 //! A log that passes through its snapshot proves that both have the same history, because each
 //! batch has the checksum of the one before. A log that does not is discarded, as after a crash
-//! while a snapshot was being installed. Only this file tells that case from a foreign snapshot.
+//! while a snapshot was being installed. Only this file distinguishes that case from a foreign
+//! snapshot.
 
 use std::io;
 

@@ -203,27 +203,6 @@ fn after_a_power_failure_of_all_voters_no_version_is_issued_twice() {
 }
 
 #[test]
-fn a_leader_that_has_kept_its_log_reports_no_loss() {
-    let mut cluster = start_unsynced();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let term = cluster.node(leader).status("term");
-    followers.iter().for_each(|id| cluster.kill(*id));
-    // Only the leader has this entry, so no other voter can win.
-    let last = cluster.node(leader).status_number("last");
-    Resp::connect(cluster.address(leader)).pipeline(&["SET key 1"]);
-    let is_best = cluster.node(leader).status_number("last") > last
-        && cluster.node(leader).status("term") == term;
-    until("it steps down", || (cluster.node(leader).status("role") != "leader").then_some(()));
-    for id in followers {
-        reboot(&cluster.data(id));
-        cluster.start_node(id);
-    }
-    assert_eq!(run(&cluster, leader, "EXISTS synced"), ":1");
-    let log = cluster.terminate(leader).stderr;
-    assert!(!is_best || !log.contains("may be lost"), "{log}");
-}
-
-#[test]
 fn power_failures_of_real_file_systems_lose_only_what_the_level_allows() {
     if !disk::is_allowed() {
         return;

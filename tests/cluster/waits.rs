@@ -1,4 +1,4 @@
-//! How often a client waits, counted in log entries and batches.
+//! How often a client waits, counted in log entries, batches, messages and device operations.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -8,12 +8,13 @@ use kvorum_protocol::{Command, Op, Read, Request};
 
 use crate::support::client::Raw;
 use crate::support::cluster::{Cluster, Place};
-use crate::support::http::try_send;
+use crate::support::http::{metric, try_send};
 use crate::support::ports::free_address;
 use crate::support::process::output_of;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::Store;
+use crate::support::strace::{self, Strace};
 use crate::support::{deadline, until};
 
 /// Timeouts that even a loaded machine does not reach.
@@ -75,6 +76,76 @@ fn a_request_that_changes_nothing_has_no_entry_at_any_node() {
         (1..=3).for_each(poll_all);
         assert_eq!(cluster.text(cluster.leader()).ask("DELETE none"), "NOT_FOUND");
         (last_index(&cluster) == before).then_some(())
+    });
+}
+
+#[test]
+fn a_follower_sends_one_message_for_each_request() {
+    const COUNT: usize = 20;
+    let rows: [(&[&str], [usize; 2]); 6] = [
+        (&["GET key"], [1, 0]),
+        (&["RPOP none"], [1, 0]),
+        (&["INCR n"], [0, 1]),
+        (&["BLPOP jobs 0"], [0, 1]),
+        (&["XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS stream >"], [0, 1]),
+        (&["INCR n", "TIME", "BLPOP jobs 0", "INCR n"], [0, 1]),
+    ];
+    let mut cluster = Cluster::start_with(3, 0, &[PATIENT, &["--trace-peers"]].concat());
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let mut client = Resp::connect(cluster.address(leader));
+    client.pipeline(&["XGROUP CREATE stream g 0 MKSTREAM"]);
+    client.pipeline(&["RPUSH jobs 1", "XADD stream * f v"].repeat(2 * COUNT));
+    cluster.wait_until_applied(&[follower]);
+    let mut client = Resp::connect(cluster.address(follower));
+    for (lines, _) in rows {
+        (0..COUNT).for_each(|_| _ = client.pipeline(lines));
+    }
+    let log = cluster.terminate(leader).stderr;
+    for (at, name) in ["READ_INDEX_REQUEST", "FORWARD"].iter().enumerate() {
+        let sent = log.matches(&format!(" {follower}->{leader} {name} ")).count();
+        let expected = COUNT * rows.iter().map(|row| row.1[at]).sum::<usize>();
+        // The node's own requests are fewer than those of a row.
+        assert!((expected..expected + COUNT / 2).contains(&sent), "{name}: {sent} of {expected}");
+    }
+}
+
+#[test]
+fn a_group_of_writes_takes_one_call() {
+    if !strace::is_allowed() {
+        return;
+    }
+    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let (mut client, file) = (Resp::connect(server.address()), directory.path().join("calls"));
+    until("the log has no other work", || {
+        let record = Strace::record(server.pid(), "pwrite64,pwritev2,fdatasync", &file);
+        (0..20).for_each(|_| _ = ask(&mut client, "INCR n"));
+        record.detach();
+        (20..30).contains(&strace::count(&file)).then_some(())
+    });
+}
+
+#[test]
+fn each_node_reports_its_sync_time_and_its_round_trip() {
+    let mut places: Vec<Place> = (0..3).map(|_| Place::free()).collect();
+    let ports = [(); 3].map(|()| free_address());
+    for (place, port) in places.iter_mut().zip(&ports) {
+        place.arguments = vec![format!("--http-listen={port}")];
+    }
+    let mut cluster = Cluster::prepare_at(places, 3, PATIENT);
+    (1..=3).for_each(|id| cluster.start_node(id));
+    for port in &ports {
+        until("a round trip", || {
+            metric(port, "kvorum_peer_round_trip_seconds").filter(|it| *it > 0.0)
+        });
+    }
+    until("the status has both", || {
+        let table = output_of(kvorum().args(["status", "--wide", "-u", &cluster.servers()]));
+        let rows = Vec::from_iter(table.lines().map(|it| Vec::from_iter(it.split_whitespace())));
+        let has_all = |name| {
+            let Some(column) = rows[0].iter().position(|it| *it == name) else { return false };
+            rows[1..=3].iter().all(|row| row[column].parse::<u64>().is_ok())
+        };
+        (has_all("sync_us") && has_all("round_trip_us")).then_some(())
     });
 }
 

@@ -48,10 +48,11 @@ mod tests {
         let leases = [false, true].map(|is_promise| {
             Control::Lease(Lease { is_promise, term, monotonic_ns: 1, wall_ms: 2, duration_ms: 3 })
         });
+        let (setting, uncertainty) = (Level::Relaxed, Level::Replicated);
         let notices = [
             (
                 Level::Always,
-                Notice::Progress { setting: Level::Relaxed, written: index, wanted, start },
+                Notice::Progress { setting, uncertainty, written: index, wanted, start },
             ),
             (Level::Replicated, Notice::Policy { wanted, start, target: index }),
             (Level::Relaxed, Notice::Vote { claim: index }),

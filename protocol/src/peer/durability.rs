@@ -50,6 +50,8 @@ pub enum Notice {
     Progress {
         /// The level of the member's `--fsync`.
         setting: Level,
+        /// The level at which it may have lost entries.
+        uncertainty: Level,
         /// The last entry that it confirms.
         written: LogIndex,
         /// Its clients wait until the members have synced this entry.
@@ -81,17 +83,15 @@ pub enum Notice {
 impl Durability {
     /// Appends the frame to `out`.
     pub fn encode_frame(&self, out: &mut Vec<u8>) {
-        let (purpose, setting, [index, wanted, start]) = match self.notice {
-            Notice::Progress { setting, written, wanted, start } => {
-                (0, setting, [written.0, wanted.0, start])
+        let (purpose, levels, [index, wanted, start]) = match self.notice {
+            Notice::Progress { setting, uncertainty, written, wanted, start } => {
+                (0, setting as u8 | (uncertainty as u8) << 2, [written.0, wanted.0, start])
             }
-            Notice::Policy { wanted, start, target } => {
-                (1, Level::Always, [target.0, wanted.0, start])
-            }
-            Notice::Vote { claim } => (2, Level::Always, [claim.0, 0, 0]),
-            Notice::PreVote { claim } => (3, Level::Always, [claim.0, 0, 0]),
+            Notice::Policy { wanted, start, target } => (1, 0, [target.0, wanted.0, start]),
+            Notice::Vote { claim } => (2, 0, [claim.0, 0, 0]),
+            Notice::PreVote { claim } => (3, 0, [claim.0, 0, 0]),
         };
-        let flags = purpose | (self.level as u8) << 2 | (setting as u8) << 4;
+        let flags = purpose | (self.level as u8) << 2 | levels << 4;
         put(out, kind::DURABILITY, flags, &[self.term.0, index, wanted, start], 0);
     }
 
@@ -108,11 +108,12 @@ impl Durability {
         let level = |bits: u8| {
             Level::ALL.get(usize::from(bits)).copied().ok_or(DecodeError::Invalid("frame flags"))
         };
-        let (level, setting) = (level(flags >> 2 & 3)?, level(flags >> 4)?);
+        let (setting, uncertainty) = (level(flags >> 4 & 3)?, level(flags >> 6)?);
+        let level = level(flags >> 2 & 3)?;
         let [term, index, wanted, start] = fields(body)?;
         let (index, wanted) = (LogIndex(index), LogIndex(wanted));
         let notice = match flags & 3 {
-            0 => Notice::Progress { setting, written: index, wanted, start },
+            0 => Notice::Progress { setting, uncertainty, written: index, wanted, start },
             1 => Notice::Policy { wanted, start, target: index },
             2 => Notice::Vote { claim: index },
             _ => Notice::PreVote { claim: index },

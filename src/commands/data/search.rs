@@ -82,8 +82,8 @@ const DROP_DOCUMENTS: About = About {
 };
 
 const NO_START: &str = "ERR this index has SKIPINITIALSCAN and is from before cluster version 11, \
-                        so its documents cannot be told from older keys; drop it without DD, and \
-                        delete the keys with SCAN and DEL";
+                        so its documents cannot be distinguished from older keys; drop it without \
+                        DD, and delete the keys with SCAN and DEL";
 
 const DEFINE: Handler = Handler::Write(|args, keys, reply| define(&|_, _| true, args, keys, reply));
 const IN_ENTRY: Handler = Handler::Read(|_, _, _| Err(SEARCH_IN_WRITE));

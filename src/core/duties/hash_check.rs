@@ -237,9 +237,9 @@ impl std::fmt::Display for Disagreement {
             Disagreement::Forked { leader, committed } => write!(
                 f,
                 "leader {leader} lacks writes that this node has committed, up to index \
-                 {committed}, because a voter has lost data (an old copy, or a power loss with a \
-                 relaxed --fsync); first copy this directory, from which kvorum restore can read \
-                 those writes"
+                 {committed}, because a voter has lost data (an old copy, or a disk that has \
+                 lost synced writes); first copy this directory, from which kvorum restore can \
+                 read those writes"
             ),
             Disagreement::Split { index, own, other } => write!(
                 f,

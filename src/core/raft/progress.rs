@@ -99,6 +99,8 @@ pub struct Progress {
     pub(super) has_current_setting: bool,
     /// The ID and the target of its [uncertain](super::uncertainty) process.
     pub(super) recovery: Option<(u64, LogIndex)>,
+    /// The level of that uncertainty.
+    pub(super) uncertainty: Level,
     pub(super) sent_policy: Option<Durability>,
     /// The highest round that it has confirmed.
     pub round: u64,
@@ -149,6 +151,7 @@ impl Progress {
             setting: None,
             has_current_setting: false,
             recovery: None,
+            uncertainty: Level::Always,
             sent_policy: None,
             round: 0,
             round_at: now,

@@ -1,11 +1,10 @@
 //! Term, vote and role (Raft paper, section 5.2), with pre-vote (thesis, section 9.6).
 
 use kvorum_protocol::facts::NodeRole;
-use kvorum_protocol::peer::Level;
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
 
 use crate::raft::quorum::majority;
-use crate::raft::uncertainty::Ballot;
+use crate::raft::uncertainty::{Ballot, is_quorum};
 use crate::refusal::Refusal;
 
 /// The role of a node in its current term.
@@ -177,8 +176,7 @@ impl Election {
     /// Whether the votes prove that this node has all committed entries. Without uncertain voters,
     /// any majority does.
     pub fn has_quorum(&self) -> bool {
-        let count = |max| self.granted.iter().filter(|(_, it)| it.level <= max).count();
-        count(Level::Replicated) >= majority(self.voters.len()) && count(Level::Always) > 0
+        is_quorum(self.granted.iter().map(|(_, ballot)| ballot.level), self.voters.len())
     }
 
     /// Returns the former ends of the repaired voters that have voted for a shorter log.

@@ -16,7 +16,6 @@ use crate::raft::event::EventReason;
 use crate::raft::leading::Leading;
 use crate::raft::local::Local;
 use crate::raft::progress::Progress;
-use crate::raft::quorum::majority;
 use crate::time::Instant;
 
 /// A large message gets one more request timeout for each this many bytes.
@@ -77,10 +76,9 @@ impl Leading {
                 matches!(it, LogDiskFull | LogDiskStalled | DiskTooSmall | ReplicationPaused)
             })
         };
-        let working = Vec::from_iter(self.certain_voters(local).filter(stores_entries));
+        let working = Vec::from_iter(self.live_voters(local).filter(stores_entries));
         let best = working.iter().max_by_key(|member| member.matched).map(|member| member.id);
-        let Some(best) = best.filter(|_| working.len() >= majority(local.election.voters().len()))
-        else {
+        let Some(best) = best.filter(|_| local.could_elect(&working)) else {
             return Ok(());
         };
         local.send(best, Message::TimeoutNow { term: local.election.term() });

@@ -457,25 +457,61 @@ fn a_majority_of_repaired_voters_elects_no_leader_without_their_entries() {
 }
 
 #[test]
-fn a_stalled_leader_stays_while_its_successor_would_need_an_uncertain_vote() {
-    let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
-    connect_all(&mut cluster);
-    cluster.run();
-    let (leader, uncertain) = (cluster.leader(), cluster.followers()[0]);
-    cluster.unsynced = vec![leader];
-    cluster.propose(leader);
-    cluster.run_for(Duration::from_millis(100));
-    assert!(cluster.member(leader).sync_state_mut().take_sync_request().is_some());
-    // Its sync is ahead of the leader's, but does not reach its target.
-    cluster.unsynced.push(uncertain);
-    cluster.propose(leader);
-    cluster.run_for(Duration::from_millis(100));
-    cluster.member(uncertain).local.uncertainty.since_start = Some((Level::Relaxed, 1));
-    cluster.run();
-    assert_eq!(cluster.leader(), leader);
-    cluster.unsynced.pop();
-    cluster.run();
-    assert_ne!(cluster.leader(), leader);
+fn a_stalled_leader_stays_only_while_its_successor_would_need_its_vote() {
+    let levels = [Level::Replicated, Level::Relaxed];
+    for (setting, level) in
+        levels.into_iter().flat_map(|it| [(RELAXED, it), (SyncSetting::default(), it)])
+    {
+        let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
+        connect_all(&mut cluster);
+        cluster.run();
+        let (leader, uncertain) = (cluster.leader(), cluster.followers()[0]);
+        cluster.unsynced = vec![leader];
+        cluster.propose(leader);
+        cluster.run_for(Duration::from_millis(300));
+        assert!(cluster.member(leader).sync_state_mut().take_sync_request().is_some());
+        // Its sync is ahead of the leader's, but does not reach its target.
+        cluster.unsynced.push(uncertain);
+        cluster.propose(leader);
+        cluster.run_for(Duration::from_millis(100));
+        let local = &mut cluster.member(uncertain).local;
+        local.config.fsync = setting;
+        local.uncertainty.since_start = Some((level, 1));
+        local.flag = FlagState::new(DirtyFlag { level, is_certain: false });
+        cluster.run();
+        assert_eq!(cluster.leader() == leader, level == Level::Relaxed);
+        cluster.unsynced.pop();
+        cluster.run();
+        assert_ne!(cluster.leader(), leader);
+    }
+}
+
+#[test]
+fn a_unanimous_winner_warns_of_a_loss_unless_it_has_led_the_last_term() {
+    for has_led in [false, true] {
+        let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
+        connect_all(&mut cluster);
+        cluster.run();
+        let (leader, followers) = (cluster.leader(), cluster.followers());
+        // The leader gets the best log, and steps down.
+        cluster.isolated = Some(leader);
+        for id in followers {
+            let local = &mut cluster.member(id).local;
+            local.uncertainty.since_start = Some((Level::Relaxed, 1));
+        }
+        cluster.propose(leader);
+        cluster.run();
+        assert_eq!(cluster.followers(), IDS);
+        if !has_led {
+            let election = &mut cluster.member(leader).local.election;
+            *election = Election::new(leader, IDS.into(), election.term(), election.voted_for());
+        }
+        cluster.isolated = None;
+        cluster.run();
+        assert_eq!(cluster.leader(), leader);
+        let mut events = std::iter::from_fn(|| cluster.member(leader).take_event());
+        assert_eq!(events.any(|it| matches!(it.kind, EventKind::WritesMayBeLost(_))), !has_led);
+    }
 }
 
 #[test]
@@ -494,4 +530,21 @@ fn the_safer_setting_of_a_voter_outlasts_a_new_connection() {
         let leader = cluster.leader();
         assert_eq!(cluster.member(leader).sync_state().level(), level);
     }
+}
+
+#[test]
+fn voters_that_have_not_synced_the_gap_elect_no_leader_without_it() {
+    let flag = DirtyFlag { level: Level::Replicated, is_certain: false };
+    let start = |id| start_with(id, RELAXED, Stored { flag, ..Stored::default() });
+    let mut cluster = Cluster { unsynced: IDS.into(), ..Cluster::new(start) };
+    connect_all(&mut cluster);
+    cluster.run();
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    cluster.unsynced.clone_from(&followers);
+    cluster.run();
+    let is_uncertain = IDS.map(|id| cluster.member(id).sync_state().is_uncertain());
+    assert_eq!(is_uncertain, IDS.map(|id| id != leader));
+    cluster.isolated = Some(leader);
+    cluster.run();
+    assert_eq!(cluster.followers(), IDS);
 }

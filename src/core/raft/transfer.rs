@@ -12,7 +12,6 @@ use crate::raft::event::{EventKind, EventReason};
 use crate::raft::leading::Leading;
 use crate::raft::local::Local;
 use crate::raft::progress::Progress;
-use crate::raft::quorum::majority;
 use crate::time::{Instant, Now};
 
 /// The pause between the attempts of an unfit leader to step down. Each one pauses the writes.
@@ -136,14 +135,6 @@ impl Leading {
             .filter(move |member| member.is_voter && member.last_contact.is_some_and(is_recent))
     }
 
-    /// Returns the live voters that could elect a successor without this leader's vote.
-    pub(super) fn certain_voters(
-        &self,
-        local: &Local,
-    ) -> impl Iterator<Item = &Progress> + use<'_> {
-        self.live_voters(local).filter(|member| member.recovery.is_none())
-    }
-
     fn begin_transfer(&mut self, local: &mut Local, to: NodeId, reason: EventReason) {
         local.events.record(local.election.term(), EventKind::TransferStarted(to), reason);
         let deadline = local.now.after(local.config.election_timeout);
@@ -183,11 +174,11 @@ impl Leading {
             }
             _ => local.health.is_known_fit(member.id),
         };
-        let fit = Vec::from_iter(self.certain_voters(local).filter(is_fit));
+        let fit = Vec::from_iter(self.live_voters(local).filter(is_fit));
         inject_bug!(local, LeadershipCircles, fit = Vec::from_iter(self.live_voters(local)));
         let best = fit.iter().max_by_key(|member| member.durable).map(|member| member.id);
         if let Some(best) = best
-            && fit.len() >= majority(local.election.voters().len())
+            && local.could_elect(&fit)
             && local.now >= self.step_down_at
         {
             self.step_down_at = local.now.after(local.config.election_timeout + RETRY_DELAY);

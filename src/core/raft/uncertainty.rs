@@ -30,6 +30,7 @@ use crate::raft::Raft;
 use crate::raft::event::{EventKind, EventReason};
 use crate::raft::local::Local;
 use crate::raft::log::EntryId;
+use crate::raft::progress::Progress;
 use crate::raft::quorum::majority;
 use crate::raft::role::RaftRole;
 use crate::raft::unsynced::SyncState;
@@ -56,6 +57,12 @@ pub struct Ballot {
     pub level: Level,
     /// The end of the voter's log before a repair, if the candidate lacks that entry. Otherwise 0.
     pub claim: LogIndex,
+}
+
+/// Whether votes with these levels of uncertainty are a quorum of this many voters.
+pub(super) fn is_quorum(votes: impl Iterator<Item = Level> + Clone, voters: usize) -> bool {
+    let count = |max| votes.clone().filter(|level| *level <= max).count();
+    count(Level::Replicated) >= majority(voters) && count(Level::Always) > 0
 }
 
 impl Uncertainty {
@@ -122,7 +129,8 @@ impl Local {
     pub(super) fn announce_uncertainty(&mut self) {
         let (term, start, setting) =
             (self.election.term(), self.uncertainty.start(), self.config.fsync.level);
-        let notice = Notice::Progress { setting, written: LogIndex(0), wanted: LogIndex(0), start };
+        let (uncertainty, none) = (self.uncertainty.level(), LogIndex(0));
+        let notice = Notice::Progress { setting, uncertainty, written: none, wanted: none, start };
         for voter in self.election.voters().to_vec() {
             if start != 0
                 && term > Term(0)
@@ -132,6 +140,15 @@ impl Local {
                 self.notify(voter, Durability { term, level: Level::Always, notice });
             }
         }
+    }
+
+    /// Whether these voters could elect a successor without this leader's vote.
+    pub(super) fn could_elect(&self, voters: &[&Progress]) -> bool {
+        let level = |voter: &&Progress| match voter.recovery {
+            Some((_, target)) if voter.synced < target => voter.uncertainty,
+            _ => Level::Always,
+        };
+        is_quorum(voters.iter().map(level), self.election.voters().len())
     }
 
     /// Returns a candidate's vote for itself.

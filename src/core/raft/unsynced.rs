@@ -218,7 +218,8 @@ impl Leading {
         let wanted = if level == Level::Relaxed { wanted } else { LogIndex(0) };
         for member in &mut self.members {
             let (start, target) = member.recovery.unwrap_or_default();
-            let is_needed = start != 0 || member.setting > Some(Level::Always);
+            let is_needed = (start != 0 || member.setting > Some(Level::Always))
+                && local.accepts_notices(member.id);
             let notice = Notice::Policy { wanted, start, target };
             let frame = Durability { term: local.election.term(), level, notice };
             if is_needed && (member.sent_policy.replace(frame) != Some(frame) || repeats) {
@@ -228,10 +229,13 @@ impl Leading {
     }
 
     pub(super) fn on_progress(&mut self, local: &mut Local, from: NodeId, frame: Durability) {
-        let Notice::Progress { setting, written, wanted, start } = frame.notice else { return };
+        let Notice::Progress { setting, uncertainty, written, wanted, start } = frame.notice else {
+            return;
+        };
         let Some(member) = self.member_mut(from) else { return };
         let end = local.log.end().index;
         member.setting = Some(setting);
+        member.uncertainty = uncertainty;
         member.confirm(written, frame.level, local.now);
         if member.recovery.is_none_or(|(known, _)| known != start) {
             member.recovery = (start != 0).then_some((start, end));
@@ -241,7 +245,7 @@ impl Leading {
 }
 
 impl Following {
-    /// Returns the confirmation that follows an ACK, unless the ACK says everything.
+    /// Returns the confirmation that follows an ACK, unless the ACK suffices.
     pub(super) fn progress(&self, local: &Local, leader: NodeId) -> Option<Durability> {
         let (setting, start) = (local.config.fsync.level, local.uncertainty.start());
         if setting == Level::Always && start == 0 || !local.accepts_notices(leader) {
@@ -250,7 +254,8 @@ impl Following {
         let level = local.own_level();
         let held = if level > Level::Always { local.log.durable() } else { local.log.synced() };
         let (written, wanted) = (held.min(self.matched), local.policy.wanted);
-        let notice = Notice::Progress { setting, written, wanted, start };
+        let uncertainty = local.uncertainty.level();
+        let notice = Notice::Progress { setting, uncertainty, written, wanted, start };
         Some(Durability { term: local.election.term(), level, notice })
     }
 }
@@ -274,7 +279,7 @@ impl Raft {
 }
 
 impl SyncState<&Raft> {
-    /// Returns the level at which the leader commits, as far as this member knows.
+    /// Returns the level at which the leader commits, according to its last policy.
     #[must_use]
     pub fn level(&self) -> Level {
         let local = &self.0.local;

@@ -93,7 +93,7 @@ impl GroupWriter {
     pub fn new(mut writer: Writer, fsync: Fsync) -> GroupWriter {
         let is_buffered = fsync != Fsync::Always;
         if is_buffered {
-            writer.use_page_cache();
+            writer.use_page_cache(fsync != Fsync::REPLICATED);
         }
         GroupWriter {
             is_buffered,

@@ -11,7 +11,7 @@ use crate::disk::{AlignedBuffer, DiskFile, PIECE_BYTES, Throttle};
 pub struct Demand {
     /// Off while the writer needs the segment soon.
     pub throttle: Throttle,
-    /// Its last groups were [large](super::WalConfig::large_group_bytes), or buffered.
+    /// Its last groups were [large](super::WalConfig::large_group_bytes), or its syncs are rare.
     pub skips_zeros: AtomicBool,
 }
 

@@ -1,6 +1,7 @@
 //! Stores whose machines place their own members.
 
 mod changes;
+mod durability;
 mod faults;
 mod growth;
 mod learners;

@@ -3,6 +3,7 @@
 mod frames;
 mod gateway;
 mod limits;
+mod pipeline;
 mod probes;
 mod users;
 

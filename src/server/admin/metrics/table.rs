@@ -188,7 +188,7 @@ const CLUSTER: [Metric; 22] = [
     }),
     gauge(
         "kvorum_durable_index",
-        "Index of the last entry that is durable on this node.",
+        "Index of the last entry that this node has stored as --fsync requires.",
         |source, out| {
             source.report().for_each(|report| out.one(report.node.durable.0));
         },
@@ -417,7 +417,7 @@ const DISK: [Metric; 19] = [
     ),
     gauge(
         "kvorum_log_write_pending_seconds",
-        "Age of the log write in progress; 0 if there is none.",
+        "Age of the oldest log write or sync in progress; 0 if there is none.",
         |source, out| out.one(source.view.disk_busy_for.as_secs_f64()),
     ),
     counter("kvorum_log_written_bytes_total", "Bytes written to the log.", |source, out| {

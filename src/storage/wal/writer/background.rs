@@ -21,6 +21,8 @@ const EVICTION_BYTES: u64 = 4 << 20;
 pub(super) struct Buffered {
     /// The sync of the previous segment, until it has ended.
     pub previous: Option<SyncJob>,
+    /// Whether most groups get no sync of their own.
+    pub syncs_rarely: bool,
     /// Whether a sync has failed. The kernel reports an error only once, so syncs run one at a
     /// time.
     has_failed: Arc<Mutex<bool>>,
@@ -62,9 +64,13 @@ impl SyncJob {
 
 impl Writer {
     /// Writes to the page cache from now on.
-    pub fn use_page_cache(&mut self) {
+    pub fn use_page_cache(&mut self, syncs_rarely: bool) {
         self.active.file.use_page_cache();
-        self.buffered = Some(Buffered { synced_bytes: self.appended_bytes, ..Buffered::default() });
+        self.buffered = Some(Buffered {
+            syncs_rarely,
+            synced_bytes: self.appended_bytes,
+            ..Buffered::default()
+        });
     }
 
     /// Returns the size of the groups that are written to the page cache, and not synced.

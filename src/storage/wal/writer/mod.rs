@@ -552,8 +552,9 @@ impl Writer {
     fn fill_ahead(&mut self, length: u64) {
         self.group_bytes = (15 * self.group_bytes + length) / 16;
         let are_large = self.group_bytes >= self.config.large_group_bytes;
-        // No client waits for a background sync, but zeros would use up the device's operations.
-        self.spares.skip_zeros(are_large || self.buffered.is_some());
+        // Rare syncs gain little from zeros, which would use up a capped volume's operations.
+        let syncs_rarely = self.buffered.as_ref().is_some_and(|it| it.syncs_rarely);
+        self.spares.skip_zeros(are_large || syncs_rarely);
         // Use a lower threshold than for a new segment, because clients wait for these zeros.
         let are_small = self.group_bytes < self.config.large_group_bytes / 4;
         let end = self.active.offset + length;
