@@ -17,7 +17,7 @@ fn command(line: &str, address: &str) -> Command {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().expect("a line names a program"));
     command.args(words).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster"));
-    command.env("REDIS_URL", format!("redis://{address}")).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.env("REDIS_URL", format!("redis://{address}"));
     command.stdin(Stdio::null());
     command
 }
