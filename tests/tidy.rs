@@ -93,7 +93,8 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 20] = [
+const UNSAFE: [&str; 21] = [
+    "src/storage/disk/clones.rs",
     "src/storage/disk/durable_write.rs",
     "src/values/directory.rs",
     "src/values/ring.rs",

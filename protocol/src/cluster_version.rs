@@ -255,6 +255,12 @@ rules! {
         commits_unsynced,
         /// A transaction that starts with `PIPELINE` ends at a command that would block.
         has_pipelines,
+        /// The limits of databases can count memory, and have all eviction policies of Redis.
+        limits_count_memory,
+        /// `ACL SETUSER` runs however full the store is.
+        administers_at_limits,
+        /// Each path of a `JSON.GET` has its own limit of work.
+        limits_work_by_path,
     }
 }
 

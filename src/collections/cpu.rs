@@ -36,6 +36,11 @@ impl<T: Clone> Shared<T> {
         *self = Self::new(T::clone(self));
     }
 
+    /// Whether a clone shares the value.
+    pub(crate) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) != 1
+    }
+
     /// Returns the value, unless a clone shares it.
     pub(crate) fn into_inner(self) -> Option<T> {
         Arc::into_inner(self.0)

@@ -35,6 +35,10 @@ struct Trees {
     stream: Option<Box<Stream>>,
 }
 
+/// The progress of [`Large::relocate`]: a tree, and a rank in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Relocation(usize, usize);
+
 /// A name with the result of its lookup, which saves the next write a search. It must be passed to
 /// the collection that returned it, or to a clone, before any other write.
 #[derive(Clone, Copy)]
@@ -149,6 +153,25 @@ impl Large {
         }
         let is_unique = piece.elements().all(|element| self.add(element));
         if is_unique { Ok(()) } else { Err(Invalid::DUPLICATE) }
+    }
+
+    /// Moves the collection to new allocations, until their size has used up `budget`. Returns
+    /// where to continue, or `None` at the end. Writes in between only make it skip or repeat
+    /// nodes.
+    pub fn relocate(&mut self, from: Relocation, budget: &mut usize) -> Option<Relocation> {
+        if self.0.is_shared() || self.pageable().is_some_and(Tree::has_pages) {
+            return None;
+        }
+        if from == Relocation::default() {
+            self.0 = Shared::new(Trees::clone(&self.0));
+        }
+        let Trees { main, index, stream, .. } = self.0.make_mut();
+        let of_stream = stream.as_deref_mut().into_iter().flat_map(Stream::relocate_tail);
+        let mut trees = [main, index].into_iter().chain(of_stream).enumerate().skip(from.0);
+        trees.find_map(|(at, tree)| {
+            let rank = tree.relocate(if at == from.0 { from.1 } else { 0 }, budget)?;
+            Some(Relocation(at, rank))
+        })
     }
 
     /// Drops the collection without freeing its nodes yet.

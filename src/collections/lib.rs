@@ -104,7 +104,7 @@ pub use collection::{Collection, CollectionRef};
 pub use cpu::{prefetch, vectorized};
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
-pub use large::{Large, Located};
+pub use large::{Large, Located, Relocation};
 pub use list::{List, ListMut};
 pub use lookup::Lookup;
 pub use packed::check_packed;
@@ -113,6 +113,9 @@ pub use pieces::Pieces;
 pub use set::{Set, SetMut};
 pub use sorted_set::{SortedSet, SortedSetMut};
 pub use tree::{Descent, Garbage, Page, PageBytes, PageContents, PageSource};
+
+/// A larger allocation has the allocator's pages to itself, so moving it frees nothing.
+pub const RELOCATED_BYTES_MAX: usize = 512 << 10;
 
 /// Maximum size of a field name, value, member or list element. Callers check it before they
 /// insert, because [`Piece::check`] rejects anything longer.

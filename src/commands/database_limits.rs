@@ -9,36 +9,107 @@ use kvorum_protocol::size;
 /// A lower limit is taken for a missing unit.
 const BYTES_MIN: u64 = 1 << 20;
 
-/// The policies of `maxmemory-policy` that kvorum has.
+/// The policies of `maxmemory-policy`. A *volatile* one evicts only keys with a TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EvictionPolicy {
     /// No eviction: writes are refused.
     #[default]
     None,
-    /// The keys that expire first. Keys without a TTL stay.
+    /// The keys that expire first.
     Ttl,
     /// The least recently used keys.
     Lru,
     /// The least frequently used keys.
     Lfu,
+    /// The least recently modified keys.
+    Lrm,
+    /// Random keys.
+    Random,
+    /// The volatile form of [`Self::Lru`].
+    VolatileLru,
+    /// The volatile form of [`Self::Lfu`].
+    VolatileLfu,
+    /// The volatile form of [`Self::Lrm`].
+    VolatileLrm,
+    /// The volatile form of [`Self::Random`].
+    VolatileRandom,
 }
 
 impl EvictionPolicy {
-    const ALL: [EvictionPolicy; 4] = [Self::None, Self::Ttl, Self::Lru, Self::Lfu];
+    /// All policies.
+    pub const ALL: [EvictionPolicy; 10] = [
+        Self::None,
+        Self::Ttl,
+        Self::Lru,
+        Self::Lfu,
+        Self::Lrm,
+        Self::Random,
+        Self::VolatileLru,
+        Self::VolatileLfu,
+        Self::VolatileLrm,
+        Self::VolatileRandom,
+    ];
 
     /// Returns the name in Redis.
     #[must_use]
-    pub fn word(self) -> &'static str {
-        ["noeviction", "volatile-ttl", "allkeys-lru", "allkeys-lfu"][self as usize]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::None => "noeviction",
+            Self::Ttl => "volatile-ttl",
+            Self::Lru => "allkeys-lru",
+            Self::Lfu => "allkeys-lfu",
+            Self::Lrm => "allkeys-lrm",
+            Self::Random => "allkeys-random",
+            Self::VolatileLru => "volatile-lru",
+            Self::VolatileLfu => "volatile-lfu",
+            Self::VolatileLrm => "volatile-lrm",
+            Self::VolatileRandom => "volatile-random",
+        }
     }
 
-    /// Returns the name in `--evict`.
-    fn name(self) -> &'static str {
-        ["none", "ttl", "lru", "lfu"][self as usize]
+    /// Returns the shortest name in `--evict`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Ttl => "ttl",
+            _ => self.word().trim_start_matches("allkeys-"),
+        }
+    }
+
+    /// Parses either name.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<EvictionPolicy> {
+        let by_name = || Self::ALL.into_iter().find(|it| text.eq_ignore_ascii_case(it.name()));
+        Self::read(text.as_bytes()).or_else(by_name)
     }
 
     pub(crate) fn read(word: &[u8]) -> Option<EvictionPolicy> {
         Self::ALL.into_iter().find(|policy| word.eq_ignore_ascii_case(policy.word().as_bytes()))
+    }
+
+    /// Whether it evicts keys with and without a TTL.
+    #[inline]
+    #[must_use]
+    pub fn evicts_any(self) -> bool {
+        matches!(self, Self::Lru | Self::Lfu | Self::Lrm | Self::Random)
+    }
+
+    /// Whether it evicts only keys with a TTL.
+    #[inline]
+    #[must_use]
+    pub fn is_volatile(self) -> bool {
+        self != Self::None && !self.evicts_any()
+    }
+
+    /// Returns the nearest policy of release 0.1.4 that may evict the same keys.
+    #[must_use]
+    pub fn of_release_0_1_4(self) -> EvictionPolicy {
+        match self {
+            Self::None | Self::Lfu => self,
+            _ if self.is_volatile() => Self::Ttl,
+            _ => Self::Lru,
+        }
     }
 }
 
@@ -61,10 +132,7 @@ impl DatabaseLimit {
     /// Parses `SIZE`, `POLICY` or `SIZE:POLICY`.
     fn parse(text: &str) -> Option<DatabaseLimit> {
         let bytes = |word| size::parse(word).filter(|bytes| *bytes >= BYTES_MIN);
-        let policy = |word: &str| {
-            let mut all = EvictionPolicy::ALL.into_iter();
-            all.find(|it| [it.name(), it.word()].contains(&&*word.to_ascii_lowercase()))
-        };
+        let policy = EvictionPolicy::parse;
         let (bytes_max, policy) = match (text.split_once(':'), policy(text)) {
             (Some((size, name)), _) => (Some(bytes(size)?), policy(name)?),
             (None, Some(policy)) => (None, policy),
@@ -101,6 +169,16 @@ impl DatabaseLimits {
     }
 }
 
+impl FromIterator<(u8, DatabaseLimit)> for DatabaseLimits {
+    /// # Panics
+    /// Unless the databases are in ascending order.
+    fn from_iter<T: IntoIterator<Item = (u8, DatabaseLimit)>>(all: T) -> DatabaseLimits {
+        let all = Vec::from_iter(all);
+        assert!(all.is_sorted_by(|one, next| one.0 < next.0), "each database comes once");
+        DatabaseLimits(all)
+    }
+}
+
 impl FromStr for DatabaseLimits {
     /// A description of the valid values.
     type Err = &'static str;
@@ -113,7 +191,7 @@ impl FromStr for DatabaseLimits {
         let words = text.split(',').filter(|_| !matches!(text, "" | "none"));
         let mut all: Vec<_> = words.map(parse).collect::<Option<_>>().ok_or(
             "a list such as 1=512mb:lru,2=1gb, with databases from 0 to 15, sizes of at least \
-             1mb, and the policies none, ttl, lru or lfu",
+             1mb, and the policies of --evict",
         )?;
         all.sort_by_key(|it| it.0);
         if !all.is_sorted_by(|one, next| one.0 < next.0) {
@@ -138,7 +216,7 @@ impl fmt::Display for DatabaseLimits {
 pub struct DatabaseUse {
     /// Its number.
     pub number: u8,
-    /// The size of its keys and values.
+    /// The size that its limit counts.
     pub bytes: u64,
     /// Its own settings, or else the policy of `--evict`.
     pub limit: DatabaseLimit,

@@ -83,7 +83,8 @@ impl PlainCommand {
         answer(out, end, |reply| {
             let mut reply = Reply::neutral(reply.out, end);
             (reply.long, reply.final_version) = (Some(&mut long), Some(version));
-            run(args, keys, &mut reply).map(|()| is_neutral = reply.final_version.is_some())
+            counted(keys, &mut reply, |reply| run(args, keys, reply))
+                .map(|()| is_neutral = reply.final_version.is_some())
         });
         if long.is_some() || out.len() > end {
             out.truncate(start);
@@ -108,7 +109,7 @@ fn read_row<'a>(
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
     match resolve(arguments)?.run.state() {
-        Some(StateHandler::Read(run)) => run(arguments, keys, reply),
+        Some(StateHandler::Read(run)) => counted(keys, reply, |reply| run(arguments, keys, reply)),
         Some(StateHandler::Answer(run)) => run(arguments, reply),
         Some(StateHandler::Write(_)) | None => Err(CommandError::NotHere(arguments.get(0))),
     }
@@ -178,11 +179,35 @@ fn run_handler<'a>(
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
     reply.cluster_version = keys.cluster_version();
-    match handler {
+    let before = reply.work_left;
+    let result = match handler {
         Some(StateHandler::Write(run)) => run(arguments, keys, reply),
         Some(StateHandler::Read(run)) => run(arguments, keys, reply),
         Some(StateHandler::Answer(run)) => run(arguments, reply),
         None => Err(CommandError::NotHere(arguments.get(0))),
+    };
+    count_work(keys, before - reply.work_left);
+    result
+}
+
+/// Runs a read, and counts its work.
+#[inline(always)]
+fn counted<T>(
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+    run: impl FnOnce(&mut Reply<'_>) -> T,
+) -> T {
+    let before = reply.work_left;
+    let result = run(reply);
+    count_work(keys, before - reply.work_left);
+    result
+}
+
+#[inline(always)]
+fn count_work(keys: &dyn Keyspace, work: usize) {
+    // Less is part of the fixed cost of a request. More ends any slice.
+    if work >= 16 << 10 {
+        keys.count_work(work.min(1 << 30));
     }
 }
 

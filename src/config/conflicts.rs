@@ -1,7 +1,7 @@
 //! The checks of settings that are valid alone, but conflict with each other.
 
 use crate::error::{ConfigError, Conflict};
-use crate::{Config, Evict, LISTEN_DEFAULT, RawConfig, TlsMode, given, resident_max_of, value};
+use crate::{Config, LISTEN_DEFAULT, RawConfig, TlsMode, given, value};
 
 impl Config {
     pub(crate) fn check(&self, raw: &RawConfig) -> Result<(), ConfigError> {
@@ -22,12 +22,6 @@ impl Config {
         }
         self.check_additional_ports(listen, raw)?;
         self.check_tls(raw)?;
-        if self.evict != Evict::None
-            && self.memory_bytes_max.is_none()
-            && resident_max_of(raw)?.is_none()
-        {
-            return Err(Conflict::EvictWithoutMax.at(raw.origin(&["evict"])));
-        }
         if self.audit_reads && self.audit_log_file.is_none() {
             return Err(Conflict::AuditReadsWithoutFile.at(raw.origin(&["audit_reads"])));
         }

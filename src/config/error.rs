@@ -138,9 +138,6 @@ pub enum Conflict {
          or remove --join for a new or restored cluster"
     )]
     JoinWithMembers,
-    /// An eviction policy is set without a memory limit.
-    #[error("eviction requires a memory limit; set --memory-max or --resident-max")]
-    EvictWithoutMax,
     /// Auditing of reads is enabled without an audit log file.
     #[error("auditing reads requires an audit log; set --audit-log-file")]
     AuditReadsWithoutFile,

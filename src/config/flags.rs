@@ -416,8 +416,10 @@ pub struct ServeFlags {
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub memory_max: Option<String>,
 
-    /// Eviction policy at the memory limit: none (reject writes), ttl (soonest expiry), lru (least
-    /// recently used) or lfu (least frequently used) [default: none]
+    /// Eviction policy at the limits of memory and disk: none (reject writes), lru (least recently
+    /// used), lfu (least frequently used), lrm (least recently modified) or random; for keys with a
+    /// TTL only: ttl (soonest expiry), volatile-lru, volatile-lfu, volatile-lrm or volatile-random
+    /// [default: none]
     #[arg(long, value_name = "POLICY", help_heading = "Memory and keys")]
     pub evict: Option<String>,
 

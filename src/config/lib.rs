@@ -22,6 +22,7 @@ mod value;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvorum_commands::EvictionPolicy;
 use kvorum_protocol::limits::LOG_BYTES_BETWEEN_SNAPSHOTS_MAX;
 use kvorum_protocol::{Limits, Member, MemberList, NodeId, Notices, Quorum, Role, limits};
 use log::LevelFilter;
@@ -260,7 +261,8 @@ pub enum FollowerWrites {
     Redirect,
 }
 
-/// The eviction policy at the memory limit.
+/// The eviction policy at the memory limit. The other policies of Redis appear as `Ttl` if they
+/// evict only keys with a TTL, and otherwise as `Lru`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Evict {
     /// None: writes are refused.
@@ -272,6 +274,17 @@ pub enum Evict {
     Lru,
     /// Evicts the least frequently used keys.
     Lfu,
+}
+
+impl Evict {
+    fn nearest(policy: EvictionPolicy) -> Evict {
+        match policy.of_release_0_1_4() {
+            EvictionPolicy::None => Evict::None,
+            EvictionPolicy::Ttl => Evict::Ttl,
+            EvictionPolicy::Lfu => Evict::Lfu,
+            _ => Evict::Lru,
+        }
+    }
 }
 
 /// Whether TLS is used on peer or client connections.
@@ -357,7 +370,7 @@ impl Config {
             log_cache_bytes: HISTORY_BYTES_DEFAULT,
             container_bytes: None,
             memory_bytes_max: given(raw, "memory_max", |word| value::size(word, u64::MAX))?,
-            evict: given(raw, "evict", value::evict)?.unwrap_or_default(),
+            evict: given(raw, "evict", value::evict)?.map(Evict::nearest).unwrap_or_default(),
             notices: given(raw, "notify_keyspace_events", value::notices)?.unwrap_or_default(),
             history_bytes: size(raw, "history_bytes", usize::MAX)?.unwrap_or(HISTORY_BYTES_DEFAULT),
             history_ms: given(raw, "history_ms", |word| value::number(word, HISTORY_MS_MAX))?,

@@ -30,6 +30,8 @@ pub struct MachineSettings {
     pub members: u32,
     /// The memory for the keys and values of all members, if cold values move to the disk.
     pub resident_max: Option<usize>,
+    /// Whether snapshots refer to the cold values, unless the number of voters decides.
+    pub incremental_snapshots: Option<bool>,
     /// Its zone.
     pub zone: Option<String>,
     /// The file with the secret of the machines, if one is configured.
@@ -91,6 +93,7 @@ impl MachineSettings {
         let members = if is_learner { groups } else { expected_members(&policy, voters.len()) };
         let base = Config::new(&raw)?.shared_by(Footprint { members, resident_max }, &raw, limits);
         Ok(Some(MachineSettings {
+            incremental_snapshots: crate::settings::incremental_snapshots_of(&raw)?,
             members,
             resident_max,
             secret_file: secret_file.or_else(|| base.cluster_secret_file.clone()),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::DatabaseLimits;
+use kvorum_commands::{DatabaseLimits, EvictionPolicy};
 use kvorum_consul::target::Networks;
 use kvorum_etcd::limits::Limits;
 use kvorum_protocol::cluster_version::Rules;
@@ -10,8 +10,8 @@ use kvorum_protocol::limits::{DATABASES, TRANSACTION_BYTES_DEFAULT, TRANSACTION_
 
 use super::container::RESIDENT_BYTES_MIN;
 use super::{
-    CgroupLimits, Config, ConfigError, FollowerWrites, Footprint, RawConfig, Supervised, given,
-    number, size, value,
+    CgroupLimits, Config, ConfigError, Evict, FollowerWrites, Footprint, RawConfig, Supervised,
+    given, number, size, value,
 };
 
 /// A shorter read lease would need more than 100 renewals a second.
@@ -48,6 +48,8 @@ pub struct Settings {
     pub incremental_snapshots: Option<bool>,
     #[doc(hidden)]
     pub database_limits: DatabaseLimits,
+    /// The policy for which [`Config::evict`] stands.
+    exact_policy: EvictionPolicy,
     /// Whether all values count as cold, for tests.
     #[doc(hidden)]
     pub spills_everything: bool,
@@ -234,18 +236,12 @@ impl Settings {
         let members = supervised.as_ref().map_or(1, |it| it.members);
         let resident_max = resident_max_of(raw)?;
         let base = Config::new(raw)?.shared_by(Footprint { members, resident_max }, raw, limits);
-        let has_limit = base.memory_bytes_max.is_some() || resident_max.is_some();
         let held = given(raw, "hold_cluster_version", value::held_version)?.flatten();
         let limits = |word: &str| match word.parse::<DatabaseLimits>()? {
             all if !all.is_empty()
                 && held.is_some_and(|it| !Rules::of(it).isolates_applications) =>
             {
                 Err("possible below cluster version 10; remove --hold-cluster-version".into())
-            }
-            all if !has_limit
-                && all.iter().any(|(_, it)| it.evicts() && it.bytes_max.is_none()) =>
-            {
-                Err("possible without --memory-max; add a size, as in 1=512mb:lru".into())
             }
             all => Ok(all),
         };
@@ -254,14 +250,11 @@ impl Settings {
             Ok(lease) if (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&lease) => Ok(Some(lease)),
             _ => Err("0 or a plain number of milliseconds from 30 to 2000".into()),
         };
-        let incremental = |word: &str| match word {
-            "auto" => Ok(None),
-            _ => value::boolean(word).map(Some).map_err(|_| "auto, true or false".into()),
-        };
         Ok(Settings {
-            incremental_snapshots: given(raw, "incremental_snapshots", incremental)?.flatten(),
+            incremental_snapshots: incremental_snapshots_of(raw)?,
             read_lease: given(raw, "read_lease_ms", lease)?.flatten(),
             database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
+            exact_policy: given(raw, "evict", value::evict)?.unwrap_or_default(),
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
             memcached: MemcachedSettings::new(raw)?,
@@ -274,6 +267,28 @@ impl Settings {
             hold_cluster_version: held,
         })
     }
+
+    /// Returns the eviction policy. A program may have changed [`Config::evict`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn eviction_policy(&self) -> EvictionPolicy {
+        match self.base.evict {
+            evict if evict == Evict::nearest(self.exact_policy) => self.exact_policy,
+            Evict::None => EvictionPolicy::None,
+            Evict::Ttl => EvictionPolicy::Ttl,
+            Evict::Lru => EvictionPolicy::Lru,
+            Evict::Lfu => EvictionPolicy::Lfu,
+        }
+    }
+}
+
+/// Parses `--incremental-snapshots`, which is `None` for `auto`.
+pub(super) fn incremental_snapshots_of(raw: &RawConfig) -> Result<Option<bool>, ConfigError> {
+    let parse = |word: &str| match word {
+        "auto" => Ok(None),
+        _ => value::boolean(word).map(Some).map_err(|_| "auto, true or false".into()),
+    };
+    Ok(given(raw, "incremental_snapshots", parse)?.flatten())
 }
 
 impl From<Config> for Settings {
@@ -291,6 +306,7 @@ impl From<Config> for Settings {
             resident_max: None,
             incremental_snapshots: None,
             database_limits: DatabaseLimits::default(),
+            exact_policy: EvictionPolicy::None,
             spills_everything: false,
             supervised: None,
         }

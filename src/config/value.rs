@@ -4,12 +4,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvorum_commands::EvictionPolicy;
 use kvorum_protocol::cluster_version::{NEWEST, OLDEST, RELEASES, is_supported};
 use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
 use log::LevelFilter;
 
-use super::{Evict, FollowerWrites, Fsync, LogFormat, TlsMode};
+use super::{FollowerWrites, Fsync, LogFormat, TlsMode};
 
 pub(super) fn node_id(word: &str) -> Result<NodeId, String> {
     match word.parse() {
@@ -127,14 +128,9 @@ pub fn name(word: &str) -> Result<String, String> {
     Err("a name of 1 to 255 ASCII characters without spaces and commas".into())
 }
 
-pub(super) fn evict(word: &str) -> Result<Evict, String> {
-    match word.to_ascii_lowercase().as_str() {
-        "none" => Ok(Evict::None),
-        "ttl" => Ok(Evict::Ttl),
-        "lru" => Ok(Evict::Lru),
-        "lfu" => Ok(Evict::Lfu),
-        _ => Err("'none', 'ttl', 'lru' or 'lfu'".into()),
-    }
+pub(super) fn evict(word: &str) -> Result<EvictionPolicy, String> {
+    let names = EvictionPolicy::ALL.map(EvictionPolicy::name);
+    EvictionPolicy::parse(word).ok_or_else(|| format!("one of {}", names.join(", ")))
 }
 
 pub(super) fn follower_writes(word: &str) -> Result<FollowerWrites, String> {

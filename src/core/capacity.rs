@@ -1,5 +1,7 @@
 //! The limits that the members of a group exchange.
 
+use crate::delays::Delay;
+
 /// The limits that a member reports to the others, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Capacity {
@@ -18,6 +20,19 @@ pub struct Capacity {
     /// The capacity of its log, while that cannot grow.
     #[prost(uint64, optional, tag = 5)]
     pub log: Option<u64>,
+    /// The discriminant of the reason for which it delays writes, while it is the leader.
+    #[prost(uint32, optional, tag = 6)]
+    pub delay_number: Option<u32>,
+    /// The size of the data that cannot be cold, in whole MiB, while it is the leader.
+    #[prost(uint64, tag = 7)]
+    pub floor_size: u64,
+}
+
+impl Capacity {
+    /// Returns the reason for which the member delays writes, if this release knows it.
+    pub(crate) fn delay(self) -> Option<Delay> {
+        Delay::ALL.get(self.delay_number? as usize).copied()
+    }
 }
 
 /// The limits that all members of a machine share, in bytes, and the print of its secret.
@@ -35,4 +50,21 @@ pub struct HostLimits {
     /// A few bits of a hash of its secret, by which machines with different secrets are found.
     #[prost(uint32, optional, tag = 4)]
     pub secret_hash: Option<u32>,
+    /// Its use of the file system of the data directory.
+    #[prost(message, required, tag = 5)]
+    pub data_files: FileUse,
+    /// The same for the value files.
+    #[prost(message, required, tag = 6)]
+    pub value_files: FileUse,
+}
+
+/// A machine's use of a file system, which other members of its group may share.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct FileUse {
+    /// A hash of the kernel's boot ID and the device, or 0 if it is unknown.
+    #[prost(uint64, tag = 1)]
+    pub file_system: u64,
+    /// The space that its files take.
+    #[prost(uint64, tag = 2)]
+    pub bytes: u64,
 }

@@ -39,6 +39,8 @@ pub enum Condition {
     ReplicationPaused,
     ForwardingStalled,
     AwaitingVoters,
+    NoInodes,
+    LimitsOutdated,
 }
 
 /// The requests for keys that a member serves. Each level includes the ones before it.
@@ -74,7 +76,7 @@ pub struct Row {
 
 impl Condition {
     /// All conditions, in the order of their bits. Members exchange the bits, so append new ones.
-    pub const ALL: [Condition; 24] = [
+    pub const ALL: [Condition; 26] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
         Condition::ValueDiskFull,
@@ -99,6 +101,8 @@ impl Condition {
         Condition::ReplicationPaused,
         Condition::ForwardingStalled,
         Condition::AwaitingVoters,
+        Condition::NoInodes,
+        Condition::LimitsOutdated,
     ];
 
     /// Returns the condition's row of the table.
@@ -289,6 +293,23 @@ impl Condition {
                 is_fit: false,
                 serves: Serves::LocalReads,
             },
+            // The disk limit is 0 meanwhile, which has its own consequences.
+            Condition::NoInodes => Row {
+                name: "no_inodes",
+                problem: "the file system has no inodes left, so no snapshot can be written",
+                remedy: "delete the files of other programs; see df -i",
+                is_fit: true,
+                serves: Serves::Deletions,
+            },
+            Condition::LimitsOutdated => Row {
+                name: "limits_outdated",
+                problem: "--database-limits are counted as in 0.1.4, because a database takes more \
+                          memory than its limit",
+                remedy: "raise them in the configuration of all nodes, at most fourfold, until \
+                         this condition ends; they then count memory for good",
+                is_fit: true,
+                serves: Serves::Everything,
+            },
         }
     }
 }
@@ -377,7 +398,7 @@ mod tests {
             archive_failing archive_stalled indexes_large memory_full floor_full index_paused \
             disk_limit disk_too_small secret_differs settings_differ no_leader no_data behind \
             outdated not_formed leaving commit_stalled replication_paused forwarding_stalled \
-            awaiting_voters";
+            awaiting_voters no_inodes limits_outdated";
         let names = Vec::from_iter(names.split(' '));
         for (bit, condition) in Condition::ALL.into_iter().enumerate() {
             let set = Conditions::parse(&format!("of_a_later_release,{}", names[bit]));

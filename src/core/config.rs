@@ -171,7 +171,7 @@ impl NodeConfig {
     #[must_use]
     pub fn evicts_any(&self) -> bool {
         let own = self.database_limits.iter().map(|(_, limit)| limit.policy);
-        own.chain([self.evict]).all(|policy| matches!(policy, Evict::Lru | Evict::Lfu))
+        own.chain([self.evict]).all(Evict::evicts_any)
     }
 
     /// Returns the limit within which slots from the group `source` must fit. In a pool, that group

@@ -44,6 +44,7 @@
 mod capacity;
 pub mod conditions;
 mod config;
+pub mod delays;
 mod duties;
 mod legacy;
 mod machine;
@@ -77,6 +78,7 @@ pub use raft::{
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;
+pub use requests::admission::AdmissionState;
 pub use requests::authorization::{Authentication, Principal};
 pub use requests::replica_wait::Wait;
 pub use salvage::SalvagedState;

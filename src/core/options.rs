@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_protocol::{LogIndex, Quorum, Response};
 use kvorum_state::store::{Item, KeyHash};
 
+use crate::delays::Delay;
 use crate::output::ReplyTo;
 use crate::refusal::Refusal;
 
@@ -39,8 +40,8 @@ pub enum WriteOutcome {
     /// Queued for the leader. The reply arrives in the same way, and the index in
     /// [`Output::forwarded`](crate::Output::forwarded).
     Forwarded,
-    /// Backpressure: too much is waiting for the disk. Retry when the log reports progress.
-    Later,
+    /// Backpressure. Retry when the [admission state](crate::AdmissionState) has changed.
+    Later(Delay),
     /// Rejected. The write is not in the log and never will be.
     Refused(Refusal),
 }

@@ -5,6 +5,39 @@ use std::fmt;
 use kvorum_protocol::resp::{IMPORTING, WRONG_TYPE};
 use kvorum_protocol::{ErrorCode, MemberList, NodeId, Response};
 
+use crate::delays::Delay;
+
+/// The result of a check of a write.
+pub(crate) type Verdict<T = ()> = Result<T, NotAdmitted>;
+
+/// The reason why a write does not enter the log now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NotAdmitted {
+    /// The caller retries it.
+    Wait(Delay),
+    Refuse(Refusal),
+}
+
+impl From<Delay> for NotAdmitted {
+    fn from(delay: Delay) -> NotAdmitted {
+        NotAdmitted::Wait(delay)
+    }
+}
+
+impl From<Refusal> for NotAdmitted {
+    fn from(refusal: Refusal) -> NotAdmitted {
+        NotAdmitted::Refuse(refusal)
+    }
+}
+
+impl Delay {
+    /// Makes a write wait if the cause holds.
+    #[inline(always)]
+    pub(crate) fn wait_if(self, holds: bool) -> Verdict {
+        if holds { Err(self.into()) } else { Ok(()) }
+    }
+}
+
 /// The reason why the core rejected or abandoned a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -38,8 +71,14 @@ pub enum Refusal {
     IndexBuild,
     /// The disk is full; not applied.
     DiskFull,
+    /// The file system has no inodes left; not applied.
+    NoInodes,
     /// The node has had too much in flight for too long; not applied.
     Busy,
+    /// The write has waited for its admission until its timeout; not applied.
+    Delayed(Delay),
+    /// The leader has delayed a forwarded write until its timeout; it may still be applied.
+    DelayedAtLeader(Delay),
     /// The write's session has expired or is unknown; this attempt is not applied.
     SessionExpired,
     /// The sequence number is below the session's window; this attempt is not applied.
@@ -101,6 +140,8 @@ impl Refusal {
             Refusal::NoLeader | Refusal::NotLeader { .. } | Refusal::Behind => ErrorCode::NoLeader,
             Refusal::LeaderChanged => ErrorCode::LeaderChanged,
             Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
+            Refusal::DelayedAtLeader(_) => ErrorCode::QuorumTimeout,
+            Refusal::Delayed(_) => ErrorCode::Busy,
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
             Refusal::OldMembers | Refusal::WrongType | Refusal::ReadOnly => ErrorCode::BadRequest,
             Refusal::Denied => ErrorCode::Denied,
@@ -112,7 +153,7 @@ impl Refusal {
             Refusal::MemoryLimit | Refusal::ResidentLimit | Refusal::DatabaseLimit => {
                 ErrorCode::MemoryLimit
             }
-            Refusal::DiskFull => ErrorCode::DiskFull,
+            Refusal::DiskFull | Refusal::NoInodes => ErrorCode::DiskFull,
             Refusal::ReplyTooLarge | Refusal::RequestTooLarge => ErrorCode::TooLarge,
         }
     }
@@ -152,7 +193,13 @@ impl Refusal {
                 "the disk is full, not applied; reads still work; delete keys or free space \
                  (see kvorum status)"
             }
-            Refusal::Busy => "too many writes are pending, not applied; try again later",
+            Refusal::NoInodes => {
+                "the disk has no inodes left, not applied; reads still work; delete the files of \
+                 other programs (see df -i)"
+            }
+            Refusal::Busy => "too many requests are pending, not applied; try again later",
+            Refusal::Delayed(delay) => delay.row().not_applied,
+            Refusal::DelayedAtLeader(delay) => delay.row().in_doubt,
             Refusal::SessionExpired => {
                 "the session has expired or is unknown; this attempt of the write is not applied"
             }
@@ -198,12 +245,15 @@ impl From<Refusal> for kvorum_etcd::Error {
             Refusal::MemoryLimit
             | Refusal::ResidentLimit
             | Refusal::DatabaseLimit
-            | Refusal::DiskFull => Self::NoSpace,
+            | Refusal::DiskFull
+            | Refusal::NoInodes => Self::NoSpace,
             Refusal::Denied => Self::PermissionDenied,
-            Refusal::Busy | Refusal::IndexBuild => Self::TooManyRequests,
+            Refusal::Busy | Refusal::Delayed(_) | Refusal::IndexBuild => Self::TooManyRequests,
             Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Self::NotCapable,
             Refusal::RequestTooLarge => Self::RequestTooLarge,
-            Refusal::QuorumTimeout | Refusal::ReadTimeout => Self::Timeout,
+            Refusal::QuorumTimeout | Refusal::ReadTimeout | Refusal::DelayedAtLeader(_) => {
+                Self::Timeout
+            }
             // These concern other requests. A timeout promises nothing about the outcome.
             Refusal::SessionExpired | Refusal::SequenceTooOld | Refusal::ReplyTooLarge => {
                 Self::Timeout

@@ -84,17 +84,25 @@ impl<'a> Limits<'a> {
         converted.chain(machine.capacity).min().unwrap_or(u64::MAX)
     }
 
-    /// Checks the limit `max` of the new machine `id`. Returns the limit that it needs, if that is
-    /// higher: enough for its share of the data, or nearly as much as the smallest other machine.
+    /// Returns the size of the members that the new machine `id` will get.
     #[must_use]
-    pub fn shortfall(&self, id: u32, resource: Resource, max: u64) -> Option<u64> {
+    pub fn share_of(&self, id: u32, resource: Resource) -> Option<u64> {
         let Limits { placement, totals, .. } = self;
         let staying = placement.machines.iter().filter(|it| !it.is_vacating() && !it.is_learner);
         let is_learner = placement.machine(id).is_some_and(|it| it.is_learner);
         let staying = if is_learner { 1 } else { staying.count().max(1) };
         let root = self.root()?.size(resource);
         let copies = (totals[resource as usize] - root) * placement.voters().min(staying) as u64;
-        let share = (root + copies / staying as u64) / FULL_PERCENT * 100;
+        Some(root + copies / staying as u64)
+    }
+
+    /// Checks the limit `max` of the new machine `id`. Returns the limit that it needs, if that is
+    /// higher: enough for its share of the data, or nearly as much as the smallest other machine.
+    #[must_use]
+    pub fn shortfall(&self, id: u32, resource: Resource, max: u64) -> Option<u64> {
+        let placement = self.placement;
+        let is_learner = placement.machine(id).is_some_and(|it| it.is_learner);
+        let share = self.share_of(id, resource)? / FULL_PERCENT * 100;
         let others = placement.machines.iter().filter(|it| it.id != id && !is_learner);
         let smallest = others.filter_map(|it| self.max(it, resource)).min().unwrap_or(u64::MAX);
         Some(share.min(smallest / 100 * FULL_PERCENT)).filter(|needed| *needed > max)

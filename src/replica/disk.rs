@@ -1,14 +1,15 @@
-//! Computes the [budget](kvorum_storage::budget) of the disk, and passes its shares to the core,
-//! the snapshots, the value files and the log.
+//! Computes the [`Budget`] of the disk, and passes its shares to the core, the snapshots, the value
+//! files and the log.
 
 use std::time::Duration;
 
-use kvorum_core::state::store::Size;
+use kvorum_core::conditions::Condition;
 use kvorum_core::{Instant, Node};
 use kvorum_state::store::tier::Tier;
-use kvorum_storage::budget::{Budget, Usage, Volumes, rounded};
 use kvorum_storage::wal::LogBudget;
-use kvorum_storage::{Snapshots, session_bytes};
+
+use crate::budget::{Budget, Volumes, rounded};
+use crate::snapshots::Snapshots;
 
 /// The shortest time between two updates. The members of a machine see each other's growth with
 /// this delay.
@@ -24,6 +25,7 @@ pub struct DiskBudget {
     pub(crate) open_segment_bytes: u64,
     budget: Option<Budget>,
     log: Option<LogBudget>,
+    evicts_readers: bool,
     due_at: Instant,
     deadline: Option<Instant>,
 }
@@ -33,6 +35,12 @@ impl DiskBudget {
     #[must_use]
     pub fn get(&self) -> Option<Budget> {
         self.budget
+    }
+
+    /// Returns whether the host must now close the replaced snapshots that clients still read.
+    #[inline]
+    pub fn take_reader_eviction(&mut self) -> bool {
+        std::mem::take(&mut self.evicts_readers)
     }
 
     #[inline]
@@ -59,25 +67,20 @@ impl DiskBudget {
         self.deadline = volumes.map(|_| now.after(interval));
         // The state is empty while a snapshot is loaded.
         let volumes = volumes.filter(|_| !node.machine().is_loading())?;
-        let store = node.store();
-        let usage = Usage {
-            data: store.databases.data_bytes(),
-            floor: Tier::of(store).map(|_| store.databases.size(Size::Floor)),
-            keys: None,
-            sessions: session_bytes(node),
-            open_segments: self.open_segment_bytes,
-            evicts: node.config().evicts_any(),
-        };
-        let for_full = Budget::of(volumes, usage);
-        let keys = snapshots.keys_bytes_max(node, usage.data > for_full.data_max / 4 * 3);
-        let budget = keys.map_or(for_full, |_| Budget::of(volumes, Usage { keys, ..usage }));
-        let budget = self.budget.insert(budget);
-        if let Some(tier) = Tier::of(store) {
+        let usage = snapshots.usage(node, self.open_segment_bytes);
+        let budget = self.budget.insert(Budget::of(volumes, usage));
+        self.evicts_readers =
+            snapshots.lacks_space() || budget.evicts_readers && snapshots.pauses_log(now);
+        node.raft_mut().health_mut().set_cause(Condition::NoInodes, volumes.lack_inodes());
+        if let Some(tier) = Tier::of(node.store()) {
             let quota = budget.values.saturating_sub(snapshots.retired_bytes(node));
             tier.files().set_quota(quota.try_into().unwrap_or(usize::MAX));
         }
         let log = snapshots.set_budget(now, node, budget, self.open_segment_bytes / 2);
-        let limit = budget.data_max.min(snapshots.data_bytes_max(node));
+        snapshots.scrub(now, node);
+        // A snapshot that does not fit beside a reader's says nothing about the data.
+        let fitting = if volumes.data.held > 0 { u64::MAX } else { snapshots.data_bytes_max(node) };
+        let limit = budget.data_max.min(fitting);
         node.machine_mut().set_disk_limit(Some(rounded(limit)));
         (self.log.replace(log) != Some(log)).then_some(log)
     }

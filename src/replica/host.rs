@@ -3,11 +3,11 @@
 use kvorum_core::{DirtyFlag, Instant, Now};
 use kvorum_protocol::{LogIndex, Lsn};
 use kvorum_storage::Group;
-use kvorum_storage::budget::Volumes;
 use kvorum_storage::wal::LogBudget;
 
 use crate::Replica;
 use crate::blocking::Credentials;
+use crate::budget::Volumes;
 
 /// Work for the log writer.
 #[derive(Debug)]

@@ -6,15 +6,16 @@
 //! supplies the disk, the network, the clients and the clock. `turn.rs` has the order of a turn.
 
 pub mod blocking;
-mod disk;
+pub mod budget;
+pub mod disk;
 mod host;
 mod origin;
 mod replica;
 pub mod slots;
+pub mod snapshots;
 mod turn;
 pub mod watch;
 
-pub use disk::DiskBudget;
 pub use host::{Host, LogJob};
 pub use origin::{Origin, barrier_read};
 pub use replica::Replica;

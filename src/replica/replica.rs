@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use kvorum_core::{Instant, Node, Now, Output};
-use kvorum_storage::{GroupCommit, LogQueue, LogStatus, LogTail, SnapshotDone, Snapshots};
+use kvorum_core::{AdmissionState, Instant, Node, Now, Output};
+use kvorum_storage::{GroupCommit, LogQueue, LogStatus, LogTail, SnapshotDone};
 
 use crate::blocking::{Credentials, Waiters};
 use crate::disk::DiskBudget;
+use crate::snapshots::Snapshots;
 use crate::watch::Watchers;
 
 /// One member of a Raft group: the core, and the queues between it and the disk and the clients.
@@ -39,6 +40,8 @@ pub struct Replica<C = ()> {
     pub watchers: Watchers,
     /// The clients' blocked commands.
     pub waiters: Waiters<C>,
+    /// The state in which the backlogged requests were last attempted.
+    pub(crate) admission: AdmissionState,
 }
 
 impl<C: Credentials> Replica<C> {
@@ -53,6 +56,7 @@ impl<C: Credentials> Replica<C> {
             disk: DiskBudget::default(),
             watchers: Watchers::default(),
             waiters: Waiters::default(),
+            admission: AdmissionState::default(),
         }
     }
 

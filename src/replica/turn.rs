@@ -1,7 +1,7 @@
 //! The order of a turn, which is one iteration of a host's event loop.
 
 use kvorum_core::state::store::search::Indexing;
-use kvorum_core::{Node, Now, Record, Writers};
+use kvorum_core::{AdmissionState, Node, Now, Record, Writers};
 use kvorum_protocol::LogIndex;
 
 use crate::blocking::Credentials;
@@ -66,17 +66,11 @@ impl<H: Host> Turn<'_, H> {
     fn apply_committed(&mut self) -> Result<(), H::Error> {
         self.host.receive(&self.now)?;
         let has_indexes = Indexing::of(self.node().store()).is_active();
-        // Near a limit, writes wait for the indexes, which the tick and the searches advance.
-        let has_waited = self.node().machine().awaits_disk()
-            || has_indexes && self.node().machine().gauges().are_checked();
         self.divide_disk();
         if self.node().has_queued_writes() || has_indexes {
             self.host.run_commands(|replica| replica.node.tick(&self.now));
         } else {
             self.host.replica().node.tick(&self.now);
-        }
-        if has_waited && !self.node().machine().awaits_disk() {
-            self.retry_writes();
         }
         if !self.node().leads() && !self.host.replica().log.is_busy() {
             // Write the leader's new entries while the committed ones are applied.
@@ -90,6 +84,7 @@ impl<H: Host> Turn<'_, H> {
     /// Step 3. Runs the blocked commands that are ready, then the new requests. Step 2 has shown
     /// the host all user changes, so no pop is submitted with revoked permissions.
     fn serve_clients(&mut self) -> Result<(), H::Error> {
+        self.resume_backlog();
         let stamp = self.host.write_stamp();
         let Replica { node, log, waiters, .. } = self.host.replica();
         if !waiters.is_idle() {
@@ -111,7 +106,9 @@ impl<H: Host> Turn<'_, H> {
             self.poll_log()?;
         }
         self.host.skip_long_command(&mut self.now);
-        self.submit()
+        self.submit()?;
+        self.resume_backlog();
+        Ok(())
     }
 
     /// Step 5. Sends watch events, advances the current snapshot by one slice, and compacts the
@@ -161,9 +158,7 @@ impl<H: Host> Turn<'_, H> {
             // The disk writes the next group while this one is applied and answered.
             self.submit()?;
         }
-        self.drain_output()?;
-        self.retry_writes();
-        Ok(())
+        self.drain_output()
     }
 
     /// Seals the open batch, unless it should still grow, and writes the queued records.
@@ -210,9 +205,8 @@ impl<H: Host> Turn<'_, H> {
     /// Applies committed entries and delivers the core's output.
     fn drain_output(&mut self) -> Result<(), H::Error> {
         let clock = self.host.clock(&self.now);
-        let (waiting, applied_before) = (self.node().writers().waiting, self.node().applied());
+        let waiting = self.node().writers().waiting;
         let began = (waiting > 0).then(&clock);
-        let was_full = self.host.has_backlog() && is_full(self.node());
         if self.node().config().read_lease.is_some() {
             let now = self.host.read_clocks(&self.now);
             let rules = self.node().state().metadata.rules();
@@ -228,13 +222,6 @@ impl<H: Host> Turn<'_, H> {
         if let Some((began, applied)) = applying {
             let times = [began, applied, clock()];
             self.host.replica().group_commit.note_answers(waiting, answered, times);
-        }
-        if was_full && !is_full(self.node()) {
-            self.host.retry_backlog(RETRIED_BYTES_MIN);
-        }
-        // Applied entries may have freed memory for the writers that wait for it.
-        if self.node().machine().gauges().are_checked() && self.node().applied() > applied_before {
-            self.retry_writes();
         }
         Ok(())
     }
@@ -253,20 +240,26 @@ impl<H: Host> Turn<'_, H> {
         Ok(())
     }
 
-    fn retry_writes(&mut self) {
-        let capacity = self.node().write_capacity_bytes();
-        self.host.retry_backlog(capacity);
+    /// Retries the backlogged requests, if their verdicts may have changed.
+    #[inline]
+    fn resume_backlog(&mut self) {
+        if !self.host.has_backlog() {
+            return;
+        }
+        let Replica { node, admission, .. } = self.host.replica();
+        let has_full_queue = node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full();
+        let before =
+            std::mem::replace(admission, AdmissionState::of(node.machine(), has_full_queue));
+        if before != *admission {
+            // A read or a forwarded write needs no space in the log.
+            let has_queue = before.has_full_queue && !admission.has_full_queue;
+            let bytes_min = if has_queue { RETRIED_BYTES_MIN } else { 0 };
+            let bytes = node.write_capacity_bytes().max(bytes_min);
+            self.host.retry_backlog(bytes);
+        }
     }
 
     fn node(&mut self) -> &mut Node {
         &mut self.host.replica().node
     }
-}
-
-/// Whether the core defers requests for a reason other than log space.
-#[inline]
-fn is_full(node: &Node) -> bool {
-    node.is_full_of_reads(LogIndex(0))
-        || node.is_forwarding_full()
-        || node.raft().throttle().is_closed()
 }

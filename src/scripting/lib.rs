@@ -17,7 +17,7 @@ mod streaks;
 
 use std::cell::{Cell, RefCell};
 
-use kvorum_commands::keyspace::{FLOOR_EXCEEDED, Keyspace, KeyspaceMut, Library, Script};
+use kvorum_commands::keyspace::{Keyspace, KeyspaceMut, Library, Script};
 use kvorum_commands::{ScriptKeys, ScriptTrace, Writes};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::Rules;
@@ -128,7 +128,12 @@ impl Scripts {
         mix(random ^ PATTERN, self.steps_left().unsigned_abs() | 1)
     }
 
-    /// Returns the steps of all scripts since the start.
+    /// Adds the work of a command outside a script to [`steps_total`](Self::steps_total).
+    pub fn count_work(&self, work: usize) {
+        self.steps_total.update(|total| total + (work / lua::BYTES_PER_STEP) as u64);
+    }
+
+    /// Returns the steps of all scripts and long commands since the start.
     #[inline]
     pub fn steps_total(&self) -> u64 {
         self.steps_total.get()
@@ -292,12 +297,12 @@ impl Scripts {
                 let is_long = steps.abs_diff(self.steps_left()) > DRY_RUN_STEPS_MAX.unsigned_abs();
                 self.streaks.note(script.name, overlay.has_changes() || is_long);
             }
-            let is_refused = ended == Ended::Answered && overlay.exceeds_floor();
-            if is_refused {
+            let refusal = (ended == Ended::Answered).then(|| overlay.exceeded_limit()).flatten();
+            if let Some(error) = refusal {
                 out.truncate(reply_start);
-                lua::put_error(out, &[FLOOR_EXCEEDED.as_bytes()]);
+                lua::put_error(out, &[error.as_bytes()]);
             }
-            overlay.end(ended == Ended::Answered && !is_refused);
+            overlay.end(ended == Ended::Answered && refusal.is_none());
             ended
         };
         self.overlay.set(Some(buffers));

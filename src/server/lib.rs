@@ -24,7 +24,7 @@
 //! - `peer`: connections to the other cluster members;
 //! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
 //! - `memory_pool`: the memory limit that the members of a machine share;
-//! - `disk_meter` and `disks`: measure the file systems;
+//! - `disks`: measures the file systems;
 //! - `busy_poll`: keeps the reactor and the log thread awake between writes;
 //! - `logging`, `listener`, `threads`, `clock` and `allocator`.
 //!

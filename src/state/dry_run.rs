@@ -140,6 +140,10 @@ impl DryKeyspace for DryRun<'_> {
 }
 
 impl Keyspace for DryRun<'_> {
+    fn count_work(&self, work: usize) {
+        self.view.count_work(work);
+    }
+
     fn time(&self) -> LogTimeMs {
         self.view.time()
     }

@@ -11,6 +11,7 @@
 
 pub mod apply;
 pub mod consul;
+pub mod database_limits;
 pub mod digest;
 mod dry_run;
 mod etcd;
@@ -148,7 +149,7 @@ impl State {
         self.store.bytes() + self.sessions.bytes() + self.replies.bytes()
     }
 
-    /// Returns the total steps executed by scripts, including read-only ones.
+    /// Returns the total steps executed by scripts and long commands, including reads.
     #[inline]
     #[must_use]
     pub fn script_steps(&self) -> u64 {

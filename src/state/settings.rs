@@ -1,7 +1,7 @@
 //! Reads the [`SETTINGS`] database: the replicated settings of `CONFIG SET`, the records that
 //! members store for each other, and the last `SWAPDB` of each database.
 
-use kvorum_commands::{DatabaseLimits, NOTIFY_KEYSPACE_EVENTS, Record, SCRIPT_STEPS_MAX};
+use kvorum_commands::{NOTIFY_KEYSPACE_EVENTS, Record, SCRIPT_STEPS_MAX};
 use kvorum_protocol::limits::{SCRIPT_STEPS_DEFAULT, SETTINGS};
 use kvorum_protocol::resp::parse_integer;
 use kvorum_protocol::{LogIndex, Notices};
@@ -23,13 +23,6 @@ fn value<'a>(store: &'a Store, name: &str) -> Option<&'a [u8]> {
 #[must_use]
 pub fn record(store: &Store, record: Record) -> Option<&Item> {
     item(store, &record.to_string())
-}
-
-/// Returns the `--database-limits` of the last leader.
-#[must_use]
-pub fn database_limits(store: &Store) -> DatabaseLimits {
-    let text = record(store, Record::DatabaseLimits).and_then(|it| str::from_utf8(it.value()).ok());
-    text.and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
 /// Returns `script-steps-max`, which applies from cluster version 4 on.

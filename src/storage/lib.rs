@@ -9,9 +9,8 @@
 //! - [`LogQueue`]: takes records from the core, and groups them.
 //! - [`GroupWriter`]: writes and syncs a group.
 //! - [`GroupCommit`]: group commit, with [`Backoff`] when waiting for writers does not pay.
-//! - [`Snapshots`]: schedules snapshots and log compaction.
 //! - [`SnapshotWork`]: the disk I/O for snapshots.
-//! - [`budget`]: divides the disk among all these files.
+//! - [`reserve`]: keeps the space to get out of a full disk.
 //! - [`archive`]: copies snapshots and the log for point-in-time recovery, and restores from them.
 //! - [`dirty_flag`]: records that unsynced entries may have been confirmed.
 //! - [`hash_secret`]: persists the secret that determines the key order.
@@ -19,7 +18,6 @@
 //! - [`last_stop`]: recognizes an old log of a sole voter.
 
 pub mod archive;
-pub mod budget;
 pub mod dirty_flag;
 pub mod disk;
 mod group_commit;
@@ -30,10 +28,9 @@ pub mod last_stop;
 mod log_queue;
 mod on_demand;
 pub mod replacement;
-mod reserve;
+pub mod reserve;
 pub mod snapshot;
 mod snapshot_jobs;
-mod snapshots;
 pub mod wal;
 
 pub use group_commit::{Backoff, GroupCommit};
@@ -42,7 +39,9 @@ pub use log_queue::{GROUP_BYTES_MAX, LogQueue, LogTail};
 pub use on_demand::{OnDemand, ThreadOptions};
 pub use reserve::RESERVE_NAME;
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
-pub use snapshots::{
-    IncrementalConfig, SnapshotCounts, SnapshotSizes, Snapshots, SnapshotsConfig, Trigger,
-    log_bytes_min, session_bytes,
-};
+
+/// Whether a file in the data directory is one that the node deletes or reuses by itself.
+#[must_use]
+pub fn is_budgeted(name: &str) -> bool {
+    name == RESERVE_NAME || wal::is_segment_file(name) || snapshot::is_snapshot_file(name)
+}

@@ -32,13 +32,15 @@ fn remainder(bytes: u64, replaced: u64) -> u64 {
 }
 
 /// Returns the part of the reserve that is kept for a snapshot, if the data has had `bytes`.
-pub(crate) fn snapshot_part(bytes: u64) -> u64 {
+#[must_use]
+pub fn snapshot_part(bytes: u64) -> u64 {
     (bytes / RESERVED_PART).max(bytes.min(SMALL_BYTES))
 }
 
 /// Returns the size of the reserve for data of `bytes`, whose deletion takes `log_bytes`, and
 /// whose newest snapshot takes `replaced` bytes. It changes in steps.
-pub(crate) fn bytes_for(bytes: u64, log_bytes: u64, replaced: u64) -> u64 {
+#[must_use]
+pub fn bytes_for(bytes: u64, log_bytes: u64, replaced: u64) -> u64 {
     // It lies within the space of the next snapshot.
     let bytes = snapshot_part(bytes).max((snapshot_part(bytes) + log_bytes).min(bytes / 4 * 3));
     let bytes = bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(8));
@@ -51,6 +53,10 @@ fn size(disk: &dyn Disk) -> u64 {
 
 /// Changes the size of the reserve, as far as the free space allows.
 pub(crate) fn resize(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
+    // Removing blocks that a copy shares would free nothing.
+    if !disk.unshare(RESERVE_NAME) {
+        disk.remove(RESERVE_NAME)?;
+    }
     let size = size(disk);
     let bytes = bytes.min(size.saturating_add(disk.free_bytes()?.saturating_sub(LEFT_BYTES)));
     if size == bytes {

@@ -1,5 +1,5 @@
 //! Disk I/O for snapshots: writing local ones, and storing those from the leader. It can be slow,
-//! so [`Snapshots`](super::Snapshots) only issues jobs and receives their results.
+//! so the replica only issues jobs and receives their results.
 
 use std::io;
 use std::sync::Arc;
@@ -112,6 +112,8 @@ pub struct SnapshotWork {
     throttle: Arc<Throttle>,
     /// Whether it has met an incremental snapshot, or the files from before a repair.
     has_links: bool,
+    /// Whether the last attempt to save the hash secret has failed.
+    lacks_secret: bool,
 }
 
 impl SnapshotWork {
@@ -128,11 +130,11 @@ impl SnapshotWork {
             receiver,
             throttle: Arc::default(),
             has_links,
+            lacks_secret: false,
         }
     }
 
-    /// Returns the throttle for writing and deleting local snapshots; see
-    /// [`Snapshots::should_throttle`](super::Snapshots::should_throttle).
+    /// Returns the throttle for writing and deleting local snapshots.
     #[must_use]
     pub fn throttle(&self) -> Arc<Throttle> {
         Arc::clone(&self.throttle)
@@ -143,7 +145,14 @@ impl SnapshotWork {
         use SnapshotJob::{Abort, Finish, Remove};
         self.has_links |= matches!(&job, Remove(snapshot) if snapshot.is_incremental());
         let frees_links = matches!(job, Finish | Abort | Remove(_));
-        self.execute(job, send);
+        let mut has_new = false;
+        self.execute(job, &mut |done| {
+            has_new |= matches!(done, SnapshotDone::Written(_) | SnapshotDone::Arrived(..));
+            send(done);
+        });
+        if has_new && let Err(error) = snapshot::remove_damaged(&*self.disk) {
+            log::warn!("cannot remove a damaged snapshot: {error}");
+        }
         if frees_links && self.has_links {
             self.remove_unused_links();
         }
@@ -233,7 +242,9 @@ impl SnapshotWork {
             SnapshotDone::NoSpace { index, available, error: self.shortage(available, bytes) }
         })?;
         // Compaction after this snapshot may drop the log entry that holds the secret.
-        if let Err(error) = hash_secret::keep(&*self.disk, secret) {
+        let error = hash_secret::keep(&*self.disk, secret).err();
+        let is_known = std::mem::replace(&mut self.lacks_secret, error.is_some());
+        if let Some(error) = error.filter(|_| !is_known) {
             log::warn!(
                 "cannot save the hash secret, so SCAN cursors may not survive a restart: {error}"
             );
@@ -283,6 +294,23 @@ impl SnapshotWork {
 
     // The leader's snapshot
 
+    /// Discards the damaged files of a repair if a snapshot of this size needs their space. They
+    /// are not the last copy, because a majority has elected its sender.
+    fn make_space(&self, bytes: u64) {
+        // The snapshot, the next one or the value files, and the log.
+        if self.disk.free_bytes().is_ok_and(|free| free / 5 >= bytes / 2) {
+            return;
+        }
+        match snapshot::discard_damaged(&*self.disk) {
+            Ok(false) => {}
+            Ok(true) => {
+                log::warn!("removed the damaged snapshot, because the leader's needs its space");
+                self.remove_unused_links();
+            }
+            Err(error) => log::warn!("cannot remove a damaged snapshot: {error}"),
+        }
+    }
+
     fn keep(
         &mut self,
         from: NodeId,
@@ -297,6 +325,7 @@ impl SnapshotWork {
             );
             // Free the space of any partly received snapshot.
             self.receiver.abort();
+            self.make_space(part.total_bytes);
             reserve::claim(&*self.disk, part.total_bytes)
                 .map_err(|available| self.shortage(available, part.total_bytes))?;
         }

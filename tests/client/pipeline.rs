@@ -284,7 +284,10 @@ fn a_large_value_passes_over_a_slow_link() {
     const PIECE_BYTES: usize = 64 << 10;
     const BYTES_PER_US: u32 = 8;
     let address = bad_server(|mut stream| {
-        greet(&mut stream, MARK).unwrap();
+        // A client whose handshake has timed out connects again.
+        if greet(&mut stream, MARK).is_err() {
+            return;
+        }
         let mut piece = vec![0; PIECE_BYTES];
         let (mut received, began) = (0, Instant::now());
         while received < VALUE_BYTES {

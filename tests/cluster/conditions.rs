@@ -60,6 +60,8 @@ rows! {
     ReplicationPaused => replication_paused,
     ForwardingStalled => forwarding_stalled,
     AwaitingVoters => awaiting_voters,
+    NoInodes => no_inodes,
+    LimitsOutdated => limits_outdated,
 }
 
 /// Three nodes with the ports of all protocols. Node 1 is the one that gets a condition.
@@ -266,6 +268,36 @@ fn disk_too_small(condition: Condition) {
     ward.write_until(condition);
     ward.check_handover(condition);
     assert_eq!(ask(&mut ward.resp(2), "FLUSHALL"), "+OK");
+    ward.check_end(condition);
+}
+
+fn no_inodes(condition: Condition) {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::with_inodes(256, 200)) else { return };
+    let mut ward = Ward::prepare(&[], &[]);
+    ward.cluster.keep_data_in(1, disk.path().join("data"));
+    let ward = ward.start();
+    let files = disk.use_up_inodes();
+    ward.check(condition);
+    drop(files);
+    ward.check_end(condition);
+}
+
+fn limits_outdated(condition: Condition) {
+    let flags = ["--database-limits=0=1mb:lru"];
+    let mut ward = Ward::prepare(&flags, &flags);
+    (1..=3).for_each(|id| ward.cluster.start_node_with(id, &["--hold-cluster-version=10"]));
+    let mut client = ward.resp(ward.cluster.leader());
+    until("the limits are in the log", || ask(&mut client, "INFO memory").find(",max=1048576"));
+    let script = "for i = 1, 4000 do redis.call('xadd', i, '*', 'f', 'v') end return 1";
+    client.send(&["EVAL", script, "0"]);
+    assert_eq!(client.next().trim_end(), ":1");
+    (1..=3).for_each(|id| drop(ward.cluster.terminate(id)));
+    let ward = ward.start();
+    until("a write raises the version", || {
+        ask(&mut ward.resp(1), "INCR n").strip_prefix(':').map(drop)
+    });
+    ward.check(condition);
+    assert_eq!(ask(&mut ward.resp(1), "FLUSHALL"), "+OK");
     ward.check_end(condition);
 }
 
@@ -687,6 +719,8 @@ fn not_formed(condition: Condition) {
         replies.iter().all(|reply| reply.contains("has not formed")).then_some(())
     });
     assert!(ask_at(&machines, 1, "GET key").starts_with('-'));
+    let infos = [1, 2].map(|id| ask_at(&machines, id, "INFO kvorum")).concat();
+    assert!(infos.contains("write_delays_forming:"), "{infos}");
     let setting = "CONFIG SET notify-keyspace-events KEA";
     for line in ["DBSIZE", "EVAL return(1) 0", "LEASE GRANT 10000", "FUNCTION FLUSH", setting] {
         let replies = [1, 2].map(|id| ask_at(&machines, id, line));

@@ -87,7 +87,8 @@ fn a_write_that_needs_no_memory_does_not_raise_the_floor() {
                 assert!(!replica.call(line).starts_with('-'), "{line}");
             }
             let sizes = |it: &Replica| {
-                [Size::Data, Size::Floor].map(|size| it.state.store.databases.size(size))
+                [Size::Data, Size::Floor, Size::Memory]
+                    .map(|size| it.state.store.databases.size(size))
             };
             let (before, line) = (sizes(&replica), format!("{name} {}", form.replace('K', key)));
             replica.call(&line);

@@ -325,7 +325,7 @@ impl World {
                 self.last_write[connection] = index;
             }
             WriteOutcome::Forwarded => unreachable!("it is alone"),
-            WriteOutcome::Later => assert!(self.leads()),
+            WriteOutcome::Later(_) => assert!(self.leads()),
             WriteOutcome::Refused(refusal) => match refusal {
                 Refusal::NoLeader => assert!(!self.leads()),
                 Refusal::DiskFull => assert!(self.leads()),

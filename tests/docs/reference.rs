@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::fs;
 
 use kvorum::core::conditions::{Condition, Row, Serves};
+use kvorum::core::delays::{self, Delay, Scope};
 use kvorum_protocol::resp::{self, Shape, Version};
 use kvorum_protocol::{ErrorCode, Response};
 use serde_json::Value;
@@ -63,6 +64,20 @@ fn every_condition_is_in_the_manual() {
             .expect("a String");
     }
     check("failures.md", &table);
+}
+
+#[test]
+fn every_delay_is_in_the_manual() {
+    let mut table = String::from("| reason | delays | cause | remedy |\n|---|---|---|---|\n");
+    for delays::Row { name, scope, cause, remedy, .. } in Delay::ALL.map(Delay::row) {
+        let scope = match scope {
+            Scope::All => "all writes",
+            Scope::Database => "one database",
+            Scope::Slots => "the moving slots",
+        };
+        writeln!(table, "| `{name}` | {scope} | {cause} | {remedy} |").expect("a String");
+    }
+    check("writes.md", &table);
 }
 
 #[test]
@@ -164,8 +179,8 @@ fn remedy(code: ErrorCode) -> &'static str {
             "The leader changed before it could reply. Check the outcome before you retry."
         }
         ErrorCode::Busy => {
-            "Too many requests are in flight, or the build of a [search index](search.md) needs \
-             the memory. Back off and retry."
+            "A write has [waited too long](writes.md), too many requests are in flight, or the \
+             build of a [search index](search.md) needs the memory. Back off and retry."
         }
         ErrorCode::MemoryLimit => {
             "Delete keys, drop search indexes, or raise the limit that the message names. For a \

@@ -128,18 +128,18 @@ fn settings_get_their_equivalents() {
 
 #[test]
 fn eviction_never_takes_a_key_that_redis_protects() {
-    for (policy, evict, note) in [
-        ("noeviction", "none", ""),
-        ("allkeys-lru", "lru", ""),
-        ("allkeys-lfu", "lfu", ""),
-        ("allkeys-random", "lru", "kvorum has no allkeys-random"),
-        ("volatile-ttl", "ttl", ""),
-        ("volatile-lru", "ttl", "kvorum has no volatile-lru"),
-        ("volatile-lfu", "ttl", "only keys with a TTL"),
-        ("volatile-random", "ttl", "only keys with a TTL"),
+    for (policy, evict) in [
+        ("noeviction", "none"),
+        ("allkeys-lru", "lru"),
+        ("allkeys-lfu", "lfu"),
+        ("allkeys-random", "random"),
+        ("volatile-ttl", "ttl"),
+        ("volatile-lru", "volatile-lru"),
+        ("volatile-lfu", "volatile-lfu"),
+        ("volatile-random", "volatile-random"),
     ] {
         let settings = format!("memory_max = '2gb'; evict = '{evict}'");
-        check(&format!("maxmemory 2GB; maxmemory-policy {policy}"), &settings, note);
+        check(&format!("maxmemory 2GB; maxmemory-policy {policy}"), &settings, "");
     }
     check("maxmemory-policy allkeys-lru", "", "nothing is evicted without maxmemory");
 }

@@ -166,6 +166,137 @@ fn an_import_reports_the_keys_that_its_database_has_evicted() {
     assert!(is_reported && !output.status.success(), "{output:?}");
 }
 
+#[test]
+fn a_full_database_leaves_the_others_their_memory() {
+    for line in ["ZADD z # #-V", "HSET # f V", "XADD # * f v", "SET # V EX 1000"] {
+        let server = start("--memory-max=7mb --database-limits=1=4mb,2=2mb:lru");
+        let [mut queue, mut cache] = [1, 2].map(|it| connect(server.address(), it));
+        assert_eq!(repeat(&mut cache, "SET # V", 0..400), 0);
+        let line = line.replace('V', &"v".repeat(1030));
+        (0..).step_by(500).find(|first| repeat(&mut queue, &line, *first..first + 500) > 0);
+        assert!(used(&mut queue, 1).abs_diff(4 * MIB) < MIB / 8, "{line:.12}");
+        assert_eq!(ask(&mut cache, "DBSIZE"), ":400", "{line:.12}");
+        let total = server.status_number("memory_bytes");
+        assert!(total < used(&mut queue, 1) + used(&mut queue, 2) + MIB / 4, "{line:.12}: {total}");
+    }
+}
+
+#[test]
+fn a_limit_binds_scripts_and_commands_of_other_databases() {
+    for line in [
+        "EVAL redis.call('SELECT',1);redis.call('DEL','k');redis.call('SET',ARGV[1],ARGV[2]) 0 # V",
+        "EVAL redis.call('SELECT',1);redis.call('APPEND','k',ARGV[1]) 0 V",
+        "COPY source # DB 1",
+    ] {
+        let server = start("--database-limits=1=1mb");
+        let [mut other, mut full] = [0, 1].map(|it| connect(server.address(), it));
+        assert_eq!(repeat(&mut other, "SET source V", 0..1), 0);
+        assert!(repeat(&mut other, line, 0..1000) > 0, "{line}");
+        assert!(used(&mut full, 1) < 4 * MIB, "{line}");
+        assert!(ask(&mut other, "MOVE source 1").starts_with("-OOM the limit of the database"));
+        assert_eq!(ask(&mut full, "EVAL return(redis.call('DEL','k','0')) 0"), ":1", "{line}");
+    }
+}
+
+#[test]
+fn a_large_job_leaves_the_reserve_to_the_workers() {
+    let server = start("--database-limits=0=1mb");
+    let mut client = connect(server.address(), 0);
+    let add = "EVAL redis.call('DEL','k');redis.call('RPUSH','jobs',('x'):rep(900000)) 0";
+    assert_eq!(repeat(&mut client, add, 0..5), 3);
+    let take = "EVAL redis.call('DEL','k');return(redis.call('SET','lock','1')) 0";
+    assert_eq!(ask(&mut client, take), "+OK");
+}
+
+#[test]
+fn a_lower_limit_is_reached_in_steps_that_keep_the_hot_keys() {
+    let server = start("--database-limits=0=60mb:lru");
+    let mut cache = connect(server.address(), 0);
+    assert_eq!(repeat(&mut cache, "SET # V", 0..10_000), 0);
+    // An entry that evicts the excess itself takes the oldest keys, and these are the hot ones.
+    let turn = ["MGET 0 1 2", "CONFIG SET database-limits 0=4mb:lru", "INCR n", "INCR n"];
+    until("the cache has shrunk", || {
+        assert!(!cache.pipeline(&turn).concat().contains("$-1"));
+        (used(&mut cache, 0) <= 4 * MIB).then_some(())
+    });
+    assert!(ask(&mut cache, "INFO memory").contains(",max=4194304,"));
+}
+
+#[test]
+fn workers_drain_a_queue_whose_limit_is_lowered_far() {
+    let server = start("--database-limits=0=60mb");
+    let mut client = connect(server.address(), 0);
+    assert_eq!(repeat(&mut client, "RPUSH jobs V", 0..8000), 0);
+    assert_eq!(ask(&mut client, "CONFIG SET database-limits 0=1mb"), "+OK");
+    until("the limit applies", || ask(&mut client, "INFO memory").find(",max=1048576,"));
+    let take = "EVAL redis.call('DEL','k');return(redis.call('SET','lock#','1')) 0";
+    for round in 0..80 {
+        assert!(round > 40 || ask(&mut client, "RPUSH jobs 1").starts_with("-OOM"), "{round}");
+        assert_eq!(repeat(&mut client, take, round..round + 1), 0);
+        assert_eq!(ask(&mut client, "LTRIM jobs 100 -1"), "+OK");
+    }
+    assert_eq!(ask(&mut client, "RPUSH jobs 1"), ":1");
+}
+
+#[test]
+fn an_upgrade_evicts_nothing_until_the_limits_are_raised() {
+    let data = tempfile::tempdir().unwrap();
+    let limits = "--database-limits=0=1mb:lru";
+    let mut server = Server::start_in(data.path(), &[limits, "--hold-cluster-version=10"]);
+    let mut client = connect(server.address(), 0);
+    assert_eq!(repeat(&mut client, "XADD # * f v", 0..4000), 0);
+    assert_eq!(ask(&mut client, "DBSIZE"), ":4000");
+    server.terminate();
+
+    let server = Server::start_in(data.path(), &[limits]);
+    let mut client = connect(server.address(), 0);
+    assert_eq!(ask(&mut client, "INCR n"), ":1");
+    until("the node warns", || server.text().ask("STATUS").find("limits_outdated"));
+    assert_eq!(ask(&mut client, "CONFIG SET database-limits 0=1100kb:lfu"), "+OK");
+    until("the change applies", || ask(&mut client, "INFO memory").find(",max=1126400,"));
+    assert_eq!(ask(&mut client, "INCR n"), ":2");
+    assert_eq!(ask(&mut client, "DBSIZE"), ":4001");
+    assert!(server.text().ask("STATUS").contains("limits_outdated"));
+    assert_eq!(ask(&mut client, "CONFIG SET database-limits 0=16mb:lru"), "+OK");
+    until("it counts memory", || (used(&mut client, 0) > 2 * MIB).then_some(()));
+    until("the warning ends", || (!server.text().ask("STATUS").contains("limits_")).then_some(()));
+    assert_eq!(ask(&mut client, "DBSIZE"), ":4001");
+}
+
+#[test]
+fn a_volatile_policy_evicts_only_keys_with_a_ttl() {
+    for policy in ["volatile-lru", "volatile-lfu", "volatile-lrm", "volatile-random"] {
+        for (flags, permanent) in [
+            (format!("--memory-max=2mb --evict={policy}"), 10),
+            // The keys with a TTL are rare in the table.
+            (format!("--database-limits=0=2mb:{policy}"), 6000),
+        ] {
+            let server = start(&flags);
+            let mut client = connect(server.address(), 0);
+            assert_eq!(repeat(&mut client, "MSET a# 1 b# 1", 0..permanent), 0);
+            assert_eq!(repeat(&mut client, "SET hot V EX 100", 0..1), 0);
+            for first in (0..1200).step_by(20) {
+                assert_eq!(repeat(&mut client, "SET # V EX 1000", first..first + 20), 0, "{flags}");
+                let is_lost = client.pipeline(&["GET hot"; 4]).concat().contains("$-1");
+                assert!(!is_lost || policy.ends_with('m'), "{flags}");
+            }
+            assert_eq!(ask(&mut client, "KEYS [ab]*").matches('$').count(), 2 * permanent as usize);
+            assert!(ask(&mut client, "INFO memory").contains(policy), "{flags}");
+        }
+    }
+}
+
+#[test]
+fn a_database_with_few_keys_is_listed_in_one_call() {
+    let server = start("--evict=none");
+    let [mut large, mut small] = [0, 1].map(|it| connect(server.address(), it));
+    assert_eq!(repeat(&mut large, "MSET a# 1 b# 1 c# 1 d# 1", 0..10_000), 0);
+    assert_eq!(ask(&mut small, "SET queue 1"), "+OK");
+    assert!(!ask(&mut small, "SCAN 0").starts_with("*2 $1 0 "), "it has passed all keys");
+    until("it has an index", || (ask(&mut small, "SCAN 0") == "*2 $1 0 *1 $5 queue").then_some(()));
+    assert_eq!(small.pipeline(&["KEYS *", "RANDOMKEY"]), ["*1 $5 queue ", "$5 queue "]);
+}
+
 /// Commands of a user with `db=1,2`, and whether each is denied.
 const AS_IN_VALKEY: [(&str, bool); 24] = [
     ("PING", false),

@@ -289,3 +289,39 @@ fn dropping_an_index_deletes_only_its_documents() {
         assert_eq!(replies[4..], ["*3 +OK +OK +OK ", ":0 ", ":4 "]);
     }
 }
+
+#[test]
+fn the_memory_of_concurrent_searches_does_not_add_up() {
+    const QUERY: &str = "FT.AGGREGATE i * LOAD 1 @text GROUPBY 1 @t REDUCE COUNT_DISTINCT 1 @text";
+    let server = Server::start(&[]);
+    let mut client = expect(&server, "FT.CREATE i SCHEMA t TAG -> +OK");
+    for key in 0..2000 {
+        assert_eq!(
+            ask(&mut client, &format!("HSET {key} t a text {key}{}", "v".repeat(30_000))),
+            ":2"
+        );
+    }
+    let mut visitors = [(); 16].map(|()| Resp::connect(server.address()));
+    visitors.iter_mut().for_each(|it| it.send(&Vec::from_iter(QUERY.split(' '))));
+    for visitor in &mut visitors {
+        assert!(visitor.next().starts_with("*2 :1 "));
+    }
+    assert_eq!(ask(&mut client, "CONFIG SET maxmemory 70mb"), "+OK");
+    assert!(ask(&mut client, QUERY).starts_with("-OOM the results of the search do not fit"));
+}
+
+#[test]
+fn a_grouping_fits_into_a_full_store() {
+    let server = Server::start(&["--fsync=never"]);
+    let mut client = expect(&server, "FT.CREATE i SCHEMA t TAG SORTABLE n NUMERIC SORTABLE -> +OK");
+    let add = "for i = ARGV[1], ARGV[1] + 999 do redis.call('HSET', i, 't', i % 2, 'n', i) end";
+    for first in (0..150_000).step_by(1000) {
+        client.send(&["EVAL", add, "0", &first.to_string()]);
+        assert!(!client.next().starts_with('-'));
+    }
+    assert!(ask(&mut client, "FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").contains(":150000"));
+    assert_eq!(ask(&mut client, "CONFIG SET maxmemory 1mb"), "+OK");
+    let query = "FT.AGGREGATE i * GROUPBY 1 @t REDUCE MAX 1 @n AS m SORTBY 1 @m TIMEOUT 0";
+    let reply = ask(&mut client, query);
+    assert!(reply.contains("149998") && reply.contains("149999"), "{reply}");
+}

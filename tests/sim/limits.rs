@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use kvorum::core::{Evict, Node, NodeConfig, Now, Output, Refusal, Reply, SessionBounds};
 use kvorum::crash::injected_bugs::Bug;
-use kvorum::storage::{SnapshotSizes, Trigger};
 use kvorum_protocol::{Command, MemberList, Op, Response, Role};
+use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};
 
 use crate::memory_disk::Loss;

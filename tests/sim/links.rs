@@ -6,8 +6,8 @@ use std::ops::Range;
 use kvorum::core::conditions::Condition;
 use kvorum::core::{Answer, Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds};
 use kvorum::crash::injected_bugs::Bug;
-use kvorum::storage::{SnapshotSizes, Trigger};
 use kvorum_protocol::{Command, LogIndex, MemberList, Op, Role};
+use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};
 
 use crate::world::chance::Chance;
@@ -35,6 +35,7 @@ type World = crate::world::World<Links>;
 fn writes_go_on_and_members_catch_up_or_report() {
     let count = if kvorum_test_support::is_exhaustive() { 60 } else { 4 };
     crate::run(SEEDS.start..SEEDS.start + count, |_| {});
+    assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::Snapshot));
 }
 
 #[derive(Debug)]

@@ -12,11 +12,11 @@ use kvorum::core::{
     SessionBounds,
 };
 use kvorum::crash::injected_bugs::Bug;
-use kvorum::storage::{SnapshotSizes, Trigger};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{
     Change, Command, LogIndex, MemberList, Op, Quorum, Read, Response, Role, Term,
 };
+use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};
 
 use crate::memory_disk::{Failure, Loss};
@@ -48,6 +48,7 @@ fn writes_are_lost_only_as_their_level_allows() {
     let count = if kvorum_test_support::is_exhaustive() { 1000 } else { 30 };
     crate::run(SEEDS.start..SEEDS.start + count, |_| {});
     crate::run(SCRIPTED_SEEDS.start..SCRIPTED_SEEDS.start + count / 2, |_| {});
+    assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::LaggingVoter));
 }
 
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use std::ops::Range;
 use kvorum::core::state::store::search::{Caller, DocumentWalk, Progress, Search};
 use kvorum::core::{Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds};
 use kvorum::crash::injected_bugs::Bug;
-use kvorum::storage::{SnapshotSizes, Trigger};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, MemberList, Op, Read, Role};
+use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};
 
 use crate::memory_disk::Loss;

@@ -1,6 +1,7 @@
 //! A file system of a few megabytes, for running out of space and for stalls.
 
 use std::env::temp_dir;
+use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
@@ -35,6 +36,27 @@ impl SmallDisk {
             .unwrap_or_else(|reason| panic!("{reason}"))
     }
 
+    /// Creates a file system with few inodes.
+    pub fn with_inodes(mebibytes: u64, inodes: u32) -> SmallDisk {
+        let make = [&EXT4[..], &["-N", &inodes.to_string()]].concat().join(" ");
+        SmallDisk::try_make(&Vec::from_iter(make.split(' ')), mebibytes, &temp_dir())
+            .unwrap_or_else(|reason| panic!("{reason}"))
+    }
+
+    /// Creates files until no inode is left. They are deleted with the returned directory.
+    pub fn use_up_inodes(&self) -> tempfile::TempDir {
+        let directory = tempfile::tempdir_in(self.path()).unwrap();
+        let create = |name: &u32| fs::write(directory.path().join(name.to_string()), "").is_ok();
+        (0..u32::MAX).take_while(create).for_each(drop);
+        directory
+    }
+
+    /// Creates an XFS file system, or skips the test if the kernel has none.
+    pub fn try_xfs(mebibytes: u64) -> Option<SmallDisk> {
+        let disk = SmallDisk::try_make(&["mkfs.xfs", "-q"], mebibytes, &temp_dir());
+        disk.inspect_err(|reason| super::skipped("XFS", reason)).ok()
+    }
+
     /// Creates a file system, unless this machine forbids it.
     ///
     /// # Errors
@@ -47,10 +69,10 @@ impl SmallDisk {
         let directory = tempfile::tempdir_in(parent).expect("a temporary directory can be made");
         let disk = SmallDisk { directory };
         let image = disk.directory.path().join("image");
-        let file = std::fs::File::create(&image).expect("an image can be made");
+        let file = fs::File::create(&image).expect("an image can be made");
         file.set_len(mebibytes << 20).expect("an image can be made");
         let image = image.to_str().expect("UTF-8");
-        std::fs::create_dir(disk.path()).expect("a mount point can be made");
+        fs::create_dir(disk.path()).expect("a mount point can be made");
         tool(make[0], &[&make[1..], &[image]].concat());
         try_tool("mount", &["-o", "loop", image, disk.path().to_str().expect("UTF-8")])?;
         Ok(disk)
@@ -82,7 +104,7 @@ impl SmallDisk {
     fn fill_in_pieces(&self, sizes: &[u64]) -> Ballast {
         use rustix::fs::{FallocateFlags, fallocate};
         let path = self.path().join("ballast");
-        let file = std::fs::File::create(&path).expect("a file can be made");
+        let file = fs::File::create(&path).expect("a file can be made");
         let mut end = 0;
         for bytes in sizes {
             loop {
@@ -153,8 +175,7 @@ impl StallingDisk {
     pub fn in_flight(&self) -> (usize, usize) {
         let device = self.disk.path().metadata().unwrap().dev();
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-        let text =
-            std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/inflight")).unwrap();
+        let text = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/inflight")).unwrap();
         let mut counts = text.split_whitespace().map(|it| it.parse().unwrap());
         (counts.next().unwrap(), counts.next().unwrap())
     }
@@ -178,7 +199,7 @@ pub struct Ballast {
 
 impl Drop for Ballast {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
+        let _ = fs::remove_file(&self.path);
     }
 }
 

@@ -94,7 +94,8 @@ pub(super) enum BackupError {
     Moving,
     #[error(
         "{server}: a newer snapshot replaced the one being downloaded {ATTEMPTS_MAX} times, so \
-         there is no backup; retry, or use another server"
+         there is no backup; retry with fewer writes or a faster link, enlarge its disk, or use \
+         another server"
     )]
     Replaced { server: String },
     #[error("{server}: {what}; the copy is incomplete; retry, or use another server")]

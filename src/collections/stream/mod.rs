@@ -253,6 +253,12 @@ impl Stream {
         [self.sealed, self.members, self.serials, self.pending, self.owned]
     }
 
+    /// Moves the last block to a new allocation, and returns the trees for the same purpose.
+    pub(crate) fn relocate_tail(&mut self) -> [&mut Tree; 5] {
+        self.tail = self.tail.as_deref().map(|tail| Shared::new(tail.clone()));
+        [&mut self.sealed, &mut self.members, &mut self.serials, &mut self.pending, &mut self.owned]
+    }
+
     pub(crate) fn sealed(&self) -> &Tree {
         &self.sealed
     }

@@ -40,3 +40,23 @@ fn removing_elements_returns_memory() {
     }
     assert!(collection.make_large().verify() < full / 7);
 }
+
+#[test]
+fn relocation_moves_every_record_in_steps_and_changes_none() {
+    for (kind, prefix) in KINDS.into_iter().zip([1, 300, 1, 300].map(|len| "m".repeat(len))) {
+        let build = || numbered(kind, &prefix, 5000).make_large().clone();
+        let places = |it: &Large| Vec::from_iter(it.elements(0..5000).map(|it| it.name().as_ptr()));
+        let (mut moved, mut from, mut steps) = (build(), Some(Relocation::default()), 0);
+        let (before, shared) = (places(&moved), moved.clone());
+        assert_eq!(moved.relocate(Relocation::default(), &mut 8192), None);
+        assert_eq!(places(&moved), before, "a shared collection stays in place");
+        drop(shared);
+        while let Some(position) = from {
+            from = moved.relocate(position, &mut 8192);
+            steps += 1;
+        }
+        moved.verify();
+        assert!(moved == build() && steps > 3, "{kind:?}: {steps}");
+        assert!(places(&moved).iter().zip(before).all(|(new, old)| *new != old), "{kind:?}");
+    }
+}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::prefix;
 use super::records::{Position, Records, SPILLED, Spilled};
+use crate::RELOCATED_BYTES_MAX;
 use crate::element::total_len;
 
 /// Maximum [`Leaf::weight`]. Smaller leaves spend more memory on nodes, and larger ones move more
@@ -172,6 +173,18 @@ impl Leaf {
             .map(|half| Self::concat(records.slice(half), Records::default()));
         *self = left;
         right
+    }
+
+    /// Moves the long records to new allocations. Returns the bytes of the leaf and of those.
+    pub(super) fn relocate_spilled(&mut self) -> usize {
+        let mut bytes = self.weight();
+        let is_movable =
+            |it: &Spilled| it.len() <= RELOCATED_BYTES_MAX && Arc::strong_count(it) == 1;
+        for record in self.spilled.iter_mut().filter(|it| is_movable(it)) {
+            *record = Spilled::from(&**record);
+            bytes += record.len();
+        }
+        bytes
     }
 
     pub(super) fn into_spilled(self) -> Vec<Spilled> {

@@ -15,6 +15,7 @@ mod diff;
 mod leaf;
 mod pages;
 mod records;
+mod relocate;
 mod search;
 
 use std::ops::Range;

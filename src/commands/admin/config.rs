@@ -233,7 +233,8 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
             return Err("restart each machine with the new --database-limits");
         }
         "database-limits" => Setting::DatabaseLimits(String::from_utf8_lossy(value).parse().or(
-            Err("argument must be a list such as 1=512mb:lru,2=1gb, with sizes of at least 1mb"),
+            Err("argument must be a list such as 1=512mb:lru,2=1gb, with each database from 0 to \
+                 15 at most once, sizes of at least 1mb, and the policies of --evict"),
         )?),
         "latency-monitor-threshold" => Setting::LatencyThreshold(count(value)?),
         "loglevel" => {
@@ -250,8 +251,9 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
         },
         "maxmemory" => Setting::MemoryMax(Some(memory(value)?).filter(|bytes| *bytes > 0)),
         "maxmemory-policy" => Setting::EvictionPolicy(EvictionPolicy::read(value).ok_or(
-            "argument(s) must be one of the following: noeviction, volatile-ttl, allkeys-lru, \
-             allkeys-lfu",
+            "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
+             volatile-random, volatile-ttl, volatile-lrm, allkeys-lru, allkeys-lfu, \
+             allkeys-random, allkeys-lrm, noeviction",
         )?),
         "slowlog-log-slower-than" => Setting::SlowerThan(match number(value)? {
             -1 => None,

@@ -1,6 +1,6 @@
 //! How a write depends on free memory and disk space.
 
-use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::{Args, Arguments};
@@ -8,6 +8,7 @@ use kvorum_protocol::resp::{Args, Arguments};
 use crate::data::search::has_index;
 use crate::data::shrinking::shortens_keys;
 use crate::keyspace::Keyspace;
+use crate::spec::flag::Flag;
 use crate::spec::traits::{Growth, Role};
 use crate::spec::{CommandSpec, Handler, StateHandler};
 use crate::table::resolve_in;
@@ -85,6 +86,9 @@ impl MemoryNeed {
             (Growth::Unless(shrinks), Some(keys)) if shrinks(args, &*keys.of(call.database())) => {
                 MemoryNeed::None
             }
+            (Growth::Administration, _) if Rules::of(cluster_version).administers_at_limits => {
+                MemoryNeed::None
+            }
             _ => MemoryNeed::of_row(row),
         }
     }
@@ -136,6 +140,8 @@ pub fn has_database(op: &Op<'_>, database: u8) -> bool {
 pub enum Frees {
     /// No existing data.
     Nothing,
+    /// No data, but it changes users or settings, which may be part of a remedy.
+    Administration,
     /// Keys or their elements.
     Keys,
     /// A database that has keys.
@@ -153,6 +159,9 @@ pub fn frees(op: &Op<'_>, keys: &dyn Keyspace) -> Frees {
         match row.about.growth {
             Growth::Flush if has_keys(call.database()) => Frees::Database,
             Growth::FlushAll if (0..DATABASES).any(has_keys) => Frees::Database,
+            Growth::Administration | Growth::Never if row.about.flags.contains(&Flag::Admin) => {
+                Frees::Administration
+            }
             _ if MemoryNeed::of_row(row) > MemoryNeed::None || row.reads() => Frees::Nothing,
             _ if row.about.role == Role::DefinesIndex => if_any(has_index(keys, args.get(1))),
             // Its key may be a prefix.

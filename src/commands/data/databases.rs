@@ -5,7 +5,7 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
-use super::keys::{READ, copied};
+use super::keys::{READ, check_headroom, copied};
 use crate::command_error::{Checked, CommandError};
 use crate::glob;
 use crate::keyspace::{Keyspace, KeyspaceMut, Target};
@@ -95,6 +95,7 @@ fn keys_like(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
     let pattern = args.get(1);
     let mut found = Found::default();
     keys.each_matching(&mut |key| is_matched(pattern, key, reply), &mut |key| found.push(key));
+    keys.count_work(found.printed.len());
     found.put(reply);
     Ok(())
 }
@@ -257,6 +258,7 @@ fn move_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
     let moved = copied(key, keys).filter(|_| keys.of(there).find(key).is_none());
     let is_moved = moved.is_some();
     if let Some((value, deadline, attributes)) = moved {
+        check_headroom(keys, key, there)?;
         keys.remove(key);
         keys.select(there);
         value.store(keys, key, deadline, attributes);

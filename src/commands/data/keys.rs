@@ -10,7 +10,7 @@ use kvorum_protocol::types::LogTimeMs;
 use super::requests::{key, keys, logged_keys, read, write};
 use crate::command_error::{Checked, CommandError};
 use crate::effects::Action;
-use crate::keyspace::{Attributes, Keyspace, KeyspaceMut, OwnedValue};
+use crate::keyspace::{Attributes, DataLimit, Keyspace, KeyspaceMut, OwnedValue};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
@@ -144,6 +144,15 @@ pub(crate) fn copied(
     Some((value, found.deadline, Attributes { token: None, has_winner: false, ..attributes }))
 }
 
+/// Fails if the limit of another database leaves no space for the value of a key.
+pub(super) fn check_headroom(keys: &dyn KeyspaceMut, key: &[u8], there: u8) -> Checked {
+    let bytes = || keys.find(key).map_or(0, |found| key.len() + found.value.size()) as u64;
+    match keys.database_headroom(there).is_some_and(|headroom| bytes() >= headroom) {
+        true => Err(CommandError::Words(DataLimit::Database.error())),
+        false => Ok(()),
+    }
+}
+
 /// `COPY source destination [DB database] [REPLACE]`.
 fn copy(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (source, destination, here) = (args.get(1), args.get(2), keys.database());
@@ -163,6 +172,9 @@ fn copy(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     }
     let is_free = keys.of(there).find(destination).is_none();
     let copied = copied(source, keys).filter(|_| is_free || replaces);
+    if copied.is_some() && here != there {
+        check_headroom(keys, source, there)?;
+    }
     let is_copied = copied.is_some();
     if let Some((value, deadline, attributes)) = copied {
         keys.select(there);

@@ -225,6 +225,10 @@ pub trait Keyspace {
         self.database()
     }
 
+    /// Reports the [work](kvorum_protocol::resp::Reply::work_left) of a long command, so that other
+    /// clients get their turn before the next one.
+    fn count_work(&self, _work: usize) {}
+
     /// Runs a script, which may only read, and appends its neutral reply.
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
         let _ = script;
@@ -375,6 +379,11 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Returns by how much this entry may still grow the floor: the data that cannot be cold.
     fn floor_headroom(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns by how much a script, or a command of another database, may grow a database.
+    fn database_headroom(&self, _database: u8) -> Option<u64> {
         None
     }
 

@@ -105,6 +105,7 @@ impl Keyspace for Transient<'_> {
         fn catalog() -> Option<Vec<u8>>;
         fn group() -> Option<&dyn ShardGroup>;
         fn key_set() -> u8;
+        fn count_work(work: usize) -> ();
         fn evaluate(script: &Script<'_>, reply: &mut Vec<u8>) -> ();
         fn library(code: &[u8], reply: &mut Vec<u8>) -> Option<Library>;
         fn compiles(source: &[u8], reply: &mut Vec<u8>) -> bool;

@@ -15,6 +15,8 @@ pub(crate) enum Growth {
     Possible,
     /// It cannot, or only within a small bound of its own.
     Never,
+    /// It can, but an operator needs it at every limit.
+    Administration,
     /// It empties a database.
     Flush,
     /// It empties all databases.

@@ -84,6 +84,8 @@ pub struct Facts<'a> {
     pub stats: StatsFacts,
     /// Returns the fields of `INFO tiering`, or none without `--resident-max`.
     pub tiering: &'a dyn Fn() -> Vec<(&'static str, String)>,
+    /// Returns the fields on the delays of writes.
+    pub delays: &'a dyn Fn() -> Vec<(String, String)>,
     /// Returns the figures of the search indexes.
     pub indexes: &'a dyn Fn() -> Vec<IndexFacts>,
     /// The key counts of each database.

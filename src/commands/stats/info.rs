@@ -284,6 +284,9 @@ fn kvorum(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     if let Some(pending) = facts.forwarded_writes {
         write!(text, "forwarded_writes_pending:{pending}\r\n")?;
     }
+    for (name, value) in (facts.delays)() {
+        write!(text, "{name}:{value}\r\n")?;
+    }
     write!(text, "relaxed:{}\r\n", cluster.relaxed.join(","))
 }
 

@@ -1,5 +1,7 @@
 //! Converts persistence, memory, limits and logging.
 
+use kvorum_commands::EvictionPolicy;
+
 use std::path::Path;
 
 use kvorum_protocol::Notices;
@@ -10,21 +12,6 @@ use super::source::{ConvertError, Directives};
 
 /// The upper bound of `connections_max`.
 const CONNECTIONS_MAX: u32 = 1_000_000;
-
-/// Each eviction policy of Redis, kvorum's nearest one, and whether the two are equal. A `volatile`
-/// policy must never evict a key without a TTL.
-const POLICIES: [(&str, (&str, bool)); 10] = [
-    ("noeviction", ("none", true)),
-    ("allkeys-lru", ("lru", true)),
-    ("allkeys-lfu", ("lfu", true)),
-    ("allkeys-lrm", ("lru", false)),
-    ("allkeys-random", ("lru", false)),
-    ("volatile-ttl", ("ttl", true)),
-    ("volatile-lru", ("ttl", false)),
-    ("volatile-lfu", ("ttl", false)),
-    ("volatile-lrm", ("ttl", false)),
-    ("volatile-random", ("ttl", false)),
-];
 
 const LOG_LEVELS: [(&str, &str); 5] = [
     ("debug", "trace"),
@@ -103,18 +90,10 @@ fn memory(directives: &mut Directives, conversion: &mut Conversion) -> Result<()
         conversion.set("memory_max", size(limit));
     }
     if let Some(policy) = directives.take("maxmemory-policy") {
-        let (evict, is_equal) = policy.choice(&POLICIES)?;
+        let evict = policy.choice(&EvictionPolicy::ALL.map(|it| (it.word(), it.name())))?;
         match limit {
             0 => conversion.omits(&policy, "nothing is evicted without maxmemory"),
             _ => conversion.set("evict", evict),
-        }
-        if limit > 0 && !is_equal {
-            let order = match evict {
-                "ttl" => "only keys with a TTL too, but those that expire soonest first",
-                _ => "any key too, but the least recently used first",
-            };
-            let note = format!("kvorum has no {}; \"{evict}\" evicts {order}", policy.text()?);
-            conversion.differs(&policy, note);
         }
     }
     if let Some(clients) = directives.take("maxmemory-clients") {

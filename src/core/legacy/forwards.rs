@@ -14,6 +14,7 @@ use kvorum_protocol::limits::{FORWARDED_BYTES_MAX, Limits};
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 
+use crate::delays::Delay;
 use crate::machine::Machine;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
@@ -74,7 +75,7 @@ impl Forwards {
             return None;
         }
         if self.waiting.len() >= FORWARDS_MAX {
-            return Some(WriteOutcome::Later);
+            return Some(machine.delay(Delay::Forwarding));
         }
         let (id, term) = (self.next_id, machine.raft.term());
         let timeout = options.timeout.unwrap_or(machine.config.quorum_timeout);
@@ -142,7 +143,7 @@ pub(crate) fn on_publish_request(
     let index = match write(machine, &command) {
         WriteOutcome::Waiting(index) => index,
         // This node is no longer the leader, or has no capacity.
-        WriteOutcome::Later | WriteOutcome::Refused(_) | WriteOutcome::Forwarded => LogIndex(0),
+        WriteOutcome::Later(_) | WriteOutcome::Refused(_) | WriteOutcome::Forwarded => LogIndex(0),
     };
     let term = machine.raft.term();
     machine.raft.send(from, Message::PublishReply { term, id, index });

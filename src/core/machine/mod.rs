@@ -24,10 +24,12 @@ use kvorum_state::store::search::{Caller, Progress, Search};
 use kvorum_state::store::tier::{self, Pressure, Tier};
 
 use crate::config::{MemoryPool, NodeConfig};
+use crate::delays::{Delay, Delays};
 use crate::machine::applying::Applying;
 use crate::machine::limits::admission::batch_limit;
 use crate::machine::limits::{Capacity, Gauges, GroupLimits, HostLimits, IndexBuilds, Refused};
 use crate::machine::versions::VersionState;
+use crate::options::WriteOutcome;
 use crate::output::Answer;
 use crate::raft::{HealthReport, Raft, RaftRole};
 use crate::refusal::Refusal;
@@ -52,6 +54,7 @@ pub struct Machine {
     /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
     pub(crate) refused: Option<Refused>,
+    pub(crate) delays: Delays,
     index_builds: IndexBuilds,
     pub(crate) reported_users: ReportedUsers,
     pub(crate) subscribers: subscribers::Subscribers,
@@ -83,6 +86,7 @@ impl Machine {
             version_state: VersionState::new(recovered_version),
             exhausted_until: None,
             refused: None,
+            delays: Delays::default(),
             index_builds: IndexBuilds::default(),
             subscribers: subscribers::Subscribers::default(),
             #[cfg(feature = "seeded-bugs")]
@@ -224,10 +228,21 @@ impl Machine {
         self.is_ready() && !self.raft.is_transferring() && last <= self.raft.log().applied()
     }
 
+    /// Counts a write that has to wait, and returns its outcome.
+    pub fn delay(&mut self, delay: Delay) -> WriteOutcome {
+        self.delays.note(delay, self.raft.now());
+        WriteOutcome::Later(delay)
+    }
+
+    /// Returns the delays of writes since the start.
+    #[must_use]
+    pub fn delays(&self) -> &Delays {
+        &self.delays
+    }
+
     /// Whether new writes wait until tiering or a snapshot has caught up.
     #[inline]
-    #[must_use]
-    pub fn awaits_disk(&self) -> bool {
+    pub(crate) fn awaits_disk(&self) -> bool {
         self.tier_pressure() == Some(Pressure::Lag) || self.raft.log().is_paused()
     }
 

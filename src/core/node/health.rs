@@ -3,9 +3,13 @@
 use std::time::Duration;
 
 use crate::conditions::Condition;
+use crate::duties::eviction::limits::exceeds_in_memory;
 use crate::machine::Machine;
+use crate::machine::limits::admission::disk_refusal;
 use crate::machine::limits::{self, Gauge, Refused, Resource};
+use crate::refusal::Refusal;
 use crate::shards::{Shards, is_joining};
+use kvorum_state::store::Size;
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
@@ -49,6 +53,9 @@ impl Probe {
             machine.raft.state_age().is_some_and(|age| age < 2 * machine.config.election_timeout)
         };
         let is_paused = Indexing::of(&machine.state.store).statuses().any(|it| it.is_paused);
+        let has_outdated_limits = machine.state.store.limited_size != Size::Memory
+            && machine.state.metadata.rules().limits_count_memory
+            && exceeds_in_memory(machine, &machine.state.store.target_limits);
         let causes = [
             (Condition::ValueDiskFull, has_failed),
             (Condition::ValueDiskStalled, is_stalled),
@@ -56,6 +63,7 @@ impl Probe {
             (Condition::NotFormed, is_joining || shards.awaits_machines()),
             (Condition::IndexesLarge, has_large_indexes(machine)),
             (Condition::IndexPaused, is_paused),
+            (Condition::LimitsOutdated, has_outdated_limits),
         ];
         machine.track_index_builds();
         let is_midway = machine.is_midway();
@@ -75,6 +83,10 @@ fn is_full(machine: &Machine, resource: Resource) -> bool {
         return true;
     }
     let Some(gauge) = machine.gauges().get(resource) else { return false };
+    // That has its own condition, and deleting keys would not help.
+    if gauge.has_no_space() && disk_refusal(machine) == Refusal::NoInodes {
+        return false;
+    }
     // With large values, the data never quite reaches the limit. That of the disks also varies.
     let is_refusing = machine.refused.is_some_and(|Refused { at, gauge: then }| {
         then.resource == resource

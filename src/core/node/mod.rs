@@ -155,7 +155,7 @@ impl Node {
         self.follow_raft();
         let refusal = Refusal::QuorumTimeout;
         inject_bug!(self.machine, TimeoutMeansRefused, refusal = Refusal::Busy);
-        self.requests.time_out(self.machine.raft.now(), refusal);
+        self.requests.time_out(&self.machine, refusal);
         // The leader's duties follow the timers, which may have changed the role.
         self.machine.update_read_time(now);
         inject_bug!(self.machine, OwnClockEndsKeys, self.machine.expire_keys_by(now.wall_ms));

@@ -71,6 +71,12 @@ impl LogCapacity {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
+    /// Returns the capacity.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Returns the capacity, if no further one can be expected.
     #[inline]
     pub fn last_bytes(&self) -> Option<u64> {

@@ -43,7 +43,7 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
     use Condition::*;
     match condition {
         LogDiskFull | ValueDiskFull | ArchiveFailing | ArchiveStalled => Duration::ZERO,
-        DiskTooSmall | SettingsDiffer | Leaving => Duration::ZERO,
+        DiskTooSmall | NoInodes | SettingsDiffer | Leaving | LimitsOutdated => Duration::ZERO,
         // A store at its limit would otherwise log a line for each deletion.
         LogDiskStalled | MemoryFull | FloorFull | DiskLimit | IndexesLarge | IndexPaused => {
             Duration::from_secs(1)

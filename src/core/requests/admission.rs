@@ -4,15 +4,18 @@ use kvorum_commands::{cluster_version_of, may_begin_import};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
-use kvorum_protocol::{Command, LogIndex, Quorum, SessionSequence};
+use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, SessionSequence};
 use kvorum_state::import::is_following;
+use kvorum_state::store::search::Indexing;
+use kvorum_state::store::tier::Pressure;
 
+use crate::delays::Delay;
 use crate::machine::Machine;
-use crate::machine::limits::admission::admits;
+use crate::machine::limits::admission::{Sender, check_limits, disk_refusal};
 use crate::machine::limits::full_log;
 use crate::options::Options;
 use crate::raft::{Needed, majority};
-use crate::refusal::Refusal;
+use crate::refusal::{NotAdmitted, Refusal, Verdict};
 use crate::requests::authorization::{
     Principal, authorize_again, changes_users, last_user_change_in,
 };
@@ -68,11 +71,7 @@ impl Admission {
         }
     }
 
-    /// Adds a client's write to the open batch, and returns its index. Returns `None` if it must
-    /// be retried later, which it can only be if it `may_wait`.
-    ///
-    /// # Errors
-    /// The reason for refusing it.
+    /// Adds a client's write to the open batch, and returns its index.
     #[inline(always)]
     pub(super) fn append_write(
         &mut self,
@@ -81,24 +80,19 @@ impl Admission {
         now: &Now,
         command: &Command<'_>,
         principal: Option<Principal<'_>>,
-        may_wait: bool,
-    ) -> Result<Option<LogIndex>, Refusal> {
-        if machine.raft.is_transferring()
-            || machine.raft.log().is_backlogged()
-            || machine.raft.throttle().is_closed()
-        {
-            return Ok(None);
+        sender: Sender,
+    ) -> Verdict<LogIndex> {
+        if let Some(delay) = delay_of_log(machine) {
+            return Err(delay.into());
         }
         if let Some(principal) = principal {
-            if self.awaits_user_change(machine) {
-                return Ok(None);
-            }
+            Delay::UserChange.wait_if(self.awaits_user_change(machine))?;
             if principal.users != machine.users_print() {
                 authorize_again(machine, principal, command)?;
             }
         }
-        if shards.checks_slots(machine) && !shards.admit_to_slots(machine, now, command)? {
-            return Ok(None);
+        if shards.checks_slots(machine) {
+            shards.admit_to_slots(machine, now, command)?;
         }
         machine.log_subscribers_for(command);
         // Seal before checking the capacity: each record needs its own header and padding.
@@ -107,28 +101,22 @@ impl Admission {
         }
         let open_bytes = machine.raft.log().open_bytes();
         if !machine.raft.log_mut().request_capacity(open_bytes + command.encoded_len()) {
-            return if full_log::is_lasting(machine, command) {
-                Err(Refusal::DiskFull)
-            } else {
-                Ok(None)
-            };
+            return Err(verdict_without_capacity(machine, command));
         }
-        if machine.raft.log().staged_bytes() + open_bytes > LOG_BACKLOG_BYTES_MAX
-            || machine.raft.log().uncommitted_bytes() + open_bytes > UNCOMMITTED_BYTES_MAX
-        {
-            return Ok(None);
-        }
+        Delay::LogDisk.wait_if(unsynced_capacity(machine) == 0)?;
+        Delay::Replication.wait_if(uncommitted_capacity(machine) == 0)?;
         let raised = machine.need_version(|| match command.session {
             Some(name) if name.is_forwarded() => FORWARDING.max(cluster_version_of(&command.op)),
             _ => cluster_version_of(&command.op),
         });
         if let Err(refusal) = raised {
             // An entry of an earlier leader may still raise the version.
-            return if machine.is_ready() { Err(refusal) } else { Ok(None) };
+            Delay::LeaderChange.wait_if(!machine.is_ready())?;
+            return Err(refusal.into());
         }
         // After the version is raised, which changes the rule for scripts.
-        if machine.gauges().are_checked() && !admits(machine, may_wait, command)? {
-            return Ok(None);
+        if machine.gauges().are_checked() {
+            check_limits(machine, sender, command)?;
         }
         let index = machine.push(command);
         if !machine.state.store.limits.is_empty() {
@@ -140,7 +128,7 @@ impl Admission {
         if may_begin_import(&command.op) {
             self.last_import = index;
         }
-        Ok(Some(index))
+        Ok(index)
     }
 
     /// Finds the import entries that earlier leaders have left in the log of a new one.
@@ -205,17 +193,77 @@ impl Admission {
     }
 }
 
+/// Returns the reason why the log takes no write now, however short.
+#[inline(always)]
+fn delay_of_log(machine: &Machine) -> Option<Delay> {
+    let raft = &machine.raft;
+    if raft.is_transferring() {
+        Some(Delay::LeaderChange)
+    } else if raft.log().is_backlogged() {
+        Some(if raft.log().is_paused() { Delay::Snapshot } else { Delay::Applying })
+    } else {
+        raft.throttle().is_closed().then_some(Delay::LaggingVoter)
+    }
+}
+
+#[cold]
+fn verdict_without_capacity(machine: &Machine, command: &Command<'_>) -> NotAdmitted {
+    if full_log::is_lasting(machine, command) {
+        disk_refusal(machine).into()
+    } else if machine.raft.log().capacity().is_last() {
+        Delay::Snapshot.into()
+    } else {
+        Delay::LogDisk.into()
+    }
+}
+
+#[inline(always)]
+fn unsynced_capacity(machine: &Machine) -> usize {
+    let log = machine.raft.log();
+    LOG_BACKLOG_BYTES_MAX.saturating_sub(log.staged_bytes() + log.open_bytes())
+}
+
+#[inline(always)]
+fn uncommitted_capacity(machine: &Machine) -> usize {
+    let log = machine.raft.log();
+    UNCOMMITTED_BYTES_MAX.saturating_sub(log.uncommitted_bytes() + log.open_bytes())
+}
+
 /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
 pub(crate) fn write_capacity_bytes(machine: &Machine) -> usize {
-    if machine.raft.throttle().is_closed() {
+    if delay_of_log(machine).is_some() {
         return 0;
     }
-    let (staged, uncommitted) =
-        (machine.raft.log().staged_bytes(), machine.raft.log().uncommitted_bytes());
-    let capacity = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
-    let capacity = capacity.min(UNCOMMITTED_BYTES_MAX.saturating_sub(uncommitted));
-    let memory = machine.gauges().window_bytes();
-    capacity
-        .saturating_sub(machine.raft.log().open_bytes())
-        .min(memory.try_into().unwrap_or(usize::MAX))
+    let memory = machine.gauges().window_bytes().try_into().unwrap_or(usize::MAX);
+    unsynced_capacity(machine).min(uncommitted_capacity(machine)).min(memory)
+}
+
+/// The inputs of admission. A write that waits would get the same verdict until they change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AdmissionState {
+    delay: Option<Delay>,
+    pressure: Option<Pressure>,
+    applied: LogIndex,
+    durable: Lsn,
+    log_capacity: (u64, bool),
+    index_lag_bytes: u64,
+    /// Whether the pending reads or the forwarded requests are at their limit.
+    pub has_full_queue: bool,
+}
+
+impl AdmissionState {
+    /// Returns the present state of a node.
+    #[must_use]
+    pub fn of(machine: &Machine, has_full_queue: bool) -> AdmissionState {
+        let log = machine.raft.log();
+        AdmissionState {
+            delay: delay_of_log(machine),
+            pressure: machine.tier_pressure(),
+            applied: log.applied(),
+            durable: log.durable_lsn(),
+            log_capacity: (log.capacity().bytes(), log.capacity().is_last()),
+            index_lag_bytes: Indexing::of(&machine.state.store).expected_bytes(),
+            has_full_queue,
+        }
+    }
 }

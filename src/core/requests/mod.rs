@@ -102,7 +102,8 @@ impl Requests {
 
     /// Fails the reads and writes that have exceeded their timeout, the writes with `refusal`.
     #[inline]
-    pub(crate) fn time_out(&mut self, now: Instant, refusal: Refusal) {
+    pub(crate) fn time_out(&mut self, machine: &Machine, refusal: Refusal) {
+        let now = machine.raft.now();
         if now < self.timeouts_resume_at {
             return;
         }
@@ -110,7 +111,7 @@ impl Requests {
         self.writes.time_out(now, |to| replies.refuse(to, refusal));
         self.reads.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
         self.queries.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
-        self.forwarding.time_out(now, replies);
+        self.forwarding.time_out(machine, replies);
         self.rounds.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
     }
 

@@ -10,11 +10,13 @@ use kvorum_commands::reach::uses_data;
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Request};
 use kvorum_state::outcome::Outcome;
 
+use crate::delays::Delay;
 use crate::legacy::forwards::NOBODY;
 use crate::machine::Machine;
+use crate::machine::limits::admission::Sender;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Reply, ReplyTo};
-use crate::refusal::Refusal;
+use crate::refusal::{NotAdmitted, Refusal};
 use crate::requests::Requests;
 use crate::requests::authorization::{Principal, changes_users};
 use crate::requests::forwarding::last_entry_up_to;
@@ -72,7 +74,7 @@ impl Requests {
                     && shards.awaits_machines()
                     && uses_data(&Request::Write(*command)) =>
             {
-                return WriteOutcome::Later;
+                return machine.delay(Delay::Forming);
             }
             Err(refusal) => {
                 return self.forward_or_refuse(
@@ -90,23 +92,18 @@ impl Requests {
             self.append_queued_writes(machine, shards, now);
         }
         if to.forwards && !self.forwarding.is_idle() {
-            return WriteOutcome::Later;
+            return machine.delay(Delay::LeaderChange);
         }
-        match self.admission.append_write(
-            machine,
-            shards,
-            now,
-            command,
-            principal,
-            to.connection != NOBODY.connection,
-        ) {
-            Ok(Some(index)) => {
+        let is_legacy = to.connection == NOBODY.connection;
+        let sender = if is_legacy { Sender::Legacy } else { Sender::Client };
+        match self.admission.append_write(machine, shards, now, command, principal, sender) {
+            Ok(index) => {
                 let timeout = options.timeout.unwrap_or(machine.config.quorum_timeout);
                 self.writes.push(index, needed, to, now.monotonic.after(timeout));
                 WriteOutcome::Waiting(index)
             }
-            Ok(None) => WriteOutcome::Later,
-            Err(refusal) => WriteOutcome::Refused(refusal),
+            Err(NotAdmitted::Wait(delay)) => machine.delay(delay),
+            Err(NotAdmitted::Refuse(refusal)) => WriteOutcome::Refused(refusal),
         }
     }
 

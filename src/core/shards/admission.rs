@@ -11,9 +11,10 @@ use kvorum_state::store::VERSION_END;
 use kvorum_state::store::extension::{ExtraEnvelope, ExtraStep};
 
 use super::throttle::Gate;
+use crate::delays::Delay;
 use crate::machine::Machine;
 use crate::machine::limits::Resource;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, Verdict};
 use crate::shards::Shards;
 use crate::time::Now;
 
@@ -32,17 +33,14 @@ pub(crate) fn envelope_of<E: Message + Default>(command: &Command<'_>) -> Option
 }
 
 impl Shards {
-    /// Returns whether a write may be appended now. If not, it must be retried.
-    ///
-    /// # Errors
-    /// The reason for refusing it.
+    /// Checks that the group may append a write now.
     #[inline(never)]
     pub(crate) fn admit_to_slots(
         &mut self,
         machine: &mut Machine,
         now: &Now,
         command: &Command<'_>,
-    ) -> Result<bool, Refusal> {
+    ) -> Verdict {
         if let Some(envelope) = envelope_of(command) {
             return self.admit_step(
                 machine,
@@ -76,7 +74,7 @@ impl Shards {
                 &Request::Write(*command),
             )?
         {
-            return Ok(false);
+            return Err(Delay::Forming.into());
         }
         let has_session = command.session.is_some();
         inject_bug!(machine, MovedBeforeSession, has_session = false);
@@ -85,20 +83,21 @@ impl Shards {
             machine.state.store.slots.record().is_some_and(|record| record.departure.is_some());
         match route {
             // A member's forwarded writes are one queue, which has the writes to other slots too.
-            Route::Serve if is_held && is_forwarded => Err(Refusal::Busy),
+            Route::Serve if is_held && is_forwarded => Err(Refusal::Busy.into()),
             Route::Serve if is_gated => {
                 let gate = self.leader.as_mut().and_then(|leader| leader.mover.gate());
-                Ok(!is_held && gate.is_none_or(Gate::admit))
+                Delay::SlotMove.wait_if(is_held || !gate.is_none_or(Gate::admit))
             }
-            Route::Serve => Ok(true),
+            Route::Serve => Ok(()),
             // A member's forwarded writes are one queue, which a stalled source must not block.
-            Route::Fenced | Route::Awaited(_) if is_forwarded && !is_source => Ok(true),
-            Route::Fenced | Route::Awaited(_) => Ok(false),
+            Route::Fenced | Route::Awaited(_) => {
+                Delay::SlotMove.wait_if(!is_forwarded || is_source)
+            }
             // The write may be a retry, whose first outcome only the log can give.
-            _ if has_session => Ok(true),
+            _ if has_session => Ok(()),
             // The entries of an earlier leader may bring the slot here.
-            Route::Moved(_) if !is_ready => Ok(false),
-            other => Refusal::of_route(other).map_or(Ok(true), Err),
+            Route::Moved(_) if !is_ready => Err(Delay::LeaderChange.into()),
+            other => Refusal::of_route(other).map_or(Ok(()), |refusal| Err(refusal.into())),
         }
     }
 
@@ -126,36 +125,33 @@ impl Shards {
         now: &Now,
         envelope: &Envelope,
         extra: &ExtraEnvelope,
-    ) -> Result<bool, Refusal> {
+    ) -> Verdict {
         use Step::{Open, Piece, Plan, Remove, Reserve};
         // A superseded root would not pass an announcement on.
         let is_new_work =
             matches!(envelope.step, Some(Open(_) | Piece(_) | Plan(_) | Remove(_) | Reserve(_)))
                 || matches!(extra.step, Some(ExtraStep::Abandon(_)))
                 || matches!(envelope.step, Some(Step::Announce(_))) && envelope.to == ROOT;
-        if is_new_work && !self.check_superseded(machine)? {
-            return Ok(false);
-        }
+        Delay::Forming.wait_if(is_new_work && !self.check_superseded(machine)?)?;
         let record = machine.state.store.slots.record();
         let Some(record) =
             record.filter(|it| (envelope.store, envelope.to) == (it.map.store, it.map.own))
         else {
-            return Ok(true);
+            return Ok(());
         };
         match self.description.cluster {
             own if extra.cluster == 0 || extra.cluster == own => {}
-            0 => return Ok(false),
+            0 => return Err(Delay::Forming.into()),
             _ => {
-                return Err(Refusal::Sharded(
-                    "it is another restore of the group; see kvorum shard list",
-                ));
+                let cause = "it is another restore of the group; see kvorum shard list";
+                return Err(Refusal::Sharded(cause).into());
             }
         }
         if let Some(unread) = extra.backlog.and_then(|it| self.unread(machine, now.monotonic, it)) {
-            return Err(Refusal::Unread(unread));
+            return Err(Refusal::Unread(unread).into());
         }
         check_capacity(machine, envelope, record.arrival.is_some())?;
-        inject_bug!(machine, VersionsNotRaised, return Ok(true));
+        inject_bug!(machine, VersionsNotRaised, return Ok(()));
         skip_past(machine, now, envelope.index)
     }
 
@@ -234,21 +230,17 @@ fn check_capacity(
 }
 
 /// Skips the log past the sender's `index`, so that the versions of moved keys never go back.
-/// Returns false if the step must wait for capacity in the log.
-fn skip_past(machine: &mut Machine, now: &Now, index: u64) -> Result<bool, Refusal> {
+fn skip_past(machine: &mut Machine, now: &Now, index: u64) -> Verdict {
     if index >= VERSION_END.0 / 2 {
-        return Err(Refusal::Sharded("the sender's log index is too high"));
+        return Err(Refusal::Sharded("the sender's log index is too high").into());
     }
     while let missing @ 1.. = (index + 1).saturating_sub(machine.raft.log().next_index().0) {
         machine.seal_open(now);
         if !machine.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
-            return if machine.raft.log().capacity().is_last() {
-                Err(Refusal::DiskFull)
-            } else {
-                Ok(false)
-            };
+            Delay::LogDisk.wait_if(!machine.raft.log().capacity().is_last())?;
+            return Err(Refusal::DiskFull.into());
         }
         machine.raft.skip(missing.try_into().unwrap_or(u32::MAX));
     }
-    Ok(true)
+    Ok(())
 }

@@ -107,7 +107,9 @@ impl Processes {
             let groups = Vec::from_iter(self.lock().by_group.keys().copied());
             let directories =
                 Vec::from_iter(groups.iter().map(|it| directory::of_group(data, *it)));
-            let (measurements, table) = (meter.measure(&directories), self.lock());
+            let ids = Vec::from_iter(self.lock().by_group.values().filter_map(|it| it.pid));
+            let ids = Vec::from_iter(ids.iter().map(|it| it.as_raw_pid().cast_unsigned()));
+            let (measurements, table) = (meter.measure(&directories, &ids), self.lock());
             for (group, measurement) in groups.into_iter().zip(measurements) {
                 let measurement = measurement.filter(|_| table.by_group.contains_key(&group));
                 measurement.inspect(|it| self.memory.publish_disks(group, *it));

@@ -499,7 +499,7 @@ impl<C: Credentials> Waiters<C> {
                 }
             }
             WriteOutcome::Forwarded => {}
-            WriteOutcome::Later => return false,
+            WriteOutcome::Later(_) => return false,
             WriteOutcome::Refused(refusal) => {
                 let is_deposed = !node.leads() && !blocked.forwards;
                 self.queues
@@ -545,7 +545,8 @@ impl<C: Credentials> Waiters<C> {
     /// Submits a waiter's command out of turn, or refuses it if the log has no capacity.
     fn submit_now(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) {
         if !self.submit(slot, State::Running { is_speculative: false }, now, node, stamp) {
-            self.queues.finish(slot, End::Refused(Refusal::Busy));
+            let delay = node.machine().delays().current(now.monotonic);
+            self.queues.finish(slot, End::Refused(delay.map_or(Refusal::Busy, Refusal::Delayed)));
         }
     }
 

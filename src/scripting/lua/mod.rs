@@ -36,7 +36,8 @@ use kvorum_protocol::resp::Args;
 use rustix::io::Errno;
 
 use api::{GLOBALS, Lua, REGISTRY};
-use arena::{Arena, BYTES_PER_STEP};
+use arena::Arena;
+pub(crate) use arena::BYTES_PER_STEP;
 use images::{Cost, Images};
 
 pub use values::put_error;

@@ -31,6 +31,11 @@ impl Draft {
         Box::new(Draft { committed_len: len, len, patches: Vec::new(), saved: Vec::new() })
     }
 
+    /// Returns the number of bytes that the patches have appended.
+    pub(super) fn growth(&self) -> usize {
+        self.len - self.committed_len
+    }
+
     /// Patches the state's string. Returns false, changing nothing, if it should be copied instead.
     pub(super) fn patch(
         &mut self,

@@ -5,8 +5,8 @@
 
 mod base;
 mod draft;
-mod floor;
 mod layer;
+mod limits;
 mod other_database;
 mod pending;
 

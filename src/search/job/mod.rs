@@ -3,13 +3,16 @@
 //! A job tests the candidates, ranks the matches, and loads the rows of its page. Each of these
 //! results belongs to one document, so each step first repeats them for the documents that have
 //! changed. A job that is [ready](Progress::Ready) therefore has the answer for the present state.
-//! Its [`Output`] needs no index any more, and proceeds in steps too.
+//! A grouping needs no ranking, and keeps compact `inputs` instead.
+//! The [`Output`] needs no index any more, and proceeds in steps too.
 
+mod inputs;
 mod output;
 mod ranking;
 
 use std::sync::Arc;
 
+use inputs::Inputs;
 use kvorum_collections::CollectionRef;
 use kvorum_protocol::limits::{DOCUMENT_TESTS_MAX, REPLY_BYTES_MAX};
 use kvorum_protocol::resp::encode_bulk;
@@ -75,6 +78,8 @@ pub struct Job {
     change_count: usize,
     scan: Scan,
     ranking: Ranking,
+    /// Replaces the ranking if the order of the matches does not matter.
+    inputs: Option<Inputs>,
     spare_hits: usize,
     /// The rankings of earlier attempts, which are freed in steps.
     abandoned: Vec<Ranking>,
@@ -105,6 +110,7 @@ impl Job {
         let request = Request::parse(words, index.schema())?;
         let (schema, scoring) = (Arc::clone(index.schema()), Scoring::new(request.scorer, index));
         Ok(Job {
+            inputs: request.is_unordered().then(Inputs::default),
             spare_hits: SPARE_HITS + request.page.end / 16,
             request,
             schema,
@@ -129,7 +135,9 @@ impl Job {
 
     /// Estimates the memory.
     pub fn bytes(&self) -> usize {
-        self.ranking.bytes + self.abandoned.iter().map(|it| it.bytes).sum::<usize>()
+        self.ranking.bytes
+            + self.abandoned.iter().map(|it| it.bytes).sum::<usize>()
+            + self.inputs.as_ref().map_or(0, Inputs::bytes)
     }
 
     /// Takes a step. The index must be up to date with the source.
@@ -175,7 +183,8 @@ impl Job {
     pub fn finish(self) -> Output {
         let matches = usize::try_from(self.scan.matches.len()).unwrap_or(usize::MAX);
         let total = self.request.query.nearest.map_or(matches, |(_, count)| count.min(matches));
-        Output::new(self.request, self.ranking, total)
+        let inputs = (self.inputs.unwrap_or_default(), self.scan.matches);
+        Output::new(self.request, self.ranking, inputs, total)
     }
 
     fn start(&mut self, index: &Index) {
@@ -252,8 +261,10 @@ impl Job {
 
     fn needs_content(&self, is_loading: bool) -> bool {
         let Request { query, order, columns, loads_all, .. } = &self.request;
+        let of_row = || *loads_all || columns.0.iter().any(|column| column.origin.needs_content());
         match is_loading {
-            true => *loads_all || columns.0.iter().any(|column| column.origin.needs_content()),
+            true => of_row(),
+            false if self.inputs.is_some() => query.has_phrases || of_row(),
             false => query.has_phrases || order.origin.needs_content(),
         }
     }
@@ -277,7 +288,15 @@ impl Job {
             &self.request;
         let mut matcher =
             Matcher { query, scoring: &self.scoring, index, document, content, work: 1 };
-        if let Some(score) = matcher.score()
+        if let Some(inputs) = &mut self.inputs {
+            if let Some(score) = matcher.score() {
+                let (row, bytes) = row_of(&self.request, &mut matcher, score)?;
+                self.scan.matches.insert(id);
+                self.work += HIT_WORK + bytes / 32;
+                inputs.push(id, row);
+                check_memory(inputs.bytes())?;
+            }
+        } else if let Some(score) = matcher.score()
             && let value = origin.value(&mut matcher, score)?
             && (value.exists() || query.nearest.is_none())
         {
@@ -306,13 +325,7 @@ impl Job {
         let content = needs_content.then(|| source.get(&document.key)).flatten().map(Content::new);
         let mut matcher =
             Matcher { query, scoring: &self.scoring, index, document, content, work: HIT_WORK };
-        let (mut row, mut bytes) = (Row::default(), 0);
-        row.values.reserve_exact(columns.0.len());
-        for column in &columns.0 {
-            let value = column.origin.value(&mut matcher, hit.score)?;
-            bytes += value.bytes();
-            row.values.push(check_reply(bytes).map(|()| value.into_owned())?);
-        }
+        let (mut row, mut bytes) = row_of(&self.request, &mut matcher, hit.score)?;
         if let Some(content) = matcher.content.as_ref().filter(|_| *loads_all) {
             let fields =
                 content.value.hash().unwrap_or_default().iter().map(|it| (it.name, it.value));
@@ -340,6 +353,18 @@ impl Job {
         self.ranking.bytes += hit.row.insert(row).bytes();
         check_memory(self.ranking.bytes)
     }
+}
+
+/// Returns the columns of a document, and their size.
+fn row_of(request: &Request, matcher: &mut Matcher<'_>, score: f64) -> Result<(Row, usize)> {
+    let (mut row, mut bytes) = (Row::default(), 0);
+    row.values.reserve_exact(request.columns.0.len());
+    for column in &request.columns.0 {
+        let value = column.origin.value(matcher, score)?;
+        bytes += value.bytes();
+        row.values.push(check_reply(bytes).map(|()| value.into_owned())?);
+    }
+    Ok((row, bytes))
 }
 
 /// Also limits each row, which is copied in one step. A reply is encoded for both versions of RESP.

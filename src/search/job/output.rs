@@ -1,8 +1,10 @@
 //! Passes the rows of a job through its pipeline, and encodes the reply.
 
 use kvorum_protocol::resp::{Reply, Version};
+use roaring::RoaringBitmap;
 
 use super::check_reply;
+use super::inputs::Inputs;
 use super::ranking::Ranking;
 use crate::Result;
 use crate::pipeline::{Pipeline, Row, Step};
@@ -16,6 +18,9 @@ const HIT_BYTES: usize = 256;
 /// The results of a job that has ended.
 pub struct Output {
     ranking: Ranking,
+    /// The rows without a ranking, and the documents whose rows remain.
+    inputs: (Inputs, RoaringBitmap),
+    width: usize,
     matches: usize,
     pipeline: Pipeline,
     layout: Layout,
@@ -27,20 +32,35 @@ pub struct Output {
 
 impl Output {
     pub(super) fn new(
-        Request { page, mut pipeline, layout, .. }: Request,
+        Request { page, mut pipeline, layout, columns, .. }: Request,
         ranking: Ranking,
+        inputs: (Inputs, RoaringBitmap),
         matches: usize,
     ) -> Output {
         if !pipeline.steps.iter().any(|step| matches!(step, Step::Group(..))) {
             pipeline.dropped = matches.saturating_sub(page.end);
         }
         let (resp3, resp2) = Default::default();
-        Output { ranking, matches, pipeline, layout, rows: 0, resp3, resp2 }
+        Output {
+            ranking,
+            inputs,
+            width: columns.0.len(),
+            matches,
+            pipeline,
+            layout,
+            rows: 0,
+            resp3,
+            resp2,
+        }
     }
 
     /// Estimates the memory.
     pub fn bytes(&self) -> usize {
-        self.ranking.bytes + self.pipeline.bytes + self.resp3.len() + self.resp2.len()
+        self.ranking.bytes
+            + self.inputs.0.bytes()
+            + self.pipeline.bytes
+            + self.resp3.len()
+            + self.resp2.len()
     }
 
     /// Takes a step. After the last one, returns the neutral reply.
@@ -50,7 +70,9 @@ impl Output {
     pub fn step(&mut self) -> Result<Option<Vec<u8>>> {
         self.pipeline.work = 0;
         while self.pipeline.work < STEP_BYTES {
-            let next = self.ranking.pop().map(|row| (row, 0)).or_else(|| self.pipeline.take());
+            let (inputs, matches) = &mut self.inputs;
+            let next = self.ranking.pop().or_else(|| inputs.pop(self.width, matches));
+            let next = next.map(|row| (row, 0)).or_else(|| self.pipeline.take());
             let Some((row, step)) = next else { return Ok(Some(self.reply())) };
             self.pipeline.work += HIT_BYTES + 8 * self.pipeline.steps.len();
             if let Some(row) = row

@@ -11,7 +11,7 @@ use std::ops::Range;
 pub use columns::{Columns, Origin};
 use kvorum_protocol::limits::{QUERY_BYTES_MAX, QUERY_TERMS_MAX};
 
-use crate::pipeline::Pipeline;
+use crate::pipeline::{Pipeline, Reducer, Step};
 use crate::query::{Mask, Options, Proximity, Query, Scorer};
 use crate::schema::Schema;
 use crate::words::{Words, converted, parse};
@@ -61,6 +61,19 @@ struct Common<'a> {
 }
 
 impl Request {
+    /// Whether all matches are grouped, and their order does not matter.
+    pub fn is_unordered(&self) -> bool {
+        let is_of_one_row = |it: &&Step| matches!(it, Step::Apply(..) | Step::Filter(_));
+        let Some(Step::Group(grouping, _)) =
+            self.pipeline.steps.iter().find(|it| !is_of_one_row(it))
+        else {
+            return false;
+        };
+        self.query.nearest.is_none()
+            && !self.loads_all
+            && !grouping.reducers.iter().any(|it| matches!(it.0, Reducer::First(..)))
+    }
+
     /// Parses a whole command.
     pub fn parse(words: &[&[u8]], schema: &Schema) -> Result<Request> {
         let [command, _, text, rest @ ..] = words else { fail!("ERR wrong number of arguments") };

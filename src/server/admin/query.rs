@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_core::{ClusterEvent, Node, Refusal};
 use kvorum_protocol::NodeId;
-use kvorum_storage::SnapshotCounts;
+use kvorum_replica::snapshots::SnapshotCounts;
 use mio::Waker;
 
 use crate::admin::report::Report;

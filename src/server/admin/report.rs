@@ -6,6 +6,7 @@ use std::time::Duration;
 use kvorum_commands::{DatabaseUse, IndexFacts, MachineMemory, VersionFacts};
 use kvorum_core::NodeStatus;
 use kvorum_core::conditions::Conditions;
+use kvorum_core::delays::{Delay, Delays};
 use kvorum_core::limits::Gauge;
 use kvorum_memcached::Kind;
 use kvorum_protocol::facts::StatsFacts;
@@ -77,6 +78,10 @@ pub struct Report {
     pub connections_max: u64,
     /// How often a connection was paused by a rate limit.
     pub slowed_total: u64,
+    /// The delays of writes since the start.
+    pub delays: Delays,
+    /// Those that keep recurring.
+    pub lasting_delays: Vec<Delay>,
     /// How long writes have waited for lagging voters.
     pub throttled_time: Duration,
     /// How many writes were delayed for searches.
@@ -165,17 +170,19 @@ impl Report {
             databases: node.machine().gauges().databases().collect(),
             cache_bytes: node.machine().gauges().cache_bytes(),
             has_other_limits: node.leader().is_some()
-                && node.config().database_limits != node.store().limits,
+                && node.config().database_limits != node.store().target_limits,
             disk_space: turn.group.disk.map(|disk| (disk.free, disk.size)),
             machine: server.control.settings.machine_memory,
             tiering: tiering_stats(turn),
             indexes: index_facts(turn),
             http_listen: server.config.http_listen.clone(),
-            evicts: server.config.evict != kvorum_config::Evict::None,
+            evicts: node.config().evict != kvorum_core::Evict::None,
             is_open: server.is_open(),
             watches: turn.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
+            delays: *node.machine().delays(),
+            lasting_delays: node.machine().delays().lasting(turn.now.monotonic).collect(),
             throttled_time: turn.node.raft().throttle().closed_total(),
             search_throttled_total: server.index_throttle.delayed_total,
             services,

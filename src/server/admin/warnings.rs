@@ -2,7 +2,7 @@
 //! further problems. The alerts in `docs/prometheus-alerts.yml` cover the same.
 
 use kvorum_core::conditions::Condition;
-use kvorum_core::limits::Resource;
+use kvorum_core::limits::{Gauge, Resource};
 use kvorum_core::shards::without_code;
 
 use super::pages::View;
@@ -90,6 +90,9 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
         let (problem, remedy) = describe(condition, report.suspension);
         warn(capitalized(problem), &(capitalized(remedy) + "."));
     }
+    for row in report.lasting_delays.iter().map(|it| it.row()) {
+        warn(format!("Writes wait: {}", row.cause), &(capitalized(row.remedy) + "."));
+    }
     if report.is_open {
         warn(
             "No authentication: any remote client can read and write all keys".into(),
@@ -127,12 +130,13 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     if report.has_other_limits {
         warn(
             "The --database-limits of this node are not in effect".into(),
-            "Set the same value on all nodes. It needs cluster version 10.",
+            "Set the same value on all nodes. It needs cluster version 10, or 11 for a new policy.",
         );
     }
     if let Some(disk) = report.limits.iter().find(|it| it.resource == Resource::Disk)
         && !(report.evicts || report.conditions.has(Condition::DiskLimit))
-        && disk.percent() > USAGE_PERCENT_MAX
+        && (Gauge { used: disk.used.saturating_sub(report.cache_bytes), ..*disk }).percent()
+            > USAGE_PERCENT_MAX
     {
         warn(
             format!("The data is near the {} for which the disks have space", size(disk.max)),

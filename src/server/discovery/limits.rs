@@ -26,15 +26,17 @@ pub(super) fn agree(recorder: &mut Recorder<'_>) {
 }
 
 fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>) {
-    let (own, logged) = (&node.config().database_limits, &node.store().limits);
+    let (own, logged) = (&node.config().database_limits, &node.store().target_limits);
     let warn_at = &mut discovery.limits_warning_at;
-    if own == logged {
+    // A new member does not know the list of the cluster yet.
+    if own == logged || node.applied().0 == 0 || node.machine().is_loading() {
         *warn_at = None;
     } else if now.monotonic >= *warn_at.get_or_insert(now.monotonic.after(WARNING_DELAY)) {
         *warn_at = Some(Instant::NEVER);
         log::warn!(
             "this node has --database-limits {own}, but the cluster uses {logged}; a list takes \
-             effect once most voters have it, and all members support cluster version 10"
+             effect once most voters have it, and all members support cluster version 10, or 11 \
+             for a policy other than lru, lfu and ttl"
         );
     }
 }

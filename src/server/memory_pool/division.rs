@@ -8,9 +8,11 @@ use kvorum_core::Evict;
 pub(super) struct Sizes {
     /// Zero only for a member that does not exist.
     pub total: u64,
+    /// The bytes of the databases to which `--evict` applies, and of their keys with a TTL.
     pub keys: u64,
-    /// The bytes of the keys with a TTL.
     pub volatile: u64,
+    /// The bytes that the other databases can evict by their own policies.
+    pub caches: u64,
 }
 
 /// The bytes of a member that count against the limit.
@@ -22,12 +24,13 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    pub fn new(Sizes { total, keys, volatile }: Sizes, policy: Evict) -> Usage {
-        let evictable = match policy {
-            Evict::None => 0,
-            Evict::Lru | Evict::Lfu => keys,
-            Evict::Ttl => volatile,
-        };
+    pub fn new(Sizes { total, keys, volatile, caches }: Sizes, policy: Evict) -> Usage {
+        let evictable = caches
+            + match policy {
+                Evict::None => 0,
+                _ if policy.is_volatile() => volatile,
+                _ => keys,
+            };
         Usage { fixed: total.saturating_sub(evictable), evictable }
     }
 

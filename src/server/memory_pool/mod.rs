@@ -251,8 +251,24 @@ fn measure(node: &Node) -> Sizes {
     let copied = if has_copies { slots.totals(copied).bytes } else { 0 };
     let memory_of = |data| scale(store.bytes() as u64, data, store.databases.data_bytes());
     let keys = memory_of(store.databases.key_bytes().saturating_sub(copied));
-    let counts = (0..DATABASES).map(|number| store.database(number).count_with_expired());
-    let (all, expiring) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+    let (mut unlisted, mut caches, mut counts) = (0, 0, (0, 0));
+    for number in 0..DATABASES {
+        let db_index = state.metadata.db_index(number);
+        let bytes =
+            scale(keys, store.databases.data_bytes_in(db_index), store.databases.key_bytes());
+        if store.limits.get(number).is_some() {
+            caches += bytes / 100 * node.machine().gauges().evictable_percent(number);
+        } else {
+            let (all, expiring) = store.database(db_index).count_with_expired();
+            unlisted += bytes;
+            counts = (counts.0 + all as u64, counts.1 + expiring as u64);
+        }
+    }
     let total = (state.bytes() as u64).saturating_sub(memory_of(copied));
-    Sizes { total: total.max(1), keys, volatile: scale(keys, expiring as u64, all as u64) }
+    Sizes {
+        total: total.max(1),
+        keys: unlisted,
+        volatile: scale(unlisted, counts.1, counts.0),
+        caches,
+    }
 }

@@ -8,8 +8,6 @@ pub(super) const COUNT: usize = 8;
 /// The value of each setting, if it has been set.
 pub(super) type Values = [Option<u64>; COUNT];
 
-const POLICIES: [EvictionPolicy; 4] =
-    [EvictionPolicy::None, EvictionPolicy::Ttl, EvictionPolicy::Lru, EvictionPolicy::Lfu];
 const LEVELS: [LogLevel; 4] =
     [LogLevel::Debug, LogLevel::Verbose, LogLevel::Notice, LogLevel::Warning];
 
@@ -17,7 +15,7 @@ const LEVELS: [LogLevel; 4] =
 pub(super) fn encode(setting: &Setting) -> Option<(usize, u64)> {
     Some(match *setting {
         Setting::EvictionPolicy(policy) => {
-            (0, POLICIES.iter().position(|it| *it == policy)? as u64)
+            (0, EvictionPolicy::ALL.iter().position(|it| *it == policy)? as u64)
         }
         Setting::LogLevel(level) => (1, LEVELS.iter().position(|it| *it == level)? as u64),
         Setting::ClientOutputMax(bytes) => (2, bytes as u64),
@@ -37,7 +35,7 @@ pub(super) fn encode(setting: &Setting) -> Option<(usize, u64)> {
 pub(super) fn decode(position: usize, value: u64) -> Option<Setting> {
     let number = usize::try_from(value).ok()?;
     Some(match position {
-        0 => Setting::EvictionPolicy(*POLICIES.get(number)?),
+        0 => Setting::EvictionPolicy(*EvictionPolicy::ALL.get(number)?),
         1 => Setting::LogLevel(*LEVELS.get(number)?),
         2 => Setting::ClientOutputMax(number),
         3 => Setting::ConnectionsMax(number),

@@ -23,7 +23,7 @@ pub const BOARD_BYTES: usize = 1 << 20;
 const LIMIT: usize = 0;
 const FIRST_SETTING: usize = 1;
 const FIRST_GROUP: usize = FIRST_SETTING + settings::COUNT;
-const GROUP_RECORDS: usize = 6;
+const GROUP_RECORDS: usize = 9;
 const RECORD_BYTES: usize = 32;
 
 pub(super) struct Contents {
@@ -101,6 +101,9 @@ impl MemoryTable {
     /// Passes the figures of its file systems to a member.
     pub fn publish_disks(&self, group: u32, [data, values]: Measurement) {
         // A reader ignores the measurement until the last of these records is written.
+        for (at, it) in [(6, data), (7, values)] {
+            self.write(first_record(group) + at, [it.files, it.held, it.lacks_inodes.into()]);
+        }
         self.write(first_record(group) + 5, [data.size, values.size, data.unfreed]);
         self.write(first_record(group) + 4, [values.device, values.free, values.capacity]);
         self.write(first_record(group) + 3, [data.device, data.free, data.capacity]);
@@ -111,6 +114,7 @@ impl MemoryTable {
     }
 
     pub(super) fn publish(&self, group: u32, sizes: Sizes) {
+        self.write(first_record(group) + 8, [sizes.caches, 0, 0]);
         self.write(first_record(group), [sizes.total, sizes.keys, sizes.volatile]);
     }
 
@@ -149,16 +153,18 @@ impl MemoryTable {
 
     /// Returns the group, the file systems and the needs of each member.
     pub(crate) fn read_disks(&self) -> Option<Vec<(u32, Measurement, [u64; 2])>> {
-        let system = |[device, free, capacity]: [u64; 3], size, unfreed| FileSystem {
-            device,
-            size,
-            free,
-            capacity,
-            unfreed,
+        let system = |[device, free, capacity]: [u64; 3], size, unfreed, rest: [u64; 3]| {
+            let [files, held, lacks_inodes] = rest;
+            let lacks_inodes = lacks_inodes > 0;
+            FileSystem { device, size, free, capacity, unfreed, files, held, lacks_inodes }
         };
         let records = self.records()?;
-        let members = groups(&records).filter_map(|(group, [_, _, needs, data, values, sizes])| {
-            let systems = [system(data, sizes[0], sizes[2]), system(values, sizes[1], 0)];
+        let members = groups(&records).filter_map(|(group, records)| {
+            let [_, _, needs, data, values, sizes, data_files, value_files, _] = records;
+            let systems = [
+                system(data, sizes[0], sizes[2], data_files),
+                system(values, sizes[1], 0, value_files),
+            ];
             (data != [0; 3]).then_some((group, systems, [needs[0], needs[1]]))
         });
         Some(members.collect())
@@ -172,12 +178,12 @@ impl MemoryTable {
             *setting = (*is_set > 0).then_some(*value);
         }
         let mut residencies = Vec::new();
-        for (group, [[total, keys, volatile], residency, ..]) in groups(&records) {
+        for (group, [[total, keys, volatile], residency, .., [caches, ..]]) in groups(&records) {
             let [demand, floor, counted_floor] = residency;
             residencies.extend(
                 (demand > 0).then_some((group, Residency { demand, floor, counted_floor })),
             );
-            let sizes = Sizes { total, keys, volatile };
+            let sizes = Sizes { total, keys, volatile, caches };
             members.extend((total > 0).then(|| (group, Usage::new(sizes, policy))));
         }
         Some(Contents { figures: Figures { limit, members }, settings, residencies })

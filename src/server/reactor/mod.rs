@@ -397,7 +397,7 @@ impl Host for Reactor {
         }
     }
 
-    fn volumes(&mut self) -> Option<kvorum_storage::budget::Volumes> {
+    fn volumes(&mut self) -> Option<kvorum_replica::budget::Volumes> {
         self.group.measure_disks(self.clients.server.shards.logins.machine_secret_hash())
     }
 
@@ -462,7 +462,11 @@ impl Host for Reactor {
 
     fn end_turn(&mut self, now: &Now) -> Result<(), Fatal> {
         self.group.advance_snapshots(now, &mut self.clients);
-        self.group.defragmenter.check(now.monotonic, &mut self.group.replica.node);
+        self.group.defragmenter.check(
+            now.monotonic,
+            &mut self.group.replica.node,
+            self.clients.server.searches.bytes(),
+        );
         if !self.group.replica.out.replies.is_empty() || self.clients.has_unflushed() {
             self.clients.follow_store(now, &mut self.group.replica);
             self.deliver_replies();

@@ -3,9 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use kvorum_commands::{
-    EvictionPolicy, LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog,
-};
+use kvorum_commands::{LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog};
 use kvorum_core::{Instant, Node, Now};
 use kvorum_replica::blocking::End;
 use log::LevelFilter;
@@ -17,7 +15,6 @@ use super::turn::{Pause, Turn};
 use crate::logging;
 use crate::memory_pool::Update;
 use crate::pubsub::PubSub;
-use kvorum_config as config;
 
 /// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
@@ -277,15 +274,7 @@ fn apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {
         Setting::LatencyThreshold(ms) => server.control.slow_log.latency.threshold_ms = ms,
         Setting::TrackedKeysMax(count) => server.control.settings.tracked_keys_max = count,
         Setting::Tuning(name, value) => _ = server.control.settings.tuning.insert(name, value),
-        Setting::EvictionPolicy(policy) => {
-            server.config.evict = match policy {
-                EvictionPolicy::None => config::Evict::None,
-                EvictionPolicy::Ttl => config::Evict::Ttl,
-                EvictionPolicy::Lru => config::Evict::Lru,
-                EvictionPolicy::Lfu => config::Evict::Lfu,
-            };
-            node.set_eviction(policy);
-        }
+        Setting::EvictionPolicy(policy) => node.set_eviction(policy),
         Setting::DatabaseLimits(limits) => node.machine_mut().set_database_limits(limits),
         Setting::LogLevel(level) => logging::set_level(match level {
             LogLevel::Debug => LevelFilter::Trace,

@@ -7,9 +7,12 @@ use std::time::Duration;
 use kvorum_commands::acl::{DEFAULT, uses_leases};
 use kvorum_commands::drops_index;
 use kvorum_commands::{CommandNumber, ExportCommand};
+use kvorum_core::delays::Delay;
 use kvorum_core::{
     DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
@@ -20,6 +23,7 @@ use super::backups::{SnapshotForm, version_of_old_client};
 use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::Turn;
 use crate::admission::TOO_MANY_OF_USER;
+use crate::output::OUTBOX_BYTES_SOFT;
 use crate::request::{ClientState, Login, status};
 use crate::shards;
 use crate::stats::latencies::{Group, reason_of};
@@ -29,6 +33,12 @@ const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabl
 
 const BACKUP_NEEDS_ETCD: &str =
     "this user may not read the etcd keyspace, which a backup contains; add the rule etcd%R~*";
+
+/// A pending command on a document counts like a reply of this fraction of its size.
+const DOCUMENT_PART: usize = 32;
+
+/// A thousand commands on a document of this size take a noticeable time.
+const LARGE_DOCUMENT_BYTES: usize = 128 << 10;
 
 /// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +103,40 @@ impl ClientState {
             self.awaits_deletion = true;
             self.pause_until_answered();
         }
+        match *request {
+            _ if !is_waiting => {}
+            Request::Read(Read::Call(call))
+            | Request::Write(Command { op: Op::Call(call), .. }) => {
+                self.count_pending(turn, call);
+            }
+            Request::Read(Read::Transaction(all))
+            | Request::Write(Command { op: Op::Transaction(all), .. }) => {
+                all.calls(true).for_each(|call| self.count_pending(turn, call));
+            }
+            _ => {}
+        }
         outcome
+    }
+
+    #[inline]
+    fn count_pending(&mut self, turn: &Turn<'_>, call: Call<'_>) {
+        if let Some([_, _, _, _, b'.', ..]) = call.iter().next() {
+            self.count_document(turn, call);
+        }
+    }
+
+    /// Counts a pending JSON command, which passes over its whole document. The reads of all other
+    /// clients wait for the pending commands, so a pipeline must not submit too many at once.
+    #[cold]
+    fn count_document(&mut self, turn: &Turn<'_>, call: Call<'_>) {
+        let state = turn.node.state();
+        let key = call.iter().nth(1).filter(|_| call.database() < DATABASES);
+        let item =
+            key.and_then(|key| state.store.item(state.metadata.db_index(call.database()), key));
+        // A large document that is not stored yet pauses the connection until it is.
+        let sent = call.iter().map(<[u8]>::len).max().filter(|len| *len >= LARGE_DOCUMENT_BYTES);
+        self.waiting_bytes += item.map_or(0, Item::value_len) / DOCUMENT_PART
+            + sent.map_or(0, |_| OUTBOX_BYTES_SOFT + 1);
     }
 
     #[inline]
@@ -399,13 +442,16 @@ impl ClientState {
         let to = self.reply_to(turn, tag, Group::of(command));
         // Its entry could follow the one that splits the store, and then miss keys.
         let is_fenced = is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command));
-        let outcome = match is_fenced || !self.submit_dry_runs(turn) {
-            true => WriteOutcome::Later,
+        let outcome = if is_fenced {
+            turn.node.machine_mut().delay(Delay::SlotMove)
+        } else if !self.submit_dry_runs(turn) {
+            let delay = turn.node.machine().delays().current(turn.now.monotonic);
+            WriteOutcome::Later(delay.unwrap_or(Delay::Applying))
+        } else if self.access.is_group && !turn.node.leads() {
             // The core forwards some commands for any client.
-            false if self.access.is_group && !turn.node.leads() => {
-                WriteOutcome::Refused(turn.node.raft().election().not_leader())
-            }
-            false => turn.node.write_as(turn.now, to, command, &options, self.access.principal()),
+            WriteOutcome::Refused(turn.node.raft().election().not_leader())
+        } else {
+            turn.node.write_as(turn.now, to, command, &options, self.access.principal())
         };
         let refusal = match outcome {
             outcome @ (WriteOutcome::Waiting(_) | WriteOutcome::Forwarded) => {
@@ -423,9 +469,9 @@ impl ClientState {
                 }
                 return Ok(waits(turn));
             }
-            WriteOutcome::Later => match self.await_admission(turn, options.timeout) {
+            WriteOutcome::Later(delay) => match self.await_admission(turn, options.timeout) {
                 Ok(()) => return Ok(Outcome::Later),
-                Err(refusal) => refusal,
+                Err(_) => Refusal::Delayed(delay),
             },
             WriteOutcome::Refused(refusal) => refusal,
         };

@@ -2,9 +2,10 @@
 
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
 use kvorum_commands::{
-    ClientFacts, ConnectionState, EvictionPolicy, Facts, IndexFacts, LogLevel, Mode, SocketFacts,
-    SubscriptionKind, UserFacts, cached_scripts, describe_client,
+    ClientFacts, ConnectionState, Facts, IndexFacts, LogLevel, Mode, SocketFacts, SubscriptionKind,
+    UserFacts, cached_scripts, describe_client,
 };
+use kvorum_core::delays::Delay;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::facts::{
     ClusterFacts, Fsync, LeaderFacts, NodeRole, ReplicaFacts, ServerFacts, StatsFacts,
@@ -77,6 +78,7 @@ pub fn with_facts<R>(
             server: server_facts(turn, &data_dir),
             stats,
             tiering: &|| tiering_stats(turn).map_or_else(Vec::new, |it| it.fields()),
+            delays: &|| delay_fields(turn),
             indexes: &|| index_facts(turn),
             databases: &databases,
             database_use: &Vec::from_iter(turn.node.machine().gauges().databases()),
@@ -116,6 +118,16 @@ pub fn each_named_client(turn: &Turn<'_>, mut visit: impl FnMut(NamedClient)) {
             visit(NamedClient { id: facts.id, is_subscribed: state.is_subscribed(), line });
         }
     }
+}
+
+/// Returns the current reason for which writes wait, and the count of each one that has occurred.
+fn delay_fields(turn: &Turn<'_>) -> Vec<(String, String)> {
+    let delays = turn.node.machine().delays();
+    let current = delays.current(turn.now.monotonic).map_or("none", |it| it.row().name);
+    let counts = Delay::ALL.into_iter().filter(|it| delays.count(*it) > 0);
+    let counts =
+        counts.map(|it| (format!("write_delays_{}", it.row().name), delays.count(it).to_string()));
+    [("write_delay".to_owned(), current.to_owned())].into_iter().chain(counts).collect()
 }
 
 fn log_level() -> LogLevel {
@@ -223,13 +235,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
         data_dir,
         connections_max: turn.server.admission.connections_max,
         memory_max: config.memory_bytes_max,
-        memory_policy: match config.evict {
-            config::Evict::None => EvictionPolicy::None,
-            config::Evict::Ttl => EvictionPolicy::Ttl,
-            config::Evict::Lru => EvictionPolicy::Lru,
-            config::Evict::Lfu => EvictionPolicy::Lfu,
-        }
-        .word(),
+        memory_policy: turn.node.config().evict.word(),
         value_bytes_max: config.limits.value_bytes_max,
         loading: turn.node.machine().is_loading(),
     }

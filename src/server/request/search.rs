@@ -34,6 +34,18 @@ const NO_MEMORY: &[u8] =
     b"-OOM the results of the running searches exceed 512 MiB; use a lower LIMIT, or try again\r\n";
 const _: () = assert!(SEARCH_BYTES_MAX == 512 << 20);
 
+/// Once the searches together hold the first size, only the oldest of those above the second one
+/// continues. The others wait, so that their memory does not add up.
+const CONCURRENT_BYTES_MAX: usize = 16 << 20;
+const SMALL_BYTES_MAX: usize = 256 << 10;
+
+/// One search may hold this much, a quarter of the memory limit, and the memory that the data does
+/// not use.
+const OWN_BYTES: u64 = 32 << 20;
+
+const OVER_LIMIT: &[u8] = b"-OOM the results of the search do not fit beside the data \
+    (--memory-max); use a lower LIMIT, a narrower query or fewer fields\r\n";
+
 /// A search on a closing connection ends at this age, or retries would accumulate. A client that
 /// has only shut down its sending side still gets the reply to a shorter one.
 const CLOSING_MAX: Duration = Duration::from_millis(500);
@@ -133,6 +145,12 @@ impl Searches {
         self.queue.len()
     }
 
+    /// Returns the memory of their results.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns the indexes whose writers outpace a search.
     pub fn outpaced_indexes(&self) -> IndexSet {
         IndexSet::union(self.queue.iter().map(|it| it.outpaced_indexes))
@@ -177,13 +195,21 @@ impl Searches {
     ) -> Option<Running> {
         let mut running = self.queue.pop_front()?;
         self.bytes -= running.bytes;
-        if running.run(node, client, end) {
+        if self.must_wait(&running) {
+            running.progress = Progress::Waiting;
+            running.outpaced_indexes = IndexSet::default();
+        } else if running.run(node, client, end) {
             return Some(running);
         }
         if is_closing && end.since(running.since) > CLOSING_MAX {
             return Some(Running { error: Some(CLOSING), ..running });
         }
         running.bytes = running.search.bytes();
+        let unused = |max: u64| max.saturating_sub(node.state().bytes() as u64);
+        let allowed = node.config().memory_total().map(|max| OWN_BYTES + max / 4 + unused(max));
+        if allowed.is_some_and(|allowed| running.bytes as u64 > allowed) {
+            return Some(Running { error: Some(OVER_LIMIT), ..running });
+        }
         let share = SEARCH_BYTES_MAX / (1 + self.queue.len());
         if self.bytes + running.bytes > SEARCH_BYTES_MAX && running.bytes > share {
             return Some(Running { error: Some(NO_MEMORY), ..running });
@@ -191,6 +217,17 @@ impl Searches {
         self.bytes += running.bytes;
         self.queue.push_back(running);
         None
+    }
+
+    /// Whether a search that is not in the queue must leave the memory to an older one.
+    fn must_wait(&self, search: &Running) -> bool {
+        let is_large = |it: &Running| it.bytes > SMALL_BYTES_MAX;
+        let age = |it: &Running| (it.since, it.to.connection, it.to.tag);
+        let elapsed_ms = || clock::monotonic().since(search.since).as_millis().try_into();
+        is_large(search)
+            && !search.search.has_timed_out(elapsed_ms().unwrap_or(u64::MAX))
+            && self.bytes + search.bytes > CONCURRENT_BYTES_MAX
+            && self.queue.iter().any(|other| is_large(other) && age(other) < age(search))
     }
 
     /// Abandons the searches of a connection that has closed.

@@ -181,7 +181,11 @@ fn limit_fields(turn: &Turn<'_>) -> String {
     line.extend(machine.report_of(id).capacity.host.disk_free.map(|it| format!(" disk_free={it}")));
     let gauges = machine.gauges();
     // A cache is meant to be full.
-    let databases = || gauges.of_databases().filter(|(_, limit, _)| !limit.evicts());
+    let of_setting = |(number, limit, gauge): (u8, _, Gauge)| {
+        let max = gauges.database(number).limit.bytes_max.unwrap_or(gauge.max);
+        (number, limit, Gauge { max, ..gauge })
+    };
+    let databases = || gauges.of_databases().filter(|it| !it.1.evicts()).map(of_setting);
     if let Some(gauge) = Gauge::nearest(gauges.own().chain(databases().map(|it| it.2))) {
         line += &match databases().find(|it| it.2 == gauge) {
             Some((number, ..)) => format!(" limit=db{number}:{}%", gauge.percent()),

@@ -128,9 +128,14 @@ impl<'a> Host<'a> {
                 Ok(true)
             }
             WriteOutcome::Forwarded => Ok(true),
-            WriteOutcome::Later => Ok(false),
+            WriteOutcome::Later(_) => Ok(false),
             WriteOutcome::Refused(refusal) => Err(refusal),
         }
+    }
+
+    /// Returns the refusal of a write that has waited for its admission until its timeout.
+    pub fn timeout_of_admission(&self) -> Refusal {
+        self.node().machine().delays().current(self.now()).map_or(Refusal::Busy, Refusal::Delayed)
     }
 
     /// Whether a stale read may use this node's state, which is then an earlier state of the store.

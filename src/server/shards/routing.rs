@@ -4,6 +4,7 @@ use kvorum_commands::{SLOT_NOT_SERVED, host_and_port};
 use kvorum_protocol::{ErrorCode, Response};
 
 use kvorum_core::conditions::Condition;
+use kvorum_core::delays::Row;
 use kvorum_core::shards::Trust;
 use kvorum_core::{Node, Refusal};
 
@@ -96,16 +97,24 @@ pub fn refusal_response<'a>(
             return unavailable(message, routing);
         }
         // A follower of such a group waits in vain to catch up with it.
-        Refusal::Busy if node.is_superseded() => {
+        Refusal::Busy | Refusal::Delayed(_) if node.is_superseded() => {
             return unavailable(node.suspension().expect("it is superseded"), routing);
         }
-        Refusal::Busy if node.awaits_machines() => {
+        Refusal::Busy | Refusal::Delayed(_) if node.awaits_machines() => {
             let text = format!("CLUSTERDOWN {}", Condition::NotFormed);
             return unavailable(copy_to(buffer, &text), routing);
         }
         // The request may have waited for a handover, and TRYAGAIN is reserved for migrating keys.
-        Refusal::Busy if routing == Routing::Cluster && node.store().slots.record().is_some() => {
-            TIMED_OUT.to_owned()
+        Refusal::Busy | Refusal::Delayed(_)
+            if routing == Routing::Cluster && node.store().slots.record().is_some() =>
+        {
+            match refusal {
+                Refusal::Delayed(delay) => {
+                    let Row { name, cause, remedy, .. } = delay.row();
+                    format!("{TIMED_OUT} ({name}): {cause}; {remedy}")
+                }
+                _ => TIMED_OUT.to_owned(),
+            }
         }
         _ => return refusal.response(node.members()),
     };

@@ -8,12 +8,13 @@ use kvorum_core::{Evict, Node, NodeConfig, SyncSetting};
 use kvorum_protocol::limits::INCREMENTAL_LOG_BYTES_MIN;
 use kvorum_protocol::peer::Secret;
 use kvorum_protocol::shards::ROOT;
+use kvorum_replica::snapshots::{
+    IncrementalConfig, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min,
+};
+use kvorum_storage::LogTail;
 use kvorum_storage::archive::{ArchiveConfig, ArchiveSizes};
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::SnapshotInfo;
-use kvorum_storage::{
-    IncrementalConfig, LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min,
-};
 
 use super::addresses::Addresses;
 use super::certificates::Certificates;
@@ -33,7 +34,7 @@ use crate::reactor::{GroupParts, Parts, Reactor, has_formed};
 use crate::request::ServerContext;
 use crate::shards::machine_password;
 use crate::signals::{CertificateCheck, ControlReceiver, ControlSender, Loaded};
-use kvorum_config::{self as config, Config, Settings, TlsMode};
+use kvorum_config::{Config, Settings, TlsMode};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -213,12 +214,22 @@ fn warn_of_tiny_memory(config: &Config) {
     }
 }
 
-/// Warns if eviction can delete data that is unlikely to be a cache.
+/// Warns if eviction starts late, or can delete data that is unlikely to be a cache.
 fn warn_of_shared_eviction(settings: &Settings) {
     let Settings { base: config, database_limits: limits, consul, .. } = settings;
     let memcached = settings.memcached.as_ref();
-    let evicts_all = matches!(config.evict, config::Evict::Lru | config::Evict::Lfu);
-    let own = limits.get(consul.database).map(|it| matches!(it.policy, Evict::Lru | Evict::Lfu));
+    let evicts_all = settings.eviction_policy().evicts_any();
+    let own = limits.get(consul.database).map(|it| it.policy.evicts_any());
+    let is_unbounded = limits.iter().any(|(_, it)| it.evicts() && it.bytes_max.is_none());
+    if (is_unbounded || settings.eviction_policy() != Evict::None)
+        && config.memory_bytes_max.is_none()
+        && settings.resident_max.is_none()
+    {
+        log::warn!(
+            "without --memory-max, keys are evicted only at the disk limit; set it, unless the \
+             disk is the smaller resource"
+        );
+    }
     if consul.listen.is_some() && own.unwrap_or(evicts_all) {
         log::warn!(
             "eviction can delete the keys of Consul clients, such as Vault's data; set \
@@ -266,12 +277,7 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
         read_quorum: config.read_quorum,
         quorum_timeout: Duration::from_millis(config.quorum_timeout_ms),
         memory_max: config.memory_bytes_max,
-        evict: match config.evict {
-            config::Evict::None => Evict::None,
-            config::Evict::Ttl => Evict::Ttl,
-            config::Evict::Lru => Evict::Lru,
-            config::Evict::Lfu => Evict::Lfu,
-        },
+        evict: settings.eviction_policy(),
         history_bytes: config.history_bytes,
         history_ms: config.history_ms,
         etcd_retention: config.etcd_compaction_retention,

@@ -132,7 +132,10 @@ fn run(
         disk: Arc::clone(&opened.disk),
         incarnation: opened.data.writer.identity().incarnation,
     };
-    log::info!("{}", directory::describe_contents(&config.data, recovery.last_index()));
+    // A repair may have emptied the log, which has its own message.
+    if recovery.former_end().is_none() {
+        log::info!("{}", directory::describe_contents(&config.data, recovery.last_index()));
+    }
     let prepared = Prepared { credentials, opened, addresses, ports, connections_max };
     let probe = shared.controls.probe(shared.control_sender.clone());
     let reactor = prepared.assemble(settings, shared)?;

@@ -8,28 +8,26 @@
 use std::collections::BTreeSet;
 
 use kvorum_commands::keyspace::{DataLimit, Keyspace};
-use kvorum_commands::{DatabaseLimit, EvictionPolicy, MemoryNeed, has_database};
+use kvorum_commands::{EvictionPolicy, MemoryNeed, has_database};
 use kvorum_protocol::Op;
 use kvorum_protocol::batch::WhenFull;
 use kvorum_protocol::command::{Reason, Removed};
 use kvorum_protocol::limits::DATABASES;
 
 use super::{Entry, Parts, remove};
+use crate::database_limits::database_end;
 use crate::keyspace::KeyspaceReader;
 use crate::store::{Fullness, Item, Size};
 
 /// Eviction here passes over all keys, so it frees this fraction of the limit at once.
 const EVICTED_PART: u64 = 8;
 
+/// An entry leaves an excess of this much and half a database's limit to the leader, which evicts
+/// in steps. `SWAPDB` can cause that.
+const EVICTED_BYTES_MAX: u64 = 64 << 20;
+
 /// The policy of each store index.
 type Policies = [EvictionPolicy; DATABASES as usize];
-
-/// Returns the size at which a database is full for an entry. With a policy, the leader normally
-/// evicts keys long before that.
-fn database_end(limit: DatabaseLimit) -> Option<u64> {
-    let max = limit.bytes_max?;
-    Some(if limit.evicts() { max.saturating_add((16 << 20) + max / 4) } else { max })
-}
 
 /// Returns the excess over a limit of the floor from which only deletions are accepted. The
 /// outcome of log entries depends on it.
@@ -55,9 +53,9 @@ pub(super) fn refuses_for_memory(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bo
 /// Like [`refuses_for_memory`], for the limits of the databases that an entry has selected.
 #[inline(never)]
 fn refuses_in_databases(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
-    let op = &entry.command.op;
+    let (op, size) = (&entry.command.op, parts.store.limited_size);
     let excess = |parts: &Parts<'_>, (number, limit)| {
-        let bytes = parts.store.databases[parts.metadata.db_index(number)].data_bytes();
+        let bytes = parts.store.databases[parts.metadata.db_index(number)].size(size);
         (bytes >= database_end(limit)?).then_some(bytes.saturating_sub(limit.bytes_max?))
     };
     let full = parts.store.limits.iter().filter(|it| excess(parts, *it).is_some());
@@ -70,7 +68,10 @@ fn refuses_in_databases(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
         }
         let mut policies = Policies::default();
         policies[usize::from(metadata.db_index(number))] = limit.policy;
-        evict(parts, entry, policies, Size::Data, excess(parts, database).unwrap_or(0) + 1);
+        let goal = excess(parts, database).unwrap_or(0) + 1;
+        if size != Size::Memory || goal < limit.bytes_max.unwrap_or(0) / 2 + EVICTED_BYTES_MAX {
+            evict(parts, entry, policies, size, goal);
+        }
         if excess(parts, database).is_some() {
             parts.store.fullness.reached = Some(DataLimit::Database);
             if need == MemoryNeed::Always {
@@ -147,7 +148,7 @@ fn refuses_at_limit(parts: &mut Parts<'_>, entry: &Entry<'_>, need: MemoryNeed) 
     fullness.reached = reached.map(|(size, ..)| match size {
         _ if is_exhausted => DataLimit::Floor,
         Size::Data if is_disk => DataLimit::Disk,
-        Size::Data => DataLimit::Memory,
+        Size::Data | Size::Memory => DataLimit::Memory,
         Size::Floor => DataLimit::Floor,
     });
     match need {
@@ -169,10 +170,9 @@ fn refuses_at_limit(parts: &mut Parts<'_>, entry: &Entry<'_>, need: MemoryNeed) 
 /// the leader's eviction. Reads are not in the log, so the least recently written keys go first, or
 /// those that expire first. Keys that the entry names stay.
 fn evict(parts: &mut Parts<'_>, entry: &Entry<'_>, policies: Policies, size: Size, goal: u64) {
-    let has_candidates = |(db_index, policy)| {
+    let has_candidates = |(db_index, policy): (u8, EvictionPolicy)| {
         let (keys, expiring) = parts.store.database(db_index).count_with_expired();
-        policy != EvictionPolicy::None
-            && 0 < if policy == EvictionPolicy::Ttl { expiring } else { keys }
+        policy != EvictionPolicy::None && 0 < if policy.is_volatile() { expiring } else { keys }
     };
     if !(0..).zip(policies).any(has_candidates) {
         return;
@@ -186,7 +186,7 @@ fn evict(parts: &mut Parts<'_>, entry: &Entry<'_>, policies: Policies, size: Siz
         EvictionPolicy::None => None,
         _ if named.contains(item.key()) => None,
         EvictionPolicy::Ttl => item.deadline().map(|deadline| deadline.0),
-        EvictionPolicy::Lru | EvictionPolicy::Lfu => Some(item.version().0),
+        policy => (policy.evicts_any() || item.deadline().is_some()).then(|| item.version().0),
     };
     let victims = parts.store.eviction().lowest_ranked(size, goal, rank);
     let owned = |item: &Item| (item.database(), item.version(), item.key().to_vec());

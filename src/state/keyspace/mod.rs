@@ -25,6 +25,7 @@ use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 use kvorum_scripting::Scripts;
 
+use crate::database_limits::database_headroom;
 use crate::history::History;
 use crate::import::{is_holding, is_read_only};
 use crate::metadata::StateMetadata;
@@ -425,6 +426,10 @@ impl Keyspace for KeyspaceWriter<'_> {
         self.db_index()
     }
 
+    fn count_work(&self, work: usize) {
+        self.scripts.count_work(work);
+    }
+
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
         self.scripts
             .limited(|| settings::script_steps_max(self.store))
@@ -613,12 +618,16 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         Some(if databases.data_bytes() < fullness.data_end { headroom } else { 0 })
     }
 
+    fn database_headroom(&self, database: u8) -> Option<u64> {
+        database_headroom(self.store, self.metadata, database)
+    }
+
     fn is_read_only(&self) -> bool {
         self.store.clock.suspended_at().is_none() && is_read_only(self.store, self.metadata.version)
     }
 
     fn reload_settings(&mut self) {
-        self.store.limits = settings::database_limits(self.store);
+        crate::database_limits::load_database_limits(self.store);
         self.store.reload_indexes();
         if let Some(notices) = settings::keyspace_events(self.store) {
             self.history.set_notices(notices);

@@ -230,6 +230,10 @@ impl Keyspace for KeyspaceReader<'_> {
         self.db_index()
     }
 
+    fn count_work(&self, work: usize) {
+        self.scripts.count_work(work);
+    }
+
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
         self.scripts.limited(|| settings::script_steps_max(self.store)).read(script, self, reply);
     }

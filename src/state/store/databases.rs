@@ -8,6 +8,7 @@ use kvorum_protocol::limits::{DATABASES, DB_SLOTS, LEASES};
 
 use super::census::Count;
 use super::item::Item;
+use super::size_class::size_class;
 use super::{Fields, Store};
 use crate::digest::{KeyPrint, Sum};
 
@@ -18,13 +19,31 @@ pub(super) fn data_bytes_of(item: &Item) -> u64 {
     (item.key().len() + overhead) as u64 + item.size()
 }
 
+/// Returns an item's part of [`Size::Memory`]. Entries are checked against it, so it is an estimate
+/// that all nodes share, and that can only change with a cluster version.
+#[inline(always)]
+pub(super) fn memory_of(item: &Item) -> u64 {
+    const HEADER_BYTES: usize = 16;
+    const TABLE_BYTES: usize = 16;
+    const DEADLINE_BYTES: usize = 8;
+    const EXPIRY_INDEX_BYTES: usize = 32;
+    let deadlines = usize::from(item.deadline().is_some());
+    let own = HEADER_BYTES + deadlines * DEADLINE_BYTES + item.key().len() + item.value_len();
+    (size_class(own)
+        + TABLE_BYTES
+        + deadlines * EXPIRY_INDEX_BYTES
+        + super::item::large_bytes(item)) as u64
+}
+
 /// A measure of the data that follows from the applied entries alone.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
     /// [`Databases::data_bytes`].
     Data,
     /// The size of the data, less the values that can be cold.
     Floor,
+    /// The memory that the data takes while no value is cold.
+    Memory,
 }
 
 impl Size {
@@ -34,6 +53,7 @@ impl Size {
         match self {
             Size::Data => data_bytes_of(item),
             Size::Floor => data_bytes_of(item) - item.spillable_len(),
+            Size::Memory => memory_of(item),
         }
     }
 }
@@ -60,6 +80,8 @@ pub struct Database {
     data_bytes: u64,
     /// The length of their values that can be cold.
     pub(super) spillable_bytes: u64,
+    /// Their [`Size::Memory`].
+    pub(super) memory_bytes: u64,
     /// Their part in the state hash.
     pub(super) digest: Sum,
     /// Items with an earlier version have been flushed and are waiting to be swept.
@@ -67,11 +89,15 @@ pub struct Database {
 }
 
 impl Database {
-    /// Returns the size of its data.
+    /// Returns a size of its data.
     #[inline]
     #[must_use]
-    pub fn data_bytes(&self) -> u64 {
-        self.data_bytes
+    pub fn size(&self, size: Size) -> u64 {
+        match size {
+            Size::Data => self.data_bytes,
+            Size::Floor => self.data_bytes - self.spillable_bytes,
+            Size::Memory => self.memory_bytes,
+        }
     }
 
     #[inline]
@@ -79,6 +105,7 @@ impl Database {
         self.keys += 1;
         self.data_bytes += data_bytes_of(item);
         self.spillable_bytes += item.spillable_len();
+        self.memory_bytes += memory_of(item);
         self.deadlines += usize::from(item.deadline().is_some());
         self.digest.add(item.term());
     }
@@ -88,6 +115,7 @@ impl Database {
         self.keys -= 1;
         self.data_bytes -= data_bytes_of(item);
         self.spillable_bytes -= item.spillable_len();
+        self.memory_bytes -= memory_of(item);
         self.deadlines -= usize::from(item.deadline().is_some());
         self.digest.subtract(item.term());
     }
@@ -118,6 +146,7 @@ impl Database {
         self.keys += other.keys;
         self.data_bytes += other.data_bytes;
         self.spillable_bytes += other.spillable_bytes;
+        self.memory_bytes += other.memory_bytes;
         self.deadlines += other.deadlines;
         self.digest = self.digest.and(other.digest);
     }
@@ -173,7 +202,7 @@ impl Databases {
     pub fn size(&self, size: Size) -> u64 {
         match size {
             Size::Data => self.data_bytes(),
-            Size::Floor => self.all.iter().map(|it| it.data_bytes - it.spillable_bytes).sum(),
+            Size::Floor | Size::Memory => self.all.iter().map(|it| it.size(size)).sum(),
         }
     }
 

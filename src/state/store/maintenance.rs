@@ -1,5 +1,7 @@
 //! Incremental background maintenance of the store. No reply depends on its progress.
 
+use kvorum_collections::{RELOCATED_BYTES_MAX, Relocation};
+
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
 use super::item::Item;
 use super::table::{Former, empty_buckets};
@@ -8,8 +10,14 @@ use super::{BUCKETS, Bucket, Store};
 /// Approximate number of items that one call processes.
 const ITEMS_SOFT: usize = 2048;
 
-/// A larger value fills several pages, and so does not keep much free memory resident.
-const DEFRAGMENTED_BYTES_MAX: usize = 8 << 10;
+/// A value up to this size also loses its spare capacity when it is moved.
+const TRIMMED_BYTES_MAX: usize = 8 << 10;
+
+/// Copying this much takes as long as processing an item.
+const ITEM_BYTES: usize = 256;
+
+/// The part of a large collection that one step moves.
+const RELOCATED_STEP_BYTES: usize = 128 << 10;
 
 /// The work on the table that is pending or in progress.
 #[derive(Default)]
@@ -18,15 +26,24 @@ pub struct Maintenance {
     sweeping: Option<usize>,
     /// The next bucket to defragment.
     defragmenting: Option<usize>,
+    /// The large collections that the pass has not moved completely: database, key and progress.
+    relocating: Vec<(u8, Box<[u8]>, Relocation)>,
     /// The secret to switch to once the snapshot walk ends.
     pub(super) next_secret: Option<HashSecret>,
 }
 
 impl Maintenance {
-    /// Starts a pass that copies each small item to a new allocation. The allocator fills one page
-    /// after another with the copies, so pages that held only a few items become free.
+    /// Starts a pass that copies each item and value to a new allocation. The allocator fills one
+    /// page after another with the copies, so pages that held only a few of them become free.
     pub fn start_defragmentation(&mut self) {
         self.defragmenting.get_or_insert(0);
+    }
+
+    /// Whether that pass has not ended yet.
+    #[inline]
+    #[must_use]
+    pub fn is_defragmenting(&self) -> bool {
+        self.defragmenting.is_some() || !self.relocating.is_empty()
     }
 
     /// Starts a pass that removes flushed items, from the first bucket.
@@ -42,7 +59,7 @@ impl Maintenance {
 
     #[inline]
     fn has_pass(&self) -> bool {
-        self.is_sweeping() || self.defragmenting.is_some()
+        self.is_sweeping() || self.is_defragmenting()
     }
 }
 
@@ -86,28 +103,48 @@ impl Store {
                 items += 1 + self.table.buckets[bucket].len();
                 self.sweep(bucket);
                 self.maintenance.sweeping = bucket_after(bucket);
-            } else if let Some(bucket) = self.maintenance.defragmenting {
-                items += 1 + self.defragment(bucket);
-                self.maintenance.defragmenting = bucket_after(bucket);
+            } else {
+                items += 1 + self.defragment();
             }
         }
     }
 
-    /// Copies the small items of a bucket. Returns the work done, in items of typical size.
-    /// Not inlined, because `benches/instructions` excludes it by name.
+    /// Copies the next part of a large collection, or the next bucket. Returns the work done, in
+    /// items of typical size. Not inlined, because `benches/instructions` excludes it by name.
     #[inline(never)]
-    fn defragment(&mut self, bucket: usize) -> usize {
+    fn defragment(&mut self) -> usize {
+        if let Some((database, key, from)) = self.maintenance.relocating.pop() {
+            let item = self.table.find_mut(self.table.hash_in(database, &key), database, &key);
+            let large = item.filter(|it| !it.is_cold()).and_then(Item::large_mut);
+            let mut budget = RELOCATED_STEP_BYTES;
+            let rest = large.and_then(|it| it.relocate(from, &mut budget));
+            self.maintenance.relocating.extend(rest.map(|rest| (database, key, rest)));
+            return (RELOCATED_STEP_BYTES - budget) / ITEM_BYTES;
+        }
+        let Some(bucket) = self.maintenance.defragmenting else { return 0 };
+        self.maintenance.defragmenting = bucket_after(bucket);
         let mut work = self.table.buckets[bucket].len();
         self.table.buckets[bucket].iter().for_each(Item::prefetch);
-        for item in self.table.buckets[bucket].iter_mut() {
-            if !item.is_cold() && item.value().len() <= DEFRAGMENTED_BYTES_MAX {
-                work += item.value().len() / 256;
-                self.item_bytes -= item.bytes();
-                *item = match item.large() {
-                    Some(_) => item.with_fields(item.version(), &item.fields()),
-                    None => Item::new(item.version(), &item.fields(), item.key(), item.value()),
-                };
-                self.item_bytes += item.bytes();
+        for item in self.table.buckets[bucket].iter_mut().filter(|it| !it.is_cold()) {
+            let len = item.value().len();
+            if len > RELOCATED_BYTES_MAX {
+                continue;
+            }
+            work += len / ITEM_BYTES;
+            self.item_bytes -= item.bytes();
+            *item = match item.large().is_some() || len > TRIMMED_BYTES_MAX {
+                true => item.with_fields(item.version(), &item.fields()),
+                false => Item::new(item.version(), &item.fields(), item.key(), item.value()),
+            };
+            if let Some(buffer) =
+                item.buffer_mut().filter(|it| len > TRIMMED_BYTES_MAX && !it.is_shared())
+            {
+                *buffer = buffer.duplicate();
+            }
+            self.item_bytes += item.bytes();
+            if item.large().is_some() {
+                let start = (item.database(), item.key().into(), Relocation::default());
+                self.maintenance.relocating.push(start);
             }
         }
         work

@@ -132,6 +132,10 @@ pub struct Store {
     pub(super) fullness: Fullness,
     /// The decoded record of `--database-limits`.
     pub limits: DatabaseLimits,
+    /// The setting itself. `limits` are higher while it is reached in steps.
+    pub target_limits: DatabaseLimits,
+    /// The size that those limits count. It is [`Size::Data`] if release 0.1.4 has set them.
+    pub limited_size: Size,
     /// The slots, if the cluster is a group of a sharded store.
     pub slots: Slots,
     /// The changes during a move, at the leader of its source.
@@ -172,6 +176,8 @@ impl Store {
             usage: Usage::default(),
             tier: None,
             fullness: Fullness::default(),
+            target_limits: DatabaseLimits::default(),
+            limited_size: Size::Memory,
             limits: DatabaseLimits::default(),
             slots: Slots::default(),
             tracking: Tracking::default(),

@@ -16,11 +16,12 @@
 
 use std::ops::ControlFlow;
 
-use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::limits::{DATABASES, LEASES};
 
 use super::databases::Database;
 use super::hasher::KeyHash;
 use super::item::Item;
+use super::key_set::KeySet;
 use super::{BUCKETS, Store};
 
 /// Bits of the position in a cursor. The cursor's upper 16 bits are reserved.
@@ -32,6 +33,16 @@ const BUCKET_BITS: u32 = POSITION_BITS - BUCKETS.trailing_zeros();
 /// Maximum number of ranges per bucket. Each range scans the whole bucket, so there are few, even
 /// if a call then returns more keys than requested.
 const PARTS_MAX: usize = 8;
+
+/// A call visits at most this many items of the table, or this multiple of its count.
+const VISITS_MIN: usize = 1 << 14;
+const VISITS_FACTOR: usize = 10;
+
+/// A sparse database with at most this many keys is listed in one call.
+const LISTED_KEYS_MAX: usize = 1024;
+
+/// `KEYS` builds no index for a larger one, because no database's limit counts its memory.
+const INDEXED_KEYS_MAX: usize = 16 << 10;
 
 /// Past the last position.
 const END: u64 = 1 << POSITION_BITS;
@@ -59,7 +70,15 @@ impl<'a> DatabaseView<'a> {
         let mark = self.store.table.hasher.mark() << POSITION_BITS;
         let is_known = cursor & !(END - 1) == mark;
         let (mut position, mut found) = (if is_known { cursor - mark } else { 0 }, 0);
-        while position < END && found < count {
+        if self.store.databases[self.index].keys <= LISTED_KEYS_MAX
+            && let Some(items) = self.sparse_items()
+        {
+            let is_asked = |item: &&Item| position_of(self.store.table.hash_of(item)) >= position;
+            items.filter(is_asked).for_each(each);
+            return Some(0);
+        }
+        let mut visits = count.saturating_mul(VISITS_FACTOR).max(VISITS_MIN);
+        while position < END && found < count && visits > 0 {
             let number = usize::try_from(position >> BUCKET_BITS).expect("below BUCKETS");
             let bucket = &self.store.table.buckets[number];
             if bucket.is_empty() {
@@ -81,6 +100,7 @@ impl<'a> DatabaseView<'a> {
                 }
             }
             position = end;
+            visits = visits.saturating_sub(bucket.len());
         }
         Some(if position >= END { 0 } else { mark | position })
     }
@@ -90,8 +110,23 @@ impl<'a> DatabaseView<'a> {
         if !self.store.databases.has_items(self.index) {
             return;
         }
-        let items = self.store.table.items();
-        items.filter(|item| self.contains(item)).for_each(each);
+        let is_small = self.store.databases[self.index].keys <= INDEXED_KEYS_MAX;
+        match is_small.then(|| self.sparse_items()).flatten() {
+            Some(items) => items.for_each(each),
+            None => self.store.table.items().filter(|item| self.contains(item)).for_each(each),
+        }
+    }
+
+    /// Returns the items of a client's database that has few of the table's keys, from its ordered
+    /// index. Requests that index if it is missing.
+    fn sparse_items(self) -> Option<impl Iterator<Item = &'a Item>> {
+        if self.index >= DATABASES || !self.store.eviction().is_sparse(1 << self.index) {
+            return None;
+        }
+        self.store.orders.request(self.index);
+        let keys: &'a KeySet = self.store.orders.complete(self.index)?;
+        let items = keys.from(b"").filter_map(move |key| self.store.item(self.index, key));
+        Some(items.filter(move |item| self.contains(item)))
     }
 
     /// Returns the key of the database that the random value `random` selects, or `None` if it is
@@ -100,6 +135,14 @@ impl<'a> DatabaseView<'a> {
     pub fn any(self, random: u64) -> Option<&'a Item> {
         if !self.store.databases.has_items(self.index) {
             return None;
+        }
+        let keys = self.store.databases[self.index].keys;
+        if keys <= LISTED_KEYS_MAX
+            && let Some(items) = self.sparse_items()
+        {
+            let items = Vec::from_iter(items);
+            let at = (random >> 16).checked_rem(items.len() as u64)?;
+            return Some(items[usize::try_from(at).expect("below a count")]);
         }
         let exists = |item: &&Item| self.contains(item);
         let former = self.store.table.former_buckets();

@@ -45,9 +45,9 @@ impl Measure {
     #[must_use]
     pub fn of(policy: EvictionPolicy) -> Option<Measure> {
         match policy {
-            EvictionPolicy::Lru => Some(Measure::Recency),
-            EvictionPolicy::Lfu => Some(Measure::Frequency),
-            EvictionPolicy::None | EvictionPolicy::Ttl => None,
+            EvictionPolicy::Lru | EvictionPolicy::VolatileLru => Some(Measure::Recency),
+            EvictionPolicy::Lfu | EvictionPolicy::VolatileLfu => Some(Measure::Frequency),
+            _ => None,
         }
     }
 }
@@ -94,7 +94,7 @@ impl Counters {
         if self.measure == Measure::Recency {
             if uses >= self.uses_per_tick.get() {
                 self.uses.set(0);
-                let keys = keys_in(store, self.databases);
+                let keys = clocked_keys(store, self.databases);
                 self.uses_per_tick.set((keys / KEYS_PER_TICK_PART).max(USES_PER_TICK_MIN));
                 self.tick.update(|tick| tick.wrapping_add(1));
             }
@@ -113,6 +113,18 @@ fn keys_in(store: &Store, databases: u32) -> usize {
     (0..DATABASES).filter(|it| databases >> it & 1 == 1).map(|it| store.databases[it].keys).sum()
 }
 
+/// Returns the number of keys that sets the pace of the LRU clock. A volatile policy must tell its
+/// few keys apart, but the uses of all keys advance the clock, which must not wrap too soon.
+fn clocked_keys(store: &Store, databases: u32) -> usize {
+    let volatile = databases & store.usage.volatile;
+    let mean = |db_index| {
+        let (keys, expiring) = store.database(db_index).count_with_expired();
+        keys.saturating_mul(expiring).isqrt()
+    };
+    let means = (0..DATABASES).filter(|it| volatile >> it & 1 == 1).map(mean);
+    keys_in(store, databases & !volatile) + means.sum::<usize>()
+}
+
 #[expect(clippy::cast_possible_truncation, reason = "there are at most 2^27 slots")]
 fn low_bits(hash: KeyHash) -> u32 {
     hash.as_number() as u32
@@ -123,6 +135,8 @@ fn low_bits(hash: KeyHash) -> u32 {
 pub struct Usage {
     /// The number of evicted keys, by store index.
     pub evicted: [u64; DB_SLOTS],
+    /// One bit for each store index whose policy evicts only keys with a TTL.
+    pub volatile: u32,
     /// One for each measure in use.
     counters: Vec<Counters>,
     /// The low 32 bits of the hashes of keys that were read and are not reported yet,

@@ -6,6 +6,7 @@ use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::census::Count;
+use super::databases::memory_of;
 use super::hasher::KeyHash;
 use super::item::Footprint;
 use super::{Buffer, Fields, Item, PackedAttributes, Store};
@@ -172,6 +173,7 @@ impl Store {
         if !item.rewrite(version, &fields, value) {
             let count = Count::of(item);
             totals.spillable_bytes -= item.spillable_len();
+            totals.memory_bytes -= memory_of(item);
             self.item_bytes -= item.bytes();
             self.tier.iter_mut().for_each(|tier| tier.count(-1, item));
             match buffer {
@@ -183,6 +185,7 @@ impl Store {
             self.tier.iter_mut().for_each(|tier| tier.count(1, item));
             totals.resize(count, Count::of(item));
             totals.spillable_bytes += item.spillable_len();
+            totals.memory_bytes += memory_of(item);
             self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, count));
         }
         self.deadlines.replace(hash, former_deadline, deadline);
@@ -230,6 +233,7 @@ impl Store {
         let after = Footprint::of(item, print);
         totals.spillable_bytes += after.spillable_bytes;
         totals.spillable_bytes -= before.spillable_bytes;
+        totals.memory_bytes = totals.memory_bytes + after.memory_bytes - before.memory_bytes;
         totals.digest.add(after.term.wrapping_sub(before.term));
         totals.replace_fields(print, (former_version, &former), (version, &fields));
         totals.resize(before.count, after.count);

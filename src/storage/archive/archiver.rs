@@ -426,7 +426,7 @@ impl Archiver {
         if let Err(SnapshotError::Corrupt { .. } | SnapshotError::Values { .. }) = copied {
             self.rejected = Some(base.info.index);
         }
-        let info = copied?;
+        let Some(info) = copied? else { return Ok(false) };
         log::info!("archived the snapshot at version {} ({} bytes)", info.index, info.bytes);
         if let Some(directory) = &mut self.directory {
             directory.add_base(Base { info, ..base });
@@ -434,16 +434,25 @@ impl Archiver {
         Ok(true)
     }
 
-    /// Copies a snapshot byte for byte, as a follower receives one, and verifies the copy.
+    /// Copies a snapshot byte for byte, as a follower receives one, and verifies the copy. Returns
+    /// `None` if the snapshot has been replaced, and the next one needs its space.
     fn transfer(
         &mut self,
         base: &Base,
         archive: Arc<dyn Disk>,
         feed: &mut dyn Feed,
-    ) -> Result<SnapshotInfo, SnapshotError> {
+    ) -> Result<Option<SnapshotInfo>, SnapshotError> {
         let mut source = PartReader::new(Arc::clone(&self.local), BASE_PART_BYTES);
         let mut copy = Incoming::create(archive, base.info.index)?;
         while copy.offset() < base.info.bytes {
+            if self
+                .local
+                .free_bytes()
+                .is_ok_and(|free| free < base.info.bytes + base.info.bytes / 4)
+                && self.local.list().is_ok_and(|names| !names.contains(&base.info.name()))
+            {
+                return Ok(None);
+            }
             let part = source.read(Some(base.info.index), copy.offset())?;
             copy.write(part.offset, &part.bytes)?;
             // After an error, this copy still holds the lock that opening the directory needs.
@@ -451,7 +460,7 @@ impl Archiver {
                 self.step_log(&feed.order(), feed);
             }
         }
-        copy.finish(Some(base.cluster))
+        copy.finish(Some(base.cluster)).map(Some)
     }
 }
 

@@ -16,6 +16,9 @@ use super::BLOCK_BYTES;
 /// `BTRFS_SUPER_MAGIC` of statfs(2).
 pub(super) const BTRFS: FsWord = 0x9123_683e;
 
+/// `XFS_SUPER_MAGIC` of statfs(2).
+pub(super) const XFS: FsWord = 0x5846_5342;
+
 /// Returns whether the error means that the file system does not support the operation.
 pub(super) fn is_unknown_operation(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS))

@@ -13,6 +13,7 @@ use rustix::fs::{
 
 use kvorum_values::{Damage, ValueFiles};
 
+use super::clones;
 use super::durable_write::write_durably;
 use super::fallbacks::{
     disable_copy_on_write, is_locking_unsupported, open_direct, read, read_around_faults,
@@ -258,7 +259,15 @@ impl Disk for FileDisk {
         let direct_io = self.direct_io()?;
         let path = self.path(name);
         let file = options().open(&path)?;
+        // If this fails, a write needs free space only when it changes a block.
+        self.unshare(name);
         writable(&path, file, direct_io)
+    }
+
+    fn unshare(&self, name: &str) -> bool {
+        let path = self.path(name);
+        let file = clones::may_have_clones(&path).then(|| options().open(path).ok());
+        file.flatten().is_none_or(|it| clones::unshare(&it))
     }
 
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn ReadFile>> {

@@ -10,6 +10,7 @@
 
 mod advice;
 mod aligned;
+mod clones;
 mod durable_write;
 mod fallbacks;
 mod file;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 pub use advice::{advice, is_out_of_descriptors};
 pub use aligned::AlignedBuffer;
+pub use clones::{may_have_clones, shared_bytes};
 pub use fallbacks::{is_locking_unsupported, sync_directory};
 pub use file::{DiskError, FileDisk};
 pub use map::Contents;
@@ -88,6 +90,11 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// The file is missing or not readable.
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn ReadFile>>;
+
+    /// Separates a file from its copies. Returns false if overwriting it may still need free space.
+    fn unshare(&self, _name: &str) -> bool {
+        true
+    }
 
     /// Renames a file, replacing any file named `to`.
     ///

@@ -14,7 +14,7 @@ use libc::c_int;
 use rustix::fs::{FsWord, fstatfs};
 
 use super::Throttle;
-use super::fallbacks::BTRFS;
+use super::fallbacks::{BTRFS, XFS};
 
 /// The size of the first steps. It is added again every [`STEP_GROWTH_SECONDS`], so that a huge
 /// file or a slow disk takes seconds and not hours.
@@ -23,7 +23,7 @@ const STEP_GROWTH_SECONDS: u64 = 2;
 
 /// ext4, XFS and btrfs, as in statfs(2). On a network or stacked file system, a lease does not
 /// prove that a file has no readers.
-const LOCAL_FILE_SYSTEMS: [FsWord; 3] = [0xef53, 0x5846_5342, BTRFS];
+const LOCAL_FILE_SYSTEMS: [FsWord; 3] = [0xef53, XFS, BTRFS];
 
 /// Truncates a durably unlinked file in synced steps, while `may_continue`. Leaves the file
 /// unchanged if it has another link, or if any process has it open or mapped.

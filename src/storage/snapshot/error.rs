@@ -34,7 +34,8 @@ pub enum SnapshotError {
     /// The file is corrupt.
     #[error(
         "{path} is corrupt at offset {offset} (chunk {chunk}): {fault}; use another backup or \
-         snapshot. If it is in a node's data directory, the node can copy the data from its peers"
+         snapshot. If it is in a node's data directory, the node can copy the data from its peers \
+         after `kvorum repair`"
     )]
     Corrupt {
         /// The file.

@@ -280,19 +280,33 @@ fn damaged_index(name: &str) -> Option<LogIndex> {
     keys_index(name.strip_suffix(DAMAGED_SUFFIX)?)
 }
 
-/// Returns the head of the newest key file that has an intact one, even if the file is set aside or
+/// Returns the head of the newest snapshot that has an intact one, even if the file is set aside or
 /// its values are damaged.
 #[must_use]
-pub fn key_file_head(disk: &dyn Disk, cluster: ClusterId) -> Option<SnapshotHead> {
+pub fn newest_head(disk: &dyn Disk, cluster: ClusterId) -> Option<SnapshotHead> {
     let mut names = disk.list().ok()?;
-    names.retain(|name| keys_index(name).or(damaged_index(name)).is_some());
+    let keys = |name: &str| keys_index(name.trim_end_matches(DAMAGED_SUFFIX));
+    names.retain(|name| {
+        keys(name).or(snapshot_index(name.trim_end_matches(DAMAGED_SUFFIX))).is_some()
+    });
     names.sort_unstable();
     names.iter().rev().find_map(|name| {
+        let new = if keys(name).is_some() { Sequence::of_key_file } else { Sequence::new };
         let (file, mut buffer) = (disk.open_to_read(name).ok()?, AlignedBuffer::new());
-        let mut sequence = Sequence::of_key_file(file.bytes().ok()?);
+        let mut sequence = new(file.bytes().ok()?);
         let location = read_chunk(&disk.path(name), &*file, &mut sequence, &mut buffer).ok()?;
         Some(read_head(disk, name, &location, buffer.as_slice(), Some(cluster)).ok()?.1)
     })
+}
+
+/// Removes the snapshots that are set aside, and the files from before a repair. Returns whether
+/// there were any.
+pub(crate) fn discard_damaged(disk: &dyn Disk) -> io::Result<bool> {
+    let mut names = disk.list()?;
+    names.retain(|name| name.strip_suffix(DAMAGED_SUFFIX).is_some_and(super::is_named));
+    disk.discard_preserved()?;
+    names.iter().try_for_each(|name| disk.remove(name))?;
+    Ok(!names.is_empty())
 }
 
 /// Returns false if a file is certainly not among those from before a repair.

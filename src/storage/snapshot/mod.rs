@@ -42,11 +42,11 @@ pub use backup::{GROUPS_MAGIC, Section, Verified, encode_table, sections, verify
 pub use copy::copy;
 pub use error::SnapshotError;
 pub use export::{Export, Line, items};
-pub(crate) use incremental::may_be_preserved;
 pub use incremental::{
-    DamagedKeys, damaged_keys, has_unlisted_links, key_file_head, missing_links,
-    remove_unused_links, skip_linked_numbers,
+    DamagedKeys, damaged_keys, has_unlisted_links, missing_links, newest_head, remove_unused_links,
+    skip_linked_numbers,
 };
+pub(crate) use incremental::{discard_damaged, may_be_preserved};
 pub use layout::{Fault, keys_name, snapshot_name};
 pub use legacy::Downgrade;
 pub use load::{LoadOptions, load, load_with};
@@ -193,9 +193,17 @@ pub fn set_aside(disk: &dyn Disk, info: &SnapshotInfo) -> Result<(), SnapshotErr
     renamed.map_err(|source| io_error(disk, "rename", &name, source))
 }
 
-/// Whether a name is that of a snapshot, including one that is being written.
+/// Removes the full snapshots that are set aside, which no command can read. Call it once another
+/// snapshot is durable.
+pub(crate) fn remove_damaged(disk: &dyn Disk) -> io::Result<()> {
+    let is_damaged =
+        |it: &&String| it.strip_suffix(DAMAGED_SUFFIX).and_then(snapshot_index).is_some();
+    disk.list()?.iter().filter(is_damaged).try_for_each(|name| disk.remove(name))
+}
+
+/// Whether a name is that of a snapshot, including one that is being written or is set aside.
 pub(crate) fn is_snapshot_file(name: &str) -> bool {
-    name == INSTALL_TMP_NAME || is_named(name)
+    name == INSTALL_TMP_NAME || is_named(name.trim_end_matches(DAMAGED_SUFFIX))
 }
 
 /// Removes temporary snapshot files left by a crash, and syncs the directory, because the crash may

@@ -103,6 +103,14 @@ impl PartReader {
         self.open.clear();
     }
 
+    /// Closes the snapshots that have been removed, which ends their transfers. Returns whether
+    /// there were any.
+    pub fn close_removed(&mut self) -> bool {
+        let (count, Ok(kept)) = (self.open.len(), list(&*self.disk)) else { return false };
+        self.open.retain(|open| kept.iter().any(|it| it.index == open.info.index));
+        self.open.len() < count
+    }
+
     fn find(&self, index: Option<LogIndex>) -> Result<Open, SnapshotError> {
         let disk = &*self.disk;
         let mut found = list(disk)?.into_iter();

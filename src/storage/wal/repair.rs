@@ -366,7 +366,8 @@ impl Plan {
         config: &WalConfig,
         identity: &Identity,
     ) -> io::Result<()> {
-        let bytes = config.segment_bytes(self.sequence);
+        // A long segment would lower the disk limit, so it is as short as that of a new log.
+        let bytes = config.segment_bytes(1);
         let spare = prepare(disk, self.sequence, bytes, None, 0, Pace::Full)?;
         start_segment(&*spare.file, &start_header(identity, &spare, &Position::default()))
     }

@@ -237,3 +237,30 @@ fn an_archive_on_the_data_disk_does_not_stop_the_writes() {
     let log = server.terminate().stderr;
     assert!(log.contains("move --archive-dir to another disk"), "{log}");
 }
+
+#[test]
+fn users_can_be_changed_far_beyond_the_disk_limit() {
+    let Some((disk, _server, mut client)) = start(2 * DISK_MIB, &[]) else { return };
+    assert_eq!(run_until_refused(&mut client, 10, (0..500).map(set_large)), None);
+    let _ballast = disk.fill();
+    until("the reserve is used up", || ask(&mut client, "EXPIRE 0 1000").find("MISCONF"));
+    assert_eq!(ask(&mut client, "ACL SETUSER ada off"), "+OK");
+}
+
+#[test]
+fn a_cache_needs_no_memory_limit() {
+    cycle_cache(&["--evict=lru"], 250, 1);
+}
+
+#[test]
+fn a_write_that_waits_for_a_stalled_disk_names_the_reason() {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(DISK_MIB)) else { return };
+    let flags = ["--memory-max=4mb", "--quorum-timeout-ms=200"];
+    let server = Server::start_in(&disk.path().join("data"), &flags);
+    let mut client = Resp::connect(server.address());
+    let _frozen = disk.freeze();
+    let error = until("a write is not admitted", || {
+        Some(ask(&mut client, &set_large(0))).filter(|it| it.starts_with("-TRYAGAIN"))
+    });
+    assert!(error.contains("timed out (log_disk), not applied: the log's disk"), "{error}");
+}

@@ -43,7 +43,7 @@ fn short_writes_do_not_bring_all_cold_hashes_back() {
     let (_, error) = run_until_refused(&mut client, 1000, attach).unwrap();
     assert!(error.starts_with("-OOM") && error.contains("--resident-max"), "{error}");
     assert!(floor_mib(&mut client) < 32);
-    assert!(ask(&mut client, "ACL SETUSER new").starts_with("-OOM"));
+    assert_eq!(ask(&mut client, "ACL SETUSER new"), "+OK");
     // A script may only shrink the floor now, and is never applied in part.
     let grow = format!("EVAL redis.call('DEL',998)redis.call('HSET',999,'second','{:060}') 0", 1);
     assert!(ask(&mut client, &grow).starts_with("-OOM"));

@@ -1,8 +1,11 @@
 //! No limit is a dead end: stores at the limits of their disks and of their floor.
 
+mod delays;
 mod disks;
 mod endurance;
+mod file_systems;
 mod floor;
+mod operations;
 mod seeded;
 
 use crate::support::resp::Resp;

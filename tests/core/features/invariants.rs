@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::leases::look;
-use kvorum::core::state::store::Item;
 use kvorum::core::state::store::leases::id_of;
 use kvorum::core::state::store::tier::Tier;
+use kvorum::core::state::store::{Item, Size};
 use kvorum::snapshot::{self, Export, LoadOptions};
 use kvorum_collections::bloom::Bloom;
 use kvorum_collections::stream::{self, StreamId};
@@ -111,7 +111,9 @@ pub fn each_lock_has_one_holder(state: &State, model: &Model) {
 /// `loaded` has counted the same items anew, from a snapshot.
 pub fn memory_and_hash_are_counted_right(state: &State, loaded: &State) {
     assert_eq!(state.store.bytes(), state.store.bytes_from_scratch());
-    assert_eq!(state.store.databases.data_bytes(), loaded.store.databases.data_bytes());
+    for size in [Size::Data, Size::Memory] {
+        assert_eq!(state.store.databases.size(size), loaded.store.databases.size(size));
+    }
     assert_eq!(state.hash(), loaded.hash());
 }
 

@@ -186,7 +186,7 @@ impl Machine {
                 self.waiting.insert((client, to.tag), request.clone());
                 "forwarded".to_owned()
             }
-            WriteOutcome::Later => "later".to_owned(),
+            WriteOutcome::Later(delay) => format!("later: {}", delay.row().name),
             WriteOutcome::Refused(refusal) => {
                 words::response(&refusal.response(self.node.members()))
             }

@@ -50,7 +50,7 @@ struct Seen {
     index: LogIndex,
     outcome: Outcome,
     hash: u64,
-    sizes: [u64; 2],
+    sizes: [u64; 3],
     keys: Vec<Key>,
     /// The results of the indexes that a snapshot does not hold.
     etcd: (i64, kvorum_etcd::Stats),
@@ -95,7 +95,8 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
                 outcome = apply(state, time, entry);
             }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
-            let sizes = [Size::Data, Size::Floor].map(|size| state.store.databases.size(size));
+            let sizes = [Size::Data, Size::Floor, Size::Memory]
+                .map(|size| state.store.databases.size(size));
             let etcd = (state.etcd().revision(), state.etcd().stats());
             each(Seen { index, outcome, hash, sizes, keys, etcd }, &state.reply);
             ControlFlow::Continue(())

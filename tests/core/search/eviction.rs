@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use kvorum::core::delays::Delay;
 use kvorum::core::state::store::search::{Caller, Indexing, Progress, Search};
 use kvorum::core::{NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
@@ -129,7 +130,7 @@ impl Cache {
         loop {
             match self.try_append(database, line) {
                 WriteOutcome::Waiting(_) => return self.turns - first_turn,
-                WriteOutcome::Later => self.turn(),
+                WriteOutcome::Later(_) => self.turn(),
                 outcome => panic!("{line:.40}: {outcome:?}"),
             }
         }
@@ -212,6 +213,9 @@ fn a_build_does_not_outpace_eviction() {
     cache.write(0, CREATE);
     cache.write_until_indexed(1);
     assert_eq!(cache.keys(0), 220);
+    for delay in [Delay::Applying, Delay::Eviction, Delay::Indexing] {
+        assert!(cache.node.machine().delays().count(delay) > 0, "{delay:?}");
+    }
 }
 
 /// A small database among many keys is sampled in key order, which must first be built.

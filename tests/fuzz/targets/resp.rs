@@ -206,6 +206,7 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
     let nobody = |_: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {};
     tell(&Facts {
         tiering: &Vec::new,
+        delays: &Vec::new,
         indexes: &Vec::new,
         script_steps_max: 5_000_000,
         client,

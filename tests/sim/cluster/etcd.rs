@@ -174,7 +174,7 @@ impl World {
                 let command = write.command(&mut scratch);
                 match node.write(now, writer, &command, &Options::default()) {
                     WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Request::Write(write),
-                    WriteOutcome::Later | WriteOutcome::Refused(_) => continue,
+                    WriteOutcome::Later(_) | WriteOutcome::Refused(_) => continue,
                 }
             };
             self.test.etcd.requests.insert(tag, request);

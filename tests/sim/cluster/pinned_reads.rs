@@ -81,7 +81,7 @@ impl World {
             {
                 WriteOutcome::Waiting(index) => *after = index,
                 WriteOutcome::Forwarded => {}
-                WriteOutcome::Later | WriteOutcome::Refused(_) => continue,
+                WriteOutcome::Later(_) | WriteOutcome::Refused(_) => continue,
             }
             attempt.unanswered += 1;
         }

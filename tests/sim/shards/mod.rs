@@ -63,6 +63,7 @@ pub fn has_seed(seed: u64) -> bool {
 #[test]
 fn slots_move_under_load_and_faults() {
     crate::run(RANDOM_SEEDS.start..RANDOM_SEEDS.start + 8, |_| {});
+    assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::SlotMove));
 }
 
 #[test]

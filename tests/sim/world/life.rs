@@ -5,10 +5,11 @@ use std::error::Error;
 use kvorum::config::Fsync;
 use kvorum::core::{LogEnd, Node, NodeConfig, Recovery};
 use kvorum::snapshot::{self, SnapshotInfo};
-use kvorum::storage::{IncrementalConfig, LogQueue, Snapshots, SnapshotsConfig, dirty_flag};
+use kvorum::storage::{LogQueue, dirty_flag};
 use kvorum::wal::{self, Fetcher, Identity, WalConfig};
 use kvorum_protocol::LogIndex;
 use kvorum_replica::Replica;
+use kvorum_replica::snapshots::{IncrementalConfig, Snapshots, SnapshotsConfig};
 
 use super::image::{LogImage, Observed};
 use super::log::LogThread;

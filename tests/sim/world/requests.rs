@@ -1,7 +1,10 @@
 //! The requests of clients at a process.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 
+use kvorum::core::delays::Delay;
 use kvorum::core::{Answer, Node, Output, ReadOutcome, Refusal, WriteOutcome};
 use kvorum_protocol::Response;
 use kvorum_replica::Origin;
@@ -65,15 +68,29 @@ impl<R: ClientReply> Served<R> {
     pub fn of_write(outcome: WriteOutcome) -> Served<R> {
         match outcome {
             WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Served::Waiting,
-            WriteOutcome::Later => Served::Later,
+            WriteOutcome::Later(delay) => {
+                DELAYS.fetch_or(1 << delay as u32, Relaxed);
+                Served::Later
+            }
             WriteOutcome::Refused(refusal) => Served::Now(R::of_refusal(refusal)),
         }
     }
 }
 
+/// One bit for each delay of a write in this process.
+static DELAYS: AtomicU32 = AtomicU32::new(0);
+
+/// Whether a write of any run so far has waited for this reason.
+pub fn has_waited_for(delay: Delay) -> bool {
+    DELAYS.load(Relaxed) >> delay as u32 & 1 == 1
+}
+
 /// Whether a refusal guarantees that the write is never applied.
 pub fn is_not_applied(refusal: Refusal) -> bool {
-    !matches!(refusal, Refusal::QuorumTimeout | Refusal::LeaderChanged)
+    !matches!(
+        refusal,
+        Refusal::QuorumTimeout | Refusal::DelayedAtLeader(_) | Refusal::LeaderChanged
+    )
 }
 
 impl<T: Test> World<T> {

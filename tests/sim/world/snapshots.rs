@@ -10,8 +10,9 @@ use kvorum::core::state::store::tier::Tiering;
 use kvorum::core::{Answer, Reply, SnapshotFetch, SnapshotHead};
 use kvorum::disk::Disk;
 use kvorum::snapshot::{self, LoadOptions, PartReader, SnapshotError, SnapshotInfo};
-use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotSizes, SnapshotWork, Trigger};
+use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 use kvorum_protocol::ClusterId;
+use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 
 use super::requests::OPERATOR;
 use super::time::{MILLISECOND, Time};

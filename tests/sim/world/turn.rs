@@ -6,9 +6,9 @@ use std::time::Duration;
 use kvorum::core::state::store::search::Indexing;
 use kvorum::core::state::store::tier::Tier;
 use kvorum::core::{Instant, Now};
-use kvorum::storage::budget::{Volume, Volumes};
 use kvorum::storage::{Group, SnapshotDone};
 use kvorum_protocol::{NodeId, cluster_version};
+use kvorum_replica::budget::{Volume, Volumes};
 use kvorum_replica::{Host, LogJob, Origin, Replica};
 
 use super::requests::OPERATOR;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use kvorum_json::{Json, Layout, Number, Type, put_string};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{
@@ -59,6 +60,9 @@ impl Call<'_, '_> {
             lists |= !Query::parse(path)?.path.is_legacy();
         }
         for path in paths.iter().filter(|path| seen.insert(**path)) {
+            if Rules::of(self.reply.cluster_version).limits_work_by_path {
+                self.work.allow(document);
+            }
             let value = self.text_of(&Query::parse(path)?, document, lists)?;
             text.push(if text.is_empty() { b'{' } else { b',' });
             put_string(path, &mut text);

@@ -162,6 +162,11 @@ struct Bits<'v> {
 }
 
 impl<'v> Bits<'v> {
+    /// Returns the work of a pass over the range, which takes eight bytes at once.
+    fn work(self) -> usize {
+        self.end.saturating_sub(self.start) / 64
+    }
+
     /// Parses a range from argument `first` on: a start, an optional inclusive end, and `BYTE` or
     /// `BIT`. Returns `None` if the range is empty.
     fn read<'a>(
@@ -240,6 +245,7 @@ fn bitcount<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
         start < 0 && end < 0 && start > end
     };
     let bits = bits.filter(|_| !is_backwards);
+    keys.count_work(bits.map_or(0, Bits::work));
     reply.unsigned(bits.map_or(0, Bits::count) as u64);
     Ok(())
 }
@@ -258,6 +264,7 @@ fn bitpos<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
         return Err(CommandError::Syntax);
     }
     let bits = Bits::read(value, args, 3)?;
+    keys.count_work(bits.map_or(0, Bits::work));
     let position = bits.and_then(|bits| bits.position(wanted));
     // Without an explicit end, the value counts as padded with zeros.
     let goes_on = !wanted && args.len() < 5 && bits.is_some();
@@ -286,6 +293,7 @@ fn bitop<'a>(
     }
     let others = args.from(4).map(|key| value(key, keys));
     let result = operation.apply(value(args.get(3), keys)?, others.collect::<Checked<_>>()?);
+    keys.count_work(result.len().saturating_mul(args.len() - 3) / 8);
     if result.is_empty() {
         delete_one(keys, args.get(2));
     } else {

@@ -70,7 +70,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 
 fn digest_command(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     match keys.find(args.get(1)) {
-        Some(found) => reply.bulk(format!("{:016x}", digest(found.string()?)).as_bytes()),
+        Some(found) => {
+            let value = found.string()?;
+            keys.count_work(value.len() / 8);
+            reply.bulk(format!("{:016x}", digest(value)).as_bytes());
+        }
         None => reply.null(),
     }
     Ok(())

@@ -81,6 +81,7 @@ fn lcs<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> A
     let table = Table::of(one, other).ok_or(CommandError::Words(
         "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
     ))?;
+    keys.count_work(one.len() * other.len());
     if options.length {
         reply.unsigned(table.length().into());
         return Ok(());

@@ -52,6 +52,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[row("acl", -2, Handler::Subcommand, AD
 
 const ACL: &[CommandSpec] = &[
     row("acl|setuser", -3, Handler::Alone(set_user), ADMIN)
+        .growth(Growth::Administration)
         .summary("Creates a user, or changes its passwords and permissions.")
         .reach(Reach::Also(Target::Users))
         .targets(Targets::First)

@@ -4,17 +4,18 @@
 //! that was written after it was chosen stays. Followers report their reads to the leader, so that
 //! LRU and LFU see the reads of all nodes.
 
+pub(crate) mod limits;
 mod victims;
 
 use std::cmp::Reverse;
 
-use kvorum_commands::{DatabaseLimits, Record};
-use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_4, Rules};
+use kvorum_commands::Record;
+use kvorum_protocol::cluster_version::{COMMANDS, Rules};
 use kvorum_protocol::command::{Reason, Removal};
 use kvorum_protocol::limits::REPORTED_READS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Op};
-use kvorum_state::store::{Measure, Size};
+use kvorum_state::store::Measure;
 
 use crate::config::Evict;
 use crate::machine::Machine;
@@ -65,7 +66,8 @@ impl Evictor {
     /// Returns whether the next tick has keys to evict, so that it is due at once.
     pub(crate) fn is_due(&self, machine: &Machine) -> bool {
         let has_work = self.exceeded_limit(machine).is_some() && machine.exhausted_until.is_none()
-            || (overfull_databases(machine).next().is_some() || new_limits(machine).is_some())
+            || (overfull_databases(machine).next().is_some()
+                || limits::next_record(machine).is_some())
                 && machine.may_remove(self.last_entry);
         has_work && self.searched_at != machine.raft.log().applied()
     }
@@ -86,8 +88,8 @@ impl Evictor {
             machine.exhausted_until = None;
         }
         machine.limits.databases.settle(machine.raft.log().applied());
-        if let Some(limits) = new_limits(machine).map(DatabaseLimits::to_string) {
-            return self.publish_limits(machine, &limits);
+        if let Some((text, version)) = limits::next_record(machine) {
+            return self.publish_limits(machine, &text, version);
         }
         let exceeded = self.exceeded_limit(machine);
         if !machine.state.store.limits.is_empty() && machine.may_remove(self.last_entry) {
@@ -99,10 +101,10 @@ impl Evictor {
     }
 
     /// Writes new `--database-limits` to the log.
-    fn publish_limits(&mut self, machine: &mut Machine, limits: &str) {
+    fn publish_limits(&mut self, machine: &mut Machine, limits: &str, version: u16) {
         if machine.may_remove(self.last_entry) {
             self.searched_at = machine.raft.log().applied();
-            if machine.need_version(|| RELEASE_0_1_4).is_ok() {
+            if machine.need_version(|| version).is_ok() {
                 self.push(machine, Op::Call(Record::DatabaseLimits.call(limits, &mut Vec::new())));
             }
         }
@@ -126,7 +128,7 @@ impl Evictor {
             return;
         };
         // Pending writes do not count, because some store nothing, such as messages.
-        let chosen = victims::take(all, gauge, 0, |item| Size::Data.of(item));
+        let chosen = victims::take(all, gauge, 0, |item| state.store.limited_size.of(item));
         let mut list = Vec::new();
         let removal = Removal::encode(Reason::Evicted, chosen.into_iter(), &mut list);
         let is_evicting =
@@ -188,8 +190,10 @@ impl Evictor {
     fn track_usage(&mut self, machine: &mut Machine) {
         let others = machine.gauges().unlisted_databases();
         let (state, mut databases) = (&mut machine.state, [0; Measure::ALL.len()]);
+        state.store.usage.volatile = if machine.config.evict.is_volatile() { others } else { 0 };
         for (number, limit) in state.store.limits.iter() {
             let bit = 1 << state.metadata.db_index(number);
+            state.store.usage.volatile |= if limit.policy.is_volatile() { bit } else { 0 };
             Measure::of(limit.policy).into_iter().for_each(|it| databases[it as usize] |= bit);
         }
         Measure::of(machine.config.evict)
@@ -231,15 +235,6 @@ impl Evictor {
         }
         Some(self.tracked_bytes).filter(|bytes| *bytes > 0)
     }
-}
-
-/// Returns the `--database-limits` of a majority, if the log has others and can take these.
-#[inline]
-fn new_limits(machine: &Machine) -> Option<&DatabaseLimits> {
-    let own = machine.raft.membership().is_alone().then_some(&machine.config.database_limits);
-    let limits = own.or(machine.limits.databases.agreed.as_ref())?;
-    (*limits != machine.state.store.limits && machine.versions().supports(RELEASE_0_1_4))
-        .then_some(limits)
 }
 
 /// Returns the databases that must be searched for victims now.

@@ -1,6 +1,7 @@
 //! Chooses the keys of an eviction.
 
 use kvorum_protocol::command::Removed;
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_state::store::{Item, Store};
 
@@ -21,6 +22,9 @@ const SAMPLE_PART: usize = 8;
 /// Keys with similar names are used alike, so a sample in key order is larger, and skips keys.
 const ORDERED_SAMPLE_KEYS: usize = 4096;
 const STRIDE_MAX: usize = 32;
+
+/// Keys with a TTL are found in the table if they are at least this fraction of it.
+const VOLATILE_PART_MIN: usize = 16;
 
 /// The most expiry times of other databases that a search passes.
 const SKIPPED_DEADLINES_MAX: usize = 1 << 13;
@@ -46,26 +50,38 @@ impl Cursors {
         random: impl FnOnce() -> u64,
     ) -> Option<Candidates<'s>> {
         let is_own = move |item: &&Item| databases >> item.database() & 1 == 1;
-        if policy == Evict::Ttl {
+        let count = |db_index: &u8| {
+            let (keys, expiring) = store.database(*db_index).count_with_expired();
+            if policy.is_volatile() { expiring } else { keys }
+        };
+        let total: usize =
+            (0..DATABASES).filter(|it| databases >> it & 1 == 1).map(|it| count(&it)).sum();
+        let is_sparse = store.eviction().is_sparse(databases);
+        // A sample of the table would pass too many keys without a TTL.
+        let is_rare = policy.is_volatile() && !is_sparse && total < store.len() / VOLATILE_PART_MIN;
+        if policy == Evict::Ttl || is_rare {
             let mut skipped = 0;
             let items = store.expiry().ending().take_while(move |item| {
                 skipped += usize::from(!is_own(item));
                 skipped <= SKIPPED_DEADLINES_MAX
             });
-            let mut items = items.filter(move |it| is_own(it) && is_candidate(store, policy, it));
-            if let Some(first) = items.next() {
-                return Some(Box::new([first].into_iter().chain(items)));
+            let items = items.filter(move |it| is_own(it) && is_candidate(store, policy, it));
+            let mut items = items.peekable();
+            if policy != Evict::Ttl {
+                let sample = Vec::from_iter(items.take(ORDERED_SAMPLE_KEYS));
+                if sample.len() >= total.min(ORDERED_SAMPLE_KEYS).div_ceil(2) {
+                    let sample = sample.into_iter();
+                    return Some(best_of_samples(store, policy, ORDERED_SAMPLE_KEYS, sample));
+                }
+            } else if items.peek().is_some() {
+                return Some(Box::new(items));
             }
         }
-        let count = |db_index: &u8| {
-            let (keys, expiring) = store.database(*db_index).count_with_expired();
-            if policy == Evict::Ttl { expiring } else { keys }
-        };
         let all = (0..DATABASES).filter(|it| databases >> it & 1 == 1 && count(it) > 0);
         let Some(largest) = all.max_by_key(count) else {
             return Some(Box::new(std::iter::empty()));
         };
-        if !store.eviction().is_sparse(databases) {
+        if !is_sparse {
             let items = store.table.sample(random()).filter(is_own);
             return Some(best_of_samples(store, policy, SAMPLE_KEYS, items));
         }
@@ -80,7 +96,7 @@ impl Cursors {
 }
 
 fn is_candidate(store: &Store, policy: Evict, item: &Item) -> bool {
-    (policy != Evict::Ttl || item.deadline().is_some()) && store.eviction().is_evictable(item)
+    (!policy.is_volatile() || item.deadline().is_some()) && store.eviction().is_evictable(item)
 }
 
 /// Returns the best victims of consecutive samples of `items`.
@@ -93,6 +109,8 @@ fn best_of_samples<'s>(
     let mut items = items.filter(move |item| is_candidate(store, policy, item));
     let rank = move |item: &Item| match policy {
         Evict::Ttl => item.deadline().map_or(0, |deadline| deadline.0),
+        Evict::Lrm | Evict::VolatileLrm => item.version().0,
+        Evict::Random | Evict::VolatileRandom => mix(item.version().0, 0x9e37_79b9_7f4a_7c15),
         _ => u64::from(u8::MAX - store.eviction().idleness(item)),
     };
     let mut is_first = true;

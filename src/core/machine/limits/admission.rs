@@ -15,56 +15,91 @@ use kvorum_state::store::Size;
 use kvorum_state::store::tier::{Pressure, Tier};
 
 use super::{Gauge, Refused, Resource, databases, full_log};
+use crate::conditions::Condition;
 use crate::config::Evict;
+use crate::delays::Delay;
 use crate::machine::Machine;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, Verdict};
 
 /// The floor is assumed to take at most this multiple of its [`Size`].
 const FLOOR_FACTOR_MAX: u64 = 4;
 
-/// Returns whether a write is within the limits now. If not, it has to wait or is refused.
+/// The origin of a write, which determines for what it can wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// A client of this node.
+    Client,
+    /// A follower's queue, in which it delays the writes of all clients.
+    Queue,
+    /// A follower of an old release, which would not retry it.
+    Legacy,
+}
+
+/// Checks a write against the limits.
 #[inline(never)]
-pub(crate) fn admits(
+pub(crate) fn check_limits(
     machine: &mut Machine,
-    may_wait: bool,
+    sender: Sender,
     command: &Command<'_>,
-) -> Result<bool, Refusal> {
-    Ok((machine.state.store.limits.is_empty() || databases::admits(machine, command)?)
-        && has_space(machine, Resource::Memory, may_wait, command)?
-        && (!machine.limits.is_near
-            || has_space(machine, Resource::Floor, may_wait, command)?
-                && has_space(machine, Resource::Disk, may_wait, command)?
-                && can_spill(machine, may_wait, command)?))
+) -> Verdict {
+    let may_wait = sender != Sender::Legacy;
+    if !machine.state.store.limits.is_empty() {
+        databases::check(machine, sender, command)?;
+    }
+    check_gauge(machine, Resource::Memory, may_wait, command)?;
+    if machine.limits.is_near {
+        check_gauge(machine, Resource::Floor, may_wait, command)?;
+        check_gauge(machine, Resource::Disk, may_wait, command)?;
+        check_value_files(machine, may_wait, command)?;
+    }
+    Ok(())
 }
 
 #[inline(always)]
-fn has_space(
+fn check_gauge(
     machine: &mut Machine,
     resource: Resource,
     may_wait: bool,
     command: &Command<'_>,
-) -> Result<bool, Refusal> {
+) -> Verdict {
     let gauges = machine.gauges();
-    let Some(gauge) = gauges.get(resource) else { return Ok(true) };
+    let Some(gauge) = gauges.get(resource) else { return Ok(()) };
     let pending = gauges.pending_bytes();
-    // All writes share the window, or a flood of deletes or messages would starve the others.
-    let awaits_indexes = || gauges.indexing().is_active() && gauges.awaits_indexes(gauge, pending);
-    if (pending >= gauge.window() || awaits_indexes()) && may_wait {
-        return Ok(false);
+    if may_wait {
+        // All writes share the window, or a flood of deletes or messages would starve the others.
+        if pending >= gauge.window() {
+            return Err(cause_of_pending(machine).into());
+        }
+        Delay::Indexing
+            .wait_if(gauges.indexing().is_active() && gauges.awaits_indexes(gauge, pending))?;
     }
     let bytes = || command.encoded_len() as u64;
     let (with_build, can_evict) = gauges.with_build(gauge);
     let fits = with_build.fits(can_evict, pending, bytes);
-    if fits { Ok(true) } else { admits_at_limit(machine, gauge, can_evict, command) }
+    if fits { Ok(()) } else { check_at_limit(machine, gauge, can_evict, command) }
+}
+
+/// Returns the stage at which most of the pending writes are.
+#[cold]
+fn cause_of_pending(machine: &Machine) -> Delay {
+    let log = machine.raft.log();
+    let unwritten = log.staged_bytes() + log.open_bytes();
+    if log.unapplied_bytes() > unwritten.max(log.uncommitted_bytes()) {
+        Delay::Applying
+    } else if log.uncommitted_bytes() > 2 * unwritten {
+        Delay::Replication
+    } else {
+        Delay::LogDisk
+    }
 }
 
 #[cold]
-fn admits_at_limit(
+fn check_at_limit(
     machine: &mut Machine,
     gauge: Gauge,
     can_evict: bool,
     command: &Command<'_>,
-) -> Result<bool, Refusal> {
+) -> Verdict {
     let rules = Rules::of(machine.versions().proposed());
     let checks_scripts = match gauge.resource {
         Resource::Floor if rules.checks_floor_on_apply => true,
@@ -76,23 +111,39 @@ fn admits_at_limit(
     };
     let (pending, bytes) = (machine.gauges().pending_bytes(), || command.encoded_len() as u64);
     match need {
-        MemoryNeed::Always | MemoryNeed::Script if can_evict => Ok(false),
-        _ if full_log::refuses(machine, command) => Err(Refusal::DiskFull),
-        MemoryNeed::None => Ok(true),
-        MemoryNeed::Reserve if !gauge.is_exhausted() => Ok(true),
-        MemoryNeed::Reserve if can_evict => Ok(false),
-        MemoryNeed::Script if checks_scripts => Ok(true),
+        MemoryNeed::Always | MemoryNeed::Script if can_evict => Err(Delay::Eviction.into()),
+        _ if full_log::refuses(machine, command) => Err(disk_refusal(machine).into()),
+        MemoryNeed::None => Ok(()),
+        MemoryNeed::Reserve if !gauge.is_exhausted() => Ok(()),
+        MemoryNeed::Reserve if can_evict => Err(Delay::Eviction.into()),
+        MemoryNeed::Script if checks_scripts => Ok(()),
         _ if machine.gauges().can_evict(gauge) || gauge.fits(false, pending, bytes) => {
-            Err(Refusal::IndexBuild)
+            Err(Refusal::IndexBuild.into())
         }
         _ => {
+            let is_disk = gauge.resource == Resource::Disk;
+            let refusal = if is_disk { disk_refusal(machine) } else { gauge.resource.refusal() };
             // A write that exceeds a setting on its own does not show that the store is full.
-            if gauge.resource == Resource::Disk || bytes() <= gauge.max {
+            if !matches!(refusal, Refusal::NoInodes) && (is_disk || bytes() <= gauge.max) {
                 machine.refused = Some(Refused { at: machine.raft.now(), gauge });
                 machine.raft.health_mut().set_cause(gauge.resource.condition(), true);
             }
-            Err(gauge.resource.refusal())
+            Err(refusal.into())
         }
+    }
+}
+
+/// Returns the refusal that names the resource of the disks that has run out.
+#[cold]
+pub(crate) fn disk_refusal(machine: &Machine) -> Refusal {
+    let lacks_inodes = |id: &_| machine.report_of(*id).conditions.has(Condition::NoInodes);
+    let has_no_space = machine.gauges().get(Resource::Disk).is_some_and(Gauge::has_no_space);
+    if lacks_inodes(&machine.config.id)
+        || has_no_space && machine.raft.voters().iter().any(lacks_inodes)
+    {
+        Refusal::NoInodes
+    } else {
+        Refusal::DiskFull
     }
 }
 
@@ -100,14 +151,14 @@ fn need_of(machine: &Machine, command: &Command<'_>) -> MemoryNeed {
     MemoryNeed::of(&command.op, NEWEST, Some(&machine.state.view(0)))
 }
 
-/// Returns whether the value files keep up with another write.
+/// Checks that the value files keep up with another write.
 #[inline]
-fn can_spill(machine: &Machine, may_wait: bool, command: &Command<'_>) -> Result<bool, Refusal> {
+fn check_value_files(machine: &Machine, may_wait: bool, command: &Command<'_>) -> Verdict {
     match machine.tier_pressure() {
-        None => Ok(true),
-        Some(Pressure::Lag) => Ok(!may_wait),
-        Some(Pressure::DiskFull) if needs_no_memory(machine, command) => Ok(true),
-        Some(Pressure::DiskFull) => Err(Refusal::DiskFull),
+        None => Ok(()),
+        Some(Pressure::Lag) => Delay::ValueFiles.wait_if(may_wait),
+        Some(Pressure::DiskFull) if needs_no_memory(machine, command) => Ok(()),
+        Some(Pressure::DiskFull) => Err(Refusal::DiskFull.into()),
     }
 }
 
@@ -168,12 +219,13 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> (MemoryLimit, Resource
             data_max = 0;
         }
     }
+    let is_unlogged = |(number, _)| machine.state.store.limits.get(number).is_none();
     let when_full = match machine.config.evict {
         _ if !can_evict => WhenFull::Refuse,
         // The entries would evict from databases that only this node's list protects.
-        _ if machine.config.database_limits != machine.state.store.limits => WhenFull::Refuse,
+        _ if machine.config.database_limits.iter().any(is_unlogged) => WhenFull::Refuse,
         Evict::None => WhenFull::Refuse,
-        Evict::Ttl => WhenFull::EvictVolatile,
+        policy if policy.is_volatile() => WhenFull::EvictVolatile,
         _ => WhenFull::EvictAny,
     };
     let Some(floor_max) = floor_max else {

@@ -2,7 +2,8 @@
 //!
 //! The leader writes the setting of a majority to the log, and all checks use that copy. So the
 //! nodes agree on the limits while they apply an entry (`state/apply/limits.rs`). A full database
-//! delays or refuses only its own writes.
+//! delays or refuses only its own writes. The leader appends a follower's writes in order, so each
+//! follower delays those of a full cache itself, before it forwards them.
 
 use std::collections::VecDeque;
 
@@ -11,11 +12,16 @@ use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Command, LogIndex, Op};
 
+use super::admission::Sender;
 use super::{Gauge, Gauges, Resource};
 use crate::config::Evict;
+use crate::delays::Delay;
 use crate::machine::Machine;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, Verdict};
 use crate::time::Instant;
+
+/// A forwarded write waits at the leader only beyond this many margins above a limit.
+const FORWARDED_MARGINS: u64 = 3;
 
 /// The leader's accounts of the limited databases.
 #[derive(Default)]
@@ -72,7 +78,7 @@ impl Gauges<'_> {
     pub fn database(self, number: u8) -> DatabaseUse {
         let Machine { state, config, .. } = self.0;
         let default = DatabaseLimit { bytes_max: None, policy: config.evict };
-        let limit = state.store.limits.get(number).unwrap_or(default);
+        let limit = state.store.target_limits.get(number).unwrap_or(default);
         let evicted = state.store.usage.evicted[usize::from(state.metadata.db_index(number))];
         DatabaseUse { number, bytes: self.database_bytes(number), limit, evicted }
     }
@@ -85,20 +91,22 @@ impl Gauges<'_> {
 
     #[inline]
     fn database_bytes(self, number: u8) -> u64 {
-        self.0.state.store.databases[self.0.state.metadata.db_index(number)].data_bytes()
+        let state = &self.0.state;
+        state.store.databases[state.metadata.db_index(number)].size(state.store.limited_size)
     }
 
     /// Estimates the percentage of a database that its policy can evict.
-    pub(super) fn evictable_percent(self, number: u8) -> u64 {
+    #[must_use]
+    pub fn evictable_percent(self, number: u8) -> u64 {
         let state = &self.0.state;
         match self.database(number).limit.policy {
             Evict::None => 0,
-            Evict::Ttl => {
+            policy if policy.is_volatile() => {
                 let database = state.store.database(state.metadata.db_index(number));
                 let (keys, volatile) = database.count_with_expired();
                 (100 * volatile / keys.max(1)) as u64
             }
-            Evict::Lru | Evict::Lfu => 100,
+            _ => 100,
         }
     }
 
@@ -115,23 +123,17 @@ impl Gauges<'_> {
     #[inline]
     #[must_use]
     pub fn cache_bytes(self) -> u64 {
-        let caches = self
-            .0
-            .state
-            .store
-            .limits
-            .iter()
-            .filter(|it| matches!(it.1.policy, Evict::Lru | Evict::Lfu));
+        let caches = self.0.state.store.limits.iter().filter(|it| it.1.policy.evicts_any());
         caches.map(|(number, _)| self.database_bytes(number)).sum()
     }
 }
 
-/// Returns whether a write is within the limits of its databases. If not, it waits for eviction.
+/// Checks a write against the limits of its databases, at the leader.
 #[inline(never)]
-pub(super) fn admits(machine: &mut Machine, command: &Command<'_>) -> Result<bool, Refusal> {
+pub(super) fn check(machine: &mut Machine, sender: Sender, command: &Command<'_>) -> Verdict {
     machine.limits.databases.settle(machine.raft.log().applied());
     let (accounts, op) = (&machine.limits.databases, &command.op);
-    for (number, limit, gauge) in machine.gauges().of_databases() {
+    for (number, limit, mut gauge) in machine.gauges().of_databases() {
         if !has_database(op, number) {
             continue;
         }
@@ -141,16 +143,40 @@ pub(super) fn admits(machine: &mut Machine, command: &Command<'_>) -> Result<boo
         let can_evict = limit.evicts() && !(is_exhausted && gauge.used > gauge.max);
         // A value that can never fit would only empty the cache.
         let can_evict = can_evict && bytes <= gauge.max;
+        if can_evict && sender == Sender::Queue {
+            gauge.max = gauge.max.saturating_add(FORWARDED_MARGINS * gauge.margin());
+        }
         if gauge.fits(can_evict, pending, || bytes) {
             continue;
         }
-        match MemoryNeed::in_database(op, number, NEWEST, &machine.state.view(0)) {
-            MemoryNeed::Always | MemoryNeed::Script if can_evict => return Ok(false),
-            // The pending writes may only replace values.
-            MemoryNeed::Always if gauge.fits(false, 0, || bytes) => return Ok(false),
-            MemoryNeed::Always => return Err(Refusal::DatabaseLimit),
+        match need_in(machine, op, number) {
+            MemoryNeed::Always | MemoryNeed::Script if can_evict => {
+                return Err(Delay::DatabaseLimit.into());
+            }
+            MemoryNeed::Always => {
+                // The pending writes may only replace values.
+                Delay::DatabaseLimit.wait_if(gauge.fits(false, 0, || bytes))?;
+                return Err(Refusal::DatabaseLimit.into());
+            }
             _ => {}
         }
     }
-    Ok(true)
+    Ok(())
+}
+
+/// Whether a follower's write waits for evictions from one of its databases. Its connection has
+/// sent `pending_bytes` since it last had no write in flight.
+#[inline(never)]
+pub(crate) fn awaits_eviction(machine: &Machine, op: &Op<'_>, pending_bytes: u64) -> bool {
+    let gauges = machine.gauges();
+    gauges.of_databases().any(|(number, _, gauge)| {
+        has_database(op, number)
+            && !gauge.fits(true, pending_bytes, || 0)
+            && gauges.evictable_percent(number) > 0
+            && need_in(machine, op, number) >= MemoryNeed::Script
+    })
+}
+
+fn need_in(machine: &Machine, op: &Op<'_>, database: u8) -> MemoryNeed {
+    MemoryNeed::in_database(op, database, NEWEST, &machine.state.view(0))
 }

@@ -55,6 +55,7 @@ fn kept_units(machine: &Machine, op: &Op<'_>) -> u64 {
     match freed {
         Frees::Nothing => 48,
         Frees::Keys => 4,
+        Frees::Administration => 2,
         Frees::Database => 0,
     }
 }

@@ -6,6 +6,7 @@
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
+use kvorum_state::store::Size;
 use kvorum_state::store::tier::Tier;
 
 use super::databases::Accounts;
@@ -23,17 +24,29 @@ const NEAR_BYTES: u64 = 1 << 30;
 /// its limit. Beyond that, the leader's snapshot might no longer fit.
 const STAND_IN_PART: u64 = 8;
 
+/// A cache beside other databases keeps this fraction of a smaller voter's limit.
+const CACHE_PART: u64 = 8;
+
 /// A voter counts towards a quorum for this many election timeouts after its last response.
 const REACH_TIMEOUTS: u32 = 4;
 
 impl Capacity {
     /// Returns the limits of any member, including this one.
     pub(crate) fn of(machine: &Machine, id: NodeId) -> Capacity {
+        if id != machine.config.id {
+            return machine.raft.health().capacity_of(id);
+        }
         let GroupLimits { own_disk: disk, quorum_disk, host, .. } = machine.limits;
-        let log = machine.raft.log().capacity().last_bytes().map(|it| it - it % UNIT_BYTES);
-        match id == machine.config.id {
-            true => Capacity { disk, floor: Capacity::own_floor(machine), quorum_disk, host, log },
-            false => machine.raft.health().capacity_of(id),
+        let delay = machine.delays.current(machine.raft.now());
+        let floor_size = machine.state.store.databases.size(Size::Floor) >> 20 << 20;
+        Capacity {
+            floor_size: if machine.raft.is_leader() { floor_size } else { 0 },
+            disk,
+            floor: Capacity::own_floor(machine),
+            quorum_disk,
+            host,
+            log: machine.raft.log().capacity().last_bytes().map(|it| it - it % UNIT_BYTES),
+            delay_number: delay.filter(|_| machine.raft.is_leader()).map(|it| it as u32),
         }
     }
 
@@ -70,10 +83,9 @@ pub(crate) fn update(machine: &mut Machine) {
             machine.limits.quorum_disk = Capacity::of(machine, leader).quorum_disk;
         }
     }
-    let (disk, floor) = match machine.config.evict {
-        Evict::None => (machine.limits.quorum_disk, of_quorum(machine, |_| true, |it| it.floor)),
-        _ => (of_cache(machine, |it| it.disk), of_cache(machine, |it| it.floor)),
-    };
+    let floor = of_quorum(machine, |_| true, |it| it.floor);
+    let disk = with_policies(machine, machine.limits.quorum_disk, Size::Data, |it| it.disk);
+    let floor = with_policies(machine, floor, Size::Floor, |it| it.floor);
     inject_bug!(machine, AdmitsByOwnDisk, disk = machine.limits.own_disk);
     machine.limits.log = of_quorum(machine, |id| is_working(machine, id), |it| it.log);
     let (limits, store) = (&mut machine.limits, &machine.state.store);
@@ -119,6 +131,27 @@ fn of_quorum(
     reached_by(quorum, voters.iter().filter(|id| counts(**id)).map(limit_of))
         .or_else(|| reached_by(quorum, voters.iter().map(limit_of)))
         .filter(|limit| *limit < u64::MAX)
+}
+
+/// Returns the limit of the group, given that of a `quorum`. Only a cache shrinks to fit a smaller
+/// voter, so the limit stays above the `size` of the other databases.
+fn with_policies(
+    machine: &Machine,
+    quorum: Option<u64>,
+    size: Size,
+    limit: fn(Capacity) -> Option<u64>,
+) -> Option<u64> {
+    let (store, metadata) = (&machine.state.store, &machine.state.metadata);
+    if machine.config.evict != Evict::None {
+        return of_cache(machine, limit);
+    }
+    let mut caches = store.limits.iter().filter(|it| it.1.policy.evicts_any()).peekable();
+    if store.limited_size != Size::Memory || caches.peek().is_none() {
+        return quorum;
+    }
+    let cached: u64 = caches.map(|it| store.databases[metadata.db_index(it.0)].size(size)).sum();
+    let (others, shrunk) = (store.databases.size(size) - cached, of_cache(machine, limit)?);
+    Some(shrunk.max(others.saturating_add(shrunk / CACHE_PART).min(quorum.unwrap_or(u64::MAX))))
 }
 
 /// Returns the limit of a cache. It shrinks to fit a smaller voter, but at most by half, so that

@@ -5,7 +5,7 @@
 //! they can hold, and the limits are those of a `majority`. Single `databases` can have limits too.
 
 pub(crate) mod admission;
-mod databases;
+pub(crate) mod databases;
 pub(crate) mod full_log;
 mod indexes;
 mod majority;
@@ -24,7 +24,7 @@ use crate::machine::Machine;
 use crate::refusal::Refusal;
 use crate::time::Instant;
 
-pub use crate::capacity::{Capacity, HostLimits};
+pub use crate::capacity::{Capacity, FileUse, HostLimits};
 pub(crate) use indexes::IndexBuilds;
 pub(crate) use majority::{GroupLimits, update};
 
@@ -211,7 +211,7 @@ impl Gauges<'_> {
     #[inline]
     fn floor_max(self) -> Option<u64> {
         // A failover to a small node must not empty a cache.
-        let own = Capacity::own_floor(self.0).filter(|_| self.0.config.evict == Evict::None);
+        let own = Capacity::own_floor(self.0).filter(|_| !self.has_policy());
         own.into_iter().chain(self.0.limits.floor).min()
     }
 
@@ -304,7 +304,7 @@ impl Gauges<'_> {
         match state.store.reached_limit().filter(|_| state.metadata.rules().names_reached_limit) {
             Some(DataLimit::Memory) => Refusal::MemoryLimit,
             Some(DataLimit::Floor) => Refusal::ResidentLimit,
-            Some(DataLimit::Disk) => Refusal::DiskFull,
+            Some(DataLimit::Disk) => admission::disk_refusal(self.0),
             Some(DataLimit::Database) => Refusal::DatabaseLimit,
             None => self.likely_refusal(),
         }

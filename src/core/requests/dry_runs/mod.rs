@@ -335,7 +335,10 @@ impl Requests {
         let timeout = (*deadline).max(self.timeouts_resume_at).since(now.monotonic);
         let (to, options) = (context.to, Options { timeout: Some(timeout), ..context.options });
         match body {
-            Body::Write(_) if timeout.is_zero() => Err(Refusal::QuorumTimeout),
+            Body::Write(_) if timeout.is_zero() => {
+                let delay = machine.delays().current(now.monotonic);
+                Err(delay.map_or(Refusal::QuorumTimeout, Refusal::Delayed))
+            }
             Body::Read(_) if timeout.is_zero() => Err(Refusal::ReadTimeout),
             Body::Write(bytes) => {
                 let (command, principal) = decode(bytes);
@@ -346,7 +349,7 @@ impl Requests {
                         Ok(true)
                     }
                     WriteOutcome::Forwarded => Ok(true),
-                    WriteOutcome::Later => Ok(false),
+                    WriteOutcome::Later(_) => Ok(false),
                     WriteOutcome::Refused(refusal) => Err(refusal),
                 }
             }

@@ -11,8 +11,9 @@ use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
 use crate::machine::Machine;
+use crate::machine::limits::admission::Sender;
 use crate::raft::RaftRole;
-use crate::refusal::Refusal;
+use crate::refusal::{NotAdmitted, Refusal, Verdict};
 use crate::requests::Requests;
 use crate::requests::admission::Admission;
 use crate::requests::authorization::Principal;
@@ -102,9 +103,12 @@ impl Origins {
             while let Some(bytes) = origin.queue.front() {
                 let name = SessionSequence { session: id, sequence: origin.processed };
                 match append_forwarded(machine, shards, admission, now, name, bytes) {
-                    Ok(None) => break,
-                    Ok(Some(index)) => origin.last_index = index,
-                    Err(refusal) => {
+                    Ok(index) => origin.last_index = index,
+                    Err(NotAdmitted::Wait(delay)) => {
+                        machine.delay(delay);
+                        break;
+                    }
+                    Err(NotAdmitted::Refuse(refusal)) => {
                         if refusal == Refusal::Denied {
                             // The member must have the new users when it answers its client.
                             origin.last_index = origin.last_index.max(machine.raft.log().applied());
@@ -114,6 +118,8 @@ impl Origins {
                             Refusal::ResidentLimit if !rules.reports_resident_limit => {
                                 Refusal::MemoryLimit
                             }
+                            // The member finds that cause in the voters' conditions.
+                            Refusal::NoInodes => Refusal::DiskFull,
                             other => other,
                         };
                         let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
@@ -217,10 +223,10 @@ fn append_forwarded(
     now: &Now,
     name: SessionSequence,
     bytes: &[u8],
-) -> Result<Option<LogIndex>, Refusal> {
+) -> Verdict<LogIndex> {
     let (principal, bytes) = Principal::split(bytes).ok_or(Refusal::Busy)?;
     inject_bug!(machine, TrustsLaggingMember, principal = None);
     let command = Command::decode(bytes).map(|it| Command { session: Some(name), ..it });
     let command = command.ok().filter(is_valid).ok_or(Refusal::Busy)?;
-    admission.append_write(machine, shards, now, &command, principal, true)
+    admission.append_write(machine, shards, now, &command, principal, Sender::Queue)
 }

@@ -114,11 +114,15 @@ impl Forwarding {
 
     /// Fails the requests whose deadline has passed.
     #[inline]
-    pub(crate) fn time_out(&mut self, now: Instant, replies: &mut Replies) {
+    pub(crate) fn time_out(&mut self, machine: &Machine, replies: &mut Replies) {
+        let now = machine.raft.now();
         if self.deadline() > now {
             return;
         }
-        let earliest = (self.writes.fail_until(now, Refusal::QuorumTimeout, replies))
+        let report = machine.raft.leader().map(|leader| machine.report_of(leader).capacity);
+        let delay = report.and_then(|it| it.delay());
+        let unknown = delay.map_or(Refusal::QuorumTimeout, Refusal::DelayedAtLeader);
+        let earliest = (self.writes.fail_until(now, unknown, replies))
             .min(self.reads.fail_until(now, Refusal::ReadTimeout, replies))
             .min(self.replication.fail_until(now, Refusal::QuorumTimeout, replies));
         self.timeouts.again(earliest, now);

@@ -13,10 +13,13 @@ use kvorum_state::apply::Entry;
 use kvorum_state::outcome::Outcome;
 
 use super::leader::refusal_of;
+use crate::delays::Delay;
 use crate::machine::Machine;
+use crate::machine::limits::admission::{Sender, disk_refusal};
+use crate::machine::limits::databases::awaits_eviction;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
-use crate::refusal::Refusal;
+use crate::refusal::{NotAdmitted, Refusal};
 use crate::requests::Requests;
 use crate::requests::admission::Admission;
 use crate::requests::authorization::Principal;
@@ -147,10 +150,10 @@ impl Writes {
         }
     }
 
-    /// Whether a client has a long pipeline in flight. An internal connection serves many clients.
-    fn is_bulk_load(&self, connection: u64) -> bool {
-        connection < ReplyTo::INTERNAL
-            && self.pipelines.get(&connection).is_some_and(|it| it.bytes >= BULK_BYTES_MIN)
+    /// Returns the size of a client's pipeline. An internal connection serves many clients.
+    fn pipeline_bytes(&self, connection: u64) -> usize {
+        let pipeline = self.pipelines.get(&connection).filter(|_| connection < ReplyTo::INTERNAL);
+        pipeline.map_or(0, |it| it.bytes)
     }
 
     /// Queues an unsent write.
@@ -278,7 +281,7 @@ impl Forwarding {
     /// Queues a write on a node that is not the leader.
     pub(crate) fn forward_write(
         &mut self,
-        machine: &Machine,
+        machine: &mut Machine,
         now: &Now,
         to: ReplyTo,
         command: &Command<'_>,
@@ -304,10 +307,19 @@ impl Forwarding {
         if machine.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
-        let is_throttled = machine.gauges().fills_index_window(self.writes.bytes as u64)
-            && self.writes.is_bulk_load(to.connection);
-        if is_throttled || self.writes.is_full() {
-            return WriteOutcome::Later;
+        let pipeline_bytes = || self.writes.pipeline_bytes(to.connection);
+        if machine.gauges().fills_index_window(self.writes.bytes as u64)
+            && pipeline_bytes() >= BULK_BYTES_MIN
+        {
+            return machine.delay(Delay::Indexing);
+        }
+        if !machine.state.store.limits.is_empty()
+            && awaits_eviction(machine, &command.op, pipeline_bytes() as u64)
+        {
+            return machine.delay(Delay::DatabaseLimit);
+        }
+        if self.writes.is_full() {
+            return machine.delay(Delay::Forwarding);
         }
         let voters = match quorum {
             Quorum::All => Some(ALL_VOTERS),
@@ -423,10 +435,13 @@ impl Forwarding {
             let bytes = self.writes.queue[at].command.clone();
             let (principal, command) = Principal::split(&bytes).expect("this node has encoded it");
             let command = Command::decode(command).expect("this node has encoded it");
-            match admission.append_write(machine, shards, now, &command, principal, true) {
-                Ok(Some(index)) => self.writes.mark_appended(term, index),
-                Ok(None) => return,
-                Err(refusal) => {
+            match admission.append_write(machine, shards, now, &command, principal, Sender::Queue) {
+                Ok(index) => self.writes.mark_appended(term, index),
+                Err(NotAdmitted::Wait(delay)) => {
+                    machine.delay(delay);
+                    return;
+                }
+                Err(NotAdmitted::Refuse(refusal)) => {
                     let write = self.writes.remove(at);
                     write.to.into_iter().for_each(|to| replies.refuse(to, refusal));
                 }
@@ -522,6 +537,7 @@ impl Forwarding {
                 Some(Refusal::OldMembers) if !machine.state.metadata.rules().forwards_writes => {
                     machine.raft.election().not_leader()
                 }
+                Some(Refusal::DiskFull) => disk_refusal(machine),
                 refusal => refusal.unwrap_or(Refusal::Busy),
             };
             out.replies.push(Reply { to, answer: Answer::Refused(refusal) });

@@ -5,8 +5,8 @@
 
 use kvorum_core::limits::Resource;
 use kvorum_placement::{Limits, Machine, Placement};
+use kvorum_replica::budget::{Budget, Usage};
 use kvorum_server::disks::{DiskMeter, volumes};
-use kvorum_storage::budget::{Budget, Usage};
 use kvorum_storage::wal::Identity;
 
 use crate::connection::Stored;
@@ -99,8 +99,11 @@ fn admit_new(
 pub(super) fn size_refusal(layout: &Layout, limits: &Limits<'_>) -> Option<String> {
     let (id, settings) = (layout.state.id, &layout.settings);
     let floor = settings.resident_max.map(|bytes| bytes as u64);
-    let measured = DiskMeter::default().measure(std::slice::from_ref(&settings.base.data))[0];
-    let usage = Usage { floor: floor.and(Some(0)), ..Usage::default() };
+    let measured = DiskMeter::default().measure(std::slice::from_ref(&settings.base.data), &[])[0];
+    let keys = floor.filter(|_| settings.incremental_snapshots != Some(false));
+    // The limit rises with the part of the data that is never in the value files.
+    let data = floor.map_or(0, |max| limits.share_of(id, Resource::Floor).unwrap_or(0).min(max));
+    let usage = Usage { data, floor: floor.and(Some(data)), keys, ..Usage::default() };
     let disk = measured.map(|it| Budget::of(volumes(it, &[]), usage).data_max);
     let maxima = [settings.base.memory_bytes_max, floor, disk];
     Resource::ALL.into_iter().zip(maxima).find_map(|(resource, max)| {

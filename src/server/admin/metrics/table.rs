@@ -2,6 +2,7 @@
 //! from this output.
 
 use kvorum_core::conditions::Condition;
+use kvorum_core::delays::Delay;
 
 use super::search::SEARCH;
 use super::shards::SHARDS;
@@ -272,7 +273,7 @@ fn replicas<'a>(
     members.filter_map(|member| Some((member.id, member.copy?)))
 }
 
-const REQUESTS: [Metric; 17] = [
+const REQUESTS: [Metric; 18] = [
     counter("kvorum_requests_total", "Client requests received.", |source, out| {
         source.report().for_each(|report| out.one(report.stats.commands_total));
     }),
@@ -330,6 +331,17 @@ const REQUESTS: [Metric; 17] = [
         "Times that a connection was paused for 10 ms, because its address or user exceeded a \
          rate limit.",
         |source, out| source.report().for_each(|report| out.one(report.slowed_total)),
+    ),
+    counter(
+        "kvorum_write_delays_total",
+        "Times that this node delayed a write, by reason. Each retry of a write counts.",
+        |source, out| {
+            for report in source.report() {
+                for delay in Delay::ALL {
+                    out.labeled("reason", delay.row().name, report.delays.count(delay));
+                }
+            }
+        },
     ),
     counter(
         "kvorum_writes_throttled_seconds_total",

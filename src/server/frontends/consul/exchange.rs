@@ -15,7 +15,9 @@ use crate::service::{ACCEPTED, Host, Pause, monotonic};
 
 /// Go's client retries only the status 500.
 fn failure(node: &Node, refusal: Refusal) -> Response {
-    if let (Refusal::Busy, Some(cause)) = (refusal, node.raft().health().conditions().blocker()) {
+    if let Refusal::Busy | Refusal::Delayed(_) = refusal
+        && let Some(cause) = node.raft().health().conditions().blocker()
+    {
         return Response::text(500, cause.to_string());
     }
     match refusal.code() {
@@ -192,7 +194,7 @@ impl Progress {
             Ok(false) if scope.host.now() < self.deadline => {
                 Ok(Step::Wait(Pause::Backlog, self.deadline))
             }
-            Ok(false) => Err(failure(scope.host.node(), Refusal::Busy)),
+            Ok(false) => Err(failure(scope.host.node(), scope.host.timeout_of_admission())),
             Err(refusal) => self.retry(scope, refusal, false),
         }
     }

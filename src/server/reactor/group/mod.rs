@@ -17,12 +17,13 @@ use kvorum_protocol::limits::RETIREMENT;
 use kvorum_protocol::peer::Reason;
 use kvorum_protocol::{LogIndex, Quorum};
 use kvorum_replica::barrier_read;
+use kvorum_replica::budget::Volumes;
+use kvorum_replica::snapshots::{Snapshots, SnapshotsConfig};
 use kvorum_state::store::tier::Tier;
 use kvorum_storage::archive::ArchiveConfig;
-use kvorum_storage::budget::Volumes;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::wal::{LogBudget, Writer};
-use kvorum_storage::{GROUP_BYTES_MAX, LogQueue, LogTail, Snapshots, SnapshotsConfig};
+use kvorum_storage::{GROUP_BYTES_MAX, LogQueue, LogTail};
 
 use super::clients::Clients;
 use super::poller::Poller;
@@ -176,7 +177,7 @@ impl RaftGroup {
     /// Publishes the last budget of the disks, and returns the figures for the next one.
     pub fn measure_disks(&mut self, secret_hash: Option<u32>) -> Option<Volumes> {
         let budget = self.replica.disk.get();
-        let volumes = self.disks.refresh(budget);
+        let volumes = self.disks.refresh(&self.replica.node, budget);
         self.context.disk = self.disks.data();
         let limits = self.disks.host_limits(budget, secret_hash);
         self.replica.node.machine_mut().set_host_limits(limits);

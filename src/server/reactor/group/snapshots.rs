@@ -83,7 +83,11 @@ impl SnapshotDriver {
         context: &mut GroupContext,
         clients: &mut Clients,
     ) {
-        let Replica { node, snapshots, .. } = replica;
+        let Replica { node, snapshots, disk, .. } = replica;
+        if disk.take_reader_eviction() {
+            self.reads.evict();
+            self.streams.evict(snapshots.facts().index);
+        }
         for (to, found) in self.reads.take_results() {
             clients.queue_reply(to, &found.response(), node.applied());
         }

@@ -97,7 +97,7 @@ pub fn open(
     let cluster = data.writer.identity().cluster;
     if let Some(former) = recovery.former_end() {
         // The flags may not name the present members, and the repaired log may be empty.
-        let head = kvorum_storage::snapshot::key_file_head(&*disk, cluster);
+        let head = kvorum_storage::snapshot::newest_head(&*disk, cluster);
         invitation = head
             .filter(|head| head.end.index > recovery.last_index())
             .map(|head| Invitation { cluster, members: head.members, index: head.members_index });

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kvorum_core::EntryId;
 use kvorum_protocol::{LogIndex, MemberList, NodeId};
-use kvorum_storage::budget::is_budgeted;
 use kvorum_storage::disk::{Disk, PRESERVED_NAME};
+use kvorum_storage::is_budgeted;
 use kvorum_storage::snapshot::{self, Reader, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 
@@ -68,7 +68,7 @@ pub fn repair(
         _ => found.members.clone(),
     };
     let configured = configured.filter(|list| list.cluster_id() == identity.cluster);
-    let head = snapshot::key_file_head(files, identity.cluster).filter(|_| valid.is_none());
+    let head = snapshot::newest_head(files, identity.cluster).filter(|_| valid.is_none());
     let members = head.as_ref().map(|head| &head.members).or(members.as_ref()).or(configured);
     let is_alone = |members| !names_others(members, identity.node);
     if members.is_none_or(is_alone) || found.dropped_members.as_ref().is_some_and(is_alone) {

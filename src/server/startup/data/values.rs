@@ -11,7 +11,7 @@ use kvorum_storage::snapshot;
 use kvorum_values::{Directory, Host, Sizes, ValueFiles, Volume as _, link_name};
 use rustix::fs::{Access, access};
 
-use crate::disk_meter::VALUES_DIRECTORY;
+use crate::disks::VALUES_DIRECTORY;
 use crate::memory_pool::claim_resident_share;
 use crate::startup::error::ServeError;
 use crate::workers::values::VERIFY_NAME;

@@ -17,6 +17,10 @@ pub(super) use reads::lower_priority;
 pub use reads::{SnapshotReads, SnapshotRequest};
 pub use streams::{Format, Streams};
 
+/// The message for a reader whose snapshot is closed.
+const EVICTED: &str = "a backup or an export was aborted, because writes need the disk space of \
+    its snapshot; repeat it over a faster link or with fewer writes, or enlarge the disk";
+
 /// Snapshots are less urgent than requests.
 const THREAD: ThreadOptions =
     ThreadOptions { niceness: 5, ..ThreadOptions::named("kvorum-snapshot") };

@@ -16,7 +16,7 @@ use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{PartReader, SnapshotError};
 use mio::Waker;
 
-use super::Format;
+use super::{EVICTED, Format};
 use crate::threads;
 
 /// The most reads in flight.
@@ -74,7 +74,8 @@ impl Found {
     }
 }
 
-type Job = (ReplyTo, SnapshotRead);
+/// A read, or `None` to close the removed snapshots.
+type Job = Option<(ReplyTo, SnapshotRead)>;
 type Done = (ReplyTo, Found);
 
 /// The reactor's handle. The thread starts with the first request, since most nodes never get one.
@@ -82,7 +83,7 @@ pub struct SnapshotReads {
     disk: Arc<dyn Disk>,
     waker: Arc<Waker>,
     thread: Option<(Sender<Job>, Receiver<Done>)>,
-    waiting: VecDeque<Job>,
+    waiting: VecDeque<(ReplyTo, SnapshotRead)>,
     running: usize,
 }
 
@@ -97,6 +98,13 @@ impl SnapshotReads {
         self.waiting.push_back((to, read));
     }
 
+    /// Ends the backups of snapshots that have been removed.
+    pub fn evict(&self) {
+        if let Some((jobs, _)) = &self.thread {
+            jobs.send(None).expect("the thread runs until this is dropped");
+        }
+    }
+
     /// Returns the results since the last call, and passes the next requests to the thread.
     pub fn take_results(&mut self) -> Vec<Done> {
         let mut done: Vec<Done> = match &self.thread {
@@ -109,7 +117,7 @@ impl SnapshotReads {
         {
             match self.jobs() {
                 Ok(jobs) => {
-                    jobs.send(job).expect("the thread runs until this is dropped");
+                    jobs.send(Some(job)).expect("the thread runs until this is dropped");
                     self.running += 1;
                 }
                 Err(error) => {
@@ -140,7 +148,13 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
         let mut reader = PartReader::new(disk, SNAPSHOT_CHUNK_BYTES_MAX);
         loop {
             let (to, read) = match waiting.recv_timeout(IDLE_TIMEOUT) {
-                Ok(job) => job,
+                Ok(Some(job)) => job,
+                Ok(None) => {
+                    if reader.close_removed() {
+                        log::warn!("{EVICTED}");
+                    }
+                    continue;
+                }
                 Err(RecvTimeoutError::Timeout) => {
                     reader.rest();
                     continue;

@@ -18,6 +18,7 @@ use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
 use mio::Waker;
 
+use super::EVICTED;
 use super::reads::lower_priority;
 use crate::threads;
 
@@ -75,7 +76,9 @@ enum Stream {
     /// The snapshot must cover `applied`.
     AwaitsSnapshot { to: ReplyTo, format: Format, applied: LogIndex },
     /// Dropping `jobs` ends the thread after it has answered them all.
-    Running { jobs: Sender<Job>, used_at: Instant },
+    Running { jobs: Sender<Job>, used_at: Instant, index: LogIndex },
+    /// Its snapshot is closed, and the next request fails.
+    Evicted,
 }
 
 /// The streams of a node, by connection.
@@ -116,7 +119,12 @@ impl Streams {
 
     /// Requests the next part of a connection's stream.
     pub fn next(&mut self, to: ReplyTo, read: Option<SnapshotRead>, now: Instant) {
-        let Some(Stream::Running { jobs, used_at }) = self.streams.get_mut(&to.connection) else {
+        if let Some(Stream::Evicted) = self.streams.get(&to.connection) {
+            self.streams.remove(&to.connection);
+            return self.refuse(to, ErrorCode::DiskFull, EVICTED);
+        }
+        let Some(Stream::Running { jobs, used_at, .. }) = self.streams.get_mut(&to.connection)
+        else {
             let minutes = EXPORT_IDLE_MAX.as_secs() / 60;
             let message = format!(
                 "this connection has no export, or did not read it for {minutes} minutes; send \
@@ -126,6 +134,16 @@ impl Streams {
         };
         *used_at = now;
         jobs.send((to, read)).expect("the thread runs until the stream is dropped");
+    }
+
+    /// Ends the streams of snapshots before the `newest` one.
+    pub fn evict(&mut self, newest: LogIndex) {
+        for stream in self.streams.values_mut() {
+            if matches!(stream, Stream::Running { index, .. } if *index < newest) {
+                log::warn!("{EVICTED}");
+                *stream = Stream::Evicted;
+            }
+        }
     }
 
     /// Starts the streams whose snapshot is durable, drops those that are finished or abandoned,
@@ -157,7 +175,7 @@ impl Streams {
                     None
                 }
                 Stream::Running { used_at, .. } if now.since(used_at) > EXPORT_IDLE_MAX => None,
-                Stream::Running { .. } if !is_connected(connection) => None,
+                Stream::Running { .. } | Stream::Evicted if !is_connected(connection) => None,
                 stream => Some(stream),
             };
             self.streams.extend(stream.map(|stream| (connection, stream)));
@@ -202,7 +220,7 @@ impl Streams {
             }
         };
         match threads::spawn("kvorum-export", run) {
-            Ok(_) => Some(Stream::Running { jobs, used_at: now }),
+            Ok(_) => Some(Stream::Running { jobs, used_at: now, index }),
             Err(error) => {
                 let message = format!("cannot start a thread: {error}; try again later");
                 self.refuse(to, ErrorCode::Busy, &message);

@@ -383,3 +383,12 @@ impl ColdValue for Item {
         extent.read_now(|record| decode_large(self, record))
     }
 }
+
+/// Returns [`Large::heap_bytes`] without reading the value, or 0 if that is not large.
+#[inline(always)]
+pub(in crate::store) fn large_bytes(item: &Item) -> usize {
+    match item.resident_large() {
+        Some(large) => large.heap_bytes(),
+        None => item.cold_large_facts().map_or(0, |it| it.heap_bytes as usize),
+    }
+}

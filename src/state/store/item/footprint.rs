@@ -3,6 +3,7 @@
 use super::{INDIRECT, Item};
 use crate::digest::KeyPrint;
 use crate::store::census::Count;
+use crate::store::databases::memory_of;
 
 pub(in crate::store) struct Footprint {
     /// The term of the value in the state hash.
@@ -10,6 +11,7 @@ pub(in crate::store) struct Footprint {
     pub count: Count,
     pub bytes: usize,
     pub spillable_bytes: u64,
+    pub memory_bytes: u64,
     /// The earliest deadline of a field.
     pub field_deadline: Option<u64>,
 }
@@ -44,6 +46,7 @@ impl Footprint {
             count: Count::of(item),
             bytes: item.bytes(),
             spillable_bytes: item.spillable_len(),
+            memory_bytes: memory_of(item),
             field_deadline: item.first_deadline(),
         }
     }

@@ -28,6 +28,7 @@ mod footprint;
 mod shape;
 mod vacated;
 
+pub(super) use cold::large_bytes;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
 use std::ops::Deref;

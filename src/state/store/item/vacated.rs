@@ -1,9 +1,8 @@
 //! Moves items away from some addresses.
 
-use super::{Buffer, Item};
+use kvorum_collections::RELOCATED_BYTES_MAX;
 
-/// A larger value has the allocator's pages to itself.
-const MOVED_BYTES_MAX: usize = 512 << 10;
+use super::{Buffer, Item};
 
 /// The allocations that items have left. They are kept so that no other item takes their place.
 #[derive(Default)]
@@ -24,7 +23,7 @@ impl Vacated {
         }
         while let Some(buffer) = item.buffer_mut()
             && is_avoided(buffer.as_ref().as_ptr().addr())
-            && buffer.heap_bytes() <= MOVED_BYTES_MAX
+            && buffer.heap_bytes() <= RELOCATED_BYTES_MAX
         {
             bytes += buffer.heap_bytes();
             self.buffers.push(std::mem::replace(buffer, buffer.duplicate()));

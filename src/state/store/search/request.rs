@@ -130,6 +130,13 @@ impl Search {
         Some(&reply[..]).filter(|it| !it.is_empty())
     }
 
+    /// Whether the `TIMEOUT` of a part has passed.
+    #[must_use]
+    pub fn has_timed_out(&self, elapsed_ms: u64) -> bool {
+        let mut limits = self.parts.iter().filter_map(|it| it.timeout_ms);
+        limits.any(|limit| elapsed_ms > limit)
+    }
+
     /// Returns the indexes whose writers must be throttled for it to end.
     #[must_use]
     pub fn outpaced_indexes(&self, caller: Caller<'_>) -> IndexSet {

@@ -102,7 +102,7 @@ pub fn check_space(
 
 /// Renames a released segment and zeroes its header. The old records remain, but are invalid in the
 /// new segment because they carry the old sequence number. Returns `None` if an earlier attempt
-/// already renamed the file.
+/// already renamed the file, or if it shares its blocks with a copy.
 fn reopen(disk: &dyn Disk, released: Released) -> io::Result<Option<Box<dyn DiskFile>>> {
     match disk.rename(&segment_name(released.sequence), SPARE_TMP_NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -110,6 +110,9 @@ fn reopen(disk: &dyn Disk, released: Released) -> io::Result<Option<Box<dyn Disk
     }
     // Sync the rename first, or a crash could leave a log segment without a header.
     disk.sync_dir()?;
+    if !disk.unshare(SPARE_TMP_NAME) {
+        return disk.remove(SPARE_TMP_NAME).map(|()| None);
+    }
     let file = disk.open(SPARE_TMP_NAME)?;
     let mut zeros = AlignedBuffer::new();
     zeros.extend_zeros(SEGMENT_HEADER_BYTES);

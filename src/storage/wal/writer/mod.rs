@@ -619,6 +619,7 @@ fn write_header(file: &dyn DiskFile, header: &SegmentHeader) -> std::io::Result<
 /// Returns whether a write failed for lack of space. Only this write error can be retried: the data
 /// was not acknowledged, and the retry overwrites the same range. A failed sync is never retried,
 /// because it is unknown which data was lost.
-pub(crate) fn is_out_of_space(error: &Error) -> bool {
+#[must_use]
+pub fn is_out_of_space(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }

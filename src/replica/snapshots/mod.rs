@@ -3,10 +3,10 @@
 //!
 //! A snapshot begins on request, or when the log has grown by the size of the data set. Each turn
 //! then copies a slice, first of the sessions and then of the key table, for
-//! [`SnapshotWork`](super::SnapshotWork) to write. Copying takes a fixed share of the time under
-//! load, and all of it when the node is idle. A small disk needs earlier snapshots (`space`).
-//! With tiering, they can leave the cold values in their files (`incremental`). They wait for a
-//! member that catches up (`catch_up`), and after a mass deletion (`undo`).
+//! [`SnapshotWork`](kvorum_storage::SnapshotWork) to write. Copying takes a fixed share of the
+//! time under load, and all of it when the node is idle. A small disk needs earlier snapshots
+//! (`space`). With tiering, they can leave the cold values in their files (`incremental`). They
+//! wait for a member that catches up (`catch_up`), and after a mass deletion (`undo`).
 
 mod catch_up;
 mod compaction;
@@ -30,10 +30,10 @@ use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, STRAY_BYTES_MAX};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
+use kvorum_storage::snapshot::{SnapshotError, SnapshotInfo};
+use kvorum_storage::wal::is_out_of_space;
+use kvorum_storage::{SnapshotDone, SnapshotJob};
 
-use super::{SnapshotDone, SnapshotJob};
-use crate::snapshot::{SnapshotError, SnapshotInfo};
-use crate::wal::is_out_of_space;
 use catch_up::CatchUp;
 use compaction::Compaction;
 use disk_budget::estimated_bytes;
@@ -46,7 +46,6 @@ use undo::Undo;
 use walking::Walking;
 
 pub use config::{SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
-pub use disk_budget::session_bytes;
 pub use incremental::IncrementalConfig;
 
 /// The most chunks in flight to the disk.

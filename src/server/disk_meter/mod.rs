@@ -1,13 +1,18 @@
 //! Measures file systems, and the files that members have on them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod files;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum_storage::budget::is_budgeted;
-use kvorum_values::Directory;
+use kvorum_storage::disk::PRESERVED_NAME;
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+
+use files::Files;
 
 /// The directory of the value files within the data directory.
 pub const VALUES_DIRECTORY: &str = "values";
@@ -19,6 +24,11 @@ const SCARCE_BYTES: u64 = 1 << 30;
 
 /// A deleted file may keep its space for this long, because it is still open or is freed lazily.
 const FREEING_TIME: Duration = Duration::from_secs(20);
+
+/// A node needs this many inodes for a snapshot and a segment. XFS and ZFS also report none when
+/// they have no free blocks, so they count only with this much free space.
+const INODES_MIN: u64 = 4;
+const INODE_SPACE_BYTES_MIN: u64 = 1 << 20;
 
 /// The capacity of a file system that reports no size.
 const UNLIMITED_BYTES: u64 = 1 << 56;
@@ -36,6 +46,12 @@ pub struct FileSystem {
     pub capacity: u64,
     /// The part of the capacity that deleted files may still occupy.
     pub unfreed: u64,
+    /// The space of the members' files, including `held`.
+    pub files: u64,
+    /// The part of `unfreed` that deleted files take because they are still open.
+    pub held: u64,
+    /// Whether it has free space, but no inodes.
+    pub lacks_inodes: bool,
 }
 
 /// The file systems of a member's data directory and of its value files. They may be the same.
@@ -45,6 +61,7 @@ pub type Measurement = [FileSystem; 2];
 #[derive(Default)]
 pub struct DiskMeter {
     devices: BTreeMap<u64, History>,
+    files: Files,
     is_scarce: bool,
 }
 
@@ -68,15 +85,23 @@ impl History {
 }
 
 impl DiskMeter {
-    /// Returns the measurement of each directory. It blocks while a disk hangs.
-    pub fn measure(&mut self, directories: &[PathBuf]) -> Vec<Option<Measurement>> {
-        // For each device: a path on it, its state before the scan, and the size of the files.
-        let mut found: BTreeMap<u64, (PathBuf, FileSystem, u64)> = BTreeMap::new();
-        let mut counted = BTreeSet::new();
+    /// Returns the measurement of each directory, which the `processes` use. It blocks while a disk
+    /// hangs.
+    pub fn measure(
+        &mut self,
+        directories: &[PathBuf],
+        processes: &[u32],
+    ) -> Vec<Option<Measurement>> {
+        // For each device: a path on it, and its state before the scan.
+        let mut found: BTreeMap<u64, (PathBuf, FileSystem)> = BTreeMap::new();
+        let mut scanned = Vec::new();
+        self.files.begin();
         let mut scan = |path: &Path| {
             let before = file_system(path)?;
-            found.entry(before.device).or_insert((path.into(), before, 0)).2 +=
-                file_bytes(path, &mut counted)?;
+            let (_, system) = found.entry(before.device).or_insert((path.into(), before));
+            system.files += self.files.bytes_in(path)?;
+            system.files += self.files.bytes_in(&path.join(PRESERVED_NAME)).unwrap_or(0);
+            scanned.push(path.to_owned());
             Some(before.device)
         };
         let devices = directories.iter().map(|path| {
@@ -84,17 +109,20 @@ impl DiskMeter {
             Some([data, scan(&path.join(VALUES_DIRECTORY)).unwrap_or(data)])
         });
         let devices = Vec::from_iter(devices);
-        for (device, (path, system, bytes)) in &mut found {
+        let held = self.files.held_by(processes, &scanned);
+        for (device, (path, system)) in &mut found {
+            system.held = held.iter().filter(|it| it.0 == *device).map(|it| it.1).sum();
+            system.files += system.held;
             let history = self.devices.entry(*device).or_default();
             let after = file_system(path).unwrap_or(*system);
             // A large file that has come or gone during the scan may count twice or not at all.
             system.capacity = match after.free.abs_diff(system.free) > history.capacity / 128 {
                 _ if system.size == 0 => UNLIMITED_BYTES,
                 true if history.capacity > 0 => history.capacity,
-                _ => history.add(Instant::now(), after.free, *bytes),
+                _ => history.add(Instant::now(), after.free, system.files),
             };
-            let present = after.free.max(system.free) + *bytes;
-            system.unfreed = history.capacity.saturating_sub(present);
+            let present = after.free.max(system.free) + system.files;
+            system.unfreed = history.capacity.saturating_sub(present) + system.held;
         }
         self.is_scarce = found.values().any(|it| it.1.size > 0 && it.1.free < SCARCE_BYTES);
         devices.into_iter().map(|it| Some(it?.map(|device| found[&device].1))).collect()
@@ -111,17 +139,14 @@ fn file_system(path: &Path) -> Option<FileSystem> {
     let (device, found) = (fs::metadata(path).ok()?.dev(), rustix::fs::statvfs(path).ok()?);
     let [size, free] = [found.f_blocks, found.f_bavail]
         .map(|blocks| blocks.saturating_mul(found.f_frsize).min(UNLIMITED_BYTES));
-    Some(FileSystem { device, size, free, ..FileSystem::default() })
-}
-
-/// Returns the space of the files that the budget covers. Other files may be in the directory too.
-/// A value file can have two names, so `counted` has the devices and inodes so far.
-fn file_bytes(directory: &Path, counted: &mut BTreeSet<(u64, u64)>) -> Option<u64> {
-    let files = fs::read_dir(directory).ok()?.flatten().filter(|entry| {
-        entry.file_name().to_str().is_some_and(is_budgeted) || Directory::owns(&entry.path())
-    });
-    let files = files.filter_map(|entry| entry.metadata().ok());
-    Some(files.filter(|it| counted.insert((it.dev(), it.ino()))).map(|it| it.blocks() * 512).sum())
+    // A file system that makes inodes on demand may always report none.
+    let create =
+        || rustix::fs::open(path, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR);
+    let lacks_inodes = found.f_files > 0
+        && found.f_favail < INODES_MIN
+        && free >= INODE_SPACE_BYTES_MIN
+        && (found.f_favail > 0 || matches!(create(), Err(Errno::NOSPC | Errno::DQUOT)));
+    Some(FileSystem { device, size, free, lacks_inodes, ..FileSystem::default() })
 }
 
 #[cfg(test)]

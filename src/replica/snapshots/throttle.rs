@@ -57,6 +57,8 @@ impl Snapshots {
                 || self.pauses_log(now.monotonic)
                 || queued > THROTTLED_STRAY_BYTES_MAX
                 || Tier::is_enabled(node.store()) && queued > STEP_BYTES
+                // That pass cannot proceed during a snapshot.
+                || node.store().maintenance.is_defragmenting()
                 || now.monotonic.since(self.begun_at) > THROTTLED_TIME_MAX
         };
         is_log_busy && !(self.is_taking() && lags())

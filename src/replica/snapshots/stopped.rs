@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::NodeId;
-
-use crate::snapshot::SnapshotInfo;
+use kvorum_storage::snapshot::SnapshotInfo;
 
 /// The time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

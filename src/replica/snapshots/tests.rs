@@ -4,9 +4,9 @@ use kvorum_core::state::State;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::{LogEnd, NodeConfig, Recovery, SessionBounds, SnapshotHead};
 use kvorum_protocol::{LogTimeMs, MemberList, Term};
+use kvorum_storage::snapshot::SnapshotError;
 
 use super::*;
-use crate::snapshot::SnapshotError;
 
 const FIRST: ReplyTo = ReplyTo::new(1, 0);
 const SECOND: ReplyTo = ReplyTo::new(2, 0);

@@ -6,9 +6,8 @@ use kvorum_core::state::State;
 use kvorum_core::state::store::tier::Tier;
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::LogIndex;
-
-use crate::SnapshotJob;
-use crate::snapshot::{SnapshotError, SnapshotInfo};
+use kvorum_storage::SnapshotJob;
+use kvorum_storage::snapshot::{SnapshotError, SnapshotInfo};
 
 const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(2);
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::LOG_BYTES_BETWEEN_SNAPSHOTS_MIN;
+use kvorum_storage::SnapshotJob;
+use kvorum_storage::snapshot::SnapshotInfo;
 
 use super::Snapshots;
-use crate::SnapshotJob;
-use crate::snapshot::SnapshotInfo;
 
 /// Interval of the check whether members have caught up enough to compact the log.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);

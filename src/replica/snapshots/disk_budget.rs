@@ -4,13 +4,13 @@
 use kvorum_core::state::store::Size;
 use kvorum_core::state::store::tier::Tier;
 use kvorum_core::{Instant, Node};
+use kvorum_storage::SnapshotJob;
+use kvorum_storage::snapshot::SnapshotInfo;
+use kvorum_storage::wal::{LogBudget, ReserveUse};
 
 use super::space::Figures;
 use super::{Snapshots, catch_up};
-use crate::SnapshotJob;
-use crate::budget::{Budget, scale};
-use crate::snapshot::SnapshotInfo;
-use crate::wal::{LogBudget, ReserveUse};
+use crate::budget::{Budget, Usage, scale};
 
 /// A snapshot's head and end take less than this, and the headers and the padding of its chunks
 /// less than this fraction of it.
@@ -38,12 +38,33 @@ impl Snapshots {
         self.jobs.extend(bytes.map(SnapshotJob::Reserve));
     }
 
-    /// Returns the most that a key file takes, if the next snapshot is incremental. `is_disk_small`
-    /// is whether the data exceeds the budget for full ones.
-    pub fn keys_bytes_max(&mut self, node: &Node, is_disk_small: bool) -> Option<u64> {
-        self.incremental.is_disk_small = is_disk_small;
-        let status = self.incremental.tier(node)?.status();
-        Some(status.resident_max.max(status.floor_bytes) as u64)
+    /// Returns the sizes from which the budget follows.
+    pub(crate) fn usage(&self, node: &Node, open_segments: u64) -> Usage {
+        let databases = &node.store().databases;
+        // The limit depends on the floor, so a member that lacks data expects the leader's.
+        let leader = node.leader().map(|id| node.machine().report_of(id).capacity);
+        let floor = databases.size(Size::Floor).max(leader.map_or(0, |it| it.floor_size));
+        let status = self.incremental.possible_tier(node).map(Tier::status);
+        Usage {
+            data: databases.data_bytes().max(floor),
+            floor: Tier::of(node.store()).map(|_| floor),
+            keys: status.map(|it| it.resident_max.max(it.floor_bytes) as u64),
+            prefers_incremental: self.incremental.is_preferred(node),
+            was_incremental: self.incremental.was_incremental(),
+            sessions: session_bytes(node),
+            open_segments,
+            evicts: node.config().evicts_any(),
+        }
+    }
+
+    /// Whether the log or a snapshot has found the disk full.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.space.is_short()
+    }
+
+    /// Maintains the value files of incremental snapshots.
+    pub(crate) fn scrub(&mut self, now: Instant, node: &Node) {
+        self.incremental.scrub(now, node);
     }
 
     /// Returns the size of the value files that only the newest snapshot keeps.
@@ -68,6 +89,7 @@ impl Snapshots {
         budget: &Budget,
         segment: u64,
     ) -> LogBudget {
+        self.incremental.is_budgeted = budget.is_incremental;
         let (share, store) = (budget.history, node.store());
         let deletions =
             store.databases.size(Size::Floor).min(store.len() as u64 * DELETION_BYTES_MAX);
@@ -79,7 +101,6 @@ impl Snapshots {
         let (values, value_files) = Tier::of(node.store()).map_or((u64::MAX, 0), |it| {
             (it.files().quota() as u64, it.files().statistics().file_bytes as u64)
         });
-        self.incremental.scrub(now, node);
         let newest_full = self.kept.first().map_or(0, |newest| newest.bytes);
         self.undo
             .update(node, if self.is_taking() { 0 } else { newest_full.saturating_sub(snapshot) });
@@ -165,8 +186,7 @@ impl Snapshots {
 }
 
 /// Returns the size of the sessions and their replies.
-#[must_use]
-pub fn session_bytes(node: &Node) -> u64 {
+fn session_bytes(node: &Node) -> u64 {
     (node.state().bytes() - node.store().bytes()) as u64
 }
 

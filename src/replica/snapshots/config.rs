@@ -3,9 +3,9 @@
 use kvorum_protocol::limits::{
     LOG_BYTES_BETWEEN_SNAPSHOTS_MIN, LOG_BYTES_BETWEEN_SNAPSHOTS_ROOMY, OLDER_SNAPSHOT_BYTES_MAX,
 };
+use kvorum_storage::snapshot::SnapshotInfo;
 
 use super::IncrementalConfig;
-use crate::snapshot::SnapshotInfo;
 
 /// When to take a snapshot.
 #[derive(Clone, Copy, Debug)]

@@ -2,9 +2,9 @@
 
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::LogIndex;
+use kvorum_storage::SnapshotJob;
 
 use super::SnapshotSizes;
-use crate::SnapshotJob;
 
 /// A walk of the state.
 pub(super) struct Walking {

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use kvorum_core::Instant;
+use kvorum_storage::reserve;
+use kvorum_storage::wal::ReserveUse;
 
 use crate::budget::scale;
-use crate::reserve;
-use crate::wal::ReserveUse;
 
 /// The data has shrunk once it has lost half of its peak, and this much or a part of the share.
 const SHRUNK_BYTES_MIN: u64 = 32 << 20;

@@ -1,16 +1,16 @@
 //! Decides whether snapshots are incremental, and what that needs besides.
 //!
 //! An incremental snapshot has the only copy of a cold value on its node, so by default a node
-//! needs peers that can repair it. The snapshot also keeps the segments that the store has dropped
-//! since, which are *retired*. Only another snapshot frees them, even if the state is the same.
+//! needs peers that can repair it, or a disk that is too small for full snapshots. The snapshot
+//! also keeps the segments that the store has dropped since, which are *retired*. Only another
+//! snapshot frees them, even if the state is the same.
 
 use std::time::Duration;
 
 use kvorum_core::state::store::tier::{self, Scrub, Tier};
 use kvorum_core::{Instant, Node};
+use kvorum_storage::snapshot::SnapshotInfo;
 use kvorum_values::Statistics;
-
-use crate::snapshot::SnapshotInfo;
 
 /// By default, a group starts with incremental snapshots at this many voters.
 const VOTERS_MIN: usize = 3;
@@ -44,8 +44,8 @@ pub struct IncrementalConfig {
 #[derive(Default)]
 pub(super) struct Incremental {
     pub config: IncrementalConfig,
-    /// Whether the disk lacks the space for full snapshots.
-    pub is_disk_small: bool,
+    /// See [`Budget::is_incremental`](crate::budget::Budget::is_incremental).
+    pub is_budgeted: bool,
     /// The state at the start of the last own snapshot that has succeeded, and of the current one.
     last: Start,
     current: Start,
@@ -74,19 +74,37 @@ impl Incremental {
         Incremental { config, last, ..Incremental::default() }
     }
 
+    /// Returns the tier, if the settings and the cluster version allow incremental snapshots. A
+    /// member without data has no cluster version yet.
+    #[inline]
+    pub fn possible_tier<'a>(&self, node: &'a Node) -> Option<Tier<'a>> {
+        let tier = Tier::of(node.store())?;
+        let has_version = node.state().metadata.rules().has_incremental_snapshots;
+        let is_allowed = self.config.is_enabled != Some(false) && tier.files().can_link();
+        (is_allowed && (has_version || !node.raft().has_data())).then_some(tier)
+    }
+
+    /// Whether snapshots are incremental even if the disk has space for full ones.
+    #[inline]
+    pub fn is_preferred(&self, node: &Node) -> bool {
+        self.config.is_enabled.unwrap_or_else(|| match node.raft().voters().len() {
+            VOTERS_MIN.. => true,
+            2 => self.last.is_incremental,
+            _ => false,
+        })
+    }
+
+    pub fn was_incremental(&self) -> bool {
+        self.last.is_incremental
+    }
+
     /// Returns the tier, if the next snapshot is incremental.
     #[inline]
     pub fn tier<'a>(&self, node: &'a Node) -> Option<Tier<'a>> {
-        let tier = Tier::of(node.store())?;
-        // The loss of a member must not lower the limit of the data, or evict keys.
-        let is_enabled =
-            self.config.is_enabled.unwrap_or_else(|| match node.raft().voters().len() {
-                VOTERS_MIN.. => true,
-                2 => self.last.is_incremental,
-                _ => self.last.is_incremental && self.is_disk_small,
-            });
-        let is_possible = node.state().metadata.rules().has_incremental_snapshots;
-        (is_enabled && is_possible && tier.files().can_link()).then_some(tier)
+        self.possible_tier(node).filter(|_| {
+            node.state().metadata.rules().has_incremental_snapshots
+                && (self.is_budgeted || self.is_preferred(node))
+        })
     }
 
     /// Returns the size of the segments that only the newest snapshot keeps.
@@ -118,6 +136,13 @@ impl Incremental {
     /// Returns whether the snapshot that begins is incremental.
     pub fn on_begin(&mut self, node: &Node) -> bool {
         self.current = Start { is_incremental: self.tier(node).is_some(), files: statistics(node) };
+        let is_alone = node.raft().voters().len() == 1 && self.config.is_enabled.is_none();
+        if is_alone && self.current.is_incremental && !self.last.is_incremental {
+            log::warn!(
+                "the disk is too small for full snapshots, so each cold value now has only one \
+                 copy; keep an archive, enlarge the disk, or set --incremental-snapshots false"
+            );
+        }
         self.current.is_incremental
     }
 

@@ -10,12 +10,12 @@
 //!
 //! With incremental snapshots, the first two rows apply only to the part that a key file holds. The
 //! rest of the data needs space for one full snapshot from the leader, and a quarter for the log.
+//! The limit is that of the best kind of snapshot that the settings allow, whichever is in use. So
+//! a new, a repaired and a rebuilt member all have the same one.
 //!
 //! Each kind of file then keeps to its share, and delays writes if it has to. Below the limit, the
 //! log may use the space that the snapshots do not need yet. An archive on the same file system
 //! gets only a part of what is left, because no deletion would shrink it.
-
-use crate::{RESERVE_NAME, snapshot, wal};
 
 /// The space for the snapshots and the log, and for the value files, in percent of their data.
 const DURABLE_PERCENT: u64 = 250;
@@ -38,6 +38,10 @@ pub struct Volume {
     pub capacity: u64,
     /// The part of the capacity that deleted files may still occupy.
     pub unfreed: u64,
+    /// The part of `unfreed` that is still open, as for a backup.
+    pub held: u64,
+    /// Whether no file can be created, although there is space.
+    pub lacks_inodes: bool,
     /// The number of members that share it, at least 1.
     pub members: u64,
     /// The sum of the other members' [`Budget::needs`].
@@ -60,8 +64,12 @@ pub struct Usage {
     pub data: u64,
     /// With tiering, the part of the data that cannot be cold.
     pub floor: Option<u64>,
-    /// With incremental snapshots, the most that a key file takes.
+    /// If the settings allow incremental snapshots, the most that a key file takes.
     pub keys: Option<u64>,
+    /// Whether the member takes those even if full ones fit.
+    pub prefers_incremental: bool,
+    /// Whether its last snapshot was incremental.
+    pub was_incremental: bool,
     /// The sessions, which snapshots hold too.
     pub sessions: u64,
     /// The current and the next segment of the log.
@@ -87,6 +95,10 @@ pub struct Budget {
     pub archive: u64,
     /// The space that the present data needs on the two [`Volumes`].
     pub needs: [u64; 2],
+    /// Whether the shares are those for incremental snapshots.
+    pub is_incremental: bool,
+    /// Whether the readers of replaced snapshots must end once writes wait for the space.
+    pub evicts_readers: bool,
 }
 
 /// A member's part of a volume.
@@ -104,7 +116,7 @@ impl Volume {
     /// Returns a volume that has only one member.
     #[must_use]
     pub fn exclusive(capacity: u64) -> Volume {
-        Volume { capacity, unfreed: 0, members: 1, others_need: 0 }
+        Volume { capacity, unfreed: 0, held: 0, lacks_inodes: false, members: 1, others_need: 0 }
     }
 
     /// Returns the space beside files of a fixed size.
@@ -124,10 +136,34 @@ impl Volume {
     }
 }
 
+impl Volumes {
+    /// Whether one of them has no inodes left.
+    #[must_use]
+    pub fn lack_inodes(self) -> bool {
+        self.data.lacks_inodes || self.values.is_some_and(|it| it.lacks_inodes)
+    }
+}
+
 impl Budget {
     /// Computes the budget of a member.
     #[must_use]
-    pub fn of(Volumes { data: volume, values }: Volumes, usage: Usage) -> Budget {
+    pub fn of(volumes: Volumes, usage: Usage) -> Budget {
+        let full = Budget::divide(volumes, Usage { keys: None, ..usage });
+        let best = Budget::divide(volumes, usage);
+        // The two thresholds differ, so that the kind does not alternate.
+        let needs_incremental = match usage.was_incremental {
+            true => usage.data > scale(full.data_max, 3, 4),
+            false => usage.data > scale(full.data_max, 15, 16) && best.data_max > full.data_max,
+        };
+        let shares = if usage.prefers_incremental || needs_incremental { best } else { full };
+        // Without an inode, no snapshot can be written.
+        let lacks_inodes = volumes.lack_inodes();
+        let data_max = if lacks_inodes { 0 } else { best.data_max };
+        Budget { data_max, shared_data_max: best.shared_data_max, ..shares }
+    }
+
+    /// Computes the shares for full snapshots, or with [`Usage::keys`] for incremental ones.
+    fn divide(Volumes { data: volume, values }: Volumes, usage: Usage) -> Budget {
         // A power of two does not follow each change of the free space.
         let segment = (volume.capacity / SEGMENT_PART / volume.members).clamp(1, SEGMENT_BYTES_MAX);
         let segment = 1 << segment.ilog2();
@@ -174,19 +210,16 @@ impl Budget {
             data_max: data_in(|it| it.growth),
             shared_data_max: data_in(|it| it.total),
             history: durable
-                .saturating_sub(planned.max(usage.data) + volume.unfreed / volume.members),
+                .saturating_sub(planned.max(usage.data + volume.unfreed / volume.members)),
             values: separate.map_or(main.files - durable, |it| it.files),
             segment,
             archive: unneeded / volume.members,
             needs,
+            is_incremental: usage.keys.is_some(),
+            // They may take half of the log's space.
+            evicts_readers: volume.held > total.saturating_sub(all_need) + usage.data / 4,
         }
     }
-}
-
-/// Whether a file in the data directory is one that the node deletes or reuses by itself.
-#[must_use]
-pub fn is_budgeted(name: &str) -> bool {
-    name == RESERVE_NAME || wal::is_segment_file(name) || snapshot::is_snapshot_file(name)
 }
 
 /// Rounds a size down to ten bits, so that the members do not report each small change.
@@ -232,10 +265,30 @@ mod tests {
     fn incremental_snapshots_leave_the_data_almost_a_third_of_the_disk() {
         let (capacity, keys) = (100_000 * MIB, 1000 * MIB);
         let budget = |data| alone(capacity, Usage { keys: Some(keys), ..usage(data, Some(MIB)) });
+        assert!(!budget(MIB).is_incremental, "full snapshots fit");
         let (data, full) = (budget(MIB).data_max, budget(budget(MIB).data_max));
         assert_eq!((full.data_max, data * 100 / capacity), (data, 29));
         assert!(full.history + data + full.values < capacity, "{full:?}");
         assert!(full.history >= keys + data / 4 && full.values >= 2 * (data - MIB), "{full:?}");
+    }
+
+    #[test]
+    fn the_limit_depends_neither_on_the_kind_of_snapshot_nor_on_readers() {
+        let limit = alone(1200 * MIB, Usage { keys: Some(16 * MIB), ..usage(MIB, Some(MIB)) });
+        for (case, data) in (0..8).flat_map(|case| [MIB, limit.data_max].map(|it| (case, it))) {
+            let held = if case & 4 > 0 { data } else { 0 };
+            let volume = Volume { held, unfreed: held, ..Volume::exclusive(1200 * MIB) };
+            let usage = Usage {
+                keys: Some(16 * MIB),
+                prefers_incremental: case & 1 > 0,
+                was_incremental: case & 2 > 0,
+                ..usage(data, Some(MIB))
+            };
+            let budget = Budget::of(Volumes { data: volume, values: None }, usage);
+            assert_eq!(budget.data_max, limit.data_max);
+            assert_eq!(budget.is_incremental, data > MIB || usage.prefers_incremental);
+            assert_eq!(budget.evicts_readers, held > MIB);
+        }
     }
 
     #[test]
