@@ -294,17 +294,13 @@ impl SnapshotWork {
 
     // The leader's snapshot
 
-    /// Discards the damaged files of a repair if a snapshot of this size needs their space. They
-    /// are not the last copy, because a majority has elected its sender.
-    fn make_space(&self, bytes: u64) {
-        // The snapshot, the next one or the value files, and the log.
-        if self.disk.free_bytes().is_ok_and(|free| free / 5 >= bytes / 2) {
-            return;
-        }
-        match snapshot::discard_damaged(&*self.disk) {
+    /// Discards the damaged files of a repair, because the leader's snapshot needs their space.
+    fn discard_damaged(&self) {
+        let has_preserved = snapshot::may_be_preserved(&*self.disk, crate::wal::IDENTITY_NAME);
+        match snapshot::discard_damaged(&*self.disk).map(|had_any| had_any || has_preserved) {
             Ok(false) => {}
             Ok(true) => {
-                log::warn!("removed the damaged snapshot, because the leader's needs its space");
+                log::warn!("removed the damaged files, because the leader's snapshot needs space");
                 self.remove_unused_links();
             }
             Err(error) => log::warn!("cannot remove a damaged snapshot: {error}"),
@@ -325,16 +321,22 @@ impl SnapshotWork {
             );
             // Free the space of any partly received snapshot.
             self.receiver.abort();
-            self.make_space(part.total_bytes);
-            reserve::claim(&*self.disk, part.total_bytes)
+            let claim = || reserve::claim(&*self.disk, part.total_bytes);
+            // The sender may be damaged too, so those files go only if the copy cannot begin.
+            claim()
+                .inspect_err(|_| self.discard_damaged())
+                .or_else(|_| claim())
                 .map_err(|available| self.shortage(available, part.total_bytes))?;
         }
         let Some(offset) = self.receiver.take(part)? else { return Ok(()) };
         send(SnapshotDone::Kept { index: part.index, file: part.file, offset });
         if self.receiver.is_whole() {
             let (info, head) = self.receiver.finish(self.cluster)?;
-            // It may replace a damaged snapshot.
+            // It may replace a damaged snapshot. Even if it is older, its values need space.
             self.remove_unused_links();
+            if self.disk.free_bytes().is_ok_and(|free| free < info.bytes + info.bytes / 2) {
+                self.discard_damaged();
+            }
             send(SnapshotDone::Arrived(info, Box::new(head)));
         }
         Ok(())

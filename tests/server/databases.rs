@@ -210,7 +210,11 @@ fn a_large_job_leaves_the_reserve_to_the_workers() {
 
 #[test]
 fn a_lower_limit_is_reached_in_steps_that_keep_the_hot_keys() {
-    let server = start("--database-limits=0=60mb:lru");
+    ["", " --hold-cluster-version=10"].into_iter().for_each(lower_limit);
+}
+
+fn lower_limit(flags: &str) {
+    let server = start(&format!("--database-limits=0=60mb:lru{flags}"));
     let mut cache = connect(server.address(), 0);
     assert_eq!(repeat(&mut cache, "SET # V", 0..10_000), 0);
     // An entry that evicts the excess itself takes the oldest keys, and these are the hot ones.
@@ -219,7 +223,7 @@ fn a_lower_limit_is_reached_in_steps_that_keep_the_hot_keys() {
         assert!(!cache.pipeline(&turn).concat().contains("$-1"));
         (used(&mut cache, 0) <= 4 * MIB).then_some(())
     });
-    assert!(ask(&mut cache, "INFO memory").contains(",max=4194304,"));
+    until("it has its limit", || ask(&mut cache, "INFO memory").find(",max=4194304,"));
 }
 
 #[test]

@@ -143,6 +143,7 @@ impl Test for Links {
         let key = key_of(number);
         let command = Command::new(Op::Set { key: &key, value: &value });
         replica.node.write_as(now, to, &command, &Default::default(), None);
+        crate::world::requests::note_delays(&replica.node);
         Ok(())
     }
 

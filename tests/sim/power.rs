@@ -215,6 +215,7 @@ impl Test for Power {
             };
             let to = ReplyTo { forwards: true, ..Origin::Client(1).reply_to(number) };
             node.write_as(now, to, &Command::new(op), &Default::default(), None);
+            crate::world::requests::note_delays(node);
         }
         for (_, number, quorum) in world.test.reads.extract_if(.., |it| it.0 == place) {
             let options = kvorum::core::Options { quorum: Some(quorum), timeout: None };

@@ -81,8 +81,9 @@ pub struct Job {
     /// Replaces the ranking if the order of the matches does not matter.
     inputs: Option<Inputs>,
     spare_hits: usize,
-    /// The rankings of earlier attempts, which are freed in steps.
+    /// The rankings and the inputs of earlier attempts, which are freed in steps.
     abandoned: Vec<Ranking>,
+    abandoned_inputs: Vec<Inputs>,
     work: usize,
 }
 
@@ -119,6 +120,7 @@ impl Job {
             scan: Scan::default(),
             ranking: Ranking::default(),
             abandoned: Vec::new(),
+            abandoned_inputs: Vec::new(),
             work: 0,
         })
     }
@@ -137,7 +139,7 @@ impl Job {
     pub fn bytes(&self) -> usize {
         self.ranking.bytes
             + self.abandoned.iter().map(|it| it.bytes).sum::<usize>()
-            + self.inputs.as_ref().map_or(0, Inputs::bytes)
+            + self.inputs.iter().chain(&self.abandoned_inputs).map(Inputs::bytes).sum::<usize>()
     }
 
     /// Takes a step. The index must be up to date with the source.
@@ -154,6 +156,12 @@ impl Job {
             if !self.abandoned.is_empty() {
                 self.abandoned.pop_if(|ranking| ranking.pop().is_none());
                 self.work += HIT_WORK;
+                continue;
+            }
+            if !self.abandoned_inputs.is_empty() {
+                let (width, mut none) = (self.request.columns.0.len(), RoaringBitmap::new());
+                self.abandoned_inputs.pop_if(|inputs| inputs.pop(width, &mut none).is_none());
+                self.work += 1 + width;
                 continue;
             }
             if self.scan.batch.is_empty() && !self.next_batch(index) {
@@ -196,6 +204,8 @@ impl Job {
         let empty = Ranking::new(&self.request.page, self.spare_hits);
         let former = std::mem::replace(&mut self.ranking, empty);
         self.abandoned.extend((former.bytes > 0).then_some(former));
+        let former = self.inputs.as_mut().map(std::mem::take);
+        self.abandoned_inputs.extend(former.filter(|it| it.bytes() > 0));
     }
 
     /// Forgets the results for the documents that have changed since the last step.

@@ -426,7 +426,11 @@ impl Archiver {
         if let Err(SnapshotError::Corrupt { .. } | SnapshotError::Values { .. }) = copied {
             self.rejected = Some(base.info.index);
         }
-        let Some(info) = copied? else { return Ok(false) };
+        let info = copied?.ok_or_else(|| {
+            let cause = "it was replaced during the copy, and the data needs its space; enlarge \
+                         the data's disk, or use a faster one for the archive";
+            ArchiveError::io("copy", &*self.local, &base.info.name())(std::io::Error::other(cause))
+        })?;
         log::info!("archived the snapshot at version {} ({} bytes)", info.index, info.bytes);
         if let Some(directory) = &mut self.directory {
             directory.add_base(Base { info, ..base });

@@ -300,7 +300,7 @@ pub fn newest_head(disk: &dyn Disk, cluster: ClusterId) -> Option<SnapshotHead> 
 }
 
 /// Removes the snapshots that are set aside, and the files from before a repair. Returns whether
-/// there were any.
+/// there was such a snapshot.
 pub(crate) fn discard_damaged(disk: &dyn Disk) -> io::Result<bool> {
     let mut names = disk.list()?;
     names.retain(|name| name.strip_suffix(DAMAGED_SUFFIX).is_some_and(super::is_named));

@@ -68,10 +68,7 @@ impl<R: ClientReply> Served<R> {
     pub fn of_write(outcome: WriteOutcome) -> Served<R> {
         match outcome {
             WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Served::Waiting,
-            WriteOutcome::Later(delay) => {
-                DELAYS.fetch_or(1 << delay as u32, Relaxed);
-                Served::Later
-            }
+            WriteOutcome::Later(_) => Served::Later,
             WriteOutcome::Refused(refusal) => Served::Now(R::of_refusal(refusal)),
         }
     }
@@ -79,6 +76,13 @@ impl<R: ClientReply> Served<R> {
 
 /// One bit for each delay of a write in this process.
 static DELAYS: AtomicU32 = AtomicU32::new(0);
+
+/// Records the reasons for which the writes of a node have waited.
+pub fn note_delays(node: &Node) {
+    for delay in Delay::ALL.into_iter().filter(|it| node.machine().delays().count(*it) > 0) {
+        DELAYS.fetch_or(1 << delay as u32, Relaxed);
+    }
+}
 
 /// Whether a write of any run so far has waited for this reason.
 pub fn has_waited_for(delay: Delay) -> bool {
@@ -117,6 +121,7 @@ impl<T: Test> World<T> {
                 Served::Now(reply) => replies.push((number, reply)),
                 Served::Waiting => _ = queue.waiting.insert(number, timeout),
                 Served::Later => {
+                    note_delays(node);
                     queue.deferred.push((number, deadline));
                     self.turn_by(place, self.now + self.setup.retry_interval);
                 }

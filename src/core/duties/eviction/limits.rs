@@ -43,31 +43,38 @@ pub(crate) fn exceeds_in_memory(machine: &Machine, limits: &DatabaseLimits) -> b
 fn step_towards(machine: &Machine, target: &DatabaseLimits) -> Option<(String, u16)> {
     let store = &machine.state.store;
     if !machine.versions().supports(RELEASE_0_1_5) {
+        // That record has only the step. A database without a policy has no reserve to keep.
         let former = |(number, it): (u8, DatabaseLimit)| {
+            let it = if it.evicts() { next_limit(machine, number, it, Size::Data) } else { it };
             (number, DatabaseLimit { policy: it.policy.of_release_0_1_4(), ..it })
         };
-        let target = DatabaseLimits::from_iter(target.iter().map(former));
-        let is_due = target != store.target_limits && machine.versions().supports(RELEASE_0_1_4);
-        return is_due.then(|| (target.to_string(), RELEASE_0_1_4));
+        let for_now = DatabaseLimits::from_iter(target.iter().map(former));
+        let is_due = for_now != store.limits && machine.versions().supports(RELEASE_0_1_4);
+        return is_due.then(|| (for_now.to_string(), RELEASE_0_1_4));
     }
     let is_outdated = store.limited_size != Size::Memory && exceeds_in_memory(machine, target);
     let size = if is_outdated { Size::Data } else { Size::Memory };
-    let for_now = DatabaseLimits::from_iter(target.iter().map(|(number, limit)| {
-        let current = store.limits.get(number).filter(|_| store.limited_size == size);
-        let current = current.and_then(|it| it.bytes_max).unwrap_or(u64::MAX);
-        let used = database_size(machine, number, size);
-        let step = used - used / STEP_PART;
-        let next = |max: u64| match step {
-            _ if step <= max || current <= max => max,
-            // Smaller steps would leave no turn to the evictions.
-            _ if step > current - current / (2 * STEP_PART) => current,
-            _ => step,
-        };
-        (number, DatabaseLimit { bytes_max: limit.bytes_max.map(next), ..limit })
-    }));
+    let for_now = target.iter().map(|(number, it)| (number, next_limit(machine, number, it, size)));
+    let for_now = DatabaseLimits::from_iter(for_now);
     let is_logged =
         for_now == store.limits && *target == store.target_limits && size == store.limited_size;
     (!is_logged).then(|| (database_limits_record(target, size, &for_now), RELEASE_0_1_5))
+}
+
+/// Returns the limit that a database gets next, on the way to `target`.
+fn next_limit(machine: &Machine, number: u8, target: DatabaseLimit, size: Size) -> DatabaseLimit {
+    let store = &machine.state.store;
+    let current = store.limits.get(number).filter(|_| store.limited_size == size);
+    let current = current.and_then(|it| it.bytes_max).unwrap_or(u64::MAX);
+    let used = database_size(machine, number, size);
+    let step = used - used / STEP_PART;
+    let next = |max: u64| match step {
+        _ if step <= max || current <= max => max,
+        // Smaller steps would leave no turn to the evictions.
+        _ if step > current - current / (2 * STEP_PART) => current,
+        _ => step,
+    };
+    DatabaseLimit { bytes_max: target.bytes_max.map(next), ..target }
 }
 
 fn database_size(machine: &Machine, database: u8, size: Size) -> u64 {

@@ -150,7 +150,11 @@ fn with_policies(
         return quorum;
     }
     let cached: u64 = caches.map(|it| store.databases[metadata.db_index(it.0)].size(size)).sum();
-    let (others, shrunk) = (store.databases.size(size) - cached, of_cache(machine, limit)?);
+    let all = store.databases.size(size);
+    // The gauge of the floor counts real memory.
+    let used = if size == Size::Floor { machine.gauges().floor_bytes() } else { all };
+    let others = u128::from(used) * u128::from(all - cached) / u128::from(all.max(1));
+    let (others, shrunk) = (u64::try_from(others).unwrap_or(used), of_cache(machine, limit)?);
     Some(shrunk.max(others.saturating_add(shrunk / CACHE_PART).min(quorum.unwrap_or(u64::MAX))))
 }
 

@@ -68,7 +68,8 @@ pub fn repair(
         _ => found.members.clone(),
     };
     let configured = configured.filter(|list| list.cluster_id() == identity.cluster);
-    let head = snapshot::newest_head(files, identity.cluster).filter(|_| valid.is_none());
+    let head = snapshot::newest_head(files, identity.cluster)
+        .filter(|head| valid.is_none() && head.end.index > found.kept);
     let members = head.as_ref().map(|head| &head.members).or(members.as_ref()).or(configured);
     let is_alone = |members| !names_others(members, identity.node);
     if members.is_none_or(is_alone) || found.dropped_members.as_ref().is_some_and(is_alone) {
