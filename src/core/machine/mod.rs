@@ -286,12 +286,16 @@ impl Machine {
         self.state.store.databases.fingerprint(USERS)
     }
 
-    /// Whether this node may hold requests until it has a leader.
+    /// Whether this node may hold requests until it has a leader. A new member is not in its own
+    /// list until it has received the entry that adds it.
     #[inline]
     pub(crate) fn may_hold_requests(&self) -> bool {
-        !self.raft.membership().is_alone()
-            && !self.raft.election().is_retired()
-            && self.raft.membership().list().get(self.config.id).is_some()
+        let raft = &self.raft;
+        !raft.election().is_retired()
+            && match raft.membership().list().get(self.config.id) {
+                Some(_) => !raft.membership().is_alone(),
+                None => raft.leader().is_some() && !raft.has_caught_up(),
+            }
     }
 
     /// Whether this node forwards writes while it is not the leader. It does unless a member is
