@@ -199,6 +199,21 @@ fn a_limit_binds_scripts_and_commands_of_other_databases() {
 }
 
 #[test]
+fn a_script_is_limited_by_the_memory_of_a_collection() {
+    let server = start("--database-limits=0=1mb");
+    let mut client = connect(server.address(), 0);
+    // A sorted set holds each member twice.
+    let script = "redis.call('DEL','k')
+        for i=1,ARGV[1] do redis.call('ZADD','z',i,('x'):rep(1000)..i) end";
+    let mut run = |count: &str| {
+        client.send(&["EVAL", script, "0", count]);
+        client.next()
+    };
+    assert!(run("1500").starts_with("-OOM the limit of the database"));
+    assert!(run("400").starts_with("$-1"));
+}
+
+#[test]
 fn a_large_job_leaves_the_reserve_to_the_workers() {
     let server = start("--database-limits=0=1mb");
     let mut client = connect(server.address(), 0);

@@ -36,6 +36,10 @@ impl ColdValue for TransientValue<'_> {
         self.cold.describe()
     }
 
+    fn large_bytes(&self) -> usize {
+        self.cold.large_bytes()
+    }
+
     fn load(&self) -> Value<'_> {
         match self.copy.get_or_init(|| self.cold.copy_if_excessive()) {
             Some(copy) => Value::Collection(CollectionRef::Large(copy)),

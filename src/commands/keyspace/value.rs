@@ -80,6 +80,9 @@ pub trait ColdValue: std::fmt::Debug {
     /// Returns the type of a collection, and the size.
     fn describe(&self) -> (Option<Kind>, usize);
 
+    /// Returns [`Large::heap_bytes`], or 0 if the value is not a large collection.
+    fn large_bytes(&self) -> usize;
+
     /// Returns the value, and waits for the disk if it was not fetched ahead.
     fn load(&self) -> Value<'_>;
 
@@ -140,6 +143,17 @@ impl<'a> LazyValue<'a> {
             LazyValue::Resident(value) => value.size(),
             LazyValue::Cold(value) => value.describe().1,
         }
+    }
+
+    /// Estimates the memory of the value while it is resident. It is the same on all nodes.
+    #[must_use]
+    pub fn memory_bytes(self) -> usize {
+        let large_bytes = match self {
+            LazyValue::Resident(Value::Collection(CollectionRef::Large(it))) => it.heap_bytes(),
+            LazyValue::Resident(_) => 0,
+            LazyValue::Cold(value) => value.large_bytes(),
+        };
+        if large_bytes > 0 { large_bytes } else { self.size() }
     }
 
     /// Returns the part of the size that can be cold, whether or not it is. The outcome of log

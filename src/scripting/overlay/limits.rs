@@ -19,10 +19,12 @@ impl WriteOverlay<'_> {
         (0..self.used.get()).any(exceeds).then(|| DataLimit::Database.error())
     }
 
-    /// Returns the growth of a database.
+    /// Returns the growth of a database's memory.
     #[inline(never)]
     fn growth(&self, database: u8) -> u64 {
-        let size = |key: &[u8], bytes: usize| key.len() + KEY_OVERHEAD_BYTES + bytes;
+        let size = |key: &[u8], value: LazyValue<'_>| {
+            key.len() + KEY_OVERHEAD_BYTES + value.memory_bytes()
+        };
         let (state, mut added, mut replaced) = (self.state.of(database), 0, 0);
         for (key, change) in
             self.changed.get(usize::from(database)).into_iter().flat_map(|it| it.iter())
@@ -32,10 +34,12 @@ impl WriteOverlay<'_> {
                     added += draft.growth();
                     continue;
                 }
-                Some(Content::Owned(value)) => added += size(key, value.as_ref().size()),
+                Some(Content::Owned(value)) => {
+                    added += size(key, LazyValue::Resident(value.as_ref()))
+                }
                 None => {}
             }
-            replaced += state.find(key).map_or(0, |found| size(key, found.value.size()));
+            replaced += state.find(key).map_or(0, |found| size(key, found.value));
         }
         added.saturating_sub(replaced) as u64
     }

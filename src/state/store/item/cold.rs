@@ -373,6 +373,10 @@ impl ColdValue for Item {
         (self.form().kind(), usize::try_from(self.size()).unwrap_or(usize::MAX))
     }
 
+    fn large_bytes(&self) -> usize {
+        large_bytes(self)
+    }
+
     #[inline(always)]
     fn load(&self) -> Value<'_> {
         self.collection().map_or_else(|| Value::String(self.value()), Value::Collection)
