@@ -149,24 +149,31 @@ fn a_full_store_accepts_only_removals() {
 }
 
 #[test]
-fn other_clients_are_served_during_a_pipeline_on_a_large_document() {
+fn other_clients_are_served_during_a_pipeline_of_slow_commands() {
     let server = Server::start(&[]);
     let [mut writer, mut reader] = [(); 2].map(|()| Resp::connect(server.address()));
     let document = format!(r#"{{"list":[{}0],"n":0}}"#, "1234567,".repeat(200_000));
     assert_eq!(ask(&mut writer, &format!("JSON.SET d $ {document}")), "+OK");
     let paths = String::from_iter((0..150).map(|it| format!(" $.list[{}]", 199_000 + it)));
     assert!(ask(&mut reader, &format!("JSON.GET d{paths}")).starts_with('$'));
-    crate::support::until("a read sees a part of the pipeline", || {
-        std::thread::scope(|scope| {
-            let lines = ["JSON.NUMINCRBY d $.n 1", "INCR count"].repeat(100);
-            let writer = &mut writer;
-            let running = scope.spawn(move || writer.pipeline(&lines));
-            let mut is_partial = false;
-            while !running.is_finished() {
-                let count = ask(&mut reader, "GET count");
-                is_partial |= count != "$-1" && !count.ends_with("00");
-            }
-            is_partial.then_some(())
-        })
-    });
+    let members = String::from_iter((0..1000).map(|it| format!(" {it} {it}")));
+    assert_eq!(ask(&mut writer, &format!("ZADD z{members}")), ":1000");
+    for slow in [
+        "JSON.NUMINCRBY d $.n 1",
+        "ZUNIONSTORE copy 1 z",
+        "EVAL redis.call('ZRANGE','z',0,-1);redis.call('INCR','n') 0",
+    ] {
+        until(&format!("a read sees a part of the pipeline of {slow}"), || {
+            std::thread::scope(|scope| {
+                let (lines, writer) = ([slow, "INCR count"].repeat(200), &mut writer);
+                let running = scope.spawn(move || writer.pipeline(&lines));
+                let mut is_partial = false;
+                while !running.is_finished() {
+                    let count = ask(&mut reader, "GET count");
+                    is_partial |= count != "$-1" && !count.ends_with("00");
+                }
+                is_partial.then_some(())
+            })
+        });
+    }
 }

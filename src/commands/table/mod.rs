@@ -19,6 +19,8 @@ use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::command_error::CommandError;
 use crate::connection::CommandNumber;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::KeyUse;
 use crate::spec::traits::Role;
 use crate::spec::{CommandSpec, Handler};
 use crate::stats::commands::CommandStats;
@@ -107,6 +109,24 @@ pub(crate) static BLOCKS: [bool; NUMBERS] = {
         slot += 1;
     }
     blocks
+};
+
+/// The answers of [`CommandNumber::is_costly`].
+static COSTLY: [bool; NUMBERS] = {
+    let (rows, mut costly, mut number) = (&NUMBERED, [false; NUMBERS], 0);
+    while number < NUMBERS {
+        if let Some(row) = rows[number] {
+            let (group, mut keys) = (row.about.group, row.about.keys);
+            costly[number] =
+                group.eq_ignore_ascii_case("scripting") || group.eq_ignore_ascii_case("json");
+            while let [spec, rest @ ..] = keys {
+                costly[number] |= row.has(Flag::Write) && matches!(spec.usage, KeyUse::Read);
+                keys = rest;
+            }
+        }
+        number += 1;
+    }
+    costly
 };
 
 /// The command or subcommand with each number.
@@ -432,6 +452,14 @@ impl CommandNumber {
     #[must_use]
     pub fn of_call(call: Call<'_>) -> CommandNumber {
         number_of_call(call)
+    }
+
+    /// Whether the command's work may far exceed the size of its request and its reply: a script,
+    /// a JSON path, or a write that computes its value from other keys.
+    #[inline]
+    #[must_use]
+    pub fn is_costly(self) -> bool {
+        COSTLY[self.index()]
     }
 
     /// Returns the name of a known command.

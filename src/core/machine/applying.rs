@@ -129,7 +129,8 @@ impl Machine {
 
     /// A count that grows with the time spent on entries and scripts.
     #[inline]
-    pub(crate) fn steps(&self) -> u64 {
+    #[must_use]
+    pub fn steps(&self) -> u64 {
         let keys = self.raft.log().applied().0 * ENTRY_STEPS + self.state.further_keys * KEY_STEPS;
         keys + self.state.script_steps()
     }

@@ -172,6 +172,7 @@ impl BinaryFrontend {
             is_concurrent: true,
             is_node_command: is_node_command(command),
             command,
+            is_costly: command.is_costly(),
             with_collections: head.with_collections,
         };
         let applied = turn.node.applied();

@@ -8,6 +8,7 @@ use kvorum_protocol::{ErrorCode, LogIndex, Quorum};
 use super::PasswordCheck;
 use super::backups::SnapshotForm;
 use super::turn::{Pause, Turn, WAITING_MAX};
+use super::window::Window;
 use crate::admission::QuotaHandle;
 use crate::auth::Access;
 use crate::output::OUTBOX_BYTES_SOFT;
@@ -32,6 +33,8 @@ pub struct ClientState {
     pub(super) unapplied_value_bytes: usize,
     /// Estimated reply bytes of its waiting reads. Reset when nothing waits.
     pub waiting_bytes: usize,
+    /// Its pending commands whose work has no bound.
+    pub(super) window: Window,
     /// Whether its next request waits until nothing else does.
     is_paused_until_answered: bool,
     /// Whether it waits for a write that drops a search index.
@@ -83,6 +86,7 @@ impl ClientState {
             last_write: LogIndex(0),
             unapplied_value_bytes: 0,
             waiting_bytes: 0,
+            window: Window::new(),
             is_paused_until_answered: false,
             awaits_deletion: false,
             refusal: None,
@@ -156,5 +160,6 @@ impl ClientState {
     pub fn on_all_answered(&mut self) {
         (self.waiting_bytes, self.is_paused_until_answered) = (0, false);
         self.awaits_deletion = false;
+        self.window.clear();
     }
 }

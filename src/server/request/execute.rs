@@ -11,8 +11,6 @@ use kvorum_core::delays::Delay;
 use kvorum_core::{
     DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
-use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
@@ -23,7 +21,6 @@ use super::backups::{SnapshotForm, version_of_old_client};
 use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::Turn;
 use crate::admission::TOO_MANY_OF_USER;
-use crate::output::OUTBOX_BYTES_SOFT;
 use crate::request::{ClientState, Login, status};
 use crate::shards;
 use crate::stats::latencies::{Group, reason_of};
@@ -33,12 +30,6 @@ const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabl
 
 const BACKUP_NEEDS_ETCD: &str =
     "this user may not read the etcd keyspace, which a backup contains; add the rule etcd%R~*";
-
-/// A pending command on a document counts like a reply of this fraction of its size.
-const DOCUMENT_PART: usize = 32;
-
-/// A thousand commands on a document of this size take a noticeable time.
-const LARGE_DOCUMENT_BYTES: usize = 128 << 10;
 
 /// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +65,8 @@ pub struct RequestOptions {
     pub is_node_command: bool,
     /// The command of a call. It is needed only for a command that may block.
     pub command: CommandNumber,
+    /// The call [may take long](CommandNumber::is_costly).
+    pub is_costly: bool,
     /// A watch also reports the changes of collections.
     pub with_collections: bool,
     /// The core times a read whose reply comes later.
@@ -105,38 +98,21 @@ impl ClientState {
         }
         match *request {
             _ if !is_waiting => {}
-            Request::Read(Read::Call(call))
-            | Request::Write(Command { op: Op::Call(call), .. }) => {
-                self.count_pending(turn, call);
-            }
             Request::Read(Read::Transaction(all))
             | Request::Write(Command { op: Op::Transaction(all), .. }) => {
-                all.calls(true).for_each(|call| self.count_pending(turn, call));
+                let costly = all.calls(true).filter(|it| CommandNumber::of_call(*it).is_costly());
+                costly.for_each(|_| self.count_costly(turn));
             }
+            _ if options.is_costly => self.count_costly(turn),
             _ => {}
         }
         outcome
     }
 
-    #[inline]
-    fn count_pending(&mut self, turn: &Turn<'_>, call: Call<'_>) {
-        if let Some([_, _, _, _, b'.', ..]) = call.iter().next() {
-            self.count_document(turn, call);
+    fn count_costly(&mut self, turn: &Turn<'_>) {
+        if self.window.add(turn.node.machine().steps()) {
+            self.pause_until_answered();
         }
-    }
-
-    /// Counts a pending JSON command, which passes over its whole document. The reads of all other
-    /// clients wait for the pending commands, so a pipeline must not submit too many at once.
-    #[cold]
-    fn count_document(&mut self, turn: &Turn<'_>, call: Call<'_>) {
-        let state = turn.node.state();
-        let key = call.iter().nth(1).filter(|_| call.database() < DATABASES);
-        let item =
-            key.and_then(|key| state.store.item(state.metadata.db_index(call.database()), key));
-        // A large document that is not stored yet pauses the connection until it is.
-        let sent = call.iter().map(<[u8]>::len).max().filter(|len| *len >= LARGE_DOCUMENT_BYTES);
-        self.waiting_bytes += item.map_or(0, Item::value_len) / DOCUMENT_PART
-            + sent.map_or(0, |_| OUTBOX_BYTES_SOFT + 1);
     }
 
     #[inline]

@@ -31,6 +31,7 @@ mod unaware;
 mod users;
 mod values;
 mod watch;
+mod window;
 
 pub use catch_up::{CatchUp, Step};
 pub use client::ClientState;

@@ -560,6 +560,7 @@ impl RespFrontend {
             hash,
             is_timed,
             is_authorized: true,
+            is_costly: self.state.command().is_costly(),
             ..RequestOptions::default()
         };
         let emit = |response: &Response<'_>, item: Option<&Item>| {
