@@ -53,7 +53,7 @@ pub struct HostLimits {
     /// Its use of the file system of the data directory.
     #[prost(message, required, tag = 5)]
     pub data_files: FileUse,
-    /// The same for the value files.
+    /// Its use of the file system of the value files.
     #[prost(message, required, tag = 6)]
     pub value_files: FileUse,
 }

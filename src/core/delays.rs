@@ -34,7 +34,7 @@ pub struct Row {
     pub remedy: &'static str,
     /// The error of a write that has waited until its timeout.
     pub(crate) not_applied: &'static str,
-    /// The same for a forwarded write, which the leader still holds.
+    /// The error of a forwarded write that the leader still holds at its timeout.
     pub(crate) in_doubt: &'static str,
 }
 

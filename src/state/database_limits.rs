@@ -2,9 +2,19 @@
 
 use kvorum_commands::{DatabaseLimit, DatabaseLimits, Record};
 
+use crate::State;
 use crate::metadata::StateMetadata;
 use crate::settings::record;
 use crate::store::{Size, Store};
+
+impl State {
+    /// Returns the size of the database with this number.
+    #[inline]
+    #[must_use]
+    pub fn database_size(&self, number: u8, size: Size) -> u64 {
+        self.store.databases[self.metadata.db_index(number)].size(size)
+    }
+}
 
 /// The growth of a script that counts as small, such as that of a worker which takes a job.
 const SMALL_GROWTH_BYTES: u64 = 4 << 10;

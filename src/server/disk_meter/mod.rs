@@ -17,7 +17,7 @@ use files::Files;
 /// The directory of the value files within the data directory.
 pub const VALUES_DIRECTORY: &str = "values";
 
-/// The time between measurements, and the same for a file system that can fill up within it.
+/// The time between measurements. It is short on a file system that can fill up within a second.
 const INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 const SCARCE_BYTES: u64 = 1 << 30;

@@ -35,7 +35,7 @@ pub(super) fn next_record(machine: &Machine) -> Option<(String, u16)> {
 /// Whether a database would be over its limit if that counted memory.
 pub(crate) fn exceeds_in_memory(machine: &Machine, limits: &DatabaseLimits) -> bool {
     limits.iter().any(|(number, limit)| {
-        limit.bytes_max.is_some_and(|max| database_size(machine, number, Size::Memory) > max)
+        limit.bytes_max.is_some_and(|max| machine.state.database_size(number, Size::Memory) > max)
     })
 }
 
@@ -66,7 +66,7 @@ fn next_limit(machine: &Machine, number: u8, target: DatabaseLimit, size: Size) 
     let store = &machine.state.store;
     let current = store.limits.get(number).filter(|_| store.limited_size == size);
     let current = current.and_then(|it| it.bytes_max).unwrap_or(u64::MAX);
-    let used = database_size(machine, number, size);
+    let used = machine.state.database_size(number, size);
     let step = used - used / STEP_PART;
     let next = |max: u64| match step {
         _ if step <= max || current <= max => max,
@@ -75,8 +75,4 @@ fn next_limit(machine: &Machine, number: u8, target: DatabaseLimit, size: Size) 
         _ => step,
     };
     DatabaseLimit { bytes_max: target.bytes_max.map(next), ..target }
-}
-
-fn database_size(machine: &Machine, database: u8, size: Size) -> u64 {
-    machine.state.store.databases[machine.state.metadata.db_index(database)].size(size)
 }

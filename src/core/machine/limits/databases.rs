@@ -91,8 +91,7 @@ impl Gauges<'_> {
 
     #[inline]
     fn database_bytes(self, number: u8) -> u64 {
-        let state = &self.0.state;
-        state.store.databases[state.metadata.db_index(number)].size(state.store.limited_size)
+        self.0.state.database_size(number, self.0.state.store.limited_size)
     }
 
     /// Estimates the percentage of a database that its policy can evict.

@@ -141,7 +141,7 @@ fn with_policies(
     size: Size,
     limit: fn(Capacity) -> Option<u64>,
 ) -> Option<u64> {
-    let (store, metadata) = (&machine.state.store, &machine.state.metadata);
+    let store = &machine.state.store;
     if machine.config.evict != Evict::None {
         return of_cache(machine, limit);
     }
@@ -149,7 +149,7 @@ fn with_policies(
     if store.limited_size != Size::Memory || caches.peek().is_none() {
         return quorum;
     }
-    let cached: u64 = caches.map(|it| store.databases[metadata.db_index(it.0)].size(size)).sum();
+    let cached: u64 = caches.map(|it| machine.state.database_size(it.0, size)).sum();
     let all = store.databases.size(size);
     // The gauge of the floor counts real memory.
     let used = if size == Size::Floor { machine.gauges().floor_bytes() } else { all };
