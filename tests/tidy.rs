@@ -26,15 +26,16 @@ const PURE: [&str; 16] = [
 ];
 
 /// Files in those directories that the rules do not apply to: code that runs at build time or in a
-/// test, the reference count of shared values, the tables that hash clients' keys with a random
+/// test, the values that another thread may free, the tables that hash clients' keys with a random
 /// seed, a cache of a pure function, and the modules that access files and own threads.
-const EXEMPT: [&str; 13] = [
+const EXEMPT: [&str; 14] = [
     "src/collections/cpu.rs",
     "src/commands/data/hyperloglog/cache.rs",
     "src/replica/watch/index.rs",
     "src/replica/watch/watchers.rs",
     "src/commands/table/catalog.rs",
     "src/state/store/buffer.rs",
+    "src/state/store/item/document.rs",
     "src/state/zero_copy.rs",
     "src/scripting/build.rs",
     "src/storage/disk/",

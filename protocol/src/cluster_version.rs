@@ -261,6 +261,8 @@ rules! {
         administers_at_limits,
         /// Each path of a `JSON.GET` has its own limit of work.
         limits_work_by_path,
+        /// The work of a path command on a large JSON document is that of the values it reaches.
+        outlines_documents,
     }
 }
 

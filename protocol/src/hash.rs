@@ -2,7 +2,7 @@
 //! between nodes, so they must not change.
 
 /// Number of leading bytes of a value that are hashed. A lookup has already cached them.
-const SAMPLE_BYTES: usize = 16;
+pub const SAMPLE_BYTES: usize = 16;
 
 /// Odd numbers without a pattern: the first digits of pi, in hexadecimal, made odd.
 pub const PI: [u64; 4] =
@@ -27,7 +27,14 @@ fn low(number: u128) -> u64 {
 #[inline(always)]
 #[must_use]
 pub fn of_value(value: &[u8]) -> u64 {
-    of_ends(&value[..value.len().min(SAMPLE_BYTES)]) ^ (value.len() as u64).wrapping_mul(PI[3])
+    of_sample(&value[..value.len().min(SAMPLE_BYTES)], value.len())
+}
+
+/// Returns [`of_value`] for a value of `len` bytes, given its first [`SAMPLE_BYTES`].
+#[inline(always)]
+#[must_use]
+pub fn of_sample(sample: &[u8], len: usize) -> u64 {
+    of_ends(sample) ^ (len as u64).wrapping_mul(PI[3])
 }
 
 /// Hashes the first 8 bytes, the last 8 bytes and the length.

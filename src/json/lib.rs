@@ -9,9 +9,13 @@
 //! and the [`Work`] that it counts, can only change with a cluster version. That rules out JSON
 //! libraries, whose output differs between releases, and those for RFC 9535, from which the paths
 //! of Redis differ.
+//!
+//! A command on a large document runs on an [`Excerpt`], which has only the values that its path
+//! can reach. An [`Outline`] finds those without a scan, and takes the result as a [`Splice`].
 
 mod edit;
 mod number;
+mod outline;
 mod parse;
 mod path;
 mod precision;
@@ -23,8 +27,9 @@ use kvorum_protocol::limits::{
     COMBINED_BYTES_MAX, JSON_DEPTH_MAX, JSON_MATCHES_MAX, JSON_WORK_MIN, VALUE_BYTES_MAX,
 };
 pub use number::Number;
+pub use outline::{Node, OUTLINED_BYTES_MIN, Outline, Splice};
 pub use parse::{Document, put_string};
-pub use path::{Match, Path, Patterns};
+pub use path::{Excerpt, Match, Need, Path, Patterns};
 pub use precision::Precision;
 pub use print::Layout;
 pub use value::{Json, Type};
@@ -76,8 +81,8 @@ impl Work {
     const PASSES: usize = 64;
 
     /// Raises the limit for a document that the command reads.
-    pub fn allow(&mut self, document: Json<'_>) {
-        self.document_bytes += document.text().len();
+    pub fn allow(&mut self, document_bytes: usize) {
+        self.document_bytes += document_bytes;
     }
 
     /// Returns the work so far.

@@ -143,3 +143,83 @@ fn a_filter_holds_for_any_match_of_its_operands() {
         assert_eq!(found, [new, old].map(str::as_bytes));
     }
 }
+
+/// Returns a value of about `bytes` bytes.
+fn random_value(next: &mut impl FnMut(usize) -> usize, bytes: usize) -> String {
+    match next(4) {
+        _ if bytes < 8 => next(1000).to_string(),
+        0 => format!(r#""{}""#, r#"],\""#.repeat(bytes / 4)),
+        kind => {
+            let count = 1 + next(bytes / 4).min(next(300));
+            let list = random_list(next, count, bytes / count, kind == 1);
+            if kind == 1 { format!("{{{list}}}") } else { format!("[{list}]") }
+        }
+    }
+}
+
+fn random_list(
+    next: &mut impl FnMut(usize) -> usize,
+    count: usize,
+    bytes_each: usize,
+    has_names: bool,
+) -> String {
+    let member = |_| {
+        let name = if has_names { format!(r#""{}":"#, next(1 << 50)) } else { String::new() };
+        let bytes =
+            if next(count) == 0 { bytes_each * count / 2 } else { next(bytes_each / 2 + 1) };
+        name + &random_value(next, bytes)
+    };
+    Vec::from_iter((0..count).map(member)).join(",")
+}
+
+#[test]
+fn an_outline_follows_the_text_through_splices() {
+    for seed in 1..4_u64 {
+        let mut state = seed;
+        let next = &mut |end: usize| {
+            state = kvorum_protocol::hash::mix(state, 0x9e37_79b9_7f4a_7c15).wrapping_add(seed);
+            usize::try_from(state).unwrap() % end
+        };
+        let mut base = format!("{{{}}}", random_list(next, 100, 300, true)).into_bytes();
+        let (mut text, mut outline) = (base.clone(), Outline::new(&base).unwrap());
+        for _ in 0..100 {
+            let (mut route, mut plain) = (Vec::new(), Json::new(&text));
+            let mut node = outline.root(&base);
+            while let Some((at, (name, child))) = match next(4) {
+                0 => None,
+                1 => plain.members().enumerate().nth(next(plain.children().count() + 1)),
+                _ => plain.members().enumerate().max_by_key(|it| it.1.1.text().len()),
+            } && child.is_container()
+            {
+                let found = match plain.kind() {
+                    Type::Object => node.member(name.text()).unwrap(),
+                    _ => (at, node.children_from(at).next().unwrap().1),
+                };
+                assert_eq!((found.0, &*found.1.text()), (at, child.text()), "seed {seed}");
+                route.push(at);
+                (plain, node) = (child, found.1);
+            }
+            let (len, has_names) = (node.count(), plain.kind() == Type::Object);
+            assert_eq!(len, plain.children().count());
+            let start = if next(3) == 0 { len } else { next(len + 1) };
+            let end = len.min(start + [0, 1, 1, 40][next(4)]);
+            let (count, bytes) = ([0, 1, 1, 30][next(4)], [4, 60, 900, 20_000][next(4)]);
+            let list = random_list(next, count, bytes / count.max(1), has_names).into_bytes();
+            let splice = Splice { route, children: start..end, text: list, count };
+
+            let changed = splice.applied_to(Json::new(&text));
+            assert_eq!(splice.inverse(outline.root(&base)).applied_to(Json::new(&changed)), text);
+            outline.apply(&base, &splice);
+            text = changed;
+            assert!(outline.root(&base).text() == text, "seed {seed}");
+            if outline.wastes_memory() {
+                base.clone_from(&text);
+                outline.rebase();
+            }
+        }
+        let root = outline.root(&base);
+        for (at, (name, _)) in Json::new(&text).members().enumerate() {
+            assert_eq!(root.member(name.text()).map(|it| it.0), Some(at), "seed {seed}");
+        }
+    }
+}

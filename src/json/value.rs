@@ -126,13 +126,10 @@ impl<'a> Json<'a> {
     /// Returns the members of an object, or the elements of an array with empty names.
     #[inline]
     pub fn members(self) -> impl Iterator<Item = (Json<'a>, Json<'a>)> + Clone {
-        let has_names = self.kind() == Type::Object;
-        let mut rest = if self.is_container() { self.inner() } else { &[] };
-        std::iter::from_fn(move || {
-            rest.first()?;
-            let name = if has_names { take(&mut rest) } else { Json(&rest[..0]) };
-            Some((name, take(&mut rest)))
-        })
+        members_in(
+            if self.is_container() { self.inner() } else { &[] },
+            self.kind() == Type::Object,
+        )
     }
 
     /// Returns the values in an array or an object.
@@ -172,6 +169,19 @@ impl<'a> Json<'a> {
     }
 }
 
+/// Returns the members in the text between two brackets, or in a part of that.
+#[inline]
+pub(crate) fn members_in(
+    mut list: &[u8],
+    has_names: bool,
+) -> impl Iterator<Item = (Json<'_>, Json<'_>)> + Clone {
+    std::iter::from_fn(move || {
+        list.first()?;
+        let name = if has_names { take(&mut list) } else { Json(&list[..0]) };
+        Some((name, take(&mut list)))
+    })
+}
+
 /// Removes a value and the separator after it.
 #[inline(always)]
 fn take<'a>(rest: &mut &'a [u8]) -> Json<'a> {
@@ -182,7 +192,7 @@ fn take<'a>(rest: &mut &'a [u8]) -> Json<'a> {
 
 /// Returns the length of the value at the start of a text.
 #[inline(always)]
-fn value_len(text: &[u8]) -> usize {
+pub(crate) fn value_len(text: &[u8]) -> usize {
     match text.first() {
         Some(b'"') => string_end(text, 0),
         Some(b'[' | b'{') => container_len(text),

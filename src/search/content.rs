@@ -26,7 +26,7 @@ pub enum Datum<'a> {
 impl<'a> Content<'a> {
     pub fn new(value: CollectionRef<'a>) -> Content<'a> {
         let mut content = Content { value, work: Work::default() };
-        content.json().inspect(|json| content.work.allow(*json));
+        content.json().inspect(|json| content.work.allow(json.text().len()));
         content
     }
 

@@ -263,6 +263,10 @@ impl KeyspaceMut for DryRun<'_> {
         self.change();
     }
 
+    fn draft_splice(&mut self, _: &[u8], _: &kvorum_json::Splice) {
+        self.change();
+    }
+
     fn is_dry_run(&self) -> bool {
         true
     }

@@ -159,13 +159,14 @@ fn other_clients_are_served_during_a_pipeline_of_slow_commands() {
     let members = String::from_iter((0..1000).map(|it| format!(" {it} {it}")));
     assert_eq!(ask(&mut writer, &format!("ZADD z{members}")), ":1000");
     for slow in [
-        "JSON.NUMINCRBY d $.n 1",
+        "JSON.NUMINCRBY d $.list[:500] 1",
         "ZUNIONSTORE copy 1 z",
         "EVAL redis.call('ZRANGE','z',0,-1);redis.call('INCR','n') 0",
     ] {
         until(&format!("a read sees a part of the pipeline of {slow}"), || {
             std::thread::scope(|scope| {
-                let (lines, writer) = ([slow, "INCR count"].repeat(200), &mut writer);
+                let lines = [slow, "INCR count"].repeat(200);
+                let mut writer = Resp::connect(server.address());
                 let running = scope.spawn(move || writer.pipeline(&lines));
                 let mut is_partial = false;
                 while !running.is_finished() {

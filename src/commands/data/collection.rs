@@ -13,12 +13,13 @@ use crate::keyspace::{Keyspace, KeyspaceMut, Value};
 /// The work of visiting one element, in bytes that could be copied in the same time.
 const ELEMENT_WORK: usize = 64;
 
-/// Returns the collection at `key`, or `None` if the key is absent.
+/// Returns the collection at `key`, or `None` if the key is absent. A large JSON document is not
+/// assembled only to be refused.
 pub(crate) fn find<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Option<CollectionRef<'k>>> {
-    match keys.find(key).map(|found| found.value.get()) {
+    let Some(found) = keys.find(key) else { return Ok(None) };
+    match found.value.large_document().is_none().then(|| found.value.get()) {
         Some(Value::Collection(collection)) => Ok(Some(collection)),
-        Some(Value::String(_)) => Err(CommandError::WrongType),
-        None => Ok(None),
+        _ => Err(CommandError::WrongType),
     }
 }
 

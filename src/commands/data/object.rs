@@ -5,7 +5,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::keys::READ;
 use crate::command_error::CommandError;
-use crate::keyspace::{KeyUsage, Keyspace, Value};
+use crate::keyspace::{KeyUsage, Keyspace, LazyValue, Value};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{About, Answered, CommandSpec, Handler, KEY, help, row};
@@ -56,10 +56,10 @@ fn about<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-    report: impl FnOnce(Value<'_>, &mut Reply<'_>) -> Answered<'a>,
+    report: impl FnOnce(LazyValue<'_>, &mut Reply<'_>) -> Answered<'a>,
 ) -> Answered<'a> {
     match keys.find(args.get(2)) {
-        Some(found) => report(found.value.get(), reply),
+        Some(found) => report(found.value, reply),
         None => {
             reply.null();
             Ok(())
@@ -69,11 +69,11 @@ fn about<'a>(
 
 fn encoding<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     about(args, keys, reply, |value, reply| {
-        reply.bulk(match value {
-            Value::Collection(collection) => collection.encoding().as_bytes(),
-            Value::String(value) if integer(value).is_ok() => b"int",
-            Value::String(value) if value.len() <= EMBEDDED_BYTES_MAX => b"embstr",
-            Value::String(_) => b"raw",
+        reply.bulk(match value.large_document().is_none().then(|| value.get()) {
+            Some(Value::Collection(collection)) => collection.encoding().as_bytes(),
+            Some(Value::String(value)) if integer(value).is_ok() => b"int",
+            Some(Value::String(value)) if value.len() <= EMBEDDED_BYTES_MAX => b"embstr",
+            _ => b"raw",
         });
         Ok(())
     })

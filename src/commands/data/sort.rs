@@ -247,7 +247,8 @@ impl<'k> Sorter<'k> {
                     self.key.extend(prefix.iter().chain(element).chain(suffix));
                     self.keys.find(&self.key)
                 });
-                let value = found.flatten().and_then(|found| match (found.value.get(), field) {
+                let found = found.flatten().filter(|it| it.value.large_document().is_none());
+                let value = found.and_then(|found| match (found.value.get(), field) {
                     (Value::Collection(found), Some(field)) => {
                         Some(found.hash()?.get(field)?.value)
                     }

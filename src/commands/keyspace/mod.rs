@@ -15,6 +15,7 @@ use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, Kind};
+pub use kvorum_json::Splice;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::shards::{Map, SlotUsage, StepError};
@@ -296,6 +297,18 @@ pub trait KeyspaceMut: Keyspace {
     /// `change` must not replace a large collection with a packed one; [`put`](Self::put) can.
     /// It gets the collection that [`find`](Keyspace::find) has returned, or a clone of it.
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection));
+
+    /// Changes a [large JSON document](LazyValue::large_document), like [`update`](Self::update).
+    fn splice(&mut self, key: &[u8], splice: &Splice) {
+        self.update(key, Kind::Json, &mut |document| {
+            if let Collection::Packed(_, text) = document {
+                *text = splice.applied_to(kvorum_json::Json::new(text));
+            }
+        });
+    }
+
+    /// Like [`splice`](Self::splice), for a tentative change such as a [draft](Self::draft).
+    fn draft_splice(&mut self, _key: &[u8], _splice: &Splice) {}
 
     /// Stores a collection, which must not be empty, in place of any value.
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>);

@@ -40,6 +40,10 @@ impl ColdValue for TransientValue<'_> {
         self.cold.large_bytes()
     }
 
+    fn document(&self) -> kvorum_json::Node<'_> {
+        self.cold.document()
+    }
+
     fn load(&self) -> Value<'_> {
         match self.copy.get_or_init(|| self.cold.copy_if_excessive()) {
             Some(copy) => Value::Collection(CollectionRef::Large(copy)),

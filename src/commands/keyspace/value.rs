@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use kvorum_collections::{Collection, CollectionRef, Kind, Large};
+use kvorum_json::{Node, OUTLINED_BYTES_MIN};
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
 use super::{COLD_COLLECTION_BYTES_MAX, COLD_VALUE_BYTES_MIN, KeyspaceMut};
@@ -86,6 +87,9 @@ pub trait ColdValue: std::fmt::Debug {
     /// Returns the value, and waits for the disk if it was not fetched ahead.
     fn load(&self) -> Value<'_>;
 
+    /// Returns the root of a JSON document, through its outline if it can have one.
+    fn document(&self) -> Node<'_>;
+
     /// Reads a large collection without keeping it, if this turn has loaded too many values.
     fn copy_if_excessive(&self) -> Option<Large> {
         None
@@ -97,7 +101,7 @@ pub trait ColdValue: std::fmt::Debug {
 pub enum LazyValue<'a> {
     /// It is in memory.
     Resident(Value<'a>),
-    /// It may be on the disk.
+    /// It may be on the disk, or is a large JSON document whose text may have to be assembled.
     Cold(&'a dyn ColdValue),
 }
 
@@ -110,6 +114,15 @@ impl<'a> LazyValue<'a> {
             LazyValue::Resident(value) => value,
             LazyValue::Cold(value) => value.load(),
         }
+    }
+
+    /// Returns the value if it is a stored JSON document that is large enough for an outline. The
+    /// result is the same on all nodes.
+    #[inline]
+    #[must_use]
+    pub fn large_document(self) -> Option<&'a dyn ColdValue> {
+        let LazyValue::Cold(value) = self else { return None };
+        matches!(value.describe(), (Some(Kind::Json), OUTLINED_BYTES_MIN..)).then_some(value)
     }
 
     /// Returns the bytes of a string, or `None` for a collection.

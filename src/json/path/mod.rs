@@ -1,8 +1,10 @@
 //! The paths of Redis: JSONPath such as `$.a[0]`, and *legacy* paths such as `.a[0]` or `a[0]`.
 
+mod excerpt;
 mod parse;
 mod select;
 
+pub use excerpt::{Excerpt, Need};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{JSON_DEPTH_MAX, JSON_MATCHES_MAX};
 
@@ -15,6 +17,8 @@ use crate::{Error, Result, Work};
 pub struct Path {
     steps: Vec<Step>,
     has_dollar: bool,
+    /// The levels of the document around the [`Excerpt`] to which it applies.
+    depth: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -122,7 +126,7 @@ impl Path {
         work: &mut Work,
         patterns: Patterns<'_>,
     ) -> Result<Vec<Match<'a>>> {
-        let root = Match { name: Json::new(&root.text()[..0]), value: root, depth: 0 };
+        let root = Match { name: Json::new(&root.text()[..0]), value: root, depth: self.depth };
         let mut matches = Vec::new();
         let filters_on_any_match = rules.filters_on_any_match;
         let mut selector = select::Selector { root, work, patterns, filters_on_any_match };

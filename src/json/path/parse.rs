@@ -30,7 +30,7 @@ impl Path {
         let has_dollar = matches!(text, b"$" | [b'$', b'.' | b'[', ..]);
         let mut parser = Parser { text, at: has_dollar.into(), depth: 0, outer_steps: 0 };
         let first = match text {
-            b"." | b"$" => return Ok(Path { steps: Vec::new(), has_dollar }),
+            b"." | b"$" => return Ok(Path { steps: Vec::new(), has_dollar, depth: 0 }),
             _ if text.len() > JSON_PATH_BYTES_MAX => return parser.fail("over 65536 bytes"),
             _ if str::from_utf8(text).is_err() => return parser.fail("invalid UTF-8"),
             _ if has_dollar || text.starts_with(b".") => Vec::new(),
@@ -38,7 +38,7 @@ impl Path {
         };
         let steps = parser.steps(first)?;
         match parser.rest() {
-            [] => Ok(Path { steps, has_dollar }),
+            [] => Ok(Path { steps, has_dollar, depth: 0 }),
             _ => parser.fail("expected `.` or `[`"),
         }
     }

@@ -32,6 +32,12 @@ impl<'o> Values<'o> {
     }
 }
 
+/// Resolves a negative index. As in Redis, one before the start selects the first element.
+pub(super) fn position(index: i64, count: impl FnOnce() -> usize) -> usize {
+    let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
+    if index >= 0 { distance } else { count().saturating_sub(distance) }
+}
+
 impl<'a> Selector<'a, '_> {
     pub fn walk(&mut self, steps: &[Step], at: Match<'a>, emit: Emit<'_, 'a>) -> Result {
         self.work.spend(0)?;
@@ -80,14 +86,11 @@ impl<'a> Selector<'a, '_> {
         self.work.spend(0)
     }
 
-    /// Resolves a negative index. As in Redis, one before the start selects the first element.
     fn position(&mut self, index: i64, array: Json<'_>) -> Result<usize> {
-        let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
-        if index >= 0 {
-            return Ok(distance);
+        if index < 0 {
+            self.work.spend(array.text().len())?;
         }
-        self.work.spend(array.text().len())?;
-        Ok(array.children().count().saturating_sub(distance))
+        Ok(position(index, || array.children().count()))
     }
 
     fn holds(&mut self, filter: &Filter, at: Match<'a>) -> Result<bool> {

@@ -31,7 +31,7 @@ impl WriteOverlay<'_> {
         {
             match change.as_ref().map(|it| &it.content) {
                 Some(Content::Draft(draft)) => {
-                    added += draft.growth();
+                    (added, replaced) = (added + draft.len, replaced + draft.committed_len);
                     continue;
                 }
                 Some(Content::Owned(value)) => {
@@ -50,7 +50,7 @@ impl WriteOverlay<'_> {
             let databases = (0..self.used.get()).zip(self.changed.iter());
             let all = databases.flat_map(|(number, it)| it.iter().map(move |it| (number, it)));
             all.filter_map(|(number, (key, change))| match change.as_ref().map(|it| &it.content) {
-                // A draft is a long string, before and after.
+                // A draft can be cold, before and after.
                 Some(Content::Draft(_)) => None,
                 Some(Content::Owned(value)) => Some((number, key, Some(value.as_ref()))),
                 None => Some((number, key, None)),

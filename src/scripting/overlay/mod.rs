@@ -17,6 +17,7 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_commands::keyspace::{
     self, Attributes, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, ShardGroup, SharedString,
+    Splice,
 };
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::hash::mix;
@@ -192,7 +193,7 @@ impl<'a> WriteOverlay<'a> {
                     return;
                 };
                 let mut value = match content {
-                    Content::Draft(draft) => return draft.commit(*state, key, deadline),
+                    Content::Draft(draft) => return draft.commit(*state, key, deadline, is_update),
                     Content::Owned(value) => value,
                 };
                 match &mut value {
@@ -278,24 +279,25 @@ impl<'a> WriteOverlay<'a> {
         }
         let (Found { value, created, deadline, .. }, attributes) =
             self.state.find_with_attributes(key)?;
-        let value = value.get();
-        let content = match value {
-            keyspace::Value::String(bytes)
-            | keyspace::Value::Collection(CollectionRef::Packed(Kind::Bloom, bytes))
-                if bytes.len() >= DRAFT_BYTES_MIN =>
-            {
-                Content::Draft(Draft::new(bytes.len()))
-            }
-            keyspace::Value::String(bytes) => {
+        let size = value.size();
+        let is_document = value.large_document().is_some()
+            && Rules::of(self.cluster_version()).outlines_documents;
+        let content = match (!is_document).then(|| value.get()) {
+            None => Content::Draft(Draft::new(size, true)),
+            Some(
+                keyspace::Value::String(bytes)
+                | keyspace::Value::Collection(CollectionRef::Packed(Kind::Bloom, bytes)),
+            ) if bytes.len() >= DRAFT_BYTES_MIN => Content::Draft(Draft::new(size, false)),
+            Some(keyspace::Value::String(bytes)) => {
                 Content::Owned(OwnedValue::String(self.spares.copy(bytes)))
             }
-            keyspace::Value::Collection(CollectionRef::Packed(kind, bytes)) => {
+            Some(keyspace::Value::Collection(CollectionRef::Packed(kind, bytes))) => {
                 let packed = Collection::Packed(kind, self.spares.copy(bytes));
                 Content::Owned(OwnedValue::Collection(packed))
             }
-            keyspace::Value::Collection(_) => Content::Owned(value.to_owned()),
+            Some(value) => Content::Owned(value.to_owned()),
         };
-        let bytes = content.effort(value.size());
+        let bytes = content.effort(size);
         let change = Some((content, bytes, deadline, attributes));
         Some(self.change(key, (None, Some((created, deadline))), change))
     }
@@ -456,6 +458,14 @@ impl KeyspaceMut for WriteOverlay<'_> {
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
         let empty = |buffer| OwnedValue::Collection(Collection::Packed(kind, buffer));
         let (slot, is_copied) = self.edit(key, empty);
+        if let Some(Value { content: content @ Content::Draft(_), bytes, .. }) =
+            self.changed[self.db_index()].at(slot)
+        {
+            let copied = content.detach(self.state.writer(), key);
+            *bytes += copied;
+            self.effort.update(|effort| effort + copied);
+            self.hold(copied, 0);
+        }
         let Some(Value { content: Content::Owned(value), bytes, is_update, .. }) =
             self.pending().at(slot)
         else {
@@ -472,6 +482,19 @@ impl KeyspaceMut for WriteOverlay<'_> {
         if is_empty {
             self.remove(key);
         }
+    }
+
+    fn splice(&mut self, key: &[u8], splice: &Splice) {
+        let (slot, is_copied) = self.edit(key, OwnedValue::String);
+        let change = self.changed[self.db_index()].at(slot);
+        let Some(Value { content: Content::Draft(draft), bytes, is_update, .. }) = change else {
+            panic!("only a document of the state has an outline")
+        };
+        *is_update |= is_copied;
+        let held = draft.splice(self.state.writer(), key, splice);
+        *bytes += held;
+        self.effort.update(|effort| effort + held);
+        self.hold(held, 0);
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {

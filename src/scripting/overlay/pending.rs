@@ -36,18 +36,29 @@ pub(super) struct Value {
 
 pub(super) enum Content {
     Owned(OwnedValue),
-    /// The string or the Bloom filter that the state has under the same key.
+    /// The string, the Bloom filter or the document that the state has under the same key.
     Draft(Box<Draft>),
 }
 
 impl Content {
     /// Returns the work that is charged for recording a value of this size. A large collection is
-    /// moved or shared, and the command that built it was charged.
+    /// moved or shared, and the command that built it was charged. A document is never copied.
     pub(super) fn effort(&self, bytes: usize) -> usize {
         match self {
             Content::Owned(OwnedValue::Collection(Collection::Large(_))) => 0,
+            Content::Draft(draft) if draft.is_document() => 0,
             _ => bytes,
         }
+    }
+
+    /// Replaces a draft by a copy of its value, and returns the size of that copy.
+    pub(super) fn detach(&mut self, state: &mut dyn KeyspaceMut, key: &[u8]) -> usize {
+        let Content::Draft(draft) = self else { return 0 };
+        let copy = state.find(key).expect("a draft is in the state").value.get().to_owned();
+        draft.revert(state, key);
+        let bytes = copy.as_ref().size();
+        *self = Content::Owned(copy);
+        bytes
     }
 
     /// Overwrites the bytes from offset `at`, padding it with zeros as needed.
@@ -58,26 +69,23 @@ impl Content {
         at: usize,
         bytes: &[u8],
     ) {
-        let copy = match self {
+        match self {
             Content::Owned(
                 OwnedValue::String(own) | OwnedValue::Collection(Collection::Packed(_, own)),
             ) => {
                 own.resize(own.len().max(at + bytes.len()), 0);
                 return own[at..][..bytes.len()].copy_from_slice(bytes);
             }
-            Content::Owned(value) => OwnedValue::String(value.as_ref().bytes().to_vec()),
+            Content::Owned(value) => *value = OwnedValue::String(value.as_ref().bytes().to_vec()),
             // A dry run has no draft, and a copy would cost as much as the value is long.
             Content::Draft(_) if state.is_dry_run() => return state.patch(key, at, bytes),
             Content::Draft(draft) => {
                 if draft.patch(state, key, at, bytes) {
                     return;
                 }
-                let copy = state.find(key).expect("a draft is in the state").value.get().to_owned();
-                draft.revert(state, key);
-                copy
+                self.detach(state, key);
             }
-        };
-        *self = Content::Owned(copy);
+        }
         self.patch(state, key, at, bytes);
     }
 }

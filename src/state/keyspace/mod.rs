@@ -19,6 +19,7 @@ use kvorum_commands::keyspace::{
     Library, Script, ShardGroup, SharedString, Target,
 };
 use kvorum_commands::{HELD_HASH_SUFFIX, IMPORT_RECORD};
+use kvorum_json::Splice;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::{DATABASES, SETTINGS};
 use kvorum_protocol::shards::StepError;
@@ -486,6 +487,20 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
             exists = store.update_collection(hash, version, (db_index, key), kind, change);
         });
         self.note_collection(key, kind, exists);
+    }
+
+    fn splice(&mut self, key: &[u8], splice: &Splice) {
+        let hash = self.hash(key);
+        self.store.note_use(hash, self.db_index());
+        self.write(key, |store, version, db_index| {
+            crate::store::splice(store, hash, version, (db_index, key), splice);
+        });
+        self.note_collection(key, Kind::Json, true);
+    }
+
+    fn draft_splice(&mut self, key: &[u8], splice: &Splice) {
+        let (hash, db_index) = (self.hash(key), self.db_index());
+        crate::store::draft_splice(self.store, hash, (db_index, key), splice);
     }
 
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {

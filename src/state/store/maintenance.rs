@@ -4,6 +4,7 @@ use kvorum_collections::{RELOCATED_BYTES_MAX, Relocation};
 
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
 use super::item::Item;
+use super::item::document::{self, Assembled};
 use super::table::{Former, empty_buckets};
 use super::{BUCKETS, Bucket, Store};
 
@@ -28,6 +29,8 @@ pub struct Maintenance {
     defragmenting: Option<usize>,
     /// The large collections that the pass has not moved completely: database, key and progress.
     relocating: Vec<(u8, Box<[u8]>, Relocation)>,
+    /// It exists from the first change of a large JSON document on.
+    pub(super) assembled: Option<Assembled>,
     /// The secret to switch to once the snapshot walk ends.
     pub(super) next_secret: Option<HashSecret>,
 }
@@ -72,7 +75,9 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn needs_maintenance(&self) -> bool {
-        self.table_needs_maintenance() || !self.discarded.is_empty()
+        self.table_needs_maintenance()
+            || !self.discarded.is_empty()
+            || self.maintenance.assembled.as_ref().is_some_and(|it| !it.names().is_empty())
     }
 
     #[inline]
@@ -89,6 +94,11 @@ impl Store {
     /// or swept during a snapshot walk, which relies on unvisited items staying in place.
     pub fn do_maintenance(&mut self) {
         self.discarded.free_slice();
+        let assembled = self.maintenance.assembled.as_ref();
+        for (database, key) in assembled.map_or(Vec::new(), |it| std::mem::take(&mut *it.names())) {
+            let item = self.table.find_mut(self.table.hash_in(database, &key), database, &key);
+            item.into_iter().for_each(document::free_former_text);
+        }
         let mut items = 0;
         while items < ITEMS_SOFT && self.table_needs_maintenance() {
             if !self.table.is_settled() {
@@ -125,9 +135,14 @@ impl Store {
         self.maintenance.defragmenting = bucket_after(bucket);
         let mut work = self.table.buckets[bucket].len();
         self.table.buckets[bucket].iter().for_each(Item::prefetch);
-        for item in self.table.buckets[bucket].iter_mut().filter(|it| !it.is_cold()) {
-            let len = item.value().len();
-            if len > RELOCATED_BYTES_MAX {
+        for item in self.table.buckets[bucket].iter_mut() {
+            let len = item.value_len();
+            // The memory of an outline is not counted, so it may be the reason for this pass.
+            if document::age_outline(item) {
+                work += len / ITEM_BYTES;
+                continue;
+            }
+            if item.is_cold() || len > RELOCATED_BYTES_MAX {
                 continue;
             }
             work += len / ITEM_BYTES;

@@ -40,6 +40,7 @@ pub use slots::{SlotState, Slots, slot_of};
 pub use table::{BUCKETS, Table};
 pub use usage::{Eviction, Measure, Usage};
 pub use walk::{Body, ColdItems, WalkSlice};
+pub(crate) use writes::{draft_splice, splice};
 
 use bucket::Bucket;
 use journal::Journal;

@@ -2,13 +2,14 @@
 //! same.
 
 use kvorum_collections::{Collection, CollectionRef, Kind, Large};
+use kvorum_json::{OUTLINED_BYTES_MIN, Splice};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::census::Count;
 use super::databases::memory_of;
 use super::hasher::KeyHash;
-use super::item::Footprint;
+use super::item::{Footprint, document};
 use super::{Buffer, Fields, Item, PackedAttributes, Store};
 use crate::digest;
 
@@ -403,4 +404,36 @@ impl Store {
             item.map(|item| self.insert(hash, item)).is_some()
         })
     }
+}
+
+/// Changes a large JSON document, which keeps its deadline and its lease.
+pub(crate) fn splice(
+    store: &mut Store,
+    hash: KeyHash,
+    version: LogIndex,
+    name: (u8, &[u8]),
+    splice: &Splice,
+) {
+    let assembled = store.maintenance.assembled.get_or_insert_default().clone();
+    store.modify(hash, version, name, |item, fields, _| {
+        fields.lease = item.lease();
+        document::splice(item, splice, &assembled);
+        if item.value_len() < OUTLINED_BYTES_MIN {
+            *item = Item::new(item.version(), &item.fields(), item.key(), item.value());
+        }
+    });
+}
+
+/// Like [`splice`], without recording a change. The caller must undo it before any other write.
+pub(crate) fn draft_splice(
+    store: &mut Store,
+    hash: KeyHash,
+    (database, key): (u8, &[u8]),
+    splice: &Splice,
+) {
+    if let Some((before, item)) = store.table.remove_from_former(database, key) {
+        store.move_item(before, item);
+    }
+    let item = store.table.find_mut(hash, database, key).expect("the script has found it");
+    document::splice(item, splice, store.maintenance.assembled.get_or_insert_default());
 }

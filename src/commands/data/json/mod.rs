@@ -6,20 +6,20 @@
 
 mod read;
 mod rows;
+mod target;
 mod update;
 mod write;
 
-use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_json::{Document, Edits, Error, Json, Match, Path, Work};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 pub(crate) use rows::ROWS;
+use target::{Change, Stored, Target};
 
-use super::collection::{self, charge};
+use super::collection::charge;
 use super::regex::Cache;
 use crate::command_error::{Checked, CommandError};
-use crate::keyspace::{Keyspace, KeyspaceMut};
 
 /// The work of scanning a byte, in bytes that could be copied in the same time.
 const SCAN_WORK: usize = 8;
@@ -149,22 +149,9 @@ impl Call<'_, '_> {
         charge(self.reply, 0, new.saturating_mul(SCAN_WORK))
     }
 
-    /// Returns the document at a key.
-    #[inline]
-    fn find<'k>(&mut self, keys: &'k dyn Keyspace, key: &[u8]) -> Outcome<Option<Json<'k>>> {
-        match collection::find(keys, key) {
-            Ok(None) => Ok(None),
-            Ok(Some(CollectionRef::Packed(Kind::Json, text))) => {
-                self.work.allow(Json::new(text));
-                Ok(Some(Json::new(text)))
-            }
-            _ => Err(OTHER_TYPE.into()),
-        }
-    }
-
     fn parse(&mut self, text: &[u8]) -> Outcome<Document> {
         charge(self.reply, 0, text.len() * SCAN_WORK)?;
-        Ok(Document::parse(text).inspect(|parsed| self.work.allow(parsed.json()))?)
+        Ok(Document::parse(text).inspect(|parsed| self.work.allow(parsed.text.len()))?)
     }
 
     /// Returns the matches, and counts one pass over each.
@@ -195,13 +182,5 @@ impl Call<'_, '_> {
         self.work.spend(text.len() / SCAN_WORK)?;
         self.charge()?;
         Ok((Some(text), count))
-    }
-}
-
-/// Replaces the text of a document, which keeps its TTL and its lease.
-fn store(keys: &mut dyn KeyspaceMut, key: &[u8], text: Option<Vec<u8>>, event: &'static str) {
-    if let Some(text) = text {
-        let new = Collection::Packed(Kind::Json, text);
-        collection::update(keys, key, Kind::Json, event, |document| *document = new);
     }
 }

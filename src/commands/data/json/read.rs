@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use kvorum_json::{Json, Layout, Number, Type, put_string};
+use kvorum_json::{Json, Layout, Need, Number, Type, put_string};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{
-    Call, Failure, NO_KEY, Outcome, Query, SCAN_WORK, clamp, integer, missing, wrong_type,
+    Call, Failure, NO_KEY, Outcome, Query, SCAN_WORK, Stored, clamp, integer, missing, wrong_type,
 };
 use crate::command_error::CommandError::{ReplyTooLarge, WrongArity};
 use crate::data::collection::put_element;
@@ -26,18 +26,19 @@ impl Call<'_, '_> {
     fn text_of<'d>(
         &mut self,
         query: &Query<'_>,
-        document: Json<'d>,
+        document: Stored<'d>,
         lists: bool,
     ) -> Outcome<Option<Cow<'d, [u8]>>> {
         if query.path.is_root() {
-            let text = document.text();
+            let text = document.json().text();
             self.work.spend(text.len() / SCAN_WORK)?;
             return Ok(Some(if lists { [b"[", text, b"]"].concat().into() } else { text.into() }));
         }
-        let matches = self.select(&query.path, document)?;
+        let target = self.target(document, &query.path, Need::Value)?;
+        let matches = self.matches(&target)?;
         let mut texts = matches.iter().map(|found| found.value.text());
         if !lists {
-            return Ok(texts.next().map(Cow::from));
+            return Ok(texts.next().map(|text| text.to_vec().into()));
         }
         let len = 2 + texts.clone().map(|text| 1 + text.len()).sum::<usize>();
         let mut list = Vec::with_capacity(
@@ -54,14 +55,14 @@ impl Call<'_, '_> {
     }
 
     /// Returns an object with the result of each path.
-    fn text_of_all(&mut self, paths: &[&[u8]], document: Json<'_>) -> Outcome<Vec<u8>> {
+    fn text_of_all(&mut self, paths: &[&[u8]], document: Stored<'_>) -> Outcome<Vec<u8>> {
         let (mut text, mut seen, mut lists) = (Vec::new(), BTreeSet::new(), false);
         for path in paths {
             lists |= !Query::parse(path)?.path.is_legacy();
         }
         for path in paths.iter().filter(|path| seen.insert(**path)) {
             if Rules::of(self.reply.cluster_version).limits_work_by_path {
-                self.work.allow(document);
+                self.work.allow(document.text_len());
             }
             let value = self.text_of(&Query::parse(path)?, document, lists)?;
             text.push(if text.is_empty() { b'{' } else { b',' });
@@ -76,31 +77,44 @@ impl Call<'_, '_> {
         Ok(text)
     }
 
-    /// Replies with `put` for the matches, or with null where it returns false. For a legacy path,
-    /// `error` gets the first match if that is unsuitable, or none, and returns `None` for null.
+    /// Replies with `put` for the matches, or with null where it returns false. `put` also gets the
+    /// number of children that the text of a match leaves out. For a legacy path, `error` gets the
+    /// first match if that is unsuitable, or none, and returns `None` for null.
     fn inspect(
         &mut self,
-        (query, document): (&Query<'_>, Json<'_>),
+        (query, document): (&Query<'_>, Stored<'_>),
+        need: Need<'_>,
         error: &dyn Fn(Option<Json<'_>>) -> Option<Failure>,
-        put: &dyn Fn(&mut Self, Json<'_>) -> Outcome<bool>,
+        put: &dyn Fn(&mut Self, Json<'_>, usize) -> Outcome<bool>,
     ) -> Outcome {
-        let matches = self.select(&query.path, document)?;
+        let target = self.target(document, &query.path, need)?;
+        let (matches, omitted) = (self.matches(&target)?, target.omitted().iter().sum());
         if query.path.is_legacy() {
             return match matches.first().map(|first| first.value) {
-                Some(value) if put(self, value)? => Ok(()),
+                Some(value) if put(self, value, omitted)? => Ok(()),
                 first => error(first).map_or_else(|| self.null(), Err),
             };
         }
         self.reply.array(matches.len());
-        matches.iter().try_for_each(|found| match put(self, found.value)? {
+        matches.iter().try_for_each(|found| match put(self, found.value, omitted)? {
             true => self.check_reply(),
             false => self.null(),
         })
     }
 
-    /// Replies with the length of a value, if it has this type.
-    fn put_len(&mut self, value: Json<'_>, kind: Type) -> Outcome<bool> {
-        Ok((value.kind() == kind).then(|| self.reply.unsigned(len_of(value) as u64)).is_some())
+    /// Replies with the lengths of the matches of one type.
+    fn put_lengths(
+        &mut self,
+        (query, document): (&Query<'_>, Stored<'_>),
+        kind: Type,
+        error: &dyn Fn(Option<Json<'_>>) -> Option<Failure>,
+    ) -> Outcome {
+        self.inspect((query, document), Need::COUNT, error, &|call, value, omitted| {
+            if value.kind() == kind {
+                call.reply.unsigned((len_of(value) + omitted) as u64);
+            }
+            Ok(value.kind() == kind)
+        })
     }
 
     /// Replies to a command on a key that does not exist.
@@ -197,9 +211,11 @@ pub(super) fn kind(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keys
     call.reply.array(1);
     let start = call.reply.out.len();
     match document {
-        Some(document) => call.inspect((&query, document), &|_| None, &|call, value| {
-            Ok(put_element(call.reply, value.type_name().as_bytes()).map(|()| true)?)
-        })?,
+        Some(document) => {
+            call.inspect((&query, document), Need::COUNT, &|_| None, &|call, value, _| {
+                Ok(put_element(call.reply, value.type_name().as_bytes()).map(|()| true)?)
+            })?
+        }
         None => call.reply.null(),
     }
     call.reply.out.extend_from_within(start..);
@@ -211,11 +227,9 @@ pub(super) fn strlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Ke
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, NO_KEY.into());
     };
-    call.inspect(
-        (query, document),
-        &|first| Some(first.map_or_else(|| query.missing(""), |it| wrong_type("string", it))),
-        &|call, value| call.put_len(value, Type::String),
-    )
+    call.put_lengths((query, document), Type::String, &|first| {
+        Some(first.map_or_else(|| query.missing(""), |it| wrong_type("string", it)))
+    })
 }
 
 pub(super) fn arrlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
@@ -223,11 +237,9 @@ pub(super) fn arrlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Ke
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, NO_KEY.into());
     };
-    call.inspect(
-        (query, document),
-        &|first| Some(missing(query.text, first.map_or("", |_| " or not an array"))),
-        &|call, value| call.put_len(value, Type::Array),
-    )
+    call.put_lengths((query, document), Type::Array, &|first| {
+        Some(missing(query.text, first.map_or("", |_| " or not an array")))
+    })
 }
 
 pub(super) fn objlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
@@ -235,11 +247,9 @@ pub(super) fn objlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Ke
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, query.missing(" or not an object"));
     };
-    call.inspect(
-        (query, document),
-        &|first| first.map(|it| wrong_type("object", it)),
-        &|call, it| call.put_len(it, Type::Object),
-    )
+    call.put_lengths((query, document), Type::Object, &|first| {
+        first.map(|it| wrong_type("object", it))
+    })
 }
 
 pub(super) fn objkeys(
@@ -252,7 +262,7 @@ pub(super) fn objkeys(
         return call.no_key(query, NO_KEY.into());
     };
     let error = |first: Option<Json<'_>>| first.map(|_| query.missing(" or not an object"));
-    call.inspect((query, document), &error, &|call, value| {
+    call.inspect((query, document), Need::Value, &error, &|call, value, _| {
         if value.kind() == Type::Object {
             call.reply.array(len_of(value));
             value.members().try_for_each(|(name, _)| call.put_resp(name))?;
@@ -264,7 +274,7 @@ pub(super) fn objkeys(
 pub(super) fn resp(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
     let query = &Query::at(args, 2)?;
     let Some(document) = call.find(keys, args.get(1))? else { return call.null() };
-    call.inspect((query, document), &|_| Some(query.missing("")), &|call, value| {
+    call.inspect((query, document), Need::Value, &|_| Some(query.missing("")), &|call, value, _| {
         call.put_resp(value).map(|()| true)
     })
 }
@@ -279,7 +289,7 @@ pub(super) fn memory(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Ke
         }
         return Ok(());
     };
-    call.inspect((query, document), &|_| Some(query.missing("")), &|call, value| {
+    call.inspect((query, document), Need::Value, &|_| Some(query.missing("")), &|call, value, _| {
         call.reply.unsigned(value.text().len() as u64);
         Ok(true)
     })
@@ -298,7 +308,7 @@ pub(super) fn arrindex(
     let error = |first: Option<Json<'_>>| {
         Some(first.map_or_else(|| query.missing(""), |it| wrong_type("array", it)))
     };
-    call.inspect((query, document), &error, &|call, array| {
+    call.inspect((query, document), Need::Value, &error, &|call, array, _| {
         if array.kind() != Type::Array {
             return Ok(false);
         }

@@ -23,7 +23,7 @@ const READ: About = About {
     keys: &[KeySpec::one(1, KeyUse::Read)],
     since: "8.0.0",
     group: "json",
-    complexity: "O(N) where N is the size of the document",
+    complexity: "O(N) where N is the size of the values that the path reaches",
     arguments: &[KEY, optional(PATH)],
     cluster_version: RELEASE_0_1_4,
     ..ABOUT

@@ -1,12 +1,13 @@
 //! The commands that change booleans, numbers, strings and arrays.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use kvorum_json::{Document, Edits, Json, Match, Number, Type};
+use kvorum_json::{Document, Edits, Json, Match, Need, Number, Type};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::read::{len_of, put_number};
-use super::{Call, Failure, NO_KEY, Outcome, Query, clamp, integer, missing, store, wrong_type};
+use super::{Call, Failure, NO_KEY, Outcome, Query, clamp, integer, missing, wrong_type};
 use crate::data::collection::put_element;
 use crate::keyspace::KeyspaceMut;
 
@@ -28,15 +29,24 @@ struct Update<'a> {
     event: &'static str,
     kind: Type,
     query: &'a Query<'a>,
+    need: Need<'a>,
     /// Returns the error for a legacy path without such a match.
     error: fn(&Query<'_>) -> Failure,
 }
 
-type Change<'c> = &'c dyn for<'d> Fn(&mut Edits<'d>, Match<'d>) -> Outcome<Changed<'d>>;
+/// Changes a match. It also gets the numbers of children that are left out before and after its
+/// text.
+type Change<'c> = &'c dyn for<'d> Fn(&mut Edits<'d>, Match<'d>, [usize; 2]) -> Outcome<Changed<'d>>;
 
 impl<'a> Update<'a> {
-    fn of_arrays(event: &'static str, query: &'a Query<'a>) -> Update<'a> {
-        Update { event, kind: Type::Array, query, error: |query| query.missing(NO_ARRAY) }
+    /// `elements` returns those that the command needs of an array of some length.
+    fn of_arrays(
+        event: &'static str,
+        query: &'a Query<'a>,
+        elements: &'a dyn Fn(usize) -> Range<usize>,
+    ) -> Update<'a> {
+        let (need, error) = (Need::Children(elements), |query: &Query<'_>| query.missing(NO_ARRAY));
+        Update { event, kind: Type::Array, query, need, error }
     }
 
     fn run(
@@ -46,7 +56,8 @@ impl<'a> Update<'a> {
         change: Change<'_>,
     ) -> Outcome {
         let document = call.find(keys, key)?.ok_or(NO_KEY)?;
-        let (matches, mut edits) = (call.select(&self.query.path, document)?, Edits::new(document));
+        let target = call.target(document, &self.query.path, self.need)?;
+        let (matches, mut edits) = (call.matches(&target)?, Edits::new(target.json()));
         // A value that is matched several times changes once.
         let (mut results, mut firsts) = (Vec::with_capacity(matches.len()), BTreeMap::new());
         for (number, found) in matches.iter().enumerate() {
@@ -54,14 +65,16 @@ impl<'a> Update<'a> {
             let first = if matches.len() > 1 { *firsts.entry(start).or_insert(number) } else { 0 };
             results.push(match results.get(first) {
                 Some(earlier) => *earlier,
-                None if found.value.kind() == self.kind => change(&mut edits, *found)?,
+                None if found.value.kind() == self.kind => {
+                    change(&mut edits, *found, target.omitted())?
+                }
                 None => Changed::Skipped,
             });
         }
         self.put_results(call.reply, &results)?;
         call.check_reply()?;
         let (text, _) = call.finish(edits)?;
-        store(keys, key, text, self.event);
+        target.change(text)?.store(keys, key, self.event);
         Ok(())
     }
 
@@ -122,8 +135,9 @@ pub(super) fn toggle(
     keys: &mut dyn KeyspaceMut,
 ) -> Outcome {
     let (query, error) = (&Query::at(args, 2)?, |it: &Query<'_>| it.missing(" or not a bool"));
-    let update = Update { event: "json.toggle", kind: Type::Boolean, query, error };
-    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }| {
+    let update =
+        Update { event: "json.toggle", kind: Type::Boolean, query, need: Need::COUNT, error };
+    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }, _| {
         let new = Changed::Boolean(value.text() != b"true");
         Ok(edits.replace(value.text(), &[&new.text()]).map(|()| new)?)
     })
@@ -138,8 +152,8 @@ pub(super) fn calculate<const ADDS: bool>(
     let (query, operand) = (&Query::at(args, 2)?, call.parse(args.get(3))?.json().number());
     let error = |it: &Query<'_>| it.missing(" or does not contains a number");
     let event = if ADDS { "json.numincrby" } else { "json.nummultby" };
-    let update = Update { event, kind: Type::Number, query, error };
-    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }| {
+    let update = Update { event, kind: Type::Number, query, need: Need::COUNT, error };
+    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }, _| {
         let new = Changed::Number(match value.number().zip(operand).ok_or("bad input number")? {
             (Number::Integer(old), Number::Integer(by)) => {
                 let exact = if ADDS { old.checked_add(by) } else { old.checked_mul(by) };
@@ -165,8 +179,9 @@ pub(super) fn strappend(
     let (query, suffix) = (&Query::parse(path)?, call.parse(suffix)?);
     let added = suffix.json().string().map(|string| string.len());
     let error = |it: &Query<'_>| it.missing(" or not a string");
-    let update = Update { event: "json.strappend", kind: Type::String, query, error };
-    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }| {
+    let update =
+        Update { event: "json.strappend", kind: Type::String, query, need: Need::COUNT, error };
+    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }, _| {
         let added = added.ok_or_else(|| wrong_type("string", suffix.json()))?;
         edits.append(value, suffix.json().inner())?;
         Ok(Changed::Length(len_of(value) + added))
@@ -192,12 +207,16 @@ pub(super) fn arrappend(
 ) -> Outcome {
     let (query, new) = (&Query::at(args, 2)?, elements(call, args, 3)?);
     let error = |query: &Query<'_>| missing(query.text, NO_ARRAY);
-    let update = Update { error, ..Update::of_arrays("json.arrappend", query) };
-    update.run(call, (keys, args.get(1)), &|edits, array| {
+    let update = Update { error, ..Update::of_arrays("json.arrappend", query, &|len| len..len) };
+    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
         array.admit(&new, 1)?;
         edits.append(array.value, &new.text)?;
-        Ok(Changed::Length(len_of(array.value) + args.len() - 3))
+        Ok(Changed::Length(whole_len(array, omitted) + args.len() - 3))
     })
+}
+
+fn whole_len(array: Match<'_>, [before, after]: [usize; 2]) -> usize {
+    before + len_of(array.value) + after
 }
 
 pub(super) fn arrinsert(
@@ -207,9 +226,11 @@ pub(super) fn arrinsert(
 ) -> Outcome {
     let (query, index, new) =
         (&Query::at(args, 2)?, integer(args.get(3))?, elements(call, args, 4)?);
-    Update::of_arrays("json.arrinsert", query).run(call, (keys, args.get(1)), &|edits, array| {
-        let len = array.admit(&new, 1).map(|()| len_of(array.value))?;
-        match array.value.children().nth(clamp(index, len, len)) {
+    let place = |len| clamp(index, len, len)..clamp(index, len, len);
+    let update = Update::of_arrays("json.arrinsert", query, &place);
+    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
+        let len = array.admit(&new, 1).map(|()| whole_len(array, omitted))?;
+        match array.value.children().nth(place(len).start - omitted[0]) {
             _ if index.unsigned_abs() > len as u64 => return Err("ERR index out of bounds".into()),
             Some(next) => edits.replace(&next.text()[..0], &[&new.text, b","])?,
             None => edits.append(array.value, &new.text)?,
@@ -224,9 +245,14 @@ pub(super) fn arrpop(
     keys: &mut dyn KeyspaceMut,
 ) -> Outcome {
     let (query, index) = (&Query::at(args, 2)?, args.from(2).nth(1).map_or(Ok(-1), integer)?);
-    Update::of_arrays("json.arrpop", query).run(call, (keys, args.get(1)), &|edits, array| {
-        let len = len_of(array.value);
-        let element = array.value.children().nth(clamp(index, len, len.saturating_sub(1)));
+    let popped = |len: usize| {
+        let position = clamp(index, len, len.saturating_sub(1));
+        position..len.min(position + 1)
+    };
+    let update = Update::of_arrays("json.arrpop", query, &popped);
+    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
+        let position = popped(whole_len(array, omitted)).start - omitted[0];
+        let element = array.value.children().nth(position);
         Ok(Changed::Popped(element.inspect(|it| edits.remove(*it, *it))))
     })
 }
@@ -237,16 +263,26 @@ pub(super) fn arrtrim(
     keys: &mut dyn KeyspaceMut,
 ) -> Outcome {
     let (query, start, stop) = (&Query::at(args, 2)?, integer(args.get(3))?, integer(args.get(4))?);
-    Update::of_arrays("json.arrtrim", query).run(call, (keys, args.get(1)), &|edits, array| {
-        let (len, elements) = (len_of(array.value), array.value.children());
+    let kept = |len| {
         let start = clamp(start, len, len);
-        let end = (clamp(stop, len, len) + 1).clamp(start, len);
-        for removed in [0..start, end..len] {
-            let mut run = elements.clone().take(removed.end).skip(removed.start);
+        start..(clamp(stop, len, len) + 1).clamp(start, len)
+    };
+    let around_removed = |len| match kept(len) {
+        Range { start: 0, end } => end..len,
+        Range { start, end } => 0..if end == len { start } else { len },
+    };
+    let update = Update::of_arrays("json.arrtrim", query, &around_removed);
+    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
+        let (len, elements) =
+            (whole_len(array, omitted), (omitted[0]..).zip(array.value.children()));
+        let kept = kept(len);
+        for removed in [0..kept.start, kept.end..len] {
+            let up_to_end = elements.clone().take(removed.end.saturating_sub(omitted[0]));
+            let mut run = up_to_end.skip_while(|it| it.0 < removed.start).map(|it| it.1);
             if let Some(first) = run.next() {
                 edits.remove(first, run.last().unwrap_or(first));
             }
         }
-        Ok(Changed::Length(end - start))
+        Ok(Changed::Length(kept.len()))
     })
 }

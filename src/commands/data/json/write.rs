@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use kvorum_collections::{Collection, Kind};
-use kvorum_json::{Document, Edits, Json, Path, Precision, Type};
+use kvorum_json::{Document, Edits, Json, Need, Path, Precision, Type};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::RESTORED_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{DecodeError, LogTimeMs};
 
-use super::{Call, NO_KEY, OTHER_TYPE, Outcome, Query, store};
+use super::{Call, Change, NO_KEY, OTHER_TYPE, Outcome, Query, Stored, Target};
 use crate::command_error::CommandError::{OverLimit, Syntax, WrongArity};
 use crate::data::collection::notify;
 use crate::keyspace::KeyspaceMut;
@@ -27,21 +27,29 @@ enum Mode {
 }
 
 impl Call<'_, '_> {
-    /// Returns the document with `new` at a path, unless that changes nothing.
+    /// Returns the change that stores `new` at a path.
     fn put(
         &mut self,
-        document: Option<Json<'_>>,
-        mut path: Path,
+        document: Option<Stored<'_>>,
+        path: &Path,
         new: Document,
         mode: Mode,
-    ) -> Outcome<Option<Vec<u8>>> {
-        let document = match document {
-            Some(document) => document,
-            None if mode == Mode::IfPresent => return Ok(None),
-            None if path.is_root() => return Ok(Some(new.text)),
-            None => return Err(NOT_ROOT.into()),
-        };
-        let (matches, mut edits) = (self.select(&path, document)?, Edits::new(document));
+    ) -> Outcome<Change> {
+        let need = if mode == Mode::Merge { Need::Value } else { Need::Nothing };
+        match document {
+            Some(document) => {
+                let target = self.target(document, path, need)?;
+                self.put_into(target, new, mode)
+            }
+            None if mode == Mode::IfPresent => Ok(Change::None),
+            None if path.is_root() => Ok(Change::Text(new.text)),
+            None => Err(NOT_ROOT.into()),
+        }
+    }
+
+    fn put_into(&mut self, target: Target<'_>, new: Document, mode: Mode) -> Outcome<Change> {
+        let (document, path) = (target.json(), target.path());
+        let (matches, mut edits) = (self.select(path, document)?, Edits::new(document));
         for found in matches.iter().filter(|_| mode != Mode::IfAbsent) {
             found.admit(&new, 0)?;
             let mut merged = Vec::new();
@@ -58,6 +66,7 @@ impl Call<'_, '_> {
             return Err("Err wrong static path".into());
         }
         if creates && matches.is_empty() {
+            let mut path = path.clone();
             let name = path.pop_name().ok_or("ERR array index out of range")?;
             let parent = self.select(&path, document)?.pop();
             if let Some(parent) = parent.filter(|it| it.value.kind() == Type::Object) {
@@ -65,7 +74,8 @@ impl Call<'_, '_> {
                 edits.append(parent.value, &[name, new.text].join(&b':'))?;
             }
         }
-        Ok(self.finish(edits)?.0)
+        let (text, _) = self.finish(edits)?;
+        target.change(text)
     }
 
     fn put_status(&mut self, is_stored: bool) {
@@ -104,9 +114,9 @@ pub(super) fn set(
     }
     if !path.is_root() {
         let document = call.find(keys, key)?;
-        let text = call.put(document, path, new, mode)?;
-        call.put_status(text.is_some());
-        store(keys, key, text, "json.set");
+        let change = call.put(document, &path, new, mode)?;
+        call.put_status(!matches!(change, Change::None));
+        change.store(keys, key, "json.set");
         return Ok(());
     }
     let deadline = deadline_of(keys, key)?;
@@ -125,9 +135,9 @@ pub(super) fn merge(
     keys: &mut dyn KeyspaceMut,
 ) -> Outcome {
     let (document, patch) = (call.find(keys, args.get(1))?, call.parse(args.get(3))?);
-    let text = call.put(document, Path::parse(args.get(2))?, patch, Mode::Merge)?;
-    call.put_status(text.is_some());
-    store(keys, args.get(1), text, "json.merge");
+    let change = call.put(document, &Path::parse(args.get(2))?, patch, Mode::Merge)?;
+    call.put_status(!matches!(change, Change::None));
+    change.store(keys, args.get(1), "json.merge");
     Ok(())
 }
 
@@ -139,20 +149,32 @@ pub(super) fn mset(
     if args.len() % 3 != 1 {
         return Err(WrongArity("json.mset").into());
     }
-    let (mut texts, mut bytes) = (BTreeMap::<_, Vec<u8>>::new(), 0);
+    let (mut changes, mut bytes, mut uses) = (BTreeMap::new(), 0, BTreeMap::new());
+    args.from(1).step_by(3).for_each(|key| *uses.entry(key).or_insert(0) += 1);
     for at in (1..args.len()).step_by(3) {
         let (key, new) = (args.get(at), call.parse(args.get(at + 2))?);
-        let document = texts.get(key).map(|text| Json::new(text)).or(call.find(keys, key)?);
-        if let Some(text) = call.put(document, Path::parse(args.get(at + 1))?, new, Mode::Set)? {
-            bytes += text.len();
-            bytes -= texts.insert(key, text).map_or(0, |former| former.len());
+        let (stored, path) = (call.find(keys, key)?, Path::parse(args.get(at + 1))?);
+        // A later path of the same key must see this change, so that needs the whole text.
+        let whole = match changes.get(key) {
+            Some(Change::Text(text)) => Some(Json::new(text)),
+            _ => stored.filter(|_| uses[key] > 1).map(|it| call.whole(it)).transpose()?,
+        };
+        let change = match whole {
+            Some(document) => call.put_into(Target::Whole(document, &path), new, Mode::Set)?,
+            None => call.put(stored, &path, new, Mode::Set)?,
+        };
+        if !matches!(change, Change::None) {
+            bytes += change.text_len();
+            bytes -= changes.insert(key, change).map_or(0, |former| former.text_len());
         }
         if bytes > RESTORED_BYTES_MAX {
             let what = "size of the changed documents";
             return Err(OverLimit(DecodeError::TooLarge { what, limit: RESTORED_BYTES_MAX }).into());
         }
     }
-    args.from(1).step_by(3).for_each(|key| store(keys, key, texts.remove(key), "json.mset"));
+    for key in args.from(1).step_by(3) {
+        changes.remove(key).unwrap_or(Change::None).store(keys, key, "json.mset");
+    }
     call.put_status(true);
     Ok(())
 }
@@ -163,20 +185,22 @@ pub(super) fn del(
     keys: &mut dyn KeyspaceMut,
 ) -> Outcome {
     let (key, Query { path, .. }) = (args.get(1), Query::at(args, 2)?);
-    let (mut text, mut count) = (None, 0);
+    let mut count = 0;
     if path.is_root() && deadline_of(keys, key)?.is_some() {
         count = keys.remove(key).into();
         notify(keys, Kind::Json, "json.del", key);
     } else if let Some(document) = call.find(keys, key)? {
-        let mut edits = Edits::new(document);
+        let target = call.target(document, &path, Need::Nothing)?;
+        let mut edits = Edits::new(target.json());
         // A filter can match a scalar at the root, which Redis keeps.
-        call.select(&path, document)?
+        call.matches(&target)?
             .iter()
             .filter(|found| found.depth > 0)
             .for_each(|found| edits.remove(found.name, found.value));
-        (text, count) = call.finish(edits)?;
+        let (text, removed) = call.finish(edits)?;
+        count = removed;
+        target.change(text)?.store(keys, key, "json.del");
     }
-    store(keys, key, text, "json.del");
     call.reply.unsigned(count as u64);
     Ok(())
 }
@@ -187,8 +211,9 @@ pub(super) fn clear(
     keys: &mut dyn KeyspaceMut,
 ) -> Outcome {
     let (query, document) = (Query::at(args, 2)?, call.find(keys, args.get(1))?.ok_or(NO_KEY)?);
-    let mut edits = Edits::new(document);
-    for value in call.select(&query.path, document)?.iter().map(|found| found.value) {
+    let target = call.target(document, &query.path, Need::Value)?;
+    let mut edits = Edits::new(target.json());
+    for value in call.matches(&target)?.iter().map(|found| found.value) {
         if value.is_container() && !value.inner().is_empty() {
             edits.replace(
                 value.text(),
@@ -199,7 +224,7 @@ pub(super) fn clear(
         }
     }
     let (text, count) = call.finish(edits)?;
-    store(keys, args.get(1), text, "json.clear");
+    target.change(text)?.store(keys, args.get(1), "json.clear");
     call.reply.unsigned(count as u64);
     Ok(())
 }

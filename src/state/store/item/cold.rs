@@ -13,6 +13,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_values::{Extent, Owner, Record, ValueFiles};
 
+use super::document::{Document, is_large_document, root_of};
 use super::{Buffer, Fields, Form, INDIRECT, Item, LONG_VALUE_BYTES, Storage, allocated_bytes};
 use crate::digest;
 
@@ -190,7 +191,9 @@ impl Item {
     /// Returns the value for a command, without reading it.
     #[inline(always)]
     pub(crate) fn lazy_value(&self) -> LazyValue<'_> {
-        if self.is_cold() { LazyValue::Cold(self) } else { LazyValue::Resident(self.load()) }
+        let is_lazy = self.shape().has(INDIRECT)
+            && (self.is_cold() || self.reference::<Document>().is_some());
+        if is_lazy { LazyValue::Cold(self) } else { LazyValue::Resident(self.load()) }
     }
 
     /// Returns [`ValueFacts::print`], without reading the value.
@@ -202,7 +205,7 @@ impl Item {
         match (self.resident_large(), self.cold()) {
             (Some(large), _) => large.summary().digest,
             (_, Some(cold)) => cold.print,
-            _ => digest::value(self.value()),
+            _ => self.reference().map_or_else(|| digest::value(self.value()), Document::print),
         }
     }
 
@@ -212,6 +215,7 @@ impl Item {
         match self.reference::<ColdCollection>() {
             Some(cold) => Some(cold.facts.first_deadline).filter(|it| *it != u64::MAX),
             None if self.is_string() || self.is_cold() => None,
+            None if self.reference::<Document>().is_some() => None,
             None => self.collection()?.first_deadline(),
         }
     }
@@ -235,9 +239,12 @@ impl Item {
         ValueFacts { print: self.value_print(), collection }
     }
 
-    /// Returns the value of a cold item, or no bytes for a large collection.
+    /// Returns the value of a cold item or a large document, or no bytes for a large collection.
     #[inline(never)]
     pub(super) fn cold_value(&self) -> &[u8] {
+        if let Some(document) = self.reference::<Document>() {
+            return document.text(self).as_ref();
+        }
         let Some(cold) = self.cold().filter(|_| !self.is_large()) else { return &[] };
         let map = || cold.record.map_if_excessive(owner(self));
         cold.loaded.get().map(Item::value).or_else(map).unwrap_or_else(|| read(self, cold).value())
@@ -257,6 +264,9 @@ impl Item {
             let item = match decode_large(self, value) {
                 Some(large) => {
                     Item::of_collection(version, fields, &[], CollectionRef::Large(&large))
+                }
+                None if is_large_document(self.form(), value.len()) => {
+                    Item::of_reference(version, fields, &[], Document::new(Buffer::new(value)))
                 }
                 None => Item::new(version, fields, &[], value),
             };
@@ -375,6 +385,10 @@ impl ColdValue for Item {
 
     fn large_bytes(&self) -> usize {
         large_bytes(self)
+    }
+
+    fn document(&self) -> kvorum_json::Node<'_> {
+        root_of(self)
     }
 
     #[inline(always)]

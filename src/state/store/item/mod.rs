@@ -14,8 +14,8 @@
 //! the creating entry (`u64`) and the high bytes of the version and the key length replace the age.
 //!
 //! A string or a packed collection is stored in the item if it is short. Otherwise the value is an
-//! aligned reference that the item owns: a [`Buffer`], the [`Large`] of a large collection, or a
-//! [`Cold`] value or [`ColdCollection`].
+//! aligned reference that the item owns: a [`Buffer`], the [`Large`] of a large collection, a large
+//! [`Document`], or a [`Cold`] value or [`ColdCollection`].
 //!
 //! A string's attributes are a *trailer* at the end of the allocation, so they affect no offset.
 //! The two high bits of `form` select its size.
@@ -24,6 +24,7 @@
 //! MB more at ten million keys.
 
 mod cold;
+pub(super) mod document;
 mod footprint;
 mod shape;
 mod vacated;
@@ -46,6 +47,7 @@ use crate::zero_copy::Lent;
 
 use cold::{Cold, ColdCollection};
 pub(crate) use cold::{CollectionFacts, ValueFacts};
+use document::{Document, is_large_document};
 pub(super) use footprint::Footprint;
 use shape::{
     DEADLINE, INDIRECT, LEASE, LONG_VALUE_BYTES, LOW_VERSION_BITS, Shape, Storage, TYPED, WIDE,
@@ -75,12 +77,15 @@ const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
 trait Reference {}
 impl Reference for Buffer {}
 impl Reference for Large {}
+impl Reference for Document {}
 impl Reference for Cold {}
 impl Reference for ColdCollection {}
 
 const _: () = assert!(size_of::<Buffer>() != size_of::<Large>());
-const _: () =
-    assert!(size_of::<Cold>() > size_of::<Buffer>() && size_of::<Cold>() > size_of::<Large>());
+const _: () = assert!(
+    size_of::<Document>() > size_of::<Buffer>() && size_of::<Document>() > size_of::<Large>()
+);
+const _: () = assert!(size_of::<Cold>() > size_of::<Document>() && align_of::<Document>() <= ALIGN);
 const _: () = assert!(size_of::<ColdCollection>() > size_of::<Cold>());
 const _: () = assert!(align_of::<ColdCollection>() <= ALIGN && align_of::<u64>() == ALIGN);
 const _: () = assert!(align_of::<Buffer>() <= ALIGN && align_of::<Large>() <= ALIGN);
@@ -129,7 +134,10 @@ impl Item {
 
     /// Creates the item of a long value without copying it.
     pub(super) fn of_buffer(version: LogIndex, fields: &Fields, key: &[u8], value: Buffer) -> Item {
-        Item::of_reference(version, fields, key, value)
+        match is_large_document(fields.form, value.as_ref().len()) {
+            true => Item::of_reference(version, fields, key, Document::new(value)),
+            false => Item::of_reference(version, fields, key, value),
+        }
     }
 
     /// Creates the item of a collection, whose form replaces that of `fields`.
@@ -155,7 +163,7 @@ impl Item {
     pub fn with_fields(&self, version: LogIndex, fields: &Fields) -> Item {
         let (fields, key) = (&Fields { form: self.form(), ..*fields }, self.key());
         match (self.buffer(), self.large()) {
-            (Some(buffer), _) => Item::of_reference(version, fields, key, buffer.clone()),
+            (Some(buffer), _) => Item::of_buffer(version, fields, key, buffer.clone()),
             (_, Some(large)) => Item::of_reference(version, fields, key, large.clone()),
             _ => Item::new(version, fields, key, self.value()),
         }
@@ -312,13 +320,19 @@ impl Item {
     /// Returns the value if it is a long string or a long packed collection, and is in memory.
     #[inline]
     pub(crate) fn buffer(&self) -> Option<&Buffer> {
-        self.reference().or_else(|| self.loaded()?.reference())
+        self.reference().or_else(|| {
+            let item = self.loaded().unwrap_or(self);
+            item.reference().or_else(|| Some(item.reference::<Document>()?.text(item)))
+        })
     }
 
-    /// Like [`buffer`](Item::buffer), for changing the bytes.
+    /// Like [`buffer`](Item::buffer), for changing the bytes. An outlined document has none.
     #[inline]
     pub(super) fn buffer_mut(&mut self) -> Option<&mut Buffer> {
-        self.reference_mut()
+        match self.reference::<Document>() {
+            Some(_) => self.reference_mut().and_then(Document::plain_text_mut),
+            None => self.reference_mut(),
+        }
     }
 
     /// The key.
@@ -345,7 +359,12 @@ impl Item {
     pub fn value_len(&self) -> usize {
         match self.shape().has(INDIRECT) {
             true => self.reference::<Buffer>().map_or_else(
-                || self.record().filter(|_| !self.is_large()).map_or(0, |it| it.value_len()),
+                || match self.reference::<Document>() {
+                    Some(document) => document.len(),
+                    None => {
+                        self.record().filter(|_| !self.is_large()).map_or(0, |it| it.value_len())
+                    }
+                },
                 |it| it.as_ref().len(),
             ),
             false => self.shape().value_len(),
@@ -383,6 +402,7 @@ impl Item {
         if !self.rewrite_header(version, fields, self.shape().storage()) {
             *self = self
                 .take_cold(version, fields)
+                .or_else(|| document::take(self, version, fields))
                 .unwrap_or_else(|| self.with_fields(version, fields));
         }
     }
@@ -406,7 +426,10 @@ impl Item {
         assert!(value.len() <= VALUE_BYTES_MAX);
         if let Some(bytes) = self.resize_inline(value.len()) {
             bytes.copy_from_slice(value);
-        } else if let Some(buffer) = self.buffer_mut().filter(|_| value.len() >= LONG_VALUE_BYTES) {
+        } else if value.len() >= LONG_VALUE_BYTES
+            && !is_large_document(self.form(), value.len())
+            && let Some(buffer) = self.reference_mut::<Buffer>()
+        {
             buffer.assign(value);
         } else {
             *self = Item::new(self.version(), &self.fields(), self.key(), value);
@@ -511,7 +534,7 @@ impl Item {
     /// Prefetches the first KiB of the value. The hardware prefetcher handles the rest.
     #[inline]
     pub fn prefetch_value(&self) {
-        if !self.is_absent() {
+        if !self.is_absent() && self.reference::<Document>().is_none() {
             self.value().iter().step_by(64).take(16).for_each(|byte| prefetch(byte));
         }
     }
@@ -605,6 +628,8 @@ impl Drop for Item {
                 buffer.drop_in_place();
             } else if let Some(large) = self.slot::<Large>() {
                 large.drop_in_place();
+            } else if let Some(document) = self.slot::<Document>() {
+                document.drop_in_place();
             } else if let Some(cold) = self.slot::<Cold>() {
                 self.end_accounting();
                 cold.drop_in_place();
