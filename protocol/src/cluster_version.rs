@@ -263,6 +263,8 @@ rules! {
         limits_work_by_path,
         /// The work of a path command on a large JSON document is that of the values it reaches.
         outlines_documents,
+        /// The leader records the size of the search indexes, which a rebuild reserves.
+        records_index_bytes,
     }
 }
 

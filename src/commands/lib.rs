@@ -64,7 +64,6 @@ pub use admin::connection::credentials;
 pub use admin::publish::is_subscription;
 pub use admin::records::Record;
 pub use classify::blocking::{Pop, blocking_of, each_push};
-pub use classify::documents::bytes_to_index;
 pub use classify::memory::{Frees, MemoryNeed, frees, has_database};
 pub use classify::observed::{AuditClass, Observed};
 pub use classify::reach;

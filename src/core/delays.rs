@@ -19,6 +19,8 @@ pub enum Scope {
     Database,
     /// The writes to some slots.
     Slots,
+    /// The writes of indexed documents, whose replies wait.
+    Documents,
 }
 
 /// The description of a delay.
@@ -101,9 +103,9 @@ delays! {
     DatabaseLimit, "database_limit", Database,
         "the database is at its limit, and waits for evictions or earlier writes",
         "write less to it, or raise --database-limits";
-    Indexing, "indexing", All,
-        "the search indexes lag near a memory limit",
-        "raise the limit, or drop an index that INFO search shows as large";
+    Indexing, "indexing", Documents,
+        "documents arrive faster than the search indexes read them",
+        "write fewer documents, or index fewer fields";
     LeaderChange, "leader_change", All,
         "the leader is changing",
         "try again";

@@ -38,6 +38,8 @@ pub struct Output {
     /// The connection and the index of each forwarded write that was applied, and of each write
     /// that was appended after its dry run. Its reply follows.
     pub forwarded: Vec<(u64, LogIndex)>,
+    /// The writes of this node's clients that have added to the backlog of a search index.
+    pub document_writes: Vec<ReplyTo>,
     /// The bytes that the replies refer to.
     pub values: Values,
     /// How long it took to execute some requests; see
@@ -208,6 +210,7 @@ impl Output {
         self.steps.clear();
         self.replies.clear();
         self.forwarded.clear();
+        self.document_writes.clear();
         self.timed.clear();
         self.values.clear();
     }

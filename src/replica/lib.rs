@@ -9,6 +9,7 @@ pub mod blocking;
 pub mod budget;
 pub mod disk;
 mod host;
+pub mod index_pause;
 mod origin;
 mod replica;
 pub mod slots;

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use kvorum_core::state::store::search::Indexing;
 use kvorum_core::{AdmissionState, Instant, Node, Now, Output};
 use kvorum_storage::{GroupCommit, LogQueue, LogStatus, LogTail, SnapshotDone};
 
 use crate::blocking::{Credentials, Waiters};
 use crate::disk::DiskBudget;
+use crate::index_pause::IndexPause;
 use crate::snapshots::Snapshots;
 use crate::watch::Watchers;
 
@@ -40,6 +42,8 @@ pub struct Replica<C = ()> {
     pub watchers: Watchers,
     /// The clients' blocked commands.
     pub waiters: Waiters<C>,
+    /// The replies that wait for the search indexes.
+    pub index_pause: IndexPause,
     /// The state in which the backlogged requests were last attempted.
     pub(crate) admission: AdmissionState,
 }
@@ -56,6 +60,7 @@ impl<C: Credentials> Replica<C> {
             disk: DiskBudget::default(),
             watchers: Watchers::default(),
             waiters: Waiters::default(),
+            index_pause: IndexPause::default(),
             admission: AdmissionState::default(),
         }
     }
@@ -69,6 +74,7 @@ impl<C: Credentials> Replica<C> {
             .min(self.disk.deadline())
             .min(self.watchers.deadline())
             .min(self.waiters.deadline())
+            .min(self.index_pause.deadline())
     }
 
     /// Whether a timer of the core has expired.
@@ -120,6 +126,7 @@ impl<C: Credentials> Replica<C> {
         if node.applied() > node.status().committed {
             return Err("only committed entries are applied");
         }
+        Indexing::of(node.store()).check_invariants()?;
         self.waiters.check_invariants(node)
     }
 
@@ -127,5 +134,6 @@ impl<C: Credentials> Replica<C> {
     #[cfg(feature = "seeded-bugs")]
     pub fn seed_bug(&mut self, bug: kvorum_crash::injected_bugs::Bug) {
         self.waiters.bug = Some(bug);
+        self.index_pause.bug = Some(bug);
     }
 }

@@ -111,9 +111,16 @@ impl<H: Host> Turn<'_, H> {
         Ok(())
     }
 
-    /// Step 5. Sends watch events, advances the current snapshot by one slice, and compacts the
-    /// log.
+    /// Step 5. Answers the writes that have waited for the search indexes, sends watch events,
+    /// advances the current snapshot by one slice, and compacts the log.
     fn notify_and_maintain(&mut self, is_idle: bool) -> Result<(), H::Error> {
+        let Replica { node, out, index_pause, .. } = self.host.replica();
+        if Indexing::of(node.store()).is_active() || index_pause.is_on() {
+            index_pause.release(self.now.monotonic, node, out);
+            if !out.replies.is_empty() {
+                self.deliver()?;
+            }
+        }
         self.host.notify(&self.now)?;
         let clock = self.host.clock(&self.now);
         let Replica { node, out, snapshots, .. } = self.host.replica();
@@ -229,12 +236,13 @@ impl<H: Host> Turn<'_, H> {
     /// Routes the core's output to the peers, the log, the snapshots and the clients.
     fn deliver(&mut self) -> Result<(), H::Error> {
         self.host.send(&self.now)?;
-        let Replica { node, out, log, snapshots, waiters, .. } = self.host.replica();
+        let Replica { node, out, log, snapshots, waiters, index_pause, .. } = self.host.replica();
         log.push(&mut out.records);
         for (from, chunk) in out.snapshot_parts.drain(..) {
             snapshots.store_chunk(from, chunk);
         }
         waiters.note_applied(node);
+        index_pause.hold(self.now.monotonic, node, out);
         self.host.reply(&self.now)?;
         self.host.replica().out.clear();
         Ok(())

@@ -83,7 +83,46 @@ impl Circle {
         corner(-1.0).code()..=corner(1.0).code()
     }
 
+    /// Returns a fast test that only rejects codes whose longitude is outside of it.
+    pub fn may_contain(self) -> impl Fn(u64) -> bool {
+        let angle = (self.meters / EARTH_METERS).min(std::f64::consts::FRAC_PI_2);
+        // A circle that comes close to a pole has all longitudes.
+        let sine =
+            Some(angle.sin() / self.center.latitude.to_radians().cos()).filter(|it| *it < 0.99);
+        let degrees = sine.map_or(180.0, |it| it.asin().to_degrees()) + 1.0 / STEPS;
+        move |code| {
+            let apart = (Point::of_code(code).longitude - self.center.longitude).abs();
+            apart.min(360.0 - apart) <= degrees
+        }
+    }
+
     pub fn contains(self, code: u64) -> bool {
         self.center.meters_to(Point::of_code(code)) <= self.meters
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fast_test_accepts_every_point_of_a_circle() {
+        let grid = |step: usize| {
+            let point = |x: i32, y: i32| Point::new(x.into(), y.into()).unwrap();
+            (-180..=180)
+                .step_by(step)
+                .flat_map(move |x| (-85..=85).step_by(step).map(move |y| point(x, y)))
+        };
+        let mut rejected = 0;
+        for center in grid(40) {
+            for circle in [1e5, 1e6, 5e6, 9e6, 2e7].map(|meters| Circle { center, meters }) {
+                let may_contain = circle.may_contain();
+                for code in grid(5).map(Point::code).filter(|code| !may_contain(*code)) {
+                    assert!(!circle.contains(code), "{circle:?} has {code}");
+                    rejected += 1;
+                }
+            }
+        }
+        assert!(rejected > 0);
     }
 }

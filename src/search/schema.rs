@@ -102,6 +102,38 @@ impl Schema {
     /// They are invalid, exceed a limit, or name an unsupported feature.
     pub fn parse(words: &[&[u8]]) -> Result<Schema> {
         let words = &mut bounded(words)?;
+        let mut schema = Schema::without_fields(words)?;
+        schema.add_fields(words.0).map(|()| schema)
+    }
+
+    /// Returns the arguments of `FT.CREATE` in a form that Redis accepts. Redis needs a field's
+    /// options in a certain order, and refuses those that have no effect on its type.
+    ///
+    /// # Errors
+    /// Those of [`Schema::parse`].
+    pub fn portable<'a>(all: &'a [&'a [u8]]) -> Result<Vec<&'a [u8]>> {
+        let words = &mut bounded(all)?;
+        let since = |start: Words<'a>, end: Words<'a>| &start.0[..start.0.len() - end.0.len()];
+        let mut schema = Schema::without_fields(words)?;
+        let mut portable = since(Words(all), *words).to_vec();
+        while !words.0.is_empty() {
+            let (mut start, mut field) = (*words, schema.next_field(words)?);
+            portable.extend(since(std::mem::replace(&mut start, *words), *words));
+            let mut options = Vec::new();
+            while field.option(words)? {
+                options.push(since(std::mem::replace(&mut start, *words), *words));
+            }
+            options.retain(|option| field.rank_in_redis(option[0]).is_some());
+            options.sort_by_key(|option| field.rank_in_redis(option[0]));
+            options.dedup();
+            portable.extend(options.concat());
+            schema.fields.push(field);
+        }
+        Ok(portable)
+    }
+
+    /// Parses the arguments up to `SCHEMA`.
+    fn without_fields(words: &mut Words<'_>) -> Result<Schema> {
         let mut schema = Schema {
             kind: Kind::Hash,
             prefixes: Vec::new(),
@@ -117,7 +149,7 @@ impl Schema {
         }
         check_limit("prefixes", schema.prefixes.len(), SEARCH_FIELDS_MAX)?;
         schema.prefixes.resize(schema.prefixes.len().max(1), Vec::new());
-        schema.add_fields(words.0).map(|()| schema)
+        Ok(schema)
     }
 
     fn option(&mut self, option: &str, words: &mut Words<'_>) -> Result {
@@ -154,19 +186,10 @@ impl Schema {
     pub(crate) fn add_fields(&mut self, words: &[&[u8]]) -> Result {
         words.first().ok_or("Fields arguments are missing")?;
         let words = &mut bounded(words)?;
-        while let Some(text) = words.0.split_off_first() {
-            let name = words.alias()?.unwrap_or(text);
-            if self.field(name).is_some() {
-                fail!("Duplicate field in schema - {}", shown(name));
-            }
-            check_limit("fields", self.fields.len() + 1, SEARCH_FIELDS_MAX)?;
-            let path = (self.kind == Kind::Json).then(|| Path::parse(text)).transpose()?;
-            let (place, kind) =
-                (Arc::new(Place { text: text.to_vec(), path }), self.field_kind(name, words)?);
-            let number = self.fields.last().map_or(0, |last| last.number + 1);
-            let mut field = Field { number, name: name.into(), place, kind, flags: 0 };
+        while !words.0.is_empty() {
+            let mut field = self.next_field(words)?;
             while field.option(words)? {}
-            let keeps_case = kind == FieldKind::Numeric
+            let keeps_case = field.kind == FieldKind::Numeric
                 || self.kind == Kind::Json
                 || field.has(Flag::CaseSensitive);
             field.flags |=
@@ -174,6 +197,21 @@ impl Schema {
             self.fields.push(field);
         }
         Ok(())
+    }
+
+    /// Parses a field up to its options.
+    fn next_field(&self, words: &mut Words<'_>) -> Result<Field> {
+        let text = words.value("SCHEMA")?;
+        let name = words.alias()?.unwrap_or(text);
+        if self.field(name).is_some() {
+            fail!("Duplicate field in schema - {}", shown(name));
+        }
+        check_limit("fields", self.fields.len() + 1, SEARCH_FIELDS_MAX)?;
+        let path = (self.kind == Kind::Json).then(|| Path::parse(text)).transpose()?;
+        let (place, kind) =
+            (Arc::new(Place { text: text.to_vec(), path }), self.field_kind(name, words)?);
+        let number = self.fields.last().map_or(0, |last| last.number + 1);
+        Ok(Field { number, name: name.into(), place, kind, flags: 0 })
     }
 
     fn field_kind(&self, name: &[u8], words: &mut Words<'_>) -> Result<FieldKind> {
@@ -197,6 +235,14 @@ impl Schema {
     #[inline]
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether it has all options and fields of a `former` schema, whose arguments start its own.
+    pub fn extends(&self, former: &Schema) -> bool {
+        let is_same =
+            |(one, other): (&Field, &Field)| (one.kind, one.flags) == (other.kind, other.flags);
+        self.fields.len() > former.fields.len()
+            && self.fields.iter().zip(&former.fields).all(is_same)
     }
 
     pub(crate) fn field(&self, name: &[u8]) -> Option<&Field> {
@@ -230,6 +276,23 @@ impl Field {
             },
         }
         Ok(true)
+    }
+
+    /// Returns the place of an option in the order that Redis requires, or `None` if Redis refuses
+    /// it for this field.
+    fn rank_in_redis(&self, option: &[u8]) -> Option<u8> {
+        let (is_text, is_tag) = (self.mask() != 0, matches!(self.kind, FieldKind::Tag { .. }));
+        let is_scalar = !matches!(self.kind, FieldKind::Vector { .. });
+        let (is_accepted, rank) = match &option.to_ascii_uppercase()[..] {
+            b"NOSTEM" => (is_text, 0),
+            b"CASESENSITIVE" => (is_tag, 0),
+            b"WITHSUFFIXTRIE" | b"INDEXEMPTY" => (is_text || is_tag, 0),
+            b"SORTABLE" => (is_scalar, 1),
+            b"UNF" => (is_scalar && self.has(Flag::Sortable), 2),
+            b"NOINDEX" => (is_scalar, 3),
+            _ => (true, 0),
+        };
+        is_accepted.then_some(rank)
     }
 
     #[inline]
@@ -296,4 +359,20 @@ fn vector_kind(words: &mut Words<'_>) -> Result<FieldKind> {
     check_limit("dimensions", dimensions, VECTOR_DIMENSIONS_MAX)?;
     let graph = (algorithm == "HNSW").then_some(graph);
     Ok(FieldKind::Vector { space: Space { element, dimensions, metric }, graph })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_portable_form_has_the_options_in_the_order_of_redis() {
+        let given = "ON HASH SCHEMA a TEXT NOINDEX unf SORTABLE WEIGHT 2 CASESENSITIVE \
+                     b AS weight TAG SORTABLE SEPARATOR ; NOSTEM c NUMERIC UNF INDEXMISSING";
+        let words = Vec::from_iter(given.split(' ').map(str::as_bytes));
+        let portable = String::from_utf8(Schema::portable(&words).unwrap().join(&b' ')).unwrap();
+        let expected = "ON HASH SCHEMA a TEXT WEIGHT 2 SORTABLE unf NOINDEX \
+                        b AS weight TAG SEPARATOR ; SORTABLE c NUMERIC INDEXMISSING";
+        assert_eq!(portable, expected);
+    }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use rust_stemmers::{Algorithm, Stemmer};
 
-use crate::words::{Scanner, unescape};
+use crate::words::unescape;
 
 /// As in Redis, a shorter word of a document has no stem.
 pub const STEMMED_BYTES_MIN: usize = 4;
@@ -21,18 +21,53 @@ pub fn fold(text: &[u8]) -> Cow<'_, [u8]> {
     str::from_utf8(text).map_or_else(|_| text.to_ascii_lowercase(), lower).into()
 }
 
-/// Returns the words in lower case. As in Redis, a backslash escapes a separator, and line breaks
-/// are dropped instead of separating words.
-pub fn words(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    let separates =
-        |byte: u8| byte.is_ascii_punctuation() && byte != b'_' || matches!(byte, b' ' | b'\t');
-    let mut scanner = Scanner { text, at: 0 };
-    let spans = std::iter::from_fn(move || {
-        let span = (scanner.at < text.len()).then(|| scanner.span(|byte| !separates(byte)));
-        scanner.at += 1;
-        span
+/// Returns the length of the space, quote, dash or other punctuation beyond ASCII with which a text
+/// starts, if any.
+#[inline]
+fn typographic_separator(text: &[u8]) -> Option<usize> {
+    let len = match *text.first()? {
+        0xc2 => 2,
+        0xe1..=0xe3 | 0xef => 3,
+        _ => return None,
+    };
+    let character = str::from_utf8(text.get(..len)?).ok()?.chars().next()?;
+    let is_general = matches!(character, '\u{2010}'..='\u{2027}' | '\u{2030}'..='\u{205e}');
+    let is_cjk = matches!(character, '、'..='〃' | '〈'..='】' | '〔'..='〟');
+    let is_other = "«»¡¿−！（），．：；？\u{200b}\u{feff}".contains(character);
+    (character.is_whitespace() || is_general || is_cjk || is_other).then_some(len)
+}
+
+/// Divides a text at typographic separators, and at the bytes that `separates` selects. A backslash
+/// escapes either.
+#[inline]
+pub fn spans(mut text: &[u8], separates: impl Fn(u8) -> bool) -> impl Iterator<Item = &[u8]> {
+    let all = std::iter::from_fn(move || {
+        text.first()?;
+        let mut end = 0;
+        let separator_len = loop {
+            end += match text[end..] {
+                [] => break 0,
+                [b'\\', _, ..] => 2,
+                [byte, ..] if separates(byte) => break 1,
+                _ => match typographic_separator(&text[end..]) {
+                    Some(len) => break len,
+                    None => 1,
+                },
+            };
+        };
+        let span = &text[..end];
+        text = &text[end + separator_len..];
+        Some(span)
     });
-    let words = spans.map(|span| {
+    all.filter(|span| !span.is_empty())
+}
+
+/// Returns the words in lower case. As in Redis, other control characters than spaces are dropped.
+pub fn words(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    let separates = |byte: u8| {
+        byte.is_ascii_punctuation() && byte != b'_' || matches!(byte, b' ' | b'\t'..=b'\r')
+    };
+    let words = spans(text, separates).map(|span| {
         if !span.iter().any(|byte| *byte == b'\\' || byte.is_ascii_control()) {
             return fold(span);
         }
@@ -53,8 +88,19 @@ pub fn stem(word: &[u8]) -> Option<Vec<u8>> {
 /// Matches several words or tags.
 #[derive(Clone, Debug)]
 pub struct Pattern {
-    pub text: Vec<u8>,
-    pub form: Form,
+    text: Vec<u8>,
+    form: Form,
+    /// The characters of a fuzzy term.
+    characters: Vec<char>,
+}
+
+/// The result of testing a word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Match,
+    Mismatch,
+    /// No word matches that starts with this many of its bytes.
+    DeadEnd(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +110,19 @@ pub enum Form {
     Infix,
     /// `*` matches any bytes, and `?` one character.
     Wildcard,
-    /// Within this Levenshtein distance.
+    /// Within this Levenshtein distance, which is at most 3.
     Fuzzy(usize),
 }
 
 impl Pattern {
+    pub fn new(text: Vec<u8>, form: Form) -> Pattern {
+        let characters = match form {
+            Form::Fuzzy(_) => String::from_utf8_lossy(&text).chars().collect(),
+            _ => Vec::new(),
+        };
+        Pattern { text, form, characters }
+    }
+
     /// Returns the start of all matches.
     pub fn prefix(&self) -> &[u8] {
         match self.form {
@@ -78,30 +132,60 @@ impl Pattern {
         }
     }
 
-    /// Estimates the work of `matches`, in units of a simple test.
+    /// Estimates the work of [`test`](Pattern::test), in units of a simple test.
     pub fn cost(&self, word: &[u8]) -> usize {
-        let pairs = self.text.len() * word.len().min(WORD_BYTES_MAX);
+        let len = word.len().min(WORD_BYTES_MAX);
         match self.form {
-            Form::Wildcard => 2 + pairs / 16,
-            Form::Fuzzy(_) => 24 + pairs / 4,
+            Form::Wildcard => 2 + self.text.len() * len / 16,
+            Form::Fuzzy(_) => 2 + len.min(self.text.len()) / 2,
             _ => 1 + word.len() / 64,
         }
     }
 
-    pub fn matches(&self, word: &[u8]) -> bool {
-        match self.form {
+    pub fn test(&self, word: &[u8]) -> Verdict {
+        let is_match = match self.form {
             Form::Prefix => word.starts_with(&self.text),
             Form::Suffix => word.ends_with(&self.text),
             Form::Infix => memchr::memmem::find(word, &self.text).is_some(),
             _ if word.len() > WORD_BYTES_MAX => false,
             Form::Wildcard => matches_wildcard(&self.text, word),
-            Form::Fuzzy(distance) => {
-                let [one, other] = [&self.text, word]
-                    .map(|it| Vec::from_iter(String::from_utf8_lossy(it).chars()));
-                one.len().abs_diff(other.len()) <= distance
-                    && strsim::generic_levenshtein(&one, &other) <= distance
-            }
+            Form::Fuzzy(edits) => match String::from_utf8_lossy(word) {
+                Cow::Borrowed(word) => return compare_fuzzy(&self.characters, word, edits),
+                Cow::Owned(word) => compare_fuzzy(&self.characters, &word, edits) == Verdict::Match,
+            },
+        };
+        if is_match { Verdict::Match } else { Verdict::Mismatch }
+    }
+}
+
+/// Computes the Levenshtein distance within the band that `edits` allows. Unlike a library, it
+/// stops at the first dead end, which lets a scan of the dictionary skip most words.
+fn compare_fuzzy(wanted: &[char], word: &str, edits: usize) -> Verdict {
+    const FAR: usize = 4;
+    // After `read` characters, `band[at]` is their distance to `wanted[..read + at - edits]`.
+    let (mut band, mut read) = ([FAR; 8], 0);
+    (0..=edits.min(wanted.len())).for_each(|len| band[edits + len] = len);
+    for (offset, character) in word.char_indices() {
+        read += 1;
+        let (mut before, mut least) = (FAR, FAR);
+        for at in 0..=2 * edits {
+            band[at] = match (read + at).checked_sub(edits) {
+                Some(0) => read,
+                Some(len) if len <= wanted.len() => {
+                    let replaced = band[at] + usize::from(wanted[len - 1] != character);
+                    replaced.min(band[at + 1].min(before) + 1)
+                }
+                _ => FAR,
+            };
+            (before, least) = (band[at], least.min(band[at]));
         }
+        if least > edits {
+            return Verdict::DeadEnd(offset + character.len_utf8());
+        }
+    }
+    match (wanted.len() + edits).checked_sub(read).and_then(|at| band.get(at)) {
+        Some(distance) if *distance <= edits => Verdict::Match,
+        _ => Verdict::Mismatch,
     }
 }
 
@@ -123,5 +207,43 @@ fn matches_wildcard<'a>(mut pattern: &'a [u8], mut word: &'a [u8]) -> bool {
             (.., Some((rest, tried @ [_, ..]))) => *retry.insert((rest, after_first(tried))),
             _ => return false,
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_breaks_and_typographic_marks_separate_words() {
+        let text = "A\r\nb “c”—d\u{a0}e’f…«g»、é\u{1}h i\\—j\\";
+        let found = Vec::from_iter(words(text.as_bytes())).join(&b' ');
+        assert_eq!(String::from_utf8(found).unwrap(), "a b c d e f g éh i\\—j");
+    }
+
+    #[test]
+    fn a_fuzzy_term_has_the_levenshtein_distance() {
+        let word = |number: u32| {
+            let digits = std::iter::successors(Some(number), |it| Some(it.checked_sub(1)? / 3));
+            String::from_iter(
+                digits.filter(|it| *it > 0).map(|it| ['a', 'b', 'é'][it as usize % 3]),
+            )
+        };
+        let all = Vec::from_iter((0..364).map(word));
+        for (wanted, edits) in all.iter().step_by(7).flat_map(|it| (0..4).map(move |n| (it, n))) {
+            let pattern = Pattern::new(wanted.clone().into(), Form::Fuzzy(edits));
+            let is_near = |word: &String| strsim::levenshtein(wanted, word) <= edits;
+            let near = Vec::from_iter(all.iter().filter(|it| is_near(it)));
+            for word in &all {
+                match pattern.test(word.as_bytes()) {
+                    Verdict::DeadEnd(len) => {
+                        assert!(!near.iter().any(|it| it.starts_with(&word[..len])))
+                    }
+                    verdict => {
+                        assert_eq!(verdict == Verdict::Match, is_near(word), "{wanted} {word}")
+                    }
+                }
+            }
+        }
     }
 }

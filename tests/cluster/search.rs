@@ -84,13 +84,16 @@ fn a_search_in_a_pipeline_sees_exactly_the_earlier_writes() {
     }
 }
 
-/// Stores documents that take far longer to index than to store.
-fn store_texts(cluster: &Cluster, count: usize) {
+/// Stores documents that take far longer to index than to store. Returns the connection, whose
+/// reply waits for the index.
+fn store_texts(cluster: &Cluster, count: usize) -> Resp {
     let script = "for key = 1, ARGV[1] do redis.call('HSET', key, 't', ARGV[2]) end return 1";
     let text = String::from_iter((0..2000).map(|word| format!("w{word} ")));
     let mut client = Resp::connect(cluster.address(cluster.leader()));
     client.send(&["EVAL", script, "0", &count.to_string(), &text]);
-    assert_eq!(client.next(), ":1 ");
+    let is_stored = || call(cluster, cluster.leader(), &format!("EXISTS {count}")) == ":1";
+    until("the documents are stored", || is_stored().then_some(()));
+    client
 }
 
 #[test]
@@ -111,9 +114,7 @@ fn a_build_or_a_long_lag_near_the_limit_leaves_no_write_waiting() {
         until("indexing begins", || has_begun(call(&cluster, leader, "INFO search")).then_some(()));
         for id in [leader % 3 + 1, leader] {
             let reply = call(&cluster, id, &format!("SET large {}", "x".repeat(700_000)));
-            // A new index reserves no memory.
-            let expected = if is_build { "+OK" } else { "-TRYAGAIN the build of a search index" };
-            assert!(reply.starts_with(expected), "{reply}");
+            assert_eq!(reply, "+OK");
             assert_eq!(call(&cluster, id, &format!("DEL {id}")), ":1");
         }
     }
@@ -148,7 +149,6 @@ fn a_search_on_any_node_ends_during_a_bulk_load_on_another() {
     let http = [(); 2].map(|()| free_address());
     let mut cluster = Cluster::prepare(1, 1, &[]);
     (1..=2).for_each(|id| cluster.start_node_with(id, &["--http-listen", &http[id - 1]]));
-    // Even an unoptimized index reads a repeated word much faster than the throttle admits it.
     let text = "word ".repeat(1000);
     for (searcher, writer) in [(1, 2), (2, 1)] {
         let mut loader = Resp::connect(cluster.address(writer));
@@ -161,7 +161,7 @@ fn a_search_on_any_node_ends_during_a_bulk_load_on_another() {
             (0..300).for_each(|key| loader.send(&["HSET", &key.to_string(), "t", &text]));
             (0..300).for_each(|_| assert!(loader.next().starts_with(':')));
         };
-        until("a search has throttled the load", || {
+        until("the load is paused", || {
             load();
             let mut client = Resp::connect(cluster.address(searcher));
             let search = std::thread::spawn(move || ask(&mut client, "FT.SEARCH i word LIMIT 0 0"));
@@ -172,12 +172,28 @@ fn a_search_on_any_node_ends_during_a_bulk_load_on_another() {
             assert_eq!(search.join().unwrap(), "*1 :300");
             metric(&http[writer - 1], "kvorum_search_throttled_writes_total").filter(|it| *it > 0.0)
         });
-        until("the throttle ends", || call(&cluster, writer, "INFO search").find("throttled=0"));
+        until("the pause ends", || call(&cluster, writer, "INFO search").find("throttled=0"));
     }
 }
 
 #[test]
-fn a_full_forwarding_window_holds_up_no_short_pipeline_and_no_other_frontend() {
+fn only_the_reply_to_a_document_waits_for_the_index() {
+    let cluster = Cluster::start(3);
+    let leader = cluster.leader();
+    assert_eq!(call(&cluster, leader, "FT.CREATE i SCHEMA t TEXT"), "+OK");
+    assert_eq!(call(&cluster, leader, "FT.SEARCH i *"), "*1 :0");
+    let mut loader = store_texts(&cluster, 100);
+    assert_eq!(call(&cluster, leader, "SET other 1"), "+OK");
+    assert_eq!(loader.next(), ":1 ");
+    let info = call(&cluster, leader, "INFO search kvorum");
+    assert!(
+        info.contains("documents=100,") && info.contains("write_delays_indexing:1\r"),
+        "{info}"
+    );
+}
+
+#[test]
+fn a_full_window_holds_up_no_short_pipeline_and_no_other_frontend() {
     let flags = ["--memory-max=4mb", "--quorum-timeout-ms=60000", "--election-timeout-ms=30000"];
     let (mut cluster, consul) = (Cluster::prepare(1, 1, &flags), free_address());
     cluster.start_node(1);

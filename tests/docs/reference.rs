@@ -74,6 +74,7 @@ fn every_delay_is_in_the_manual() {
             Scope::All => "all writes",
             Scope::Database => "one database",
             Scope::Slots => "the moving slots",
+            Scope::Documents => "indexed documents, for as long as it takes",
         };
         writeln!(table, "| `{name}` | {scope} | {cause} | {remedy} |").expect("a String");
     }

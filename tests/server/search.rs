@@ -21,6 +21,12 @@ fn info(client: &mut Resp, name: &str) -> usize {
     all.split_whitespace().find_map(|it| it.strip_prefix(&start)?.parse().ok()).expect(name)
 }
 
+fn restart(server: &mut Server) -> Resp {
+    server.kill();
+    server.start_again();
+    Resp::connect(server.address())
+}
+
 /// Writes hashes of 300 random words in one pipeline, and returns how many were stored.
 fn load(client: &mut Resp, keys: Range<u64>) -> usize {
     for key in keys.clone() {
@@ -136,9 +142,7 @@ fn writes_after_restarts_do_not_make_a_full_store_outgrow_its_limit() {
     let client = &mut Resp::connect(server.address());
     let mut stored = (0..500).take_while(|key| load(client, *key..key + 1) == 1).count();
     for first in (500..2500).step_by(500) {
-        server.kill();
-        server.start_again();
-        let client = &mut Resp::connect(server.address());
+        let client = &mut restart(&mut server);
         stored += load(client, first..first + 500);
         assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
     }
@@ -148,10 +152,11 @@ fn writes_after_restarts_do_not_make_a_full_store_outgrow_its_limit() {
 fn writes_during_a_rebuild_leave_space_for_the_index() {
     // None of these policies finds a key to evict.
     for policy in ["--evict=none", "--evict=ttl", "--database-limits=1=4mb:lru"] {
-        let server = Server::start(&["--memory-max=16mb", policy]);
+        let mut server = Server::start(&["--memory-max=16mb", policy]);
         let client = &mut expect(&server, CREATE);
         assert_eq!(load(client, 0..350), 350);
-        expect(&server, &format!("{COUNT} -> *1 :350\nFT.ALTER i SCHEMA ADD a TAG -> +OK"));
+        expect(&server, &format!("{COUNT} -> *1 :350"));
+        let client = &mut restart(&mut server);
         let stored = 350 + load(client, 350..2000);
         assert_eq!(ask(client, COUNT), format!("*1 :{stored}"), "{policy}");
     }
@@ -159,14 +164,14 @@ fn writes_during_a_rebuild_leave_space_for_the_index() {
 
 #[test]
 fn a_rebuild_refuses_no_write_that_eviction_makes_space_for() {
-    let server = Server::start(&["--memory-max=1gb", "--evict=ttl"]);
+    let mut server = Server::start(&["--memory-max=1gb", "--evict=ttl"]);
     let client = &mut expect(&server, CREATE);
     assert_eq!(load(client, 0..350), 350);
     (0..170).for_each(|key| assert_eq!(ask(client, &format!("EXPIRE {key} 1000")), ":1"));
     assert_eq!(ask(client, COUNT), "*1 :350");
     let limit = info(client, "used_memory_dataset");
+    let client = &mut restart(&mut server);
     assert_eq!(ask(client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
-    assert_eq!(ask(client, "FT.ALTER i SCHEMA ADD a TAG"), "+OK");
     assert_eq!(load(client, 350..410), 60);
 }
 

@@ -1,14 +1,18 @@
 //! Compares each node's search index with a scan of its keys. Documents are written at any node,
-//! while nodes crash, replay their logs and install snapshots.
+//! while nodes crash, replay their logs and install snapshots. A bulk load then fills the memory
+//! limit, and must not outrun the index.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kvorum::core::state::store::search::{Caller, DocumentWalk, Progress, Search};
-use kvorum::core::{Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds};
+use kvorum::core::state::store::search::{Caller, DocumentWalk, Indexing, Progress, Search};
+use kvorum::core::{
+    Evict, Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds, WriteOutcome,
+};
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, MemberList, Op, Read, Role};
+use kvorum_replica::index_pause::WriteWindow;
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};
 
@@ -26,6 +30,12 @@ const GROUP: u32 = 1;
 const KEYS: usize = 200;
 const NUMBERS: usize = 5;
 
+const MEMORY_MAX: u64 = 4 << 20;
+
+/// The index of these documents is several times the memory limit.
+const LOADED_DOCUMENTS: u32 = 600;
+const LOADER: Origin = Origin::Client(2);
+
 type World = crate::world::World<Searches>;
 
 #[test]
@@ -42,6 +52,44 @@ pub struct Searches {
     found: [usize; 3],
     /// The commands that the next due node submits instead of a random one.
     script: Vec<String>,
+    evicts: bool,
+    loader: Option<Loader>,
+}
+
+/// A client that pipelines documents as fast as its window allows.
+#[derive(Default)]
+struct Loader {
+    place: Place,
+    window: WriteWindow,
+    is_full: bool,
+    sent: u32,
+    answered: u32,
+    held_total: u64,
+}
+
+impl Loader {
+    fn send(&mut self, replica: &mut Replica, now: &Now) {
+        if self.answered == self.sent {
+            self.window.clear();
+            self.is_full = false;
+        }
+        while !self.is_full && self.sent < LOADED_DOCUMENTS {
+            let text = String::from_iter((0..200).map(|word| format!("{}w{word},", self.sent)));
+            let call = encode(&format!("HSET text:{} t {text}", self.sent));
+            let command = Command::new(Op::Call(Call::trusted(&call)));
+            let to = ReplyTo { forwards: true, ..LOADER.reply_to(self.sent) };
+            match replica.node.write_as(now, to, &command, &Default::default(), None) {
+                WriteOutcome::Later(_) => break,
+                WriteOutcome::Refused(_) => self.answered += 1,
+                _ => {
+                    let Replica { node, index_pause, .. } = replica;
+                    self.is_full = self.window.add(LOADER.id(), call.len(), node, index_pause);
+                }
+            }
+            self.sent += 1;
+        }
+        self.held_total = replica.index_pause.held_total();
+    }
 }
 
 impl Test for Searches {
@@ -73,7 +121,8 @@ impl Test for Searches {
             retry_interval: 5 * MILLISECOND,
             events_max: 1_000_000,
         };
-        World::new(Searches::default(), (), setup, Chance::new(seed), bug)
+        let test = Searches { evicts: seed % 2 == 1, ..Searches::default() };
+        World::new(test, (), setup, Chance::new(seed), bug)
     }
 
     fn run(world: &mut World) -> Checked {
@@ -101,7 +150,8 @@ impl Test for Searches {
         world.run_for(SECOND)?;
         world.require(!world.nodes().any(is_deleting), "a leader ends every deletion")?;
         world.require(!world.test.found.contains(&0), "every node rebuilds its index")?;
-        drop_documents_during_a_failover(world)
+        drop_documents_during_a_failover(world)?;
+        load_in_bulk(world)
     }
 
     fn handle(_: &mut World, (): ()) -> Checked {
@@ -116,13 +166,24 @@ impl Test for Searches {
         world.nodes().map(|node| format!("\n  {:?}", node.status())).collect()
     }
 
-    fn configure(_: &mut World, _: Place, base: NodeConfig) -> NodeConfig {
-        NodeConfig { log_cache_bytes: 4 << 10, ..base }
+    fn configure(world: &mut World, _: Place, base: NodeConfig) -> NodeConfig {
+        let evict = if world.test.evicts { Evict::Lru } else { Evict::None };
+        NodeConfig { log_cache_bytes: 4 << 10, memory_max: Some(MEMORY_MAX), evict, ..base }
     }
 
     fn on_exit(_: &mut World, _: Place, _: Vec<OpNumber>) {}
 
     fn serve(world: &mut World, place: Place, replica: &mut Replica, now: &Now) -> Checked {
+        if let Some(loader) = world.test.loader.as_mut().filter(|it| it.place == place) {
+            loader.send(replica, now);
+            let bytes = Indexing::of(replica.node.store()).backlog_bytes();
+            let what = format_args!("it has {bytes} bytes");
+            world.machines[place].ensure(
+                bytes < 400 << 10,
+                "the backlog of an index is bounded",
+                what,
+            )?;
+        }
         if !std::mem::take(&mut world.test.is_due[place]) {
             return Ok(());
         }
@@ -146,7 +207,11 @@ impl Test for Searches {
         Ok(())
     }
 
-    fn reply(_: &mut World, _: Place, _: &mut Replica, _: &Reply) -> Checked {
+    fn reply(world: &mut World, _: Place, _: &mut Replica, reply: &Reply) -> Checked {
+        if let Some(loader) = world.test.loader.as_mut().filter(|_| Origin::of(reply.to) == LOADER)
+        {
+            loader.answered += 1;
+        }
         Ok(())
     }
 }
@@ -175,6 +240,30 @@ fn drop_documents_during_a_failover(world: &mut World) -> Checked {
     world.run_for(10 * SECOND)?;
     let is_right = |node| keys(node, 1) == ["doc:0", "doc:invalid", "other"];
     world.require(world.nodes().all(is_right), "only the documents of the index are deleted")
+}
+
+fn load_in_bulk(world: &mut World) -> Checked {
+    let place = world.chance.below(3);
+    world.test.script = vec!["FT.CREATE texts PREFIX 1 text: SCHEMA t TEXT NOSTEM".into()];
+    world.test.is_due[place] = true;
+    world.wake(place);
+    world.run_for(SECOND)?;
+    world.test.loader = Some(Loader { place, ..Loader::default() });
+    let deadline = world.now + 60 * SECOND;
+    while world.test.loader.as_ref().is_some_and(|it| it.answered < LOADED_DOCUMENTS) {
+        world.require(world.now < deadline, "each paused write is answered")?;
+        world.wake(place);
+        world.run_for(MILLISECOND)?;
+    }
+    world.run_for(SECOND)?;
+    let has_paused = world.test.loader.take().is_some_and(|it| it.held_total > 0);
+    world.require(has_paused, "a bulk load is paused")?;
+    let is_complete = |node: &Node| {
+        let documents = keys(node, 0).iter().filter(|key| key.starts_with("text:")).count();
+        Indexing::of(node.store()).statuses().map(|it| it.documents).eq([documents as u64])
+            && (MEMORY_MAX / 8 * 7..MEMORY_MAX / 8 * 9).contains(&(node.store().bytes() as u64))
+    };
+    world.require(world.nodes().all(is_complete), "a bulk load and its index fill the memory limit")
 }
 
 fn keys(node: &Node, database: u8) -> Vec<String> {

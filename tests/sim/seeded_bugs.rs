@@ -67,6 +67,11 @@ fn every_seeded_bug_of_durability_is_found() {
     find_all(&Bug::OF_DURABILITY, "sim/power_witnesses.txt");
 }
 
+#[test]
+fn every_seeded_bug_of_search_is_found() {
+    find_all(&Bug::OF_SEARCH, "sim/search_witnesses.txt");
+}
+
 /// Returns the seed at which the searches for a bug begin.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
@@ -81,6 +86,7 @@ fn first_seed(bug: Bug) -> u64 {
         _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
         _ if Bug::OF_READ_LEASES.contains(&bug) => LEASE_SEEDS,
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
+        _ if Bug::OF_SEARCH.contains(&bug) => crate::search::SEEDS.start,
         _ if Bug::OF_LINKS.contains(&bug) => crate::links::SEEDS.start,
         _ if Bug::OF_DURABILITY.contains(&bug) => crate::power::SEEDS.start,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,

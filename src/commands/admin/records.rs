@@ -49,6 +49,8 @@ pub enum Record {
     DatabaseLimits,
     /// The subscribers of all members, for scripts.
     Subscribers,
+    /// The memory of all search indexes, which a node reserves while it rebuilds them.
+    IndexBytes,
 }
 
 impl Record {
@@ -71,6 +73,7 @@ impl Record {
                 Record::MemberRefusal,
                 Record::DatabaseLimits,
                 Record::Subscribers,
+                Record::IndexBytes,
             ]
             .into_iter()
             .find(|record| record.to_string() == name),
@@ -84,7 +87,7 @@ impl Record {
             Record::TokenKey(_) => ETCD,
             Record::MemberChange | Record::MemberRefusal => RELEASE_0_1_3,
             Record::DatabaseLimits => RELEASE_0_1_4,
-            Record::Subscribers => RELEASE_0_1_5,
+            Record::Subscribers | Record::IndexBytes => RELEASE_0_1_5,
         }
     }
 }
@@ -100,6 +103,7 @@ impl fmt::Display for Record {
             Record::MemberRefusal => f.write_str("member-refusal"),
             Record::DatabaseLimits => f.write_str("database-limits"),
             Record::Subscribers => f.write_str("subscribers"),
+            Record::IndexBytes => f.write_str("index-bytes"),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The properties of requests that the server and the core look up in the command table.
 
 pub(crate) mod blocking;
-pub(crate) mod documents;
 pub(crate) mod memory;
 pub(crate) mod observed;
 pub mod reach;

@@ -105,7 +105,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Returns the commands that recreate all indexes and aliases.")
         .categories(&["@read", "@search", "@slow", "@dangerous"]),
     row("ft.create", -5, DEFINE, CREATE).summary("Creates an index of hashes or JSON documents."),
-    row("ft.alter", -6, DEFINE, ALTER).summary("Adds fields to an index, and rebuilds it."),
+    row("ft.alter", -6, DEFINE, ALTER).summary("Adds fields to an index."),
     row("ft.dropindex", -2, DEFINE, DROP_INDEX).summary("Deletes an index."),
     row("ft.drop", -2, DEFINE, DROP).summary("Deletes an index and its documents."),
     row("ft.aliasadd", 3, DEFINE, ADD).summary("Adds an alias to an index."),

@@ -18,7 +18,7 @@ pub struct IndexFacts {
     pub built: f64,
     /// Whether it has paused for lack of memory.
     pub is_paused: bool,
-    /// Whether its writers are throttled for a search on any node.
+    /// Whether writers of this node wait for the backlog of the indexes.
     pub throttles_writes: bool,
     /// The changed keys that it has yet to read.
     pub pending: u64,

@@ -11,6 +11,7 @@ use kvorum_crash as crash;
 use kvorum_crash::{Suspect, inject_bug};
 use kvorum_protocol::{LogTimeMs, Term};
 use kvorum_state::apply::{Entry, apply, for_each_entry};
+use kvorum_state::store::search::{Indexing, measure_entry};
 use kvorum_state::store::tier::Tier;
 
 use super::Node;
@@ -105,6 +106,11 @@ impl Node {
         if let Some(began) = began {
             let sender = self.requests.sender_of(entry.index, role);
             out.timed.push(self.machine.applying.end_entry(entry, sender, began));
+        }
+        if Indexing::of(self.store()).has_marked_keys()
+            && measure_entry(&mut self.machine.state.store)
+        {
+            out.document_writes.extend(self.requests.sender_of(entry.index, role));
         }
         if self.machine.script_trace().has_open_calls() {
             let connection = self.requests.sender_of(entry.index, role).map(|to| to.connection);

@@ -6,7 +6,6 @@ use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, SessionSequence};
 use kvorum_state::import::is_following;
-use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Pressure;
 
 use crate::delays::Delay;
@@ -246,7 +245,6 @@ pub struct AdmissionState {
     applied: LogIndex,
     durable: Lsn,
     log_capacity: (u64, bool),
-    index_lag_bytes: u64,
     /// Whether the pending reads or the forwarded requests are at their limit.
     pub has_full_queue: bool,
 }
@@ -262,7 +260,6 @@ impl AdmissionState {
             applied: log.applied(),
             durable: log.durable_lsn(),
             log_capacity: (log.capacity().bytes(), log.capacity().is_last()),
-            index_lag_bytes: Indexing::of(&machine.state.store).expected_bytes(),
             has_full_queue,
         }
     }

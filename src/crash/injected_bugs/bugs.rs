@@ -225,6 +225,8 @@ pub enum Bug {
     StalledLeaderStays,
     /// The leader does not slow its writers for a member that gets a snapshot.
     OutrunsLaggingMember,
+    /// The writers of a search index are not paused for its backlog.
+    OutrunsIndex,
     /// The leader admits as much data as its own disk holds.
     AdmitsByOwnDisk,
     /// A member that has stopped for lack of space is left to replay the log.
@@ -392,6 +394,9 @@ impl Bug {
 
     /// The bugs that need links which are slow, or drop large messages.
     pub const OF_LINKS: [Bug; 2] = [Bug::StalledLeaderStays, Bug::OutrunsLaggingMember];
+
+    /// The bugs that need a search index.
+    pub const OF_SEARCH: [Bug; 1] = [Bug::OutrunsIndex];
 
     /// The bugs that need small, unequal disks.
     pub const OF_LIMITS: [Bug; 2] = [Bug::AdmitsByOwnDisk, Bug::StoppedMemberGetsNoSnapshot];

@@ -49,7 +49,7 @@ impl Indexes {
         for command in commands {
             match &command[..] {
                 [_, alias, index] => _ = all.aliases.insert(alias.clone(), index.clone()),
-                [_, name, schema @ ..] => _ = all.schemas.insert(name.clone(), schema.into()),
+                [_, name, schema @ ..] => _ = all.schemas.insert(name.clone(), portable(schema)),
                 _ => {}
             }
         }
@@ -236,6 +236,11 @@ impl Indexes {
         );
         all
     }
+}
+
+fn portable(schema: &[Vec<u8>]) -> Words {
+    let given = Vec::from_iter(schema.iter().map(Vec::as_slice));
+    Schema::portable(&given).map_or_else(|_| schema.into(), |it| words(&it))
 }
 
 fn is_unknown_index(error: &str) -> bool {

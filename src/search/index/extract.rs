@@ -4,7 +4,7 @@ use kvorum_json::Type;
 use kvorum_protocol::limits::{INDEXED_BYTES_MAX, INDEXED_VALUES_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Cell, Slot};
+use super::{Cell, Slot, Token};
 use crate::content::{Content, Datum, scalars};
 use crate::geo::Point;
 use crate::schema::{Field, FieldKind, Flag, Schema};
@@ -24,8 +24,11 @@ pub(super) fn frequency_of(weight: f64) -> u16 {
 
 #[derive(Default)]
 pub(super) struct Extract {
-    /// The key of each occurrence of a term, and its cell without the term's id.
+    /// The key of each occurrence of a term, and its cell. In place of the term's id, a word or a
+    /// stem has its position in `order`.
     pub terms: Vec<(Vec<u8>, Cell)>,
+    /// The order of the words, whose cells are not known yet.
+    pub order: Vec<Token>,
     pub numbers: Vec<Cell>,
     pub vectors: Vec<(Slot, Vector)>,
     /// The vector fields after the last word.
@@ -94,6 +97,7 @@ impl Extract {
         match field.kind {
             _ if field.has(Flag::NoIndex) => {}
             FieldKind::Text { weight, ordinal } => {
+                self.order.push(Token::Value(ordinal));
                 let words = text::words(string).filter(|it| !schema.stopwords.contains(&**it));
                 for word in words.chain((keeps_empty && string.is_empty()).then(|| string.into())) {
                     self.later_vectors = 0;
@@ -137,7 +141,8 @@ impl Extract {
     }
 
     fn term(&mut self, slot: Slot, text: &[u8], ordinal: u16, weight: f64) -> Result {
-        let value = frequency_of(weight).into();
+        let value = (self.order.len() as u64) << 32 | u64::from(frequency_of(weight));
+        self.order.extend((slot >= Slot::WORD).then_some(Token::Cell(0)));
         self.terms.push((slot.key(text), Cell { slot, ordinal, value }));
         self.check_count()
     }
@@ -155,6 +160,11 @@ impl Extract {
     /// Returns the occurrences of each term in each field.
     pub fn occurrences(&self) -> impl Iterator<Item = &[(Vec<u8>, Cell)]> {
         self.terms.chunk_by(|one, other| place(one) == place(other))
+    }
+
+    /// Returns the number of the cells of words and stems.
+    pub fn text_cells(&self) -> u32 {
+        self.occurrences().map(|same| u32::from(same[0].1.slot >= Slot::WORD)).sum()
     }
 
     pub fn count(&self) -> usize {

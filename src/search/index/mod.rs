@@ -2,23 +2,25 @@
 //! and to remove it, so the posting lists and the ordered numbers only have to find candidates.
 
 mod extract;
+mod order;
 mod slots;
 mod terms;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use extract::{Extract, frequency_of};
+use extract::Extract;
 use hashbrown::HashTable;
 use kvorum_collections::{CollectionRef, prefetch};
+pub use order::Token;
+use order::WordOrder;
 use roaring::RoaringBitmap;
 use slots::Slots;
 use terms::Terms;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::content::Content;
-use crate::schema::{Field, FieldKind, Schema};
+use crate::schema::{Field, Flag, Schema};
 use crate::vector::Vector;
 
 /// The table of keys grows in this many parts, which keeps each pause short.
@@ -36,6 +38,9 @@ const NUMBER_BYTES: usize = 30;
 const DIGEST_BYTES: usize = 24;
 const DIGESTED_BYTES_MIN: usize = 512;
 
+/// The cells that are searched first for the values of a field.
+const FIRST_CELLS: usize = 10;
+
 /// The meaning of a cell, plus the number of its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u16);
@@ -46,6 +51,8 @@ impl Slot {
     /// The expiry time of the key.
     const DEADLINE: Slot = Slot(0x1000);
     pub const VECTOR: Slot = Slot(0x2000);
+    /// The id of the [`WordOrder`].
+    const WORD_ORDER: Slot = Slot(0x2800);
     /// This slot and the later ones have terms.
     pub const TAG: Slot = Slot(0x3000);
     pub const SORT_KEY: Slot = Slot(0x4000);
@@ -104,7 +111,10 @@ pub struct Document {
 impl Document {
     #[inline]
     pub fn cells(&self, slot: Slot) -> &[Cell] {
-        let later = &self.cells[self.cells.partition_point(|cell| cell.slot < slot)..];
+        // Most cells are those of the words, which come last, and whose memory may not be cached.
+        let first = self.cells.get(..FIRST_CELLS).filter(|it| it[FIRST_CELLS - 1].slot > slot);
+        let cells = first.unwrap_or(&self.cells);
+        let later = &cells[cells.partition_point(|cell| cell.slot < slot)..];
         &later[..later.partition_point(|cell| cell.slot == slot)]
     }
 
@@ -114,6 +124,12 @@ impl Document {
         let place = |cell: &Cell| (cell.slot, cell.id());
         let later = &self.cells[self.cells.partition_point(|it| place(it) < (slot, term))..];
         &later[..later.iter().take_while(|it| place(it) == (slot, term)).count()]
+    }
+
+    /// Returns the cells of the words, and then those of the stems.
+    #[inline]
+    pub fn text_cells(&self) -> &[Cell] {
+        &self.cells[self.cells.partition_point(|cell| cell.slot < Slot::WORD)..]
     }
 
     fn bytes(&self) -> usize {
@@ -158,6 +174,10 @@ pub struct Index {
     pub(crate) terms: Terms,
     numbers: BTreeSet<(Slot, u64, u32)>,
     pub(crate) vectors: Slots<Vector>,
+    orders: Slots<WordOrder>,
+    /// The documents that have not been read since fields were added, and the schema before that.
+    outdated: RoaringBitmap,
+    former_schema: Arc<Schema>,
     /// The digests of the larger documents, which a new TTL or an unindexed field does not change.
     digests: BTreeMap<u32, u64>,
     /// The sums over all documents.
@@ -180,9 +200,13 @@ fn spread(&(hash, _): &(u32, u32)) -> u64 {
 impl Index {
     /// Returns an empty index. Clients must not know the `seed` of its hash function.
     pub fn new(schema: Schema, seed: u64) -> Index {
+        let schema = Arc::new(schema);
         Index {
             failures: vec![Failures::default(); schema.fields.len() + 1],
-            schema: Arc::new(schema),
+            former_schema: Arc::clone(&schema),
+            schema,
+            outdated: RoaringBitmap::new(),
+            orders: Slots::default(),
             seed,
             keys: Default::default(),
             documents: Slots::default(),
@@ -204,6 +228,52 @@ impl Index {
     #[inline]
     pub fn schema(&self) -> &Arc<Schema> {
         &self.schema
+    }
+
+    /// Adds the fields by which a schema [extends](Schema::extends) its own. Its documents are then
+    /// outdated, until each is put again or [updated](Index::update_outdated).
+    pub fn alter(&mut self, schema: Schema) {
+        let (count, added) =
+            (self.schema.fields.len(), schema.fields.len() - self.schema.fields.len());
+        self.failures.splice(count..count, vec![Failures::default(); added]);
+        let former = std::mem::replace(&mut self.schema, Arc::new(schema));
+        if self.outdated.is_empty() {
+            self.former_schema = former;
+        }
+        self.outdated = self.all.clone();
+    }
+
+    /// While documents are outdated, returns the schema that all of them follow.
+    pub(crate) fn former_schema(&self) -> Option<&Schema> {
+        (!self.outdated.is_empty()).then_some(&self.former_schema)
+    }
+
+    /// Returns the number of outdated documents.
+    pub fn outdated_count(&self) -> u64 {
+        self.outdated.len()
+    }
+
+    /// Returns the keys of the outdated documents.
+    pub fn outdated_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.outdated.iter().map(|id| &*self.documents[id].key)
+    }
+
+    /// Updates an outdated document if its value has none of the new fields, as is usual. Returns
+    /// the work, or `None` if the document must be put again.
+    pub fn update_outdated(&mut self, key: &[u8], value: CollectionRef<'_>) -> Option<usize> {
+        let mut content = Content::new(value);
+        for field in &self.schema.fields[self.former_schema.fields.len()..] {
+            if field.has(Flag::IndexMissing) || !content.find(&field.place).ok()?.is_empty() {
+                return None;
+            }
+        }
+        self.outdated.remove(self.id(key)?);
+        Some(2 + content.work.done() / 512)
+    }
+
+    /// Returns the order of a document's words and stems, unless it has none.
+    pub(crate) fn word_order(&self, document: &Document) -> Option<&WordOrder> {
+        Some(&self.orders[document.cells(Slot::WORD_ORDER).first()?.id()])
     }
 
     /// Returns the number of documents.
@@ -242,38 +312,27 @@ impl Index {
         self.id(key).is_some()
     }
 
-    /// Estimates the number of words and other values in a key's document.
-    pub fn value_count(&self, key: &[u8]) -> usize {
-        let Some(document) = self.id(key).map(|id| &self.documents[id]) else { return 0 };
-        // The length counts each word with the weight of its field. Long texts usually have
-        // the lowest one.
-        let weights = self.schema().fields.iter().filter_map(|field| match field.kind {
-            FieldKind::Text { weight, .. } => Some(usize::from(frequency_of(weight))),
-            _ => None,
-        });
-        document.cells.len().max(document.length as usize / weights.min().unwrap_or(1))
-    }
-
     /// Prefetches documents into the CPU cache, so that their misses overlap.
-    pub(crate) fn prefetch(&self, ids: &[u32]) {
+    pub(crate) fn prefetch(&self, ids: &[u32], with_text: bool) {
         const CELLS_PER_LINE: usize = 64 / size_of::<Cell>();
         ids.iter().for_each(|id| self.documents.prefetch(*id));
         for document in ids.iter().filter_map(|id| self.documents.get(*id)) {
-            let lines = document.cells.iter().step_by(CELLS_PER_LINE).take(16);
-            lines
-                .chain(document.cells.last())
+            let count = if with_text { 16 * CELLS_PER_LINE } else { FIRST_CELLS };
+            let cells = document.cells.get(..count).unwrap_or(&document.cells);
+            (cells.iter().step_by(CELLS_PER_LINE).chain(cells.last()))
                 .for_each(|cell| prefetch(std::ptr::from_ref(cell).cast()));
         }
     }
 
-    /// Returns the documents with a number in a range, possibly several times.
-    pub(crate) fn within(
+    /// Returns each number of a slot with its document, from such a pair on, and up to `last`.
+    pub(crate) fn numbers(
         &self,
         slot: Slot,
-        range: RangeInclusive<u64>,
-    ) -> impl Iterator<Item = u32> {
-        let later = self.numbers.range((slot, *range.start(), 0)..);
-        later.take_while(move |it| it.0 == slot && it.1 <= *range.end()).map(|it| it.2)
+        (number, id): (u64, u32),
+        last: u64,
+    ) -> impl Iterator<Item = (u64, u32)> {
+        let later = self.numbers.range((slot, number, id)..);
+        later.take_while(move |it| it.0 == slot && it.1 <= last).map(|it| (it.1, it.2))
     }
 
     /// Returns the documents that have changed after `count` changes, unless they are too many.
@@ -283,7 +342,9 @@ impl Index {
     }
 
     fn note_change(&mut self, id: u32) {
-        (self.changes.len() == CHANGES_MAX).then(|| self.changes.pop_front());
+        if self.changes.len() == CHANGES_MAX {
+            self.changes.pop_front();
+        }
         self.changes.push_back(id);
         self.change_count += 1;
     }
@@ -362,12 +423,16 @@ impl Index {
     /// Estimates the memory that a new document adds.
     fn growth(&self, key: &[u8], extract: &Extract) -> usize {
         let Extract { terms, numbers, vectors, .. } = extract;
-        let cells = extract.occurrences().count() + numbers.len() + vectors.len();
+        let text_cells = extract.text_cells();
+        let order = (text_cells > 0).then(|| WordOrder::bytes_for(&extract.order, text_cells));
+        let cells =
+            extract.occurrences().count() + numbers.len() + vectors.len() + order.iter().len();
         let terms = terms.chunk_by(|one, other| one.0 == other.0);
         Document::bytes_for(key, cells)
             + terms.map(|same| self.terms.growth(&same[0].0)).sum::<usize>()
             + vectors.iter().map(|(_, it)| size_of::<Vector>() + it.bytes()).sum::<usize>()
             + numbers.len() * NUMBER_BYTES
+            + order.unwrap_or(0)
     }
 
     fn insert(&mut self, key: &[u8], version: u64, extract: Extract) {
@@ -406,16 +471,26 @@ impl Index {
                 value: u64::from(self.vectors.insert(vector)) << 32,
             });
         }
-        let first_term = cells.len();
-        for same in extract.occurrences() {
-            let ((key, cell), sum) = (&same[0], same.iter().map(|it| it.1.value).sum::<u64>());
-            let frequency = sum.min(if cell.slot < Slot::WORD { 1 } else { u32::MAX.into() });
-            cells.push(Cell {
-                value: u64::from(self.terms.add(key, id)) << 32 | frequency,
-                ..*cell
-            });
+        let mut order = std::mem::take(&mut extract.order);
+        let mut terms = Vec::from_iter(extract.occurrences().map(|same| {
+            let (key, cell) = &same[0];
+            let sum = same.iter().map(|it| it.1.frequency()).fold(0, u32::saturating_add);
+            let frequency = if cell.slot < Slot::WORD { 1 } else { u64::from(sum) };
+            (Cell { value: u64::from(self.terms.add(key, id)) << 32 | frequency, ..*cell }, same)
+        }));
+        terms.sort_unstable_by_key(|(cell, _)| (cell.slot, cell.id()));
+        let mut text_cells = 0;
+        for (_, same) in terms.iter().filter(|(cell, _)| cell.slot >= Slot::WORD) {
+            same.iter().for_each(|(_, it)| order[it.id() as usize] = Token::Cell(text_cells));
+            text_cells += 1;
         }
-        cells[first_term..].sort_unstable_by_key(|cell| (cell.slot, cell.id()));
+        if text_cells > 0 {
+            let order = WordOrder::new(&order, text_cells);
+            self.document_bytes += order.bytes();
+            let value = u64::from(self.orders.insert(order)) << 32;
+            cells.push(Cell { slot: Slot::WORD_ORDER, ordinal: 0, value });
+        }
+        cells.extend(terms.iter().map(|(cell, _)| cell));
         // A shrunk vector could keep its larger allocation.
         cells[..].into()
     }
@@ -436,6 +511,8 @@ impl Index {
         for cell in others {
             if cell.slot < Slot::VECTOR {
                 self.numbers.remove(&(cell.slot, cell.value, id));
+            } else if cell.slot == Slot::WORD_ORDER {
+                self.document_bytes -= self.orders.remove(cell.id()).bytes();
             } else {
                 self.vector_bytes -= size_of::<Vector>() + self.vectors.remove(cell.id()).bytes();
             }
@@ -444,6 +521,7 @@ impl Index {
         self.cells -= document.cells.len();
         self.document_bytes -= document.bytes();
         self.all.remove(id);
+        self.outdated.remove(id);
         self.digests.remove(&id);
         self.note_change(id);
         1 + document.cells.len()
@@ -451,7 +529,7 @@ impl Index {
 
     /// Removes a document that has expired by a time, if there is one.
     pub fn remove_expired(&mut self, time: u64) -> Option<usize> {
-        let id = self.within(Slot::DEADLINE, 0..=time).next()?;
+        let (_, id) = self.numbers(Slot::DEADLINE, (0, 0), time).next()?;
         Some(self.remove_id(id))
     }
 

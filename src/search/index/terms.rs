@@ -58,9 +58,10 @@ impl Terms {
         self.ids.get(key).copied()
     }
 
-    pub fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Term> {
-        let later = self.ids.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-        later.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, id)| &self.all[*id])
+    /// Returns the terms from a key on, each with its key and its id.
+    pub fn from<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = (&'a [u8], u32)> + use<'a> {
+        let later = self.ids.range::<[u8], _>((Bound::Included(key), Bound::Unbounded));
+        later.map(|(key, id)| (&**key, *id))
     }
 
     /// Returns the memory that the dictionary needs to add another document to a term.

@@ -1,8 +1,7 @@
 //! The input of a grouping, in eight bytes for each match and each of its values.
 //!
-//! A match cannot be added to its group at once, because it is withdrawn if its document changes,
-//! and a minimum cannot forget a value. The order of the rows does not matter, so they need no
-//! ranking. A changed document gets another row, and only its last one counts.
+//! A job needs them once one of its matches has changed, because a group cannot forget a value. A
+//! changed document gets another row, and only its last one counts.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ const DISTINCT_BYTES: usize = 48;
 #[derive(Default)]
 pub(super) struct Inputs {
     /// The values of each row, and then its document. A cell is a [`Float`], or the number of a
-    /// distinct value. No float is that low.
+    /// distinct value. Only a version is that low, and counts as a distinct value then.
     cells: Vec<u64>,
     numbers: BTreeMap<Value<'static>, u32>,
     /// The count of the cells of each distinct value. The value moves here for the output.
@@ -35,8 +34,7 @@ impl Inputs {
     /// Adds the row of a document.
     pub fn push(&mut self, id: u32, row: Row) {
         for value in row.values {
-            if let Value::Number(Float(bits)) = value {
-                assert!(bits > u32::MAX.into(), "only a negative NaN is below negative infinity");
+            if let Value::Number(Float(bits @ 0x1_0000_0000..)) = value {
                 self.cells.push(bits);
                 continue;
             }

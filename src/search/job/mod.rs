@@ -3,19 +3,21 @@
 //! A job tests the candidates, ranks the matches, and loads the rows of its page. Each of these
 //! results belongs to one document, so each step first repeats them for the documents that have
 //! changed. A job that is [ready](Progress::Ready) therefore has the answer for the present state.
-//! A grouping needs no ranking, and keeps compact `inputs` instead.
+//! A grouping needs no ranking, and adds each match to its group. If such a match changes, the job
+//! starts again, and keeps compact `inputs` instead.
 //! The [`Output`] needs no index any more, and proceeds in steps too.
 
 mod inputs;
 mod output;
 mod ranking;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use inputs::Inputs;
 use kvorum_collections::CollectionRef;
-use kvorum_protocol::limits::{DOCUMENT_TESTS_MAX, REPLY_BYTES_MAX};
-use kvorum_protocol::resp::encode_bulk;
+use kvorum_protocol::limits::{DOCUMENT_TESTS_MAX, QUERY_BYTES_MAX, REPLY_BYTES_MAX};
+use kvorum_protocol::resp::{Version, encode_bulk};
 pub use output::Output;
 use ranking::{Rank, Ranking};
 use roaring::RoaringBitmap;
@@ -24,10 +26,11 @@ use roaring::bitmap::IntoIter;
 use crate::content::Content;
 use crate::index::Index;
 use crate::pipeline::{Row, check_memory};
-use crate::query::{Matcher, Scoring};
-use crate::request::{Order, Origin, Request};
-use crate::schema::Schema;
+use crate::query::{Mask, Matcher, Plan, Scoring};
+use crate::request::{Columns, Order, Origin, Request, Selection};
+use crate::schema::{Field, Schema};
 use crate::value::{SortKey, Value};
+use crate::words::{is_in_word, unescape};
 use crate::{Result, check_limit};
 
 /// The work of a step in tests, which take about 20 ns each.
@@ -49,9 +52,13 @@ const FETCHED_DOCUMENTS: usize = 32;
 /// The fewest matches that are kept beyond the page, in case some of the page are removed.
 const SPARE_HITS: usize = 4;
 
-/// The documents of an index, in the state that the index has.
+/// A search of a smaller index waits until all documents have the fields of an `FT.ALTER`.
+const FORMER_SCHEMA_BYTES_MIN: usize = 1 << 20;
+
+/// The documents of an index.
 pub trait Source {
-    /// Returns the value of a key, and waits for it if it is cold.
+    /// Returns the value of a key, and waits for it if it is cold. Returns `None` if the key has
+    /// changed, so that the index will put or remove its document.
     fn get(&self, key: &[u8]) -> Option<CollectionRef<'_>>;
 
     /// Returns whether the values of some keys are in memory. If not, starts to fetch them.
@@ -73,12 +80,14 @@ pub enum Progress {
 pub struct Job {
     request: Request,
     schema: Arc<Schema>,
+    /// Whether it uses only the fields that the index had before an `FT.ALTER`.
+    has_former_schema: bool,
     scoring: Scoring,
     /// The number of the index's changes that it has seen.
     change_count: usize,
     scan: Scan,
     ranking: Ranking,
-    /// Replaces the ranking if the order of the matches does not matter.
+    /// The rows of a grouping whose matches change.
     inputs: Option<Inputs>,
     spare_hits: usize,
     /// The rankings and the inputs of earlier attempts, which are freed in steps.
@@ -90,6 +99,10 @@ pub struct Job {
 /// The progress through the documents.
 #[derive(Default)]
 struct Scan {
+    is_started: bool,
+    /// The search for the candidates, until it has ended, and the memory of its results.
+    plan: Option<Plan>,
+    plan_bytes: usize,
     /// The documents to test, and later those to load.
     candidates: Option<IntoIter>,
     /// The next ones of those, from the end.
@@ -108,10 +121,18 @@ impl Job {
     /// # Errors
     /// The command is invalid.
     pub fn new(words: &[&[u8]], index: &Index) -> Result<Job> {
-        let request = Request::parse(words, index.schema())?;
+        check_limit("bytes", words.iter().map(|word| word.len()).sum(), QUERY_BYTES_MAX)?;
+        let former = index.former_schema().filter(|former| {
+            let added = &index.schema().fields[former.fields.len()..];
+            index.bytes() >= FORMER_SCHEMA_BYTES_MIN && !names_any(words, added)
+        });
+        let added = former.map_or(&[][..], |it| &index.schema().fields[it.fields.len()..]);
+        let fields = added.iter().fold(Mask::MAX, |all, field| all & !field.mask());
+        let request = Request::parse(words, index.schema(), fields)?;
         let (schema, scoring) = (Arc::clone(index.schema()), Scoring::new(request.scorer, index));
         Ok(Job {
-            inputs: request.is_unordered().then(Inputs::default),
+            has_former_schema: former.is_some(),
+            inputs: None,
             spare_hits: SPARE_HITS + request.page.end / 16,
             request,
             schema,
@@ -130,6 +151,11 @@ impl Job {
         Arc::ptr_eq(&self.schema, index.schema())
     }
 
+    /// Whether it must not take a step until no document of its index is outdated.
+    pub fn needs_new_fields(&self) -> bool {
+        !self.has_former_schema
+    }
+
     /// Returns the command's `TIMEOUT`.
     pub fn timeout_ms(&self) -> Option<u64> {
         self.request.timeout_ms
@@ -138,11 +164,13 @@ impl Job {
     /// Estimates the memory.
     pub fn bytes(&self) -> usize {
         self.ranking.bytes
+            + self.scan.plan_bytes
+            + self.request.pipeline.bytes
             + self.abandoned.iter().map(|it| it.bytes).sum::<usize>()
             + self.inputs.iter().chain(&self.abandoned_inputs).map(Inputs::bytes).sum::<usize>()
     }
 
-    /// Takes a step. The index must be up to date with the source.
+    /// Takes a step.
     ///
     /// # Errors
     /// A limit is exceeded.
@@ -153,6 +181,21 @@ impl Job {
         }
         self.work = 0;
         while self.work < STEP_WORK {
+            if let Some(plan) = &mut self.scan.plan {
+                let (bytes, candidates) = self.request.query.plan(plan, index, STEP_WORK);
+                self.scan.plan_bytes = check_memory(bytes).map(|()| bytes)?;
+                let Some(candidates) = candidates else { break };
+                self.scan.candidates = Some(candidates.into_iter());
+                self.scan.plan = None;
+            }
+            // These are the groups of the first attempt.
+            if self.inputs.is_some() && self.request.pipeline.bytes > 0 {
+                if self.request.pipeline.take().is_none() {
+                    self.request.pipeline.bytes = 0;
+                }
+                self.work += HIT_WORK;
+                continue;
+            }
             if !self.abandoned.is_empty() {
                 self.abandoned.pop_if(|ranking| ranking.pop().is_none());
                 self.work += HIT_WORK;
@@ -171,7 +214,7 @@ impl Job {
                 return Ok(Progress::Waiting);
             }
             let end = self.scan.batch.len().saturating_sub(FETCHED_DOCUMENTS);
-            index.prefetch(&self.scan.batch[end..]);
+            index.prefetch(&self.scan.batch[end..], self.request.query.may_read_text());
             while self.work < STEP_WORK
                 && self.scan.batch.len() > end
                 && let Some(id) = self.scan.batch.pop()
@@ -187,33 +230,38 @@ impl Job {
         Ok(Progress::Running)
     }
 
-    /// Ends a job that is ready.
-    pub fn finish(self) -> Output {
+    /// Ends a job that is ready. Without a `version`, the reply is encoded for both.
+    pub fn finish(self, version: Option<Version>) -> Output {
         let matches = usize::try_from(self.scan.matches.len()).unwrap_or(usize::MAX);
         let total = self.request.query.nearest.map_or(matches, |(_, count)| count.min(matches));
         let inputs = (self.inputs.unwrap_or_default(), self.scan.matches);
-        Output::new(self.request, self.ranking, inputs, total)
+        Output::new(self.request, self.ranking, inputs, total, version)
     }
 
     fn start(&mut self, index: &Index) {
         self.scoring = Scoring::new(self.request.scorer, index);
         self.request.query.bind(index, Some(&self.scoring));
-        let candidates = Some(self.request.query.candidates(index).into_iter());
-        (self.scan, self.change_count) =
-            (Scan { candidates, ..Scan::default() }, index.change_count);
+        if self.scan.is_started && matches!(self.request.selection, Selection::Grouped) {
+            let former = self.inputs.replace(Inputs::default());
+            self.abandoned_inputs.extend(former.filter(|it| it.bytes() > 0));
+        }
+        let plan = Some(self.request.query.start_plan());
+        self.scan = Scan { is_started: true, plan, ..Scan::default() };
+        self.change_count = index.change_count;
         let empty = Ranking::new(&self.request.page, self.spare_hits);
         let former = std::mem::replace(&mut self.ranking, empty);
         self.abandoned.extend((former.bytes > 0).then_some(former));
-        let former = self.inputs.as_mut().map(std::mem::take);
-        self.abandoned_inputs.extend(former.filter(|it| it.bytes() > 0));
     }
 
     /// Forgets the results for the documents that have changed since the last step.
     fn withdraw_changed(&mut self, index: &Index) -> Result {
         let scan = &mut self.scan;
-        match scan.candidates.as_ref().and_then(|_| index.changed_since(self.change_count)) {
+        let has_groups =
+            matches!(self.request.selection, Selection::Grouped) && self.inputs.is_none();
+        match scan.is_started.then(|| index.changed_since(self.change_count)).flatten() {
             None => self.start(index),
             Some(changed) if changed.is_empty() => {}
+            Some(changed) if has_groups && !changed.is_disjoint(&scan.matches) => self.start(index),
             Some(_) if scan.overruns == OVERRUNS_MAX => {
                 fail!("ERR the documents change faster than the query can test them; simplify it")
             }
@@ -270,12 +318,13 @@ impl Job {
     }
 
     fn needs_content(&self, is_loading: bool) -> bool {
-        let Request { query, order, columns, loads_all, .. } = &self.request;
-        let of_row = || *loads_all || columns.0.iter().any(|column| column.origin.needs_content());
-        match is_loading {
-            true => of_row(),
-            false if self.inputs.is_some() => query.has_phrases || of_row(),
-            false => query.has_phrases || order.origin.needs_content(),
+        let Request { order, selection, columns, loads_all, .. } = &self.request;
+        match selection {
+            Selection::Ranked if !is_loading => order.origin.needs_content(),
+            Selection::Sorted(used) if !is_loading => {
+                used.iter().any(|at| columns.0[*at].origin.needs_content())
+            }
+            _ => *loads_all || columns.0.iter().any(|column| column.origin.needs_content()),
         }
     }
 
@@ -289,34 +338,52 @@ impl Job {
     #[inline]
     fn test(&mut self, id: u32, index: &Index, source: &dyn Source) -> Result {
         let Some(document) = index.documents.get(id) else { return Ok(()) };
-        let content = self
-            .needs_content(false)
-            .then(|| source.get(&document.key))
-            .flatten()
-            .map(Content::new);
-        let Request { query, order: Order { origin, is_descending, is_newest_first }, .. } =
-            &self.request;
+        let needs_content = self.needs_content(false);
+        let Request { query, order, selection, columns, pipeline, .. } = &mut self.request;
+        let (scoring, has_changed) = (&self.scoring, self.scan.changed.contains(id));
         let mut matcher =
-            Matcher { query, scoring: &self.scoring, index, document, content, work: 1 };
-        if let Some(inputs) = &mut self.inputs {
-            if let Some(score) = matcher.score() {
-                let (row, bytes) = row_of(&self.request, &mut matcher, score)?;
-                self.scan.matches.insert(id);
-                self.work += HIT_WORK + bytes / 32;
-                inputs.push(id, row);
-                check_memory(inputs.bytes())?;
+            Matcher { query, scoring, index, document, has_changed, content: None, work: 1 };
+        let Some(score) = matcher.score() else {
+            self.work += work_of(&matcher)?;
+            return Ok(());
+        };
+        matcher.content =
+            needs_content.then(|| source.get(&document.key)).flatten().map(Content::new);
+        if needs_content && matcher.content.is_none() {
+            self.work += work_of(&matcher)?;
+            return Ok(());
+        }
+        let sorted_by = match selection {
+            Selection::Ranked => Some(Vec::new()),
+            Selection::Sorted(used) => {
+                let (row, mut bytes) = row_of(columns, Some(used), &mut matcher, score)?;
+                let keys = pipeline.rank(row, &mut bytes)?;
+                self.work += pipeline.steps.len() + bytes / 32;
+                keys
             }
-        } else if let Some(score) = matcher.score()
-            && let value = origin.value(&mut matcher, score)?
+            Selection::Grouped => {
+                let (row, bytes) = row_of(columns, None, &mut matcher, score)?;
+                self.scan.matches.insert(id);
+                pipeline.work = bytes;
+                match &mut self.inputs {
+                    Some(inputs) => inputs.push(id, row),
+                    None => _ = pipeline.push(row, 0)?,
+                }
+                check_memory(self.inputs.as_ref().map_or(0, Inputs::bytes))?;
+                self.work += pipeline.work / 32;
+                None
+            }
+        };
+        if let Some(sorted_by) = sorted_by
+            && let value = order.origin.value(&mut matcher, score)?
             && (value.exists() || query.nearest.is_none())
         {
             self.scan.matches.insert(id);
             self.work += (value.bytes() + document.key.len()) / 128;
-            let (key, age) = (
-                SortKey { value, is_descending: *is_descending },
-                (document.version, document.key[..].into()),
-            );
-            if self.ranking.offer(id, Rank { key, age, is_newest_first: *is_newest_first }, score) {
+            let Order { is_descending, is_newest_first, .. } = *order;
+            let (key, age) =
+                (SortKey { value, is_descending }, (document.version, document.key[..].into()));
+            if self.ranking.offer(id, Rank { sorted_by, key, age, is_newest_first }, score) {
                 self.work += HIT_WORK;
                 check_memory(self.ranking.bytes)?;
             }
@@ -333,9 +400,10 @@ impl Job {
         let (Request { query, columns, loads_all, layout, .. }, document) =
             (&self.request, &index.documents[id]);
         let content = needs_content.then(|| source.get(&document.key)).flatten().map(Content::new);
+        let (scoring, has_changed) = (&self.scoring, self.scan.changed.contains(id));
         let mut matcher =
-            Matcher { query, scoring: &self.scoring, index, document, content, work: HIT_WORK };
-        let (mut row, mut bytes) = row_of(&self.request, &mut matcher, hit.score)?;
+            Matcher { query, scoring, index, document, has_changed, content, work: HIT_WORK };
+        let (mut row, mut bytes) = row_of(columns, None, &mut matcher, hit.score)?;
         if let Some(content) = matcher.content.as_ref().filter(|_| *loads_all) {
             let fields =
                 content.value.hash().unwrap_or_default().iter().map(|it| (it.name, it.value));
@@ -365,21 +433,42 @@ impl Job {
     }
 }
 
-/// Returns the columns of a document, and their size.
-fn row_of(request: &Request, matcher: &mut Matcher<'_>, score: f64) -> Result<(Row, usize)> {
+/// Returns the columns of a document, or only the `used` ones, and their size.
+fn row_of(
+    columns: &Columns,
+    used: Option<&[usize]>,
+    matcher: &mut Matcher<'_>,
+    score: f64,
+) -> Result<(Row, usize)> {
     let (mut row, mut bytes) = (Row::default(), 0);
-    row.values.reserve_exact(request.columns.0.len());
-    for column in &request.columns.0 {
-        let value = column.origin.value(matcher, score)?;
+    row.values.reserve_exact(columns.0.len());
+    for (at, column) in columns.0.iter().enumerate() {
+        let is_used = used.is_none_or(|used| used.contains(&at));
+        let value = if is_used { column.origin.value(matcher, score)? } else { Value::Missing };
         bytes += value.bytes();
         row.values.push(check_reply(bytes).map(|()| value.into_owned())?);
     }
     Ok((row, bytes))
 }
 
-/// Also limits each row, which is copied in one step. A reply is encoded for both versions of RESP.
+/// Whether the arguments of a search may name one of some fields. Only the first word of a name is
+/// compared, so that one pass is enough.
+fn names_any(words: &[&[u8]], fields: &[Field]) -> bool {
+    fn first_word(text: &[u8]) -> &[u8] {
+        text.split(|byte| !is_in_word(*byte)).next().unwrap_or_default()
+    }
+    let starts = BTreeSet::from_iter(fields.iter().map(|field| first_word(&field.name)));
+    words.iter().skip(2).any(|word| {
+        let text = unescape(word);
+        let mut names = text.split(|byte| b"@|".contains(byte)).skip(1);
+        fields.iter().any(|field| *field.name == **word)
+            || names.any(|name| starts.contains(first_word(name)))
+    })
+}
+
+/// Also limits each row, which is copied in one step.
 fn check_reply(bytes: usize) -> Result {
-    check_limit("bytes of a reply; request fewer results or fields", bytes, REPLY_BYTES_MAX / 4)
+    check_limit("bytes of a reply; request fewer results or fields", bytes, REPLY_BYTES_MAX)
 }
 
 #[inline]

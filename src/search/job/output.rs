@@ -25,7 +25,9 @@ pub struct Output {
     pipeline: Pipeline,
     layout: Layout,
     rows: usize,
-    /// The rows so far. The two versions of RESP have different structures.
+    /// The client's version of RESP, if it is known.
+    version: Option<Version>,
+    /// The rows so far, for each version that is needed. The two have different structures.
     resp3: Vec<u8>,
     resp2: Vec<u8>,
 }
@@ -36,6 +38,7 @@ impl Output {
         ranking: Ranking,
         inputs: (Inputs, RoaringBitmap),
         matches: usize,
+        version: Option<Version>,
     ) -> Output {
         if !pipeline.steps.iter().any(|step| matches!(step, Step::Group(..))) {
             pipeline.dropped = matches.saturating_sub(page.end);
@@ -49,6 +52,7 @@ impl Output {
             pipeline,
             layout,
             rows: 0,
+            version,
             resp3,
             resp2,
         }
@@ -78,11 +82,10 @@ impl Output {
             if let Some(row) = row
                 && let Some(row) = self.pipeline.push(row, step)?
             {
-                let before = self.resp3.len();
                 check_reply(row.bytes())?;
                 self.put(&row);
-                self.pipeline.work += self.resp3.len() - before;
-                check_reply(self.resp3.len())?;
+                self.pipeline.work += row.bytes();
+                check_reply(self.resp3.len() + self.resp2.len())?;
             }
         }
         Ok(None)
@@ -102,7 +105,9 @@ impl Output {
             reply.simple(name);
             let start = reply.out.len();
             put(reply);
-            self.resp2.extend_from_slice(&reply.out[start..]);
+            if self.version != Some(Version::Resp3) {
+                self.resp2.extend_from_slice(&reply.out[start..]);
+            }
         };
         if let Some(key) = key {
             part("id", &|reply| row.values[*key].put(reply));
@@ -136,27 +141,48 @@ impl Output {
         reply.simple("values");
         reply.array(0);
         self.rows += 1;
+        if self.version == Some(Version::Resp2) {
+            self.resp3.clear();
+        }
     }
 
-    fn reply(&self) -> Vec<u8> {
+    fn reply(&mut self) -> Vec<u8> {
         let total =
             self.layout.key.map_or(self.rows + self.pipeline.dropped, |_| self.matches) as u64;
-        let mut out = Vec::with_capacity(self.resp3.len() + self.resp2.len() + 256);
-        let mut reply = Reply::new(&mut out, Version::Resp3);
-        reply.alternatives();
-        reply.map(5);
-        reply.simple("attributes");
-        reply.array(0);
-        reply.simple("total_results");
-        reply.unsigned(total);
-        ["format", "STRING", "results"].into_iter().for_each(|word| reply.simple(word));
-        reply.printed_array(self.rows, &[&self.resp3]);
-        reply.simple("warning");
-        reply.array(0);
-
-        reply.array(1 + self.rows * self.parts());
-        reply.unsigned(total);
-        out.extend_from_slice(&self.resp2);
-        out
+        let [mut resp3, mut resp2] = [&mut self.resp3, &mut self.resp2].map(std::mem::take);
+        prepend(&mut resp2, |head| {
+            head.array(1 + self.rows * self.parts());
+            head.unsigned(total);
+        });
+        if self.version == Some(Version::Resp2) {
+            return resp2;
+        }
+        prepend(&mut resp3, |head| {
+            if self.version.is_none() {
+                head.alternatives();
+            }
+            head.map(5);
+            head.simple("attributes");
+            head.array(0);
+            head.simple("total_results");
+            head.unsigned(total);
+            ["format", "STRING", "results"].into_iter().for_each(|word| head.simple(word));
+            head.array(self.rows);
+        });
+        let mut tail = Reply::new(&mut resp3, Version::Resp3);
+        tail.simple("warning");
+        tail.array(0);
+        if self.version.is_none() {
+            resp3.append(&mut resp2);
+        }
+        resp3
     }
+}
+
+/// Inserts a head before the rows, without a second copy of those.
+fn prepend(rows: &mut Vec<u8>, put: impl FnOnce(&mut Reply<'_>)) {
+    let len = rows.len();
+    put(&mut Reply::new(rows, Version::Resp3));
+    let head_len = rows.len() - len;
+    rows.rotate_right(head_len);
 }

@@ -19,6 +19,8 @@ const PAGE: usize = 1;
 
 #[derive(PartialEq, Eq)]
 pub(super) struct Rank<'a> {
+    /// The keys of a sorting in the pipeline, which come first.
+    pub sorted_by: Vec<SortKey<'static>>,
     pub key: SortKey<'a>,
     /// The version and the name of the document.
     pub age: (u64, Cow<'a, [u8]>),
@@ -29,7 +31,8 @@ impl Ord for Rank<'_> {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         let (one, two) = if self.is_newest_first { (other, self) } else { (self, other) };
-        self.key.cmp(&other.key).then_with(|| one.age.cmp(&two.age))
+        let by_keys = self.sorted_by.cmp(&other.sorted_by).then_with(|| self.key.cmp(&other.key));
+        by_keys.then_with(|| one.age.cmp(&two.age))
     }
 }
 
@@ -51,6 +54,7 @@ impl Hit {
         HIT_BYTES
             + self.rank.age.1.len()
             + self.rank.key.value.bytes()
+            + self.rank.sorted_by.iter().map(|key| key.value.bytes()).sum::<usize>()
             + self.row.as_ref().map_or(0, Row::bytes)
     }
 }
@@ -87,9 +91,11 @@ impl Ranking {
         is_kept.then(|| self.insert(id, rank, score)).is_some()
     }
 
-    fn insert(&mut self, id: u32, Rank { key, age, is_newest_first }: Rank<'_>, score: f64) {
+    fn insert(&mut self, id: u32, rank: Rank<'_>, score: f64) {
+        let Rank { sorted_by, key, age, is_newest_first } = rank;
         let key = SortKey { value: key.value.into_owned(), is_descending: key.is_descending };
-        let rank = Arc::new(Rank { key, age: (age.0, age.1.into_owned().into()), is_newest_first });
+        let age = (age.0, age.1.into_owned().into());
+        let rank = Arc::new(Rank { sorted_by, key, age, is_newest_first });
         let mut moved = (Arc::clone(&rank), id);
         self.bytes += self.hits.entry(id).or_insert(Hit { rank, score, row: None }).bytes();
         for at in 0..self.sections.len() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::limits::{EXPRESSION_BYTES_MAX, QUERY_TERMS_MAX};
 
-use super::Row;
+use super::{Row, sort_keys};
 use crate::value::{SortKey, Value};
 use crate::{Result, check_limit};
 
@@ -26,8 +26,8 @@ pub enum Reducer {
     /// These two have the values, and the result into which those are drained at the end.
     DistinctCount(BTreeSet<Value<'static>>, f64),
     List(BTreeSet<Value<'static>>, Vec<Value<'static>>),
-    /// The column and the direction of `BY`, and the best value.
-    First(Option<(usize, bool)>, Option<(SortKey<'static>, Value<'static>)>),
+    /// The columns that order the rows, each with its direction, and the best value.
+    First(Vec<(usize, bool)>, Option<(Vec<SortKey<'static>>, Value<'static>)>),
 }
 
 impl Reducer {
@@ -50,11 +50,11 @@ impl Reducer {
                 return new.map(|value| ENTRY_BYTES + value.bytes()).sum();
             }
             (Reducer::First(by, best), _) => {
-                let (by, is_descending) =
-                    by.map_or((Value::Null, false), |it| (row[it.0].clone(), it.1));
-                let key = SortKey { value: by, is_descending };
+                let key = sort_keys(by, row);
                 if best.as_ref().is_none_or(|best| key < best.0) {
-                    let bytes = |it: &(SortKey<'_>, Value<'_>)| it.0.value.bytes() + it.1.bytes();
+                    let bytes = |(key, value): &(Vec<SortKey<'_>>, Value<'_>)| {
+                        key.iter().map(|it| it.value.bytes()).sum::<usize>() + value.bytes()
+                    };
                     let before = best.as_ref().map_or(0, bytes);
                     return bytes(best.insert((key, present(value)))).saturating_sub(before);
                 }
@@ -89,6 +89,11 @@ fn present(value: &Value<'static>) -> Value<'static> {
     if value.exists() { value.clone() } else { Value::Null }
 }
 
+/// Adds a row to the reducers of a group, and returns the memory that they have gained.
+fn reduce(group: &mut [Reducer], reducers: &[(Reducer, usize)], row: &[Value<'static>]) -> usize {
+    group.iter_mut().zip(reducers).map(|(reducer, (_, column))| reducer.add(row, *column)).sum()
+}
+
 #[derive(Default)]
 pub struct Grouping {
     pub keys: Vec<usize>,
@@ -109,11 +114,18 @@ impl Grouping {
         let size = |column: usize| row.get(column).map_or(0, Value::bytes);
         let inputs = self.reducers.iter().map(|(reducer, column)| match reducer {
             Reducer::Count(_) => ENTRY_BYTES,
-            Reducer::First(Some((by, _)), _) => size(*column) + size(*by),
+            Reducer::First(by, _) => size(*column) + by.iter().map(|it| size(it.0)).sum::<usize>(),
             _ => size(*column),
         });
         let (read, mut gained) = (count * lists().map(longest).chain(inputs).sum::<usize>(), 0);
         check_limit("bytes to group for one row", read, EXPRESSION_BYTES_MAX)?;
+        // This is the usual case, and needs no copy of the key.
+        if let [column] = self.keys[..]
+            && let key @ [_] = row[column].elements()
+            && let Some(group) = self.groups.get_mut(key)
+        {
+            return Ok((read, reduce(group, &self.reducers, row)));
+        }
         for mut number in 0..count {
             let key = Vec::from_iter(lists().map(|list| {
                 let element = list.get(number % list.len().max(1));
@@ -125,9 +137,7 @@ impl Grouping {
                     + key.iter().map(Value::bytes).sum::<usize>();
                 self.reducers.iter().map(|(initial, _)| initial.clone()).collect()
             });
-            for (reducer, (_, column)) in group.iter_mut().zip(&self.reducers) {
-                gained += reducer.add(row, *column);
-            }
+            gained += reduce(group, &self.reducers, row);
         }
         Ok((read, gained))
     }

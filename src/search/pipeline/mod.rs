@@ -45,6 +45,25 @@ pub enum Step {
     Limit(Range<usize>, usize),
 }
 
+impl Step {
+    /// Whether it keeps nothing from one row to the next.
+    pub fn is_of_one_row(&self) -> bool {
+        matches!(self, Step::Apply(..) | Step::Filter(_))
+    }
+
+    /// Runs a step [of one row](Step::is_of_one_row), and returns whether the row passes it.
+    fn run(&self, row: &mut Row, bytes: &mut usize) -> Result<bool> {
+        match self {
+            Step::Apply(expression, column) => {
+                row.values[*column] = expression.evaluate(&row.values, bytes)?;
+                Ok(true)
+            }
+            Step::Filter(test) => Ok(expression::is_true(&test.evaluate(&row.values, bytes)?)),
+            _ => Ok(true),
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct Sorting {
     /// Each column, and whether it is descending.
@@ -53,6 +72,13 @@ pub struct Sorting {
     /// Equal rows keep their order.
     rows: BTreeMap<(Vec<SortKey<'static>>, usize), Row>,
     count: usize,
+}
+
+/// Returns the values of some columns, each with its direction.
+fn sort_keys(columns: &[(usize, bool)], row: &[Value<'static>]) -> Vec<SortKey<'static>> {
+    let key =
+        |&(at, is_descending): &(usize, bool)| SortKey { value: row[at].clone(), is_descending };
+    columns.iter().map(key).collect()
 }
 
 /// Returns the memory of a row with the copies of its sort keys.
@@ -72,6 +98,20 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
+    /// Runs the steps before the first one that keeps rows. Unless a filter drops the row, returns
+    /// the keys by which that step sorts it. Adds the bytes that it has processed to `bytes`.
+    pub fn rank(&self, mut row: Row, bytes: &mut usize) -> Result<Option<Vec<SortKey<'static>>>> {
+        for step in &self.steps {
+            match step {
+                Step::Sort(sorting) => return Ok(Some(sort_keys(&sorting.keys, &row.values))),
+                _ if !step.is_of_one_row() => break,
+                _ if step.run(&mut row, bytes)? => {}
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some(Vec::new()))
+    }
+
     /// Passes a row through the steps from `first` on. Returns it unless one of them keeps it.
     pub fn push(&mut self, mut row: Row, first: usize) -> Result<Option<Row>> {
         let (last_group, mut bytes) =
@@ -80,11 +120,7 @@ impl Pipeline {
         for (at, step) in self.steps.iter_mut().enumerate().skip(first) {
             let (before, counts) = (bytes, usize::from(Some(at) > last_group));
             let passes = match step {
-                Step::Apply(expression, column) => {
-                    row.values[*column] = expression.evaluate(&row.values, &mut bytes)?;
-                    true
-                }
-                Step::Filter(test) => expression::is_true(&test.evaluate(&row.values, &mut bytes)?),
+                Step::Apply(..) | Step::Filter(_) => step.run(&mut row, &mut bytes)?,
                 Step::Limit(range, count) => {
                     let passes = range.contains(&std::mem::replace(count, *count + 1));
                     self.dropped += if passes { 0 } else { counts };
@@ -96,12 +132,8 @@ impl Pipeline {
                     return check_memory(self.bytes).map(|()| None);
                 }
                 Step::Sort(Sorting { keys, rows_max, rows, count }) => {
-                    let key = |&(at, is_descending): &(usize, bool)| SortKey {
-                        value: row.values[at].clone(),
-                        is_descending,
-                    };
                     (self.bytes, *count) = (self.bytes + sorted_bytes(keys, &row), *count + 1);
-                    rows.insert((keys.iter().map(key).collect(), *count), row);
+                    rows.insert((sort_keys(keys, &row.values), *count), row);
                     if let Some((_, last)) =
                         (rows.len() > *rows_max).then(|| rows.pop_last()).flatten()
                     {

@@ -1,22 +1,16 @@
 //! Tests and scores one document, with the formulas of Redis. Its `TFIDF` also divides by the
-//! distance between the words, which would need their positions.
-
-use std::cell::OnceCell;
+//! distance between the words, which would need a pass over the text of each match.
 
 use kvorum_protocol::limits::DOCUMENT_TESTS_MAX;
 
-use super::{Mask, Node, Proximity, Query};
-use crate::content::{Content, scalars};
+use super::{Expansion, Mask, Node, Query};
+use crate::content::Content;
 use crate::index::{Cell, Document, Index, Slot, by_term};
-use crate::schema::Flag;
-use crate::text;
+use crate::text::{Pattern, Verdict};
 
 /// The parameters of BM25 in Redis 7.4, which keeps them as `f32`.
 const K1: f32 = 1.2;
 const B: f32 = 0.5;
-
-/// The distance between the words of two values, as in Redis.
-const VALUE_GAP: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scorer {
@@ -56,13 +50,15 @@ pub struct Matcher<'a> {
     pub scoring: &'a Scoring,
     pub index: &'a Index,
     pub document: &'a Document,
-    /// Without it, a phrase matches if its words do.
+    /// Whether the document has changed since the job began, so that no expansion covers it.
+    pub has_changed: bool,
+    /// The value, if a column needs it.
     pub content: Option<Content<'a>>,
     /// The number of tests so far. Beyond [`DOCUMENT_TESTS_MAX`], all results are meaningless.
     pub work: usize,
 }
 
-impl Matcher<'_> {
+impl<'a> Matcher<'a> {
     /// Returns the score of the document if it matches.
     #[inline]
     pub fn score(&mut self) -> Option<f64> {
@@ -89,7 +85,7 @@ impl Matcher<'_> {
     }
 
     #[inline]
-    fn spend(&mut self, tests: usize) -> Option<()> {
+    pub(super) fn spend(&mut self, tests: usize) -> Option<()> {
         self.work += tests;
         (self.work <= DOCUMENT_TESTS_MAX).then_some(())
     }
@@ -116,30 +112,55 @@ impl Matcher<'_> {
                             .term_weight(document.occurrences(term.slot, term.id?), term.fields)?,
                 )
             }
-            Node::Pattern(slot, fields, pattern) => {
-                let scores = by_term(document.cells(*slot)).map_while(|cells| {
-                    let term = &self.index.terms.all[cells[0].id()];
-                    self.spend(pattern.cost(term.text()))?;
-                    let weight =
-                        self.term_weight(cells, *fields).filter(|_| pattern.matches(term.text()));
-                    Some(weight.map(|weight| weight * self.scoring.rarity(term.count())))
-                });
+            Node::Pattern(slot, fields, pattern, expansion) => {
+                let scores =
+                    self.terms_of(*slot, pattern, expansion)?.into_iter().filter_map(|cells| {
+                        let count = self.index.terms.all[cells[0].id()].count();
+                        Some(self.term_weight(cells, *fields)? * self.scoring.rarity(count))
+                    });
                 // The best term counts, because the order of the terms differs between nodes.
-                scores.flatten().reduce(f64::max)
+                scores.reduce(f64::max)
             }
             Node::Phrase(inner, proximity) => {
                 let score = self.test(inner)?;
-                (self.content.is_none() || self.has_phrase(inner, *proximity)?).then_some(score)
+                self.has_phrase(inner, *proximity)?.then_some(score)
             }
-            Node::Range(slot, range) => {
+            Node::Range(slot, range, _) => {
                 self.any(*slot, 1, |it| range.contains(&it)).map(|()| is_tf_idf)
             }
-            Node::Circle(slot, circle) => {
+            Node::Circle(slot, circle, _) => {
                 self.any(*slot, 8, |it| circle.contains(it)).map(|()| is_tf_idf)
             }
             Node::Near(probe, radius) => (self.distance(*probe)? <= *radius).then_some(0.0),
             Node::Keys(keys) => keys.contains(&*document.key).then_some(0.0),
         }
+    }
+
+    /// Returns the cells of each of the document's terms that matches a pattern.
+    pub(super) fn terms_of(
+        &mut self,
+        slot: Slot,
+        pattern: &Pattern,
+        expansion: &Expansion,
+    ) -> Option<Vec<&'a [Cell]>> {
+        let (document, cells) = (self.document, self.document.cells(slot));
+        if let Some(terms) = expansion.terms().filter(|_| !self.has_changed) {
+            self.spend(1 + cells.len().min(terms.len().try_into().ok()?) / 2)?;
+            return Some(match terms.len() < cells.len() as u64 / 4 {
+                true => {
+                    let all = terms.iter().map(|id| document.occurrences(slot, id));
+                    all.filter(|cells| !cells.is_empty()).collect()
+                }
+                false => by_term(cells).filter(|cells| terms.contains(cells[0].id())).collect(),
+            });
+        }
+        let mut found = Vec::new();
+        for cells in by_term(cells) {
+            let text = self.index.terms.all[cells[0].id()].text();
+            self.spend(pattern.cost(text))?;
+            found.extend((pattern.test(text) == Verdict::Match).then_some(cells));
+        }
+        Some(found)
     }
 
     fn any(&mut self, slot: Slot, cost: usize, test: impl Fn(u64) -> bool) -> Option<()> {
@@ -162,80 +183,5 @@ impl Matcher<'_> {
         let length = f64::from(B) * f64::from(self.document.length) / self.scoring.average_length;
         frequency * f64::from(K1 + 1.0)
             / (frequency + f64::from(K1) * (f64::from(1.0 - B) + length))
-    }
-
-    /// Reads the text of the document, because the index has no positions.
-    fn has_phrase(
-        &mut self,
-        node: &Node,
-        Proximity { slop, is_ordered }: Proximity,
-    ) -> Option<bool> {
-        let (schema, mut groups) = (self.index.schema(), Vec::new());
-        self.query.words(node, &mut groups);
-        self.spend(groups.len() + schema.fields.len())?;
-        let fields =
-            groups.iter().try_fold(0, |all, it| Some(all | self.query.fields_of_word(it)?))?;
-        // For each group, the latest position of its word, or of the start of the words up to it.
-        let (mut starts, mut position) = (vec![None; groups.len()], 0_usize);
-        for field in
-            schema.fields.iter().filter(|it| it.mask() & fields != 0 && !it.has(Flag::NoIndex))
-        {
-            // The path has succeeded for the index, so it can only have exceeded its work.
-            let found = self.content.as_mut()?.find(&field.place);
-            for datum in scalars(&found.inspect_err(|_| self.work += DOCUMENT_TESTS_MAX).ok()?) {
-                position += VALUE_GAP;
-                self.spend(datum.text().len() / 2)?;
-                for word in text::words(&datum.string().ok()?)
-                    .filter(|it| !schema.stopwords.contains(&**it))
-                {
-                    let has_stem =
-                        !field.has(Flag::NoStem) && word.len() >= text::STEMMED_BYTES_MIN;
-                    let stem = if has_stem { OnceCell::new() } else { OnceCell::from(None) };
-                    position += 1;
-                    for (at, group) in groups.iter().enumerate().rev() {
-                        if self.is_word(group, field.mask(), &word, &stem) {
-                            starts[at] =
-                                if is_ordered && at > 0 { starts[at - 1] } else { Some(position) };
-                        }
-                    }
-                    self.spend(if has_stem && stem.get().is_some() { 8 } else { 0 })?;
-                    let others = starts
-                        .iter()
-                        .min()?
-                        .map(|it| (position + 1 - it).saturating_sub(groups.len()));
-                    if others.is_some_and(|others| others <= slop.unwrap_or(usize::MAX)) {
-                        return Some(true);
-                    }
-                }
-            }
-        }
-        Some(false)
-    }
-
-    /// Whether a word of a field matches a part of a phrase.
-    fn is_word(
-        &mut self,
-        node: &Node,
-        field: Mask,
-        word: &[u8],
-        stem: &OnceCell<Option<Vec<u8>>>,
-    ) -> bool {
-        self.work += 1;
-        let form = |slot| match slot {
-            Slot::STEM => stem.get_or_init(|| text::stem(word)).as_deref(),
-            _ => Some(word),
-        };
-        match node {
-            Node::Or(any) => any.iter().any(|node| self.is_word(node, field, word, stem)),
-            Node::Pattern(slot, fields, pattern) if fields & field != 0 => self
-                .spend(pattern.cost(word))
-                .and(form(*slot))
-                .is_some_and(|it| pattern.matches(it)),
-            Node::Term(term) => {
-                let term = &self.query.terms[*term];
-                term.fields & field != 0 && form(term.slot) == Some(&term.text)
-            }
-            _ => false,
-        }
     }
 }

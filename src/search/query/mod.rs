@@ -1,14 +1,18 @@
 //! Queries. A query that names a field of another type, or none at all, matches nothing.
 
 mod clauses;
+mod expansion;
 mod matcher;
 mod parse;
+mod phrase;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use expansion::Expansion;
 pub use matcher::{Matcher, Scorer, Scoring};
+pub use plan::Plan;
 
 use crate::geo::Circle;
 use crate::index::Slot;
@@ -49,8 +53,6 @@ pub struct Query {
     pub probes: Vec<Probe>,
     /// For `KNN`, the probe and the number of neighbors.
     pub nearest: Option<(usize, usize)>,
-    /// Whether the index alone cannot decide a match.
-    pub has_phrases: bool,
 }
 
 #[derive(Default)]
@@ -65,11 +67,11 @@ pub enum Node {
     Optional(Box<Node>),
     Weighted(f64, Box<Node>),
     Term(usize),
-    Pattern(Slot, Mask, Pattern),
+    Pattern(Slot, Mask, Pattern, Box<Expansion>),
     /// Matches if the node does, and its [words](Query::words) are close enough in the text.
     Phrase(Box<Node>, Proximity),
-    Range(Slot, RangeInclusive<u64>),
-    Circle(Slot, Circle),
+    Range(Slot, RangeInclusive<u64>, Box<Expansion>),
+    Circle(Slot, Circle, Box<Expansion>),
     /// A probe and a radius.
     Near(usize, f64),
     Keys(BTreeSet<Vec<u8>>),
@@ -95,6 +97,11 @@ pub struct Probe {
 }
 
 impl Query {
+    /// Whether the test of a document may read the cells of its words.
+    pub fn may_read_text(&self) -> bool {
+        !matches!(self.root, Node::All | Node::Range(..) | Node::Circle(..))
+    }
+
     /// Appends the parts of an intersection that each match one word of a text.
     fn words<'a>(&self, node: &'a Node, words: &mut Vec<&'a Node>) {
         match node {
@@ -108,7 +115,7 @@ impl Query {
     fn fields_of_word(&self, node: &Node) -> Option<Mask> {
         match node {
             Node::Term(at) if self.terms[*at].slot >= Slot::WORD => Some(self.terms[*at].fields),
-            Node::Pattern(Slot::WORD | Slot::STEM, fields, _) => Some(*fields),
+            Node::Pattern(Slot::WORD | Slot::STEM, fields, ..) => Some(*fields),
             Node::Or(any) => any.iter().try_fold(0, |all, it| Some(all | self.fields_of_word(it)?)),
             _ => None,
         }
@@ -127,11 +134,12 @@ impl Node {
         };
         let range = bound(min, 1)?..=bound(max, -1)?;
         Ok(numbers(schema, name, FieldKind::Numeric)
-            .map_or(Node::Nothing, |it| Node::Range(it, range)))
+            .map_or(Node::Nothing, |it| Node::Range(it, range, Box::default())))
     }
 
     pub fn circle(schema: &Schema, name: &[u8], circle: Circle) -> Node {
-        numbers(schema, name, FieldKind::Geo).map_or(Node::Nothing, |it| Node::Circle(it, circle))
+        numbers(schema, name, FieldKind::Geo)
+            .map_or(Node::Nothing, |it| Node::Circle(it, circle, Box::default()))
     }
 }
 

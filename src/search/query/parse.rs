@@ -199,7 +199,34 @@ impl<'a> Parser<'a> {
             let word = self.atom()?;
             (word, affix(has_start, is_next(&self.input, |it| it == b'*') && self.input.takes("*")))
         };
-        let of = |slot, form| pattern(slot, scope.fields, text::fold(&word).into(), form);
+        if word.is_ascii() {
+            return self.word_or_pattern(&word, form, scope);
+        }
+        // A text is also divided at typographic marks, which the scanner takes as parts of a word.
+        let (spans, mut all) = (Vec::from_iter(text::spans(&word, |_| false)), Vec::new());
+        for (at, span) in spans.iter().enumerate() {
+            let (is_first, is_last) = (at == 0, at + 1 == spans.len());
+            let form = match form {
+                Some(Form::Prefix) => affix(false, is_last),
+                Some(Form::Suffix) => affix(is_first, false),
+                Some(Form::Infix) => affix(is_first, is_last),
+                form => form,
+            };
+            if !is_first {
+                self.count_operand()?;
+            }
+            all.extend(self.word_or_pattern(span, form, scope)?);
+        }
+        Ok(combine(all, Node::And).map(|all| self.phrase(all, self.options.proximity)))
+    }
+
+    fn word_or_pattern(
+        &mut self,
+        word: &[u8],
+        form: Option<Form>,
+        scope: Scope,
+    ) -> Result<Option<Node>> {
+        let of = |slot, form| pattern(slot, scope.fields, text::fold(word).into(), form);
         match form {
             // Redis also compares the stems, whose marker counts as one edit.
             Some(form @ Form::Fuzzy(edits)) => Ok(Some(Node::Or(vec![
@@ -207,7 +234,7 @@ impl<'a> Parser<'a> {
                 of(Slot::STEM, Form::Fuzzy(edits - 1))?,
             ]))),
             Some(form) => of(Slot::WORD, form).map(Some),
-            None => self.word(&word, scope),
+            None => self.word(word, scope),
         }
     }
 
@@ -266,7 +293,6 @@ impl<'a> Parser<'a> {
         if matches!(node, Node::And(_)) && proximity != Proximity::default() {
             self.query.words(&node, &mut words);
         }
-        self.query.has_phrases |= words.len() > 1;
         if words.len() > 1 { Node::Phrase(node.into(), proximity) } else { node }
     }
 }
@@ -284,6 +310,6 @@ pub(super) fn pattern(slot: Slot, fields: Mask, text: Vec<u8>, form: Form) -> Re
     check_limit("bytes of a pattern", text.len(), QUERY_PATTERN_BYTES_MAX)?;
     Ok(match form {
         Form::Prefix | Form::Suffix | Form::Infix if text.len() < AFFIX_BYTES_MIN => Node::Nothing,
-        _ => Node::Pattern(slot, fields, Pattern { text, form }),
+        _ => Node::Pattern(slot, fields, Pattern::new(text, form), Box::default()),
     })
 }

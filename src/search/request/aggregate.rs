@@ -1,8 +1,9 @@
 //! The steps of `FT.AGGREGATE`.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
-use super::{Columns, Common, LIMIT_DEFAULT, Origin, Request, is_descending, limit};
+use super::{Columns, Common, LIMIT_DEFAULT, Origin, Request, Selection, is_descending, limit};
 use crate::pipeline::{Expression, Grouping, Reducer, Sorting, Step};
 use crate::schema::Schema;
 use crate::words::{Words, property};
@@ -18,6 +19,8 @@ struct Builder<'a> {
     loads_all: bool,
     steps: Vec<Step>,
     operands: usize,
+    /// The columns that the steps up to the first sorting use.
+    ranked_columns: Vec<usize>,
     /// The names that must be distances, which are known once the query is parsed.
     unknown: Vec<Vec<u8>>,
 }
@@ -34,6 +37,7 @@ pub(super) fn parse<'a>(
         loads_all: false,
         steps: Vec::new(),
         operands: 0,
+        ranked_columns: Vec::new(),
         unknown: Vec::new(),
     };
     let (mut trial, mut steps) = (builder(Columns::default()), Vec::new());
@@ -58,14 +62,38 @@ pub(super) fn parse<'a>(
             *width = widths.next().expect("each grouping begins a stage");
         }
     }
-    if let Some(Step::Limit(range, _)) =
-        builder.steps.iter().find(|it| !matches!(it, Step::Apply(..)))
-    {
-        request.page.end = request.page.end.min(range.end);
+    request.layout.fields = builder.stages.last().cloned();
+    request.loads_all = builder.loads_all && builder.stages.len() == 1;
+    request.columns = builder.stages.swap_remove(0);
+    request.pipeline.steps = builder.steps;
+    narrow_selection(&mut request, builder.ranked_columns);
+    Ok(request)
+}
+
+/// Keeps the job from loading a row for each match, if the first steps need fewer.
+fn narrow_selection(request: &mut Request, ranked_columns: Vec<usize>) {
+    let Request { query, selection, page, columns, pipeline, .. } = request;
+    let leading = pipeline.steps.iter().take_while(|it| it.is_of_one_row()).count();
+    let has_filter = pipeline.steps[..leading].iter().any(|it| matches!(it, Step::Filter(_)));
+    match pipeline.steps.get_mut(leading) {
+        Some(Step::Limit(range, _)) if !has_filter => page.end = page.end.min(range.end),
+        _ if query.nearest.is_some() => {}
+        Some(Step::Limit(Range { end, .. }, _) | Step::Sort(Sorting { rows_max: end, .. })) => {
+            page.end = *end;
+            *selection = Selection::Sorted(ranked_columns);
+        }
+        Some(Step::Group(grouping, _)) => {
+            let mut age = None;
+            for (reducer, _) in &mut grouping.reducers {
+                if let Reducer::First(by, _) = reducer {
+                    let add = || [Origin::Version, Origin::Key].map(|it| columns.add_hidden(it));
+                    by.extend(age.get_or_insert_with(add).map(|column| (column, false)));
+                }
+            }
+            *selection = Selection::Grouped;
+        }
+        _ => {}
     }
-    (request.layout.fields, request.pipeline.steps) =
-        (builder.stages.last().cloned(), builder.steps);
-    Ok(Request { columns: builder.stages.swap_remove(0), loads_all: builder.loads_all, ..request })
 }
 
 impl Builder<'_> {
@@ -75,6 +103,15 @@ impl Builder<'_> {
 
     /// Returns the column of a property, and loads a field of the schema if necessary.
     fn column(&mut self, word: &[u8]) -> Result<usize> {
+        let column = self.find_or_add(word)?;
+        let is_leading = !self.steps.iter().any(|it| matches!(it, Step::Sort(_) | Step::Group(..)));
+        if is_leading && !self.ranked_columns.contains(&column) {
+            self.ranked_columns.push(column);
+        }
+        Ok(column)
+    }
+
+    fn find_or_add(&mut self, word: &[u8]) -> Result<usize> {
         let (name, is_first) = (property(word), self.stages.len() == 1);
         let origin = match (self.columns().position(name), self.schema.field(name)) {
             (Some(column), _) => return Ok(column),
@@ -123,10 +160,7 @@ impl Builder<'_> {
                 let range = limit(words)?;
                 // It replaces a limit directly before it, and that of the latest sorting.
                 self.steps.pop_if(|step| matches!(step, Step::Limit(..)));
-                let latest = self
-                    .steps
-                    .iter_mut()
-                    .rfind(|it| !matches!(it, Step::Apply(..) | Step::Filter(_)));
+                let latest = self.steps.iter_mut().rfind(|it| !it.is_of_one_row());
                 if let Some(Step::Sort(sorting)) = latest {
                     sorting.rows_max = range.end;
                 }
@@ -190,10 +224,10 @@ impl Builder<'_> {
             "MAX" => Reducer::Max(None),
             "TOLIST" => Reducer::List(BTreeSet::new(), Vec::new()),
             "FIRST_VALUE" if words.takes("BY") => Reducer::First(
-                Some((self.column(words.value("BY")?)?, is_descending(&mut words))),
+                vec![(self.column(words.value("BY")?)?, is_descending(&mut words))],
                 None,
             ),
-            "FIRST_VALUE" => Reducer::First(None, None),
+            "FIRST_VALUE" => Reducer::First(Vec::new(), None),
             _ => return unsupported(&format!("the reducer {function}")),
         };
         match words.keyword() {

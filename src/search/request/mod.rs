@@ -1,5 +1,5 @@
 //! Turns `FT.SEARCH` and `FT.AGGREGATE` into one form: rank the matches, load a row for each one of
-//! a page, and pass these rows through a pipeline.
+//! a page, and pass these rows through a pipeline. A grouping takes all matches in any order.
 
 mod aggregate;
 mod columns;
@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 pub use columns::{Columns, Origin};
-use kvorum_protocol::limits::{QUERY_BYTES_MAX, QUERY_TERMS_MAX};
+use kvorum_protocol::limits::QUERY_TERMS_MAX;
 
-use crate::pipeline::{Pipeline, Reducer, Step};
+use crate::pipeline::Pipeline;
 use crate::query::{Mask, Options, Proximity, Query, Scorer};
 use crate::schema::Schema;
 use crate::words::{Words, converted, parse};
@@ -25,6 +25,7 @@ pub struct Request {
     pub scorer: Scorer,
     pub timeout_ms: Option<u64>,
     pub order: Order,
+    pub selection: Selection,
     /// The ranks of the matches that become rows.
     pub page: Range<usize>,
     pub columns: Columns,
@@ -32,6 +33,17 @@ pub struct Request {
     pub loads_all: bool,
     pub pipeline: Pipeline,
     pub layout: Layout,
+}
+
+/// The way in which matches become rows.
+pub enum Selection {
+    /// They are ranked by the [`Order`].
+    Ranked,
+    /// They are [ranked](Pipeline::rank) by the first steps of the pipeline, which use these
+    /// columns, and then by the [`Order`].
+    Sorted(Vec<usize>),
+    /// All are grouped, and their order does not matter.
+    Grouped,
 }
 
 /// Equal matches are ordered by their versions, and then by their keys.
@@ -61,29 +73,15 @@ struct Common<'a> {
 }
 
 impl Request {
-    /// Whether all matches are grouped, and their order does not matter.
-    pub fn is_unordered(&self) -> bool {
-        let is_of_one_row = |it: &&Step| matches!(it, Step::Apply(..) | Step::Filter(_));
-        let Some(Step::Group(grouping, _)) =
-            self.pipeline.steps.iter().find(|it| !is_of_one_row(it))
-        else {
-            return false;
-        };
-        self.query.nearest.is_none()
-            && !self.loads_all
-            && !grouping.reducers.iter().any(|it| matches!(it.0, Reducer::First(..)))
-    }
-
-    /// Parses a whole command.
-    pub fn parse(words: &[&[u8]], schema: &Schema) -> Result<Request> {
+    /// Parses a whole command. A word without a field is searched in the text `fields`.
+    pub fn parse(words: &[&[u8]], schema: &Schema, fields: Mask) -> Result<Request> {
         let [command, _, text, rest @ ..] = words else { fail!("ERR wrong number of arguments") };
         check_limit("arguments", words.len(), QUERY_TERMS_MAX)?;
-        check_limit("bytes", words.iter().map(|word| word.len()).sum(), QUERY_BYTES_MAX)?;
         let options = Options {
             is_dialect_1: true,
             stems: true,
             has_stopwords: true,
-            fields: Mask::MAX,
+            fields,
             parameters: BTreeMap::new(),
             proximity: Proximity::default(),
             filters: Vec::new(),
@@ -160,6 +158,7 @@ impl<'a> Common<'a> {
             scorer: self.scorer,
             timeout_ms: self.timeout_ms,
             order: Order { origin, is_descending: false, is_newest_first: false },
+            selection: Selection::Ranked,
             page: 0..count,
             columns,
             loads_all: false,

@@ -184,7 +184,7 @@ impl Report {
             delays: *node.machine().delays(),
             lasting_delays: node.machine().delays().lasting(turn.now.monotonic).collect(),
             throttled_time: turn.node.raft().throttle().closed_total(),
-            search_throttled_total: server.index_throttle.delayed_total,
+            search_throttled_total: turn.index_pause.held_total(),
             services,
             memcached: server.memcached.as_ref().map(|statistics| MemcachedReport {
                 connections: statistics.connections.get(),

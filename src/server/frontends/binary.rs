@@ -170,9 +170,10 @@ impl BinaryFrontend {
             is_authorized: false,
             needs_entry: false,
             is_concurrent: true,
+            version: None,
             is_node_command: is_node_command(command),
             command,
-            is_costly: command.is_costly(),
+            is_costly: false,
             with_collections: head.with_collections,
         };
         let applied = turn.node.applied();

@@ -23,7 +23,6 @@ use kvorum_core::{HealthReport, Instant, Node};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::peer::NamedClient;
-use kvorum_state::store::search::IndexSet;
 
 use crate::peer::Peers;
 use member::Member;
@@ -41,8 +40,8 @@ pub enum Topic {
     Queue,
     /// One row without a name, while the node has watches or clients with client-side caching.
     Watchers,
-    /// One row without a name, with the indexes whose writers outpace a search on the node.
-    OutpacedIndexes,
+    /// One row without a name, while the node asks the others to pause the writers of indexes.
+    IndexPause,
 }
 
 impl Topic {
@@ -52,7 +51,7 @@ impl Topic {
         Topic::Subscribers(SubscriptionKind::ShardChannel),
         Topic::Queue,
         Topic::Watchers,
-        Topic::OutpacedIndexes,
+        Topic::IndexPause,
     ];
 
     /// Returns its number in a frame. The rows with the numbers 5 and 6 are in no table.
@@ -224,16 +223,24 @@ impl Presence {
         }
     }
 
-    /// Sets this node's row of [`Topic::OutpacedIndexes`].
-    pub fn set_outpaced_indexes(&mut self, indexes: IndexSet) {
-        if self.own.get(Topic::OutpacedIndexes, b"") != indexes.0 {
-            self.set(Topic::OutpacedIndexes, &Arc::default(), indexes.0);
+    /// Sets this node's row of [`Topic::IndexPause`]. Release 0.1.4 expects a bit for each
+    /// index.
+    pub fn set_requests_pause(&mut self, is_requested: bool) {
+        if self.requests_pause() != is_requested {
+            let bits = if is_requested { u64::MAX } else { 0 };
+            self.set(Topic::IndexPause, &Arc::default(), bits);
         }
     }
 
-    /// Returns the indexes whose writers outpace a search on any node.
-    pub fn outpaced_indexes(&self) -> IndexSet {
-        IndexSet::union(self.tables(true).map(|it| IndexSet(it.get(Topic::OutpacedIndexes, b""))))
+    /// Whether this node has that row.
+    #[inline]
+    pub fn requests_pause(&self) -> bool {
+        !self.own.of(Topic::IndexPause).is_empty()
+    }
+
+    /// Whether another member has that row.
+    pub fn another_requests_pause(&self) -> bool {
+        self.tables(true).skip(1).any(|table| !table.of(Topic::IndexPause).is_empty())
     }
 
     /// Whether a member has any row, and so has clients that may wait for commits.

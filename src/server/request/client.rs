@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use kvorum_core::Instant;
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum};
+use kvorum_replica::index_pause::WriteWindow;
 
 use super::PasswordCheck;
 use super::backups::SnapshotForm;
@@ -35,6 +36,8 @@ pub struct ClientState {
     pub waiting_bytes: usize,
     /// Its pending commands whose work has no bound.
     pub(super) window: Window,
+    /// Its pending writes, while the store has a search index.
+    pub(super) write_window: WriteWindow,
     /// Whether its next request waits until nothing else does.
     is_paused_until_answered: bool,
     /// Whether it waits for a write that drops a search index.
@@ -87,6 +90,7 @@ impl ClientState {
             unapplied_value_bytes: 0,
             waiting_bytes: 0,
             window: Window::new(),
+            write_window: WriteWindow::default(),
             is_paused_until_answered: false,
             awaits_deletion: false,
             refusal: None,
@@ -161,5 +165,6 @@ impl ClientState {
         (self.waiting_bytes, self.is_paused_until_answered) = (0, false);
         self.awaits_deletion = false;
         self.window.clear();
+        self.write_window.clear();
     }
 }

@@ -13,7 +13,6 @@ use kvorum_protocol::{ClusterId, Limits, NodeId};
 use kvorum_storage::wal::Identity;
 
 use super::control::Control;
-use super::index_throttle::IndexThrottle;
 use super::lookahead::Lookahead;
 use super::search::Searches;
 use super::unaware::ClosedClients;
@@ -80,8 +79,6 @@ pub struct ServerContext {
     pub has_python_workers: bool,
     /// The pending searches.
     pub searches: Searches,
-    /// The limit on the writes that outpace a search.
-    pub index_throttle: IndexThrottle,
     /// Counts of connections, requests and bytes.
     pub counters: Counters,
     /// Request and turn latencies.
@@ -124,7 +121,6 @@ impl ServerContext {
             control: Control::default(),
             has_python_workers: false,
             searches: Searches::default(),
-            index_throttle: IndexThrottle::default(),
             counters: Counters::default(),
             latencies: Latencies::default(),
             observers: Observers::new(audit),

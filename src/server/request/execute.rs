@@ -11,10 +11,11 @@ use kvorum_core::delays::Delay;
 use kvorum_core::{
     DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
+use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
-use kvorum_state::store::search::Search;
+use kvorum_state::store::search::{Indexing, Search};
 use kvorum_state::store::{Item, KeyHash};
 
 use super::backups::{SnapshotForm, version_of_old_client};
@@ -55,8 +56,11 @@ pub struct RequestOptions {
     pub min_version: LogIndex,
     /// A write is logged even if it changes nothing.
     pub needs_entry: bool,
-    /// A search may see the connection's later writes, so they need not wait for it.
+    /// The requests of the connection are independent: a search may see later writes, and no
+    /// window makes one wait for the others.
     pub is_concurrent: bool,
+    /// A search's reply is needed only in this version of RESP.
+    pub version: Option<Version>,
     /// The hash of a read's key, if it is already known.
     pub hash: Option<KeyHash>,
     /// The request is already authorized.
@@ -96,8 +100,16 @@ impl ClientState {
             self.awaits_deletion = true;
             self.pause_until_answered();
         }
+        if !is_waiting || options.is_concurrent {
+            return outcome;
+        }
+        if let Request::Write(command) = request
+            && Indexing::of(turn.node.store()).is_active()
+            && self.write_window.add(self.id, command.encoded_len(), turn.node, turn.index_pause)
+        {
+            self.pause_until_answered();
+        }
         match *request {
-            _ if !is_waiting => {}
             Request::Read(Read::Transaction(all))
             | Request::Write(Command { op: Op::Transaction(all), .. }) => {
                 let costly = all.calls(true).filter(|it| CommandNumber::of_call(*it).is_costly());
@@ -410,11 +422,6 @@ impl ClientState {
         options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
         let options = self.write_options(options);
-        if turn.server.index_throttle.is_on()
-            && self.awaits_throttle(turn, &command.op, options.timeout)
-        {
-            return Ok(Outcome::Later);
-        }
         let to = self.reply_to(turn, tag, Group::of(command));
         // Its entry could follow the one that splits the store, and then miss keys.
         let is_fenced = is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command));

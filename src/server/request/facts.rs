@@ -286,14 +286,14 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
 
 /// Returns the figures of the search indexes.
 pub fn index_facts(turn: &Turn<'_>) -> Vec<IndexFacts> {
-    let statuses = Indexing::of(turn.node.store()).statuses().enumerate();
-    let indexes = statuses.map(|(position, it)| IndexFacts {
+    let statuses = Indexing::of(turn.node.store()).statuses();
+    let indexes = statuses.map(|it| IndexFacts {
         label: IndexFacts::label_of(it.name),
         documents: it.documents,
         bytes: it.bytes as u64,
         built: it.built,
         is_paused: it.is_paused,
-        throttles_writes: turn.server.index_throttle.indexes.contains(position),
+        throttles_writes: turn.index_pause.is_on(),
         pending: it.pending as u64,
         failures: it.failures,
     });

@@ -19,7 +19,6 @@ pub mod context;
 mod control;
 mod execute;
 pub mod facts;
-mod index_throttle;
 mod lifecycle;
 mod lookahead;
 mod observation;

@@ -13,7 +13,7 @@ use kvorum_core::{Answer, Instant, Node, ReadOutcome, Refusal, Reply, ReplyTo, T
 use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::limits::SEARCH_BYTES_MAX;
 use kvorum_protocol::{Read, Request, Response};
-use kvorum_state::store::search::{Caller, IndexSet, Progress, Search};
+use kvorum_state::store::search::{Caller, Progress, Search};
 
 use super::execute::waits;
 use super::{ClientState, Outcome, RequestOptions, Turn};
@@ -65,7 +65,6 @@ pub struct Running {
     took: Duration,
     bytes: usize,
     progress: Progress,
-    outpaced_indexes: IndexSet,
     error: Option<&'static [u8]>,
 }
 
@@ -90,7 +89,6 @@ impl Running {
             let now = clock::monotonic();
             if self.progress != Progress::Running || now >= end {
                 self.took += now.since(began);
-                self.outpaced_indexes = self.search.outpaced_indexes(caller);
                 return self.progress == Progress::Ready;
             }
         }
@@ -151,9 +149,9 @@ impl Searches {
         self.bytes
     }
 
-    /// Returns the indexes whose writers outpace a search.
-    pub fn outpaced_indexes(&self) -> IndexSet {
-        IndexSet::union(self.queue.iter().map(|it| it.outpaced_indexes))
+    /// Whether one of them needs a moment at which the indexes have no backlog.
+    pub fn need_indexes(&self) -> bool {
+        self.queue.iter().any(|it| it.search.needs_indexes())
     }
 
     /// Returns the time of the next step.
@@ -197,7 +195,6 @@ impl Searches {
         self.bytes -= running.bytes;
         if self.must_wait(&running) {
             running.progress = Progress::Waiting;
-            running.outpaced_indexes = IndexSet::default();
         } else if running.run(node, client, end) {
             return Some(running);
         }
@@ -273,9 +270,9 @@ impl ClientState {
             took: Duration::ZERO,
             bytes: 0,
             progress: Progress::Running,
-            outpaced_indexes: IndexSet::default(),
             error: None,
         };
+        running.search.version = options.version;
         let end = turn.now.monotonic.after(SEARCH_SLICE);
         match is_recent {
             Err(refusal) => {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_commands::{ConnectionState, SocketFacts};
 use kvorum_core::{Node, Now};
 use kvorum_replica::blocking::Waiters;
+use kvorum_replica::index_pause::IndexPause;
 use kvorum_replica::watch::Watchers;
 
 use super::client::ClientState;
@@ -93,6 +94,8 @@ pub struct Turn<'a> {
     pub script_steps_end: u64,
     /// Blocked commands.
     pub waiters: &'a mut Waiters<Access>,
+    /// The replies that wait for the search indexes.
+    pub index_pause: &'a mut IndexPause,
     /// Key watches.
     pub watchers: &'a mut Watchers,
     /// Subscribers and tracking clients.
@@ -119,6 +122,7 @@ impl Turn<'_> {
             group: self.group,
             server: self.server,
             waiters: self.waiters,
+            index_pause: self.index_pause,
             watchers: self.watchers,
             pubsub: self.pubsub,
             scratch: self.scratch,

@@ -165,7 +165,8 @@ fn kept_items<'a>(
 
 /// Whether cluster version 11 adds this item of [`SETTINGS`].
 fn is_new_setting(key: &[u8]) -> bool {
-    key == Deletions::KEY || key == Record::Subscribers.to_string().as_bytes()
+    let records = [Record::Subscribers, Record::IndexBytes];
+    key == Deletions::KEY || records.iter().any(|it| key == it.to_string().as_bytes())
 }
 
 /// Removes what cluster version 9 adds to an item of [`SETTINGS`].

@@ -21,8 +21,8 @@ const TURN: Duration = Duration::from_millis(50);
 /// During one sync, an index can grow by more than the margin of the limit.
 const SYNC_TURNS: usize = 7;
 
-/// A write may wait half a second for a lag, and then for two evictions.
-const WAIT_TURNS_MAX: usize = 10 + 2 * SYNC_TURNS;
+/// A write may wait for two evictions.
+const WAIT_TURNS_MAX: usize = 1 + 2 * SYNC_TURNS;
 
 struct Cache {
     node: Node,
@@ -106,7 +106,10 @@ impl Cache {
 
     fn is_busy(&self) -> bool {
         let indexing = Indexing::of(self.node.store());
-        indexing.is_building() || indexing.lags() || self.bytes() > LIMIT || self.search.is_some()
+        indexing.is_building()
+            || indexing.has_backlog()
+            || self.bytes() > LIMIT
+            || self.search.is_some()
     }
 
     fn settle(&mut self) {
@@ -213,7 +216,7 @@ fn a_build_does_not_outpace_eviction() {
     cache.write(0, CREATE);
     cache.write_until_indexed(1);
     assert_eq!(cache.keys(0), 220);
-    for delay in [Delay::Applying, Delay::Eviction, Delay::Indexing] {
+    for delay in [Delay::Applying, Delay::Eviction] {
         assert!(cache.node.machine().delays().count(delay) > 0, "{delay:?}");
     }
 }
@@ -253,18 +256,16 @@ fn no_key_is_evicted_for_the_index_memory_of_deleted_or_shortened_documents() {
 }
 
 #[test]
-fn a_search_fails_if_writes_keep_outpacing_the_index_of_a_cache() {
+fn a_cache_keeps_its_limit_while_writes_outpace_its_index() {
     let mut cache = Cache::new(0);
     cache.write(0, CREATE);
     cache.settle();
     cache.start_search();
-    let has_ended = (0..100).any(|round| {
+    for round in 0..30 {
         cache.store_documents(400 * round..400 * (round + 1));
         cache.turn();
         assert!(cache.peak_bytes < LIMIT / 4 * 5, "{} bytes", cache.peak_bytes);
-        cache.search.is_none()
-    });
-    assert!(has_ended && cache.found.starts_with("-TRYAGAIN"), "{}", cache.found);
+    }
     cache.settle();
     cache.start_search();
     cache.settle();

@@ -20,6 +20,11 @@ fn with_documents(count: usize) -> Node {
     node
 }
 
+/// Makes the indexes start anew.
+fn rebuild(node: &mut Node) {
+    (0..2).for_each(|_| _ = node.write("SWAPDB 0 1"));
+}
+
 /// Repeats a text, with each number in place of `#`.
 fn numbered(text: &str, numbers: Range<usize>) -> String {
     numbers.map(|number| text.replace('#', &number.to_string())).collect()
@@ -76,14 +81,13 @@ fn an_invalid_search_gets_an_error_with_its_cause() {
         (&"x".repeat(1 << 20), "1048576 bytes"),
         (&format!("{} PARAMS 2 x {}", "$x|".repeat(20), "x".repeat(1 << 16)), "bytes of a query"),
         (&format!("%{}%", "x".repeat(1025)), "bytes of a pattern"),
-        (&(format!("w'{}'|", "x?".repeat(500)).repeat(30) + "*"), "tests of one document"),
         ("$x", "No such parameter"),
         ("`@p:[0 91 1 km]`", "lat/lon"),
         ("`*=>[KNN 1 @v $v]` DIALECT 2 PARAMS 2 v abc", "blob size (3)"),
         ("`*=>[KNN 1 @v $v]` DIALECT 2 PARAMS 2 v aé\x7f", "NaN"),
         ("`*=>[KNN -1 @v $v]` DIALECT 2 PARAMS 2 v abcd", "KNN"),
         ("* LIMIT 1 18446744073709551615", "LIMIT exceeds"),
-        (&format!("* RETURN 120 {}", numbered("large AS f# ", 0..40)), "bytes of a reply"),
+        (&format!("* RETURN 390 {}", numbered("large AS f# ", 0..130)), "bytes of a reply"),
         ("* HIGHLIGHT", "HIGHLIGHT is not supported"),
     ] {
         assert_error(&node.ask(&format!("FT.SEARCH i {arguments}")), cause);
@@ -145,7 +149,6 @@ fn replies_at_the_edges() {
     }
 }
 
-/// These clauses have more terms or numbers than a plan visits.
 #[test]
 fn a_wide_search_is_complete_and_takes_many_steps() {
     let mut node = with_documents(21_000);
@@ -159,7 +162,7 @@ fn a_wide_search_is_complete_and_takes_many_steps() {
         ),
     ] {
         let (found, steps) = node.finish(&mut search(&format!("FT.{line}")));
-        assert!(found == reply && steps > 15, "{line}: {found} after {steps} steps");
+        assert!(found == reply && steps > 5, "{line}: {found} after {steps} steps");
         assert_error(&node.ask(&format!("FT.{line} TIMEOUT 1")), "Timeout");
     }
 }
@@ -200,6 +203,11 @@ fn an_expensive_query_tests_changed_documents_in_steps_and_fails_if_it_cannot_ke
         node.step(&mut running)
     });
     assert_error(&reply.unwrap(), "change faster");
+
+    let mut running = search(&line);
+    assert_eq!(node.step(&mut running), None);
+    node.write(&format!("HSET 0 t `{}`", numbered(&format!("#{word} "), 0..20)));
+    assert_error(&node.finish(&mut running).0, "tests of one document");
 }
 
 #[test]
@@ -216,7 +224,7 @@ fn groups_count_for_the_memory_of_a_search() {
 #[test]
 fn a_build_without_memory_fails_searches_and_continues_later() {
     let mut node = with_documents(3000);
-    node.write("FT.ALTER i SCHEMA ADD a TAG");
+    rebuild(&mut node);
     maintain_indexes(&mut node.replica.state.store, 0, Some(FULL));
     assert_error(&node.ask("FT.SEARCH i *"), "OOM");
     maintain_indexes(&mut node.replica.state.store, 0, None);
@@ -234,7 +242,8 @@ fn maintain_within(node: &mut Node, limit: u64) -> u64 {
     });
     assert!(is_done, "the background work ends");
     assert_eq!(store.bytes(), store.bytes_from_scratch());
-    assert_eq!(Indexing::of(store).expected_bytes(), 0, "no write waits for a paused index");
+    assert!(!Indexing::of(store).has_backlog(), "no write waits for a paused index");
+    assert_eq!(Indexing::of(store).check_invariants(), Ok(()));
     Indexing::of(store).bytes()
 }
 
@@ -246,7 +255,7 @@ fn a_few_large_documents_pause_an_index_whether_or_not_it_is_built() {
             node.write(&format!("HSET {key} t `{}`", numbered(&format!("k{key}w# "), 0..3000)));
         }
         if !is_built {
-            node.write("FT.ALTER i SCHEMA ADD a TAG");
+            rebuild(&mut node);
         }
         let bytes = maintain_within(&mut node, 1 << 20);
         assert!(bytes < 2 << 20, "{bytes} bytes");
@@ -322,54 +331,6 @@ fn a_search_of_a_paused_index_waits_for_eviction_but_not_forever() {
     assert!(early.reply().unwrap().starts_with(b"-OOM"));
     maintain_within(&mut node, u64::MAX);
     assert_eq!(node.finish(&mut late).0, "*1 :1");
-}
-
-#[test]
-fn a_search_overtakes_a_bulk_load_that_the_index_lags_behind() {
-    let (mut node, text) = (with_documents(0), "w ".repeat(300));
-    let mut keys = 0..;
-    let mut load = |node: &mut Node, count| {
-        keys.by_ref().take(count).for_each(|key| _ = node.write(&format!("HSET {key} t `{text}`")));
-    };
-    load(&mut node, 200);
-    let mut running = search("FT.SEARCH i absent");
-    let reply = (0..30).find_map(|_| {
-        load(&mut node, 20);
-        node.step(&mut running)
-    });
-    assert_eq!(reply.as_deref(), Some("*1 :0"));
-}
-
-#[test]
-fn new_writes_do_not_wait_for_a_whole_backlog() {
-    let (mut node, text) = (with_documents(0), "w ".repeat(300));
-    (0..500).for_each(|key| _ = node.write(&format!("HSET {key} t `{text}`")));
-    node.replica.state.store.count_index_lag_as_build();
-    node.write("HSET new t w");
-    let store = &mut node.replica.state.store;
-    (0..2).for_each(|_| maintain_indexes(store, 0, None));
-    let indexing = Indexing::of(store);
-    assert_eq!(indexing.expected_bytes(), 0);
-    assert!(indexing.is_building() && indexing.unbuilt_bytes() > 0);
-    assert_eq!(node.ask("FT.SEARCH i w LIMIT 0 0"), "*1 :501");
-    assert!(!Indexing::of(&node.replica.state.store).is_building());
-}
-
-#[test]
-fn only_an_altered_index_reserves_its_former_size() {
-    let mut node = with_documents(3000);
-    let former = maintain_within(&mut node, u64::MAX);
-    for (line, expected) in
-        [("CREATE j SCHEMA g TAG", 0..1), ("ALTER i SCHEMA ADD a TAG", former / 2..2 * former)]
-    {
-        node.write(&format!("FT.{line}"));
-        let store = &mut node.replica.state.store;
-        maintain_indexes(store, 0, None);
-        let reserved = Indexing::of(store).unbuilt_bytes_within(2000);
-        assert!(Indexing::of(store).unbuilt_bytes() > 0, "{line}");
-        assert!(expected.contains(&reserved), "{line}: {reserved} of {former} bytes");
-        maintain_within(&mut node, u64::MAX);
-    }
 }
 
 /// Eviction and listings wait for a key index, which gets one slice in each turn.

@@ -1,10 +1,11 @@
 //! Searches on a state without a node.
 
+mod backlog;
 mod beside_redis;
+mod costs;
 mod eviction;
 mod limits;
 mod model;
-mod outpaced;
 mod under_writes;
 
 use kvorum::core::state::store::search::{Caller, ExceededLimit, Progress, Search};

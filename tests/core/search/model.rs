@@ -195,6 +195,7 @@ enum Form {
     Nearest(usize),
     Grouped,
     Computed,
+    Sorted,
 }
 
 pub struct Request {
@@ -211,7 +212,7 @@ impl Request {
         Request {
             query: query(3, true, rng),
             form: pick(
-                &[ByNumber, ByTagDescending, ByText, ByScore, nearest, Grouped, Computed],
+                &[ByNumber, ByTagDescending, ByText, ByScore, nearest, Grouped, Computed, Sorted],
                 rng,
             ),
             offset: pick(&[0, 0, 3, 40], rng),
@@ -235,6 +236,11 @@ impl Request {
             ),
             Form::Computed => {
                 format!("AGGREGATE i `{query}` LOAD 1 __key APPLY @n*2 AS n FILTER @n>0")
+            }
+            Form::Sorted => {
+                format!(
+                    "AGGREGATE i `{query}` LOAD 1 __key APPLY @n*2 AS n FILTER @n>0 SORTBY 1 @n"
+                )
             }
         };
         format!("FT.{start} LIMIT {offset} {count} DIALECT 2 PARAMS 2 v `{}`", blob(PROBE))
@@ -262,7 +268,10 @@ impl Request {
                 let groups = found.chunk_by(|one, other| one.fields["p"] == other.fields["p"]);
                 return self.reply(1, groups.map(group_row).collect());
             }
-            Form::Computed => {
+            Form::Computed | Form::Sorted => {
+                if let Form::Sorted = self.form {
+                    found.sort_by_cached_key(|it| it.number("n"));
+                }
                 let row = |it: &Document| {
                     Some(format!(
                         "*4 __key {} n {}",

@@ -70,7 +70,7 @@ fn run(input: &[u8]) -> Result {
     while index.remove_any().is_some() {}
     assert_eq!(index.bytes(), 0);
 
-    let mut output = job.finish();
+    let mut output = job.finish(None);
     let found = (0..OUTPUT_STEPS_MAX).find_map(|_| output.step().transpose()).transpose()?;
     for neutral in found.into_iter().chain([info]) {
         for version in [Version::Resp2, Version::Resp3] {

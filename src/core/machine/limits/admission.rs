@@ -65,13 +65,9 @@ fn check_gauge(
     let gauges = machine.gauges();
     let Some(gauge) = gauges.get(resource) else { return Ok(()) };
     let pending = gauges.pending_bytes();
-    if may_wait {
-        // All writes share the window, or a flood of deletes or messages would starve the others.
-        if pending >= gauge.window() {
-            return Err(cause_of_pending(machine).into());
-        }
-        Delay::Indexing
-            .wait_if(gauges.indexing().is_active() && gauges.awaits_indexes(gauge, pending))?;
+    // All writes share the window, or a flood of deletes or messages would starve the others.
+    if may_wait && pending >= gauge.window() {
+        return Err(cause_of_pending(machine).into());
     }
     let bytes = || command.encoded_len() as u64;
     let (with_build, can_evict) = gauges.with_build(gauge);

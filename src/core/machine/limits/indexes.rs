@@ -1,25 +1,29 @@
 //! Keeps the search indexes within the memory limits.
 //!
-//! An index grows after its writes are applied, so the leader estimates what is still to come.
-//! Writes wait for a short lag. They never wait for a whole build, which can take minutes: a
-//! follower forwards its writes in order, so one that waits would also delay lease renewals.
+//! An index grows after its writes are applied. The replica limits that backlog by pausing the
+//! writers. A rebuild can take minutes, so no write waits for it: it reserves the memory that the
+//! leader has recorded for the indexes.
 
-use std::time::Duration;
-
-use kvorum_state::store::search::{ExceededLimit, Indexing, maintain_indexes, set_headroom};
+use kvorum_commands::Record;
+use kvorum_protocol::resp::parse_integer;
+use kvorum_protocol::{Command, Op};
+use kvorum_state::settings::record;
+use kvorum_state::store::search::{
+    ExceededLimit, Indexing, maintain_indexes, set_headroom, settle_backlog,
+};
 
 use super::{Gauge, Gauges, Resource};
 use crate::machine::Machine;
-use crate::time::Instant;
 
 /// A text of rare words takes this multiple of its size in a search index.
 const INDEX_FACTOR: u64 = 16;
 
-/// The largest forwarding window. An index reads this much text in a fraction of a second.
-const FORWARDING_WINDOW_BYTES_MAX: u64 = 1 << 20;
+/// The leader records the size of the indexes when it has changed by this fraction, and this much.
+const RECORDED_PART: u64 = 16;
+const RECORDED_CHANGE_BYTES_MIN: u64 = 128 << 10;
 
-/// How long all writes wait for the first estimate, or for a lag, which then counts as a build.
-const WRITE_DELAY_MAX: Duration = Duration::from_millis(500);
+/// The progress from which a build's size is extrapolated.
+const SAMPLED_PART_MIN: f64 = 1.0 / 64.0;
 
 /// The progress of a node's indexes since its start, or since it installed a snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -28,9 +32,7 @@ enum Stage {
     #[default]
     CatchingUp,
     /// The indexes are reading the first current state.
-    Loading {
-        since: Instant,
-    },
+    Loading,
     Loaded,
 }
 
@@ -38,29 +40,13 @@ enum Stage {
 #[derive(Default)]
 pub(crate) struct IndexBuilds {
     stage: Stage,
-    /// The size of the data when the running build began.
-    initial_data_bytes: Option<u64>,
-    /// Since when the lag has been large enough to stop all writes.
-    lagging_since: Option<Instant>,
-}
-
-impl IndexBuilds {
-    /// Whether the running build has been sampled. After a start, each index needs its own turn.
-    fn has_estimate(&self, now: Instant) -> bool {
-        match self.stage {
-            Stage::CatchingUp => false,
-            Stage::Loading { since } => now.since(since) >= WRITE_DELAY_MAX,
-            Stage::Loaded => self.initial_data_bytes.is_some(),
-        }
-    }
+    /// The size of the data when the stage became [`Stage::Loading`].
+    initial_data_bytes: u64,
+    /// The size that this leader has last written to the log.
+    logged_bytes: Option<u64>,
 }
 
 impl Gauge {
-    /// Returns the expected growth of the indexes from which writes wait.
-    fn lag_bytes_max(self) -> u64 {
-        (self.max.saturating_sub(self.used) / 2).max(self.margin())
-    }
-
     /// Returns the growth at which the indexes pause. One `FT.CREATE` can need any amount of memory
     /// on every node. The margin of 25 % lets an index that has fit before be rebuilt.
     fn bytes_until_pause(self) -> u64 {
@@ -74,74 +60,62 @@ impl<'a> Gauges<'a> {
         Indexing::of(&self.0.state.store)
     }
 
-    /// Adds the memory that a running build still needs to a gauge. Otherwise, the writes after the
+    /// Adds the memory that a rebuild still needs to a gauge. Otherwise, the writes after the
     /// restart of a full store would keep its indexes from fitting again. Also returns whether
     /// eviction can make space for further writes.
     #[inline(always)]
     pub(super) fn with_build(self, gauge: Gauge) -> (Gauge, bool) {
-        let Some(initial) = self.0.index_builds.initial_data_bytes else {
+        if !self.indexing().is_active() || self.0.index_builds.stage == Stage::Loaded {
             return (gauge, self.can_evict(gauge));
-        };
-        let needed = self.needed_bytes(gauge, initial);
-        // The reserve beyond the limit stays available.
+        }
+        let needed = self.needed_bytes(gauge);
+        // Deletions and the draining of queues may still use the reserve beyond the limit.
         let reserved = needed.min(gauge.max.saturating_add(1).saturating_sub(gauge.used));
         (Gauge { used: gauge.used + reserved, ..gauge }, needed == 0 && self.can_evict(gauge))
     }
 
-    /// Estimates the memory that a build needs beyond what eviction can free.
+    /// Returns the memory that a rebuild needs beyond what eviction can free.
     #[cold]
-    fn needed_bytes(self, gauge: Gauge, initial_data_bytes: u64) -> u64 {
-        if gauge.resource == Resource::Disk || self.can_evict_documents(gauge) {
+    fn needed_bytes(self, gauge: Gauge) -> u64 {
+        // If the indexed database is mostly a cache, eviction also shrinks the indexes.
+        if gauge.resource == Resource::Disk
+            || self.can_evict(gauge) && self.evictable_percent(0) >= 50
+        {
             return 0;
         }
-        let data_bytes = self.0.state.store.databases.data_bytes();
-        // The estimate can be several times too high at first. Once the node is ready, it
-        // therefore reserves at most the former sizes, in proportion to the data.
-        let needed = if self.0.index_builds.stage == Stage::Loaded {
-            self.indexing().unbuilt_bytes_within(1000 * data_bytes / initial_data_bytes.max(1))
-        } else {
-            self.indexing().unbuilt_bytes()
+        // The writes and the deletions since then may be those of documents.
+        let per_mille = match self.0.index_builds.initial_data_bytes {
+            0 => 1000,
+            initial => 1000 * self.0.state.store.databases.data_bytes() / initial,
         };
-        let index_bytes = needed.saturating_add(self.indexing().bytes());
-        let sizes = self.databases().map(|it| (it.number, it.bytes)).chain([(0, index_bytes)]);
+        let expected = match self.recorded_bytes() {
+            0 => self.extrapolated_bytes(),
+            recorded => (recorded / 1000).saturating_mul(per_mille),
+        };
+        let sizes = self.databases().map(|it| (it.number, it.bytes)).chain([(0, expected)]);
         let evictable = sizes.map(|(number, bytes)| bytes / 100 * self.evictable_percent(number));
-        evictable.fold(needed, u64::saturating_sub)
+        evictable.fold(expected.saturating_sub(self.indexing().bytes()), u64::saturating_sub)
     }
 
-    /// Whether the indexed database is mostly a cache, so that eviction also shrinks the indexes.
-    fn can_evict_documents(self, gauge: Gauge) -> bool {
-        self.can_evict(gauge) && self.evictable_percent(0) >= 50
+    /// Estimates the final size of the indexes of a store without a record, as after an upgrade.
+    #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
+    fn extrapolated_bytes(self) -> u64 {
+        let samples = self.indexing().statuses().filter(|it| it.built >= SAMPLED_PART_MIN);
+        samples.map(|it| it.bytes as f64 / it.built).sum::<f64>() as u64
     }
 
-    /// Whether the earlier writes may exceed a limit once the indexes have read them.
-    #[inline(never)]
-    pub(super) fn awaits_indexes(self, gauge: Gauge, pending_bytes: u64) -> bool {
-        if gauge.resource == Resource::Disk {
-            return false;
-        }
-        let mut bytes_max = gauge.lag_bytes_max();
-        if self.indexing().is_building() && !self.can_evict_documents(gauge) {
-            if !self.0.index_builds.has_estimate(self.0.raft.now()) {
-                return true;
-            }
-            // The estimate follows new documents with a delay.
-            bytes_max = bytes_max.min(gauge.max / 16).max(gauge.margin());
-        }
-        let expected = INDEX_FACTOR * pending_bytes + self.indexing().expected_bytes();
-        expected >= bytes_max
+    fn recorded_bytes(self) -> u64 {
+        let item = record(&self.0.state.store, Record::IndexBytes);
+        item.and_then(|it| parse_integer(it.value())?.try_into().ok()).unwrap_or(0)
     }
 
-    /// Whether a follower with this many bytes in flight should hold back bulk loads. Under a
-    /// memory limit, they may have to wait for the leader's indexes, and would then delay the
-    /// follower's other clients.
-    #[inline]
-    pub(crate) fn fills_index_window(self, forwarded_bytes: u64) -> bool {
-        let window =
-            |it: Gauge| (it.lag_bytes_max() / INDEX_FACTOR).min(FORWARDING_WINDOW_BYTES_MAX);
-        self.indexing().is_active()
-            && self
-                .checked()
-                .any(|it| it.resource != Resource::Disk && forwarded_bytes >= window(it))
+    /// Returns the size of the documents whose index entries certainly fit within the memory
+    /// limits, or within their margins.
+    #[must_use]
+    pub fn indexable_bytes(self) -> u64 {
+        let memory = self.checked().filter(|it| it.resource != Resource::Disk);
+        let free = memory.map(|it| (it.max.saturating_sub(it.used) / 2).max(it.margin()));
+        free.min().map_or(u64::MAX, |bytes| bytes / INDEX_FACTOR)
     }
 
     /// Returns the limit at which the indexes pause, if any.
@@ -158,8 +132,8 @@ impl Machine {
     pub fn is_loading_indexes(&self) -> bool {
         let indexing = self.gauges().indexing();
         match self.index_builds.stage {
-            Stage::CatchingUp => indexing.is_building() || indexing.lags(),
-            Stage::Loading { .. } => indexing.is_building() || indexing.is_reclaiming(),
+            Stage::CatchingUp => indexing.is_building() || indexing.has_backlog(),
+            Stage::Loading => indexing.is_building() || indexing.is_reclaiming(),
             Stage::Loaded => false,
         }
     }
@@ -170,7 +144,12 @@ impl Machine {
         let limit = self.gauges().exceeded_limit();
         maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), limit);
         self.track_index_builds();
-        self.limit_write_delay();
+        self.record_index_bytes();
+    }
+
+    /// Notes the end of a turn's searches; see [`settle_backlog`].
+    pub fn settle_index_backlog(&mut self) {
+        settle_backlog(&mut self.state.store);
     }
 
     /// Suspends the growth of the indexes while writes wait for eviction. A build that outpaced
@@ -190,32 +169,40 @@ impl Machine {
         set_headroom(&mut self.state.store, headroom.unwrap_or(u64::MAX));
     }
 
-    /// Ends a long wait of the writes, such as after one script has stored many documents.
-    fn limit_write_delay(&mut self) {
-        let (gauges, now) = (self.gauges(), self.raft.now());
-        let is_lagging =
-            self.raft.is_leader() && gauges.checked().any(|it| gauges.awaits_indexes(it, 0));
-        let since = &mut self.index_builds.lagging_since;
-        *since = is_lagging.then(|| since.unwrap_or(now));
-        if since.is_some_and(|it| now.since(it) >= WRITE_DELAY_MAX) {
-            self.state.store.count_index_lag_as_build();
+    /// At the leader, writes the size of the indexes to the log if it has changed notably.
+    fn record_index_bytes(&mut self) {
+        if !self.is_ready() {
+            self.index_builds.logged_bytes = None;
+            return;
+        }
+        let (gauges, IndexBuilds { stage, logged_bytes, .. }) = (self.gauges(), &self.index_builds);
+        let bytes = gauges.indexing().bytes();
+        let former = logged_bytes.unwrap_or_else(|| gauges.recorded_bytes());
+        // A full log keeps its space for deletions.
+        if *stage == Stage::Loaded
+            && bytes.abs_diff(former) > RECORDED_CHANGE_BYTES_MIN.max(former / RECORDED_PART)
+            && self.state.metadata.rules().records_index_bytes
+            && !self.raft.is_transferring()
+            && !self.raft.log().capacity().is_last()
+        {
+            let mut scratch = Vec::new();
+            let call = Record::IndexBytes.call(bytes.to_string(), &mut scratch);
+            let index = self.push_own(&Command::new(Op::Call(call)));
+            self.index_builds.logged_bytes = Some(index.map_or(former, |_| bytes));
         }
     }
 
-    /// Notes the start and the end of builds.
+    /// Notes the start and the end of the first build.
     pub(crate) fn track_index_builds(&mut self) {
-        let (builds, store) = (&mut self.index_builds, &mut self.state.store);
-        if builds.stage == Stage::CatchingUp
+        if self.index_builds.stage == Stage::CatchingUp
             && self.raft.has_applied_first_commit()
             && self.raft.state_age().is_some()
         {
-            store.count_index_lag_as_build();
-            builds.stage = Stage::Loading { since: self.raft.now() };
+            self.state.store.count_backlog_as_build();
+            self.index_builds.stage = Stage::Loading;
+            self.index_builds.initial_data_bytes = self.state.store.databases.data_bytes();
         }
-        let is_building = Indexing::of(store).is_building();
-        builds.initial_data_bytes =
-            is_building.then(|| builds.initial_data_bytes.unwrap_or(store.databases.data_bytes()));
-        if matches!(builds.stage, Stage::Loading { .. }) && !self.is_loading_indexes() {
+        if self.index_builds.stage == Stage::Loading && !self.is_loading_indexes() {
             self.index_builds.stage = Stage::Loaded;
         }
     }

@@ -32,9 +32,6 @@ use crate::time::{Instant, Now};
 /// Commands are encoded into shared buffers of this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// A pipeline of this size counts as a bulk load.
-const BULK_BYTES_MIN: usize = 16 << 10;
-
 /// The writes of a connection since it last had none in flight.
 #[derive(Debug, Default)]
 struct Pipeline {
@@ -308,11 +305,6 @@ impl Forwarding {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
         let pipeline_bytes = || self.writes.pipeline_bytes(to.connection);
-        if machine.gauges().fills_index_window(self.writes.bytes as u64)
-            && pipeline_bytes() >= BULK_BYTES_MIN
-        {
-            return machine.delay(Delay::Indexing);
-        }
         if !machine.state.store.limits.is_empty()
             && awaits_eviction(machine, &command.op, pipeline_bytes() as u64)
         {

@@ -352,7 +352,7 @@ const REQUESTS: [Metric; 18] = [
     ),
     counter(
         "kvorum_search_throttled_writes_total",
-        "Writes of documents that this node delayed so that a search could catch up.",
+        "Writes of documents whose replies this node delayed until the indexes had caught up.",
         |source, out| source.report().for_each(|report| out.one(report.search_throttled_total)),
     ),
     gauge("kvorum_watches", "Active key watches.", |source, out| {

@@ -560,6 +560,7 @@ impl RespFrontend {
             hash,
             is_timed,
             is_authorized: true,
+            version,
             is_costly: self.state.command().is_costly(),
             ..RequestOptions::default()
         };

@@ -144,6 +144,8 @@ impl RespFrontend {
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
         let needs_entry = shape == Shape::Exec && self.state.awaited_watch().is_some();
+        // A local command such as `HELLO` can change the version midway.
+        let final_version = version.filter(|_| open.is_none());
         let RespFrontend { replies, state, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
@@ -169,6 +171,7 @@ impl RespFrontend {
             timeout,
             is_timed,
             needs_entry,
+            version: final_version,
             ..RequestOptions::default()
         };
         let outcome = client.execute(turn, tag, request, &options, emit);

@@ -327,7 +327,7 @@ impl Clients {
         if self.server.searches.started() > 0 {
             self.run_searches(&mut group.replica);
         }
-        self.throttle_index_writers(now, &group.replica.node);
+        self.share_index_pause(&mut group.replica);
         self.flush(&mut group.replica);
         self.evict_stalled(now.monotonic, &mut group.replica);
     }
@@ -423,7 +423,7 @@ impl Clients {
         self.server.observers.remove_monitor(id);
         self.server.control.remove(id);
         self.server.searches.forget(id);
-        self.server.index_throttle.forget(id);
+        replica.index_pause.forget(id);
         self.unblock_if_closing(id, replica);
     }
 

@@ -1,25 +1,22 @@
-//! Continues the pending searches, sends their replies, and throttles writers that outpace them.
+//! Continues the pending searches, sends their replies, and shares the pause of writers.
 
-use kvorum_core::{Node, Now};
+use kvorum_replica::index_pause::IndexPause;
 use kvorum_state::store::search::Indexing;
 
-use super::{Clients, RETRIED_BYTES_MIN, Replica};
+use super::{Clients, Replica};
 use crate::clock;
 use crate::request::SEARCH_SLICE;
 
 impl Clients {
-    /// Exchanges the outpaced indexes with the other members, and updates the throttle.
+    /// Exchanges with the other members whether a search or a writer waits for a large backlog.
+    /// Otherwise their writers could keep that backlog from ever ending.
     #[inline]
-    pub(super) fn throttle_index_writers(&mut self, now: &Now, node: &Node) {
-        let throttle = &mut self.server.index_throttle;
-        let was_on = throttle.is_on();
-        if Indexing::of(node.store()).is_active() || was_on {
-            let presence = &mut self.pubsub.subscribers.presence;
-            presence.set_outpaced_indexes(self.server.searches.outpaced_indexes());
-            throttle.update(now.monotonic, presence.outpaced_indexes());
-            if was_on && !throttle.is_on() {
-                self.retry_backlog(node.write_capacity_bytes().max(RETRIED_BYTES_MIN));
-            }
+    pub(super) fn share_index_pause(&mut self, Replica { node, index_pause, .. }: &mut Replica) {
+        let presence = &mut self.pubsub.subscribers.presence;
+        if Indexing::of(node.store()).is_active() || presence.requests_pause() {
+            let has_waiters = self.server.searches.need_indexes() || index_pause.is_on();
+            presence.set_requests_pause(has_waiters && IndexPause::is_exceeded(node));
+            index_pause.is_requested = presence.another_requests_pause();
         }
     }
 

@@ -333,6 +333,7 @@ impl RaftGroup {
             server,
             clients,
             waiters: &mut self.replica.waiters,
+            index_pause: &mut self.replica.index_pause,
             watchers: &mut self.replica.watchers,
             pubsub,
             outbox_end: usize::MAX,

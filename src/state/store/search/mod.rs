@@ -1,19 +1,16 @@
 //! The search indexes of a node. They derive from the replicated [`Catalog`] and database 0, and no
 //! log entry reads them.
 //!
-//! An entry only marks keys as dirty, or the definitions as stale. The background work and each
-//! [`Search`] then bring the indexes up to date.
+//! An entry only marks keys as written, or the definitions as stale. The background work and each
+//! [`Search`] then bring the indexes up to date. The keys that remain to be read are the *backlog*.
 
 mod deletion;
 mod request;
 mod upkeep;
-mod wait;
 
 use std::collections::BTreeMap;
 
 pub use deletion::{DocumentWalk, WalkState};
-use kvorum_commands::bytes_to_index;
-use kvorum_protocol::Op;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_search::Schema;
 pub use kvorum_search::{Catalog, Deletions, Progress};
@@ -25,17 +22,13 @@ use super::{Item, KeyHash, Store};
 /// The background work of a turn, in the units of [`kvorum_search::Put::work`].
 const TURN_WORK: usize = 1024;
 
-/// A turn works this many times as much when writes outpace the indexes, which slows the writers.
-const WORK_FACTOR_MAX: usize = 16;
-
 /// The growth of one index, and of all together, while a memory limit is exceeded. It keeps one
 /// oversized index from pausing those that are small or hardly change.
 const INDEX_RESERVE_BYTES: usize = 256 << 10;
 const TOTAL_RESERVE_BYTES: usize = 4 << 20;
 
-/// The cost of each word or other value of a document that is written again. It is a quarter of
-/// their typical size, because many writes change no indexed field.
-const REWRITTEN_VALUE_BYTES: usize = 2;
+/// Reading a document costs at least as much as this many of its bytes.
+const DOCUMENT_BYTES_MIN: u64 = 64;
 
 /// The indexes of a store that has or had any.
 #[derive(Default)]
@@ -52,6 +45,10 @@ pub(super) struct Indexes {
     cursor: usize,
     exceeded_limit: Option<ExceededLimit>,
     pub(super) bytes: usize,
+    /// The keys that the current entry has marked.
+    marked: Vec<Box<[u8]>>,
+    /// The size of the documents that were written since a turn last ended without a backlog.
+    backlog_bytes: u64,
 }
 
 /// A memory limit that is so far exceeded that growing indexes pause.
@@ -61,35 +58,6 @@ pub struct ExceededLimit {
     pub flag: &'static str,
     /// Whether eviction may soon end the pause.
     pub can_evict: bool,
-}
-
-/// A set of indexes that members can exchange. An index has the bit of its position in the catalog
-/// modulo 64, so a set may include more indexes than were added.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct IndexSet(pub u64);
-
-impl IndexSet {
-    fn of(position: usize) -> IndexSet {
-        IndexSet(1 << (position % 64))
-    }
-
-    /// Whether it has the index at a position of [`Indexing::statuses`].
-    #[must_use]
-    pub fn contains(self, position: usize) -> bool {
-        self.0 & IndexSet::of(position).0 != 0
-    }
-
-    /// Whether it has no index.
-    #[inline]
-    #[must_use]
-    pub fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
-    /// Returns the union of some sets.
-    pub fn union(sets: impl Iterator<Item = IndexSet>) -> IndexSet {
-        IndexSet(sets.fold(0, |all, set| all | set.0))
-    }
 }
 
 /// The figures of one index on this node.
@@ -115,7 +83,10 @@ impl Indexes {
     /// Refreshes stale definitions, and passes the store's indexes to `work`.
     fn with<T>(store: &mut Store, database: u8, work: impl FnOnce(&mut Indexes, &Store) -> T) -> T {
         let mut indexes = store.search.take().unwrap_or_default();
-        indexes.names.is_none().then(|| indexes.refresh(store, database));
+        indexes.marked.clear();
+        if indexes.names.is_none() {
+            indexes.refresh(store, database);
+        }
         let result = work(&mut indexes, store);
         store.search = Some(indexes).filter(|it| !(it.all.is_empty() && it.dropped.is_empty()));
         result
@@ -124,7 +95,11 @@ impl Indexes {
     /// Notes that a key is about to change.
     pub(super) fn mark(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
         if database == self.database {
-            self.bytes += self.all.iter_mut().map(|it| it.mark(hash, key)).sum::<usize>();
+            let added = self.all.iter_mut().filter_map(|it| it.mark(hash, key));
+            if let Some(bytes) = added.reduce(|sum, bytes| sum + bytes) {
+                self.bytes += bytes;
+                self.marked.push(key.into());
+            }
         }
     }
 
@@ -138,7 +113,9 @@ impl Indexes {
 
     /// Notes that any key of a database may have changed.
     pub(super) fn note_replaced(&mut self, database: u8) {
-        (database == self.database).then(|| self.rebuild());
+        if database == self.database {
+            self.rebuild();
+        }
     }
 
     /// Discards the contents of all indexes.
@@ -147,20 +124,17 @@ impl Indexes {
         (self.names, self.bytes) = (None, 0);
     }
 
-    /// Follows the catalog, and keeps the indexes whose definitions are unchanged.
+    /// Follows the catalog, and keeps the indexes whose definitions are unchanged or extended.
     fn refresh(&mut self, store: &Store, database: u8) {
         let record = store.item(SETTINGS, Catalog::KEY).map_or(&[][..], Item::value);
         let (mut former, mut names) = (std::mem::take(&mut self.all), BTreeMap::new());
         for definition in Catalog::decode(record).0 {
-            let index = match former.iter().position(|it| it.has_definition(&definition)) {
+            let index = match former.iter_mut().position(|it| it.follow(&definition)) {
                 Some(at) => former.swap_remove(at),
                 None => {
                     let Ok(schema) = Schema::parse(&definition.words) else { continue };
                     let seed = store.table.hash(b"search").as_number();
-                    let mut index = Maintained::new(&definition, schema, seed);
-                    let altered = former.iter().find(|it| it.name == index.name);
-                    index.former_bytes = altered.map_or(0, Maintained::settled_bytes);
-                    index
+                    Maintained::new(&definition, schema, seed)
                 }
             };
             for alias in definition.aliases {
@@ -202,16 +176,8 @@ impl Indexes {
 
     fn maintain(&mut self, store: &Store) {
         self.dropped.pop_if(|index| index.free(2 * TURN_WORK));
-        let changed = self.all.iter().map(Maintained::changed_keys).sum::<usize>();
-        // Long turns would slow the build of a key index, for which eviction and listings wait.
-        let factor_max = if store.orders.needs_maintenance() { 1 } else { WORK_FACTOR_MAX };
-        let mut work = TURN_WORK * (1 + changed / 1024).min(factor_max);
-        for index in &mut self.all {
-            index.is_waiting = false;
-            if !index.is_building() {
-                index.former_bytes = 0;
-            }
-        }
+        let mut work = TURN_WORK;
+        self.all.iter_mut().for_each(|index| index.is_waiting = false);
         // Eviction waits for the deletions of all indexes, so none grows before those are read.
         for at in 0..self.all.len() {
             if self.all[at].has_deletions() {
@@ -222,7 +188,9 @@ impl Indexes {
             if work > 0 {
                 self.cursor = (self.cursor + 1) % self.all.len();
                 if self.all[self.cursor].has_work() {
-                    self.update(self.cursor, store, |index, keys| index.advance(keys, &mut work));
+                    self.update(self.cursor, store, |index, keys| {
+                        index.advance(keys, &mut work, true)
+                    });
                 }
             }
         }
@@ -244,9 +212,10 @@ impl Store {
         }
     }
 
-    /// Makes the keys that the search indexes have yet to read a part of their builds.
-    pub fn count_index_lag_as_build(&mut self) {
-        self.search.iter_mut().flat_map(|it| &mut it.all).for_each(Maintained::count_lag_as_build);
+    /// Makes the backlog of the search indexes a part of their builds, for which no writer waits.
+    pub fn count_backlog_as_build(&mut self) {
+        let all = self.search.iter_mut().flat_map(|it| &mut it.all);
+        all.for_each(Maintained::count_backlog_as_build);
     }
 
     /// Deletes the definitions of all search indexes.
@@ -268,7 +237,32 @@ pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<
     });
 }
 
-/// Limits what the build or a large lag of each search index adds until the next call.
+/// Measures what the last entry has added to the backlog. Returns whether it has stored a document.
+#[inline(never)]
+pub fn measure_entry(store: &mut Store) -> bool {
+    let Some(mut indexes) = store.search.take() else { return false };
+    let Indexes { all, database, marked, backlog_bytes, .. } = &mut *indexes;
+    let is_document = |item: &&Item| {
+        let mut schemas = all.iter().map(|it| it.index.schema());
+        schemas.any(|it| item.form().kind() == Some(it.kind) && it.covers(item.key()))
+    };
+    let documents =
+        marked.drain(..).filter_map(|key| store.item(*database, &key)).filter(is_document);
+    let bytes: u64 = documents.map(|item| item.size().max(DOCUMENT_BYTES_MIN)).sum();
+    *backlog_bytes += bytes;
+    store.search = Some(indexes);
+    bytes > 0
+}
+
+/// Resets [`Indexing::backlog_bytes`] if no index has a backlog. Call it after the searches of a
+/// turn, so that they get such a moment too.
+pub fn settle_backlog(store: &mut Store) {
+    if !Indexing::of(store).has_backlog() {
+        store.search.iter_mut().for_each(|indexes| indexes.backlog_bytes = 0);
+    }
+}
+
+/// Limits what the build or a large backlog of each search index adds until the next call.
 pub fn set_headroom(store: &mut Store, bytes: u64) {
     let all = store.search.iter_mut().flat_map(|it| &mut it.all);
     all.for_each(|index| index.headroom_bytes = bytes.try_into().unwrap_or(usize::MAX));
@@ -301,39 +295,35 @@ impl<'a> Indexing<'a> {
         self.0.map_or(0, |it| it.bytes as u64)
     }
 
-    /// Whether the memory of a search index has yet to follow a write or a deletion.
+    /// Whether a search index has yet to read a write or a deletion.
     #[must_use]
-    pub fn lags(self) -> bool {
-        self.maintained().any(|it| it.changed_keys() > 0)
+    pub fn has_backlog(self) -> bool {
+        self.maintained().any(Maintained::has_backlog)
+    }
+
+    /// Returns the size of the documents that were written since the backlog was last empty.
+    #[must_use]
+    pub fn backlog_bytes(self) -> u64 {
+        self.0.map_or(0, |it| it.backlog_bytes)
+    }
+
+    /// Returns a count that changes whenever an index reads a key.
+    #[must_use]
+    pub fn read_keys(self) -> u64 {
+        self.maintained().map(|it| it.read_keys).sum()
+    }
+
+    /// Whether the last entry has marked a key, and must be [measured](measure_entry).
+    #[inline]
+    #[must_use]
+    pub fn has_marked_keys(self) -> bool {
+        self.0.is_some_and(|it| !it.marked.is_empty())
     }
 
     /// Whether a search index has yet to free the memory of deleted or shortened documents.
     #[must_use]
     pub fn is_reclaiming(self) -> bool {
         self.maintained().any(Maintained::is_reclaiming)
-    }
-
-    /// Estimates the memory that the applied writes have yet to add to the search indexes.
-    #[must_use]
-    pub fn expected_bytes(self) -> u64 {
-        self.maintained().map(|it| it.expected_bytes() as u64).sum()
-    }
-
-    /// Estimates the memory that the builds have yet to add.
-    #[must_use]
-    pub fn unbuilt_bytes(self) -> u64 {
-        self.maintained().map(Maintained::unbuilt_bytes).fold(0, u64::saturating_add)
-    }
-
-    /// Like [`unbuilt_bytes`](Indexing::unbuilt_bytes), but only counts each index up to this
-    /// proportion of its former size.
-    #[must_use]
-    pub fn unbuilt_bytes_within(self, per_mille: u64) -> u64 {
-        let bytes = self.maintained().map(|it| {
-            let final_bytes = (it.former_bytes as u64).saturating_mul(per_mille) / 1000;
-            it.unbuilt_bytes().min(final_bytes.saturating_sub(it.bytes() as u64))
-        });
-        bytes.fold(0, u64::saturating_add)
     }
 
     /// Whether a build is about to start, or is running.
@@ -351,14 +341,12 @@ impl<'a> Indexing<'a> {
         all.map(|it| it.index.bytes() as u64 / it.index.count()).sum()
     }
 
-    /// Estimates the bytes that one of some indexes must read after a write.
-    #[must_use]
-    pub fn bytes_to_read(self, op: &Op<'_>, indexes: IndexSet) -> usize {
-        bytes_to_index(op, &|key| {
-            let selected = self.maintained().enumerate().filter(|(at, _)| indexes.contains(*at));
-            let covering = selected.map(|(_, it)| &it.index).filter(|it| it.schema().covers(key));
-            covering.map(|index| REWRITTEN_VALUE_BYTES * index.value_count(key)).max()
-        })
+    /// Checks the bookkeeping of each index, with a pass over its pending keys.
+    ///
+    /// # Errors
+    /// The first invariant that does not hold.
+    pub fn check_invariants(self) -> Result<(), &'static str> {
+        self.maintained().try_for_each(Maintained::check_invariants)
     }
 
     /// Whether [`maintain_indexes`] has work that waits for nothing.

@@ -13,9 +13,8 @@ use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
 use kvorum_search::{Error, Job, Output, Progress, Result, put_info, shown};
 
-use super::upkeep::Documents;
-use super::wait::IndexWait;
-use super::{ExceededLimit, IndexSet, Indexes};
+use super::upkeep::{Documents, Indexed};
+use super::{ExceededLimit, Indexes};
 use crate::State;
 use crate::store::Store;
 use crate::store::tier::Waiter;
@@ -24,11 +23,8 @@ use crate::store::tier::Waiter;
 /// follower whose limit is lower.
 const EVICTION_WAIT_MS: u64 = 2000;
 
-const EVICTION_ERROR: &str = "TRYAGAIN eviction frees memory too slowly for the index to catch up; \
-                              write fewer documents, or raise the memory limit (see INFO search)";
-
-const OUTPACED_ERROR: &str = "TRYAGAIN documents change faster than the index can read them; load \
-                              them in smaller batches or on fewer connections (see INFO search)";
+/// The work that each step spends on the backlog of its index.
+const STEP_WORK: usize = 256;
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +40,8 @@ pub struct Caller<'a> {
 /// A command that reads an index, or a read-only transaction with such commands.
 pub struct Search {
     transaction: Option<Box<[u8]>>,
+    /// The client's version of RESP. Without it, the reply is encoded for both.
+    pub version: Option<Version>,
     parts: Vec<Part>,
     /// The parts before this one have completed the current phase.
     next: usize,
@@ -58,9 +56,8 @@ struct Part {
     call: Box<[u8]>,
     /// The offset of its reply in the frame, if the command has run.
     place: Option<usize>,
-    /// The position of its index in the catalog.
-    index_position: usize,
-    wait: IndexWait,
+    /// Whether the job has begun, which it does at a moment without a backlog.
+    is_started: bool,
     /// The [`Caller::elapsed_ms`] at which it has found the index paused.
     paused_at_ms: Option<u64>,
     job: Option<Job>,
@@ -100,7 +97,7 @@ impl Search {
             }
             _ => unreachable!("the read uses no index"),
         };
-        Search { transaction, parts, next: 0, frame: None, reply: Vec::new() }
+        Search { transaction, version: None, parts, next: 0, frame: None, reply: Vec::new() }
     }
 
     /// Returns the read.
@@ -137,11 +134,10 @@ impl Search {
         limits.any(|limit| elapsed_ms > limit)
     }
 
-    /// Returns the indexes whose writers must be throttled for it to end.
+    /// Whether it still needs a moment at which the indexes have no backlog.
     #[must_use]
-    pub fn outpaced_indexes(&self, caller: Caller<'_>) -> IndexSet {
-        let parts = self.parts.iter().filter(|it| it.wait.is_outpaced(caller.elapsed_ms));
-        IndexSet::union(parts.map(|it| IndexSet::of(it.index_position)))
+    pub fn needs_indexes(&self) -> bool {
+        self.frame.is_none()
     }
 
     /// Takes a step on a state that corresponds to a log index.
@@ -205,7 +201,7 @@ impl Search {
             state.scripts.trace.borrow_mut().end_request(Some(caller.connection));
         }
         for part in self.parts.iter_mut().filter(|it| it.place.is_some() && !it.has_failed) {
-            part.output = part.job.take().map(Job::finish);
+            part.output = part.job.take().map(|job| job.finish(self.version));
         }
     }
 }
@@ -246,33 +242,30 @@ impl Part {
         if !is_info && self.job.as_ref().is_none_or(|job| !job.is_for(index)) {
             self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
             let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
-            (self.timeout_ms, self.wait) = (job.timeout_ms(), IndexWait::default());
+            self.timeout_ms = job.timeout_ms();
+            self.is_started = false;
         }
-        self.index_position = at;
-        let progress =
-            indexes.update(at, store, |index, keys| self.wait.step(index, keys, caller.elapsed_ms));
+        let needs_fields = self.job.as_ref().is_some_and(Job::needs_new_fields);
+        let progress = indexes
+            .update(at, store, |index, keys| index.advance(keys, &mut { STEP_WORK }, needs_fields));
         let (index, status) = (&indexes.all[at], indexes.all[at].status());
-        let is_stalled = self.wait.is_stalled();
         match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {
-            Some(limit) => return self.await_memory(limit, is_stalled, caller),
-            None if is_stalled && !is_info => {
-                let error = if index.lacks_headroom() { EVICTION_ERROR } else { OUTPACED_ERROR };
-                return Err(error.into());
-            }
+            Some(limit) => return self.await_memory(limit, caller),
             None => self.paused_at_ms = None,
         }
+        self.is_started |= progress == Progress::Ready;
         match &mut self.job {
-            Some(job) if progress == Progress::Ready => {
+            // The job continues beside a backlog, but only ends without one.
+            Some(job) if self.is_started => {
                 let waiter = Waiter::Search(caller.connection);
-                let documents = Documents::new(store, indexes.database, waiter);
-                let progress = job.step(&index.index, &documents)?;
-                if progress != Progress::Ready {
-                    self.wait.note_running_query();
-                }
-                Ok(progress)
+                let documents = Indexed(Documents::new(store, indexes.database, waiter), index);
+                Ok(match (job.step(&index.index, &documents)?, progress) {
+                    (own @ Progress::Running, _) | (own, Progress::Ready) => own,
+                    (_, of_index) => of_index,
+                })
             }
             // `FT.INFO` counts all earlier writes, but reports a build without waiting for it.
-            None if progress == Progress::Ready || !index.is_built() || is_stalled => {
+            None if progress == Progress::Ready || !index.is_built() => {
                 self.reply.clear();
                 let reply = &mut Reply::neutral(&mut self.reply, REPLY_BYTES_MAX);
                 put_info(&index.name, &index.index, status.built, reply);
@@ -282,17 +275,9 @@ impl Part {
         }
     }
 
-    fn await_memory(
-        &mut self,
-        limit: ExceededLimit,
-        is_stalled: bool,
-        caller: Caller<'_>,
-    ) -> Result<Progress> {
+    fn await_memory(&mut self, limit: ExceededLimit, caller: Caller<'_>) -> Result<Progress> {
         let paused_at_ms = *self.paused_at_ms.get_or_insert(caller.elapsed_ms);
-        if limit.can_evict
-            && !is_stalled
-            && caller.elapsed_ms.saturating_sub(paused_at_ms) < EVICTION_WAIT_MS
-        {
+        if limit.can_evict && caller.elapsed_ms.saturating_sub(paused_at_ms) < EVICTION_WAIT_MS {
             return Ok(Progress::Waiting);
         }
         Err(Error(format!(

@@ -1,8 +1,7 @@
 //! Builds one index, and keeps it up to date.
 //!
-//! Invariant: for each key in a bucket before `next_bucket`, the index has the key's present state
-//! unless the key is dirty, deleted, deferred or expired. The index has no deferred key, and no key
-//! of a later bucket. `dirty`, `deleted` and `deferred` are disjoint.
+//! For each key in a bucket before `next_bucket`, the index has the key's present state unless the
+//! key is expired, or is in one of the sets of pending keys. It has no key of a later bucket.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +12,11 @@ use super::IndexStatus;
 use crate::store::tier::{self, Waiter};
 use crate::store::{BUCKETS, Item, KeyHash, Store, Wanted, bucket_of};
 
-/// The memory of a dirty, deleted or deferred key beyond its name.
-const DIRTY_KEY_BYTES: usize = 40;
+/// The memory of a pending key beyond its name.
+const PENDING_KEY_BYTES: usize = 40;
 
-/// A lag that adds less than this needs no headroom, so that searches of a busy cache do not wait.
-const LIMITED_LAG_BYTES_MIN: usize = 256 << 10;
+/// A backlog may add this much without headroom, so that searches of a busy cache do not wait.
+const FREE_GROWTH_BYTES: usize = 256 << 10;
 
 /// An index counts as shrinking if it frees more for a unit of work. A deletion frees at least
 /// twice as much.
@@ -26,19 +25,6 @@ const SHRINKING_BYTES_PER_WORK: usize = 7;
 /// The cold documents that are fetched together.
 const FETCHED_DOCUMENTS: usize = 64;
 const FETCHED_BYTES_SOFT: u64 = 1 << 20;
-
-/// The work that each step of a search spends on its index.
-const STEP_WORK: usize = 256;
-
-/// The initial extra budget of a step for newly written keys. Each overrun adds as much again.
-const CATCH_UP_WORK: usize = 64 * STEP_WORK;
-const OVERRUNS_MAX: usize = 15;
-
-/// The budget is reset after this long without an overrun.
-const OVERRUN_PERIOD_MS: u64 = 1000;
-
-/// The work of blocking for a cold value.
-const COLD_READ_WORK: usize = 256;
 
 /// The keys of database 0, for one waiter.
 pub(super) struct Documents<'a> {
@@ -55,14 +41,8 @@ impl<'a> Documents<'a> {
     fn item(&self, key: &[u8]) -> Option<&'a Item> {
         self.store.item(self.database, key)
     }
-}
 
-impl Source for Documents<'_> {
-    fn get(&self, key: &[u8]) -> Option<CollectionRef<'_>> {
-        let hash = self.store.table.hash_in(self.database, key);
-        self.store.read(hash, self.database, key)?.collection()
-    }
-
+    /// Returns whether the values of some keys are in memory, and fetches them otherwise.
     fn fetch(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool {
         self.store.tier.is_none() || {
             let items = Vec::from_iter(keys.filter_map(|key| self.item(key)));
@@ -71,6 +51,65 @@ impl Source for Documents<'_> {
             })
         }
     }
+
+    /// Like [`fetch`](Self::fetch), for the first few keys.
+    fn fetch_first<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> bool {
+        self.fetch(&mut keys.take(FETCHED_DOCUMENTS).scan(0, |bytes, key| {
+            let fits = *bytes < FETCHED_BYTES_SOFT;
+            *bytes += self.item(key).map_or(0, Item::size);
+            fits.then_some(key)
+        }))
+    }
+}
+
+/// The documents of one index.
+pub(super) struct Indexed<'a>(pub(super) Documents<'a>, pub(super) &'a Maintained);
+
+impl Source for Indexed<'_> {
+    fn get(&self, key: &[u8]) -> Option<CollectionRef<'_>> {
+        let Indexed(Documents { store, database, .. }, Maintained { pending, .. }) = self;
+        if pending.sets().iter().any(|keys| keys.contains(key)) {
+            return None;
+        }
+        store.read(store.table.hash_in(*database, key), *database, key)?.collection()
+    }
+
+    fn fetch(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool {
+        self.0.fetch(keys)
+    }
+}
+
+type Keys = BTreeSet<Box<[u8]>>;
+
+/// The keys that an index has yet to read. No key is in two sets.
+#[derive(Default)]
+struct Pending {
+    /// The keys that have changed.
+    written: Keys,
+    /// The keys that the build has found.
+    found: Keys,
+    /// The deleted, expired and evicted keys. They are read first, because they free memory.
+    deleted: Keys,
+    /// The documents that wait for memory. The index has none of them.
+    deferred: Keys,
+    bytes: usize,
+}
+
+impl Pending {
+    fn sets(&self) -> [&Keys; 4] {
+        [&self.written, &self.found, &self.deleted, &self.deferred]
+    }
+
+    /// Adds a key that has changed, and returns the memory that this takes.
+    fn add_written(&mut self, key: &[u8]) -> usize {
+        let is_new = !self.found.contains(key)
+            && self.written.insert(key.into())
+            && !self.deferred.remove(key)
+            && !self.deleted.remove(key);
+        let bytes = usize::from(is_new) * (PENDING_KEY_BYTES + key.len());
+        self.bytes += bytes;
+        bytes
+    }
 }
 
 /// An index, and the work that it needs.
@@ -78,44 +117,25 @@ pub(super) struct Maintained {
     pub(super) name: Box<[u8]>,
     words: Vec<Box<[u8]>>,
     pub(super) index: Index,
-    dirty: BTreeSet<Box<[u8]>>,
-    /// The deleted, expired and evicted keys. They are read first, because they free memory.
-    deleted: BTreeSet<Box<[u8]>>,
-    /// The documents that wait for memory.
-    deferred: BTreeSet<Box<[u8]>>,
-    /// The memory of the dirty, the deleted and the deferred keys.
-    dirty_bytes: usize,
-    /// The number of dirty and deleted keys that it has read.
-    pub(super) read_keys: usize,
-    /// The numbers of dirty and deleted keys of the built index after the last step of any search.
-    pending_after_step: Option<(usize, usize)>,
-    /// How often searches have recently used up their budget, and the log time of the last one.
-    overruns: usize,
-    overrun_at_ms: u64,
+    pending: Pending,
+    next_bucket: usize,
+    /// Whether the next key is one of the build. It alternates, so that the build ends under
+    /// writes, and no writer waits for the whole build.
+    prefers_build: bool,
+    /// The number of pending keys that it has read.
+    pub(super) read_keys: u64,
     /// The size that the index may reach while a memory limit is exceeded.
     bytes_max: Option<usize>,
     /// The size below which the deferred documents are tried again, although the limit is still
     /// exceeded. A retry after each deletion would be too expensive.
     retry_bytes: usize,
-    next_bucket: usize,
-    /// The dirty keys that remain to be read before the next bucket. Waiting for all would let
-    /// writes starve the build.
-    bucket_keys: usize,
-    /// The further dirty keys that count as a part of the build, and not as lag.
-    backlog: usize,
-    /// Whether the next key counts towards the lag. It alternates, so that the backlog ends under
-    /// writes, and no write waits for all of it.
-    prefers_lag: bool,
-    /// The most that a recent document has added to the index.
-    growth_bytes: usize,
-    /// The size that the running build should reach, from the former size and lag. It is zero for
-    /// a new index.
-    pub(super) former_bytes: usize,
     /// Whether the work of this turn has stopped for cold values or for memory.
     pub(super) is_waiting: bool,
-    /// Whether the last dirty keys have freed memory, for example as shortened documents.
+    /// Whether the last written keys have freed memory, for example as shortened documents.
     is_shrinking: bool,
-    /// How much a build or a large lag may still add in this turn.
+    /// How much it has grown since it last had no written key left.
+    grown_bytes: usize,
+    /// How much a build or a large backlog may still add in this turn.
     pub(super) headroom_bytes: usize,
 }
 
@@ -125,49 +145,56 @@ impl Maintained {
             name: definition.name.into(),
             words: definition.words.iter().copied().map(Box::from).collect(),
             index: Index::new(schema, seed),
-            dirty: BTreeSet::new(),
-            deleted: BTreeSet::new(),
-            deferred: BTreeSet::new(),
-            dirty_bytes: 0,
+            pending: Pending::default(),
+            next_bucket: 0,
+            prefers_build: false,
             read_keys: 0,
-            pending_after_step: None,
-            overruns: 0,
-            overrun_at_ms: 0,
             bytes_max: None,
             retry_bytes: 0,
-            next_bucket: 0,
-            bucket_keys: 0,
-            backlog: 0,
-            prefers_lag: false,
-            growth_bytes: 0,
-            former_bytes: 0,
             is_waiting: false,
             is_shrinking: false,
+            grown_bytes: 0,
             headroom_bytes: usize::MAX,
         }
     }
 
-    pub(super) fn has_definition(&self, Definition { name, words, .. }: &Definition<'_>) -> bool {
-        *self.name == **name && self.words.iter().map(|it| &**it).eq(words.iter().copied())
+    /// Returns whether it can serve a definition: its own, or one with further fields, which it
+    /// then adds.
+    pub(super) fn follow(&mut self, Definition { name, words, .. }: &Definition<'_>) -> bool {
+        let own = self.words.iter().map(|it| &**it);
+        if *self.name != **name || !own.eq(words.iter().copied().take(self.words.len())) {
+            return false;
+        }
+        if words.len() > self.words.len() {
+            let schema = Schema::parse(words).ok().filter(|it| it.extends(self.index.schema()));
+            let Some(schema) = schema else { return false };
+            self.index.alter(schema);
+            self.words = words.iter().copied().map(Box::from).collect();
+        }
+        true
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.index.bytes() + self.dirty_bytes
+        self.index.bytes() + self.pending.bytes
     }
 
-    /// Whether the build has visited all buckets, and no document waits for memory.
+    /// Whether the build has read all its keys, and no document waits for memory.
     pub(super) fn is_built(&self) -> bool {
-        self.next_bucket == BUCKETS && self.deferred.is_empty()
+        !self.has_unfound_keys() && self.pending.found.is_empty()
     }
 
-    /// Whether the build has documents left to find or to read, and has not paused.
+    fn has_unfound_keys(&self) -> bool {
+        self.next_bucket < BUCKETS || !self.pending.deferred.is_empty()
+    }
+
+    /// Whether the build or an `FT.ALTER` has documents left to read, and has not paused.
     pub(super) fn is_building(&self) -> bool {
-        (!self.is_built() || self.bucket_keys + self.backlog > 0) && !self.is_paused()
+        (!self.is_built() || self.index.outdated_count() > 0) && !self.is_paused()
     }
 
     fn is_paused(&self) -> bool {
         self.bytes_max.is_some()
-            && !self.deferred.is_empty()
+            && !self.pending.deferred.is_empty()
             && self.index.bytes() >= self.retry_bytes
     }
 
@@ -178,174 +205,86 @@ impl Maintained {
 
     /// Whether only deletions are read until there is new headroom. Eviction waits for a shrinking
     /// index, so that must continue.
-    pub(super) fn lacks_headroom(&self) -> bool {
+    fn lacks_headroom(&self) -> bool {
         self.headroom_bytes == 0
             && !self.is_shrinking
-            && (self.is_building() || self.expected_bytes() >= LIMITED_LAG_BYTES_MIN)
+            && (self.is_building() || self.grown_bytes >= FREE_GROWTH_BYTES)
     }
 
     /// Whether the next work is likely to free memory.
     pub(super) fn is_reclaiming(&self) -> bool {
-        self.has_deletions() || self.is_shrinking && self.written_keys() > 0
-    }
-
-    /// Returns the buckets and the keys that remain to be read.
-    pub(super) fn remaining_work(&self) -> (usize, usize) {
-        (BUCKETS - self.next_bucket, self.dirty.len() + self.deleted.len() + self.deferred.len())
-    }
-
-    /// Estimates the memory that the lag will add.
-    pub(super) fn expected_bytes(&self) -> usize {
-        self.lag() * self.growth_bytes
-    }
-
-    /// Estimates the memory once the index has regained its former size, and has read its lag.
-    pub(super) fn settled_bytes(&self) -> usize {
-        self.former_bytes.max(self.bytes() + self.expected_bytes())
-    }
-
-    /// Estimates the memory that the rest of a build will add, from the documents so far.
-    pub(super) fn unbuilt_bytes(&self) -> u64 {
-        let (indexed, visited) = (self.index.count(), self.next_bucket as u64);
-        if indexed == 0 {
-            return 0;
-        }
-        let average = self.index.bytes() as u64 / indexed;
-        let found = indexed + (self.bucket_keys + self.deferred.len()) as u64;
-        // The visited buckets are a random sample, so this adds three standard deviations.
-        let unvisited = (found + 3 * found.isqrt()) * (BUCKETS as u64 - visited) / visited;
-        // A backlog of overwrites adds nothing.
-        let backlog_bytes = self.backlog as u64 * average.min(self.growth_bytes as u64);
-        (found - indexed + unvisited).saturating_mul(average).saturating_add(backlog_bytes)
+        self.has_deletions() || self.is_shrinking && !self.pending.written.is_empty()
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.has_deletions()
-            || !(self.is_waiting
-                || self.lacks_headroom()
-                || self.is_built() && self.dirty.is_empty())
+        let is_current = self.is_built() && self.index.outdated_count() == 0 && !self.has_backlog();
+        self.has_deletions() || !(self.is_waiting || self.lacks_headroom() || is_current)
     }
 
     pub(super) fn has_deletions(&self) -> bool {
-        !self.deleted.is_empty()
+        !self.pending.deleted.is_empty()
     }
 
-    /// Returns the number of written and deleted keys that remain to be read.
-    pub(super) fn changed_keys(&self) -> usize {
-        self.written_keys() + self.deleted.len()
+    /// Whether written or deleted keys remain to be read.
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.pending.written.is_empty() || self.has_deletions()
     }
 
-    /// Returns the number of keys that are dirty because of writes.
-    fn written_keys(&self) -> usize {
-        self.dirty.len() - self.bucket_keys
-    }
-
-    /// Returns the number of written keys for which further writes may wait.
-    fn lag(&self) -> usize {
-        self.written_keys() - self.backlog
-    }
-
-    pub(super) fn count_lag_as_build(&mut self) {
-        self.former_bytes = self.settled_bytes();
-        self.backlog = self.written_keys();
+    pub(super) fn count_backlog_as_build(&mut self) {
+        self.pending.found.append(&mut self.pending.written);
     }
 
     pub(super) fn status(&self) -> IndexStatus<'_> {
-        let (documents, deferred) = (self.index.count(), self.deferred.len() as f64);
-        let missing = deferred / (documents as f64 + deferred).max(1.0);
+        let Pending { written, found, deleted, deferred, .. } = &self.pending;
+        let (documents, absent) = (self.index.count(), (found.len() + deferred.len()) as f64);
+        let missing = absent + self.index.outdated_count() as f64;
+        let read = 1.0 - missing / (documents as f64 + absent).max(1.0);
         IndexStatus {
             name: &self.name,
             documents,
             bytes: self.bytes(),
-            built: self.next_bucket as f64 / BUCKETS as f64 * (1.0 - missing),
+            built: self.next_bucket as f64 / BUCKETS as f64 * read,
             is_paused: self.is_paused(),
-            pending: self.dirty.len() + self.deleted.len(),
+            pending: written.len() + found.len() + deleted.len(),
             failures: self.index.failure_count(),
         }
     }
 
-    /// Notes that a key is about to change, and returns the memory that this takes.
-    pub(super) fn mark(&mut self, hash: KeyHash, key: &[u8]) -> usize {
+    /// Notes that a key is about to change. If the index must read it, returns the memory that
+    /// this takes.
+    pub(super) fn mark(&mut self, hash: KeyHash, key: &[u8]) -> Option<usize> {
         let is_covered = bucket_of(hash) < self.next_bucket && self.index.schema().covers(key);
-        if is_covered { self.add_dirty(key) } else { 0 }
+        is_covered.then(|| self.pending.add_written(key))
     }
 
     /// Notes that the change of a marked key is its removal.
     pub(super) fn note_removal(&mut self, key: &[u8]) {
-        self.deleted.extend(self.dirty.take(key));
-        self.bucket_keys = self.bucket_keys.min(self.dirty.len());
-        self.backlog = self.backlog.min(self.written_keys());
+        let Pending { written, found, deleted, .. } = &mut self.pending;
+        deleted.extend(written.take(key).or_else(|| found.take(key)));
     }
 
-    fn add_dirty(&mut self, key: &[u8]) -> usize {
-        let is_new = self.dirty.insert(key.into())
-            && !self.deferred.remove(key)
-            && !self.deleted.remove(key);
-        let bytes = usize::from(is_new) * (DIRTY_KEY_BYTES + key.len());
-        self.dirty_bytes += bytes;
-        bytes
-    }
-
-    /// Does the work of one step of a search. Only one that `is_outpaced` raises the budget, and
-    /// blocks for cold values.
-    pub(super) fn advance_for_search(
+    /// Spends `work` on the pending keys, and then `with_outdated` on the documents that lack the
+    /// fields of an `FT.ALTER`.
+    pub(super) fn advance(
         &mut self,
         keys: &Documents<'_>,
-        is_outpaced: bool,
+        work: &mut usize,
+        with_outdated: bool,
     ) -> Progress {
-        if let Some(former) = self.pending_after_step {
-            self.catch_up(keys, former, is_outpaced);
-        }
-        let progress = self.advance(keys, &mut { STEP_WORK });
-        self.pending_after_step = self.is_built().then_some((self.dirty.len(), self.deleted.len()));
-        progress
-    }
-
-    /// Reads twice the keys that have changed since the last step, within a budget. All searches
-    /// share the growth of the budget, because they take their steps in turn.
-    fn catch_up(&mut self, keys: &Documents<'_>, former: (usize, usize), is_outpaced: bool) {
-        let (dirty, deleted) = former;
-        let mut count = 2 * (self.dirty.len() + self.deleted.len()).saturating_sub(dirty + deleted);
-        // Deletions end by themselves. In a cache, the index's own growth causes them.
-        let may_grow = is_outpaced && self.dirty.len() > dirty;
-        let now_ms = keys.store.time().0;
-        if now_ms.saturating_sub(self.overrun_at_ms) > OVERRUN_PERIOD_MS {
-            self.overruns = 0;
-        }
-        let mut work = CATCH_UP_WORK * (1 + self.overruns);
-        while count > 0 && work > 0 {
-            let done = match self.read_deleted(keys) {
-                None if !self.lacks_headroom() => self.read_dirty(keys, is_outpaced),
-                done => done,
-            };
-            let Some(done) = done else { break };
-            (count, work) = (count - 1, work.saturating_sub(done));
-        }
-        if work == 0 && may_grow {
-            (self.overruns, self.overrun_at_ms) = (OVERRUNS_MAX.min(self.overruns + 1), now_ms);
-        }
-    }
-
-    /// Spends `work` on the build and on the changed keys.
-    pub(super) fn advance(&mut self, keys: &Documents<'_>, work: &mut usize) -> Progress {
         self.read_deletions(keys, work);
         let (initial_bytes, initial_work) = (self.index.bytes(), *work);
         while *work > 0 {
-            if self.lacks_headroom() {
-                return Progress::Waiting;
+            if self.pending.written.is_empty() {
+                self.grown_bytes = 0;
             }
-            let may_build = !self.is_paused() && keys.store.table.is_settled();
-            let done = if may_build && !self.is_built() && self.bucket_keys == 0 {
-                Some(self.continue_build(keys))
-            } else if !self.dirty.is_empty() {
-                self.read_dirty(keys, false)
-            } else if self.is_built() {
-                let Some(done) = self.index.remove_expired(keys.store.time().0) else {
-                    return Progress::Ready;
-                };
-                Some(done)
-            } else {
-                None
+            let is_current = self.is_built() && self.pending.written.is_empty();
+            let awaits_fields = with_outdated && self.index.outdated_count() > 0;
+            let done = match is_current.then(|| self.index.remove_expired(keys.store.time().0)) {
+                Some(None) if !awaits_fields => return Progress::Ready,
+                Some(Some(done)) => Some(done),
+                _ if self.lacks_headroom() => return Progress::Waiting,
+                Some(None) => self.read_outdated(keys),
+                None => self.read_next(keys),
             };
             self.is_waiting = done.is_none();
             // Eviction must not wait for cold values, because their disk may hang.
@@ -361,60 +300,72 @@ impl Maintained {
     /// Spends `work` only on deleted keys.
     pub(super) fn read_deletions(&mut self, keys: &Documents<'_>, work: &mut usize) {
         while *work > 0
-            && let Some(done) = self.read_deleted(keys)
+            && let Some(key) = self.pending.deleted.pop_first()
         {
+            // The store may insert a key after it has removed it, without marking it again.
+            let done = if keys.item(&key).is_some() {
+                self.pending.written.insert(key);
+                1
+            } else {
+                self.pending.bytes -= PENDING_KEY_BYTES + key.len();
+                self.read_keys += 1;
+                self.index.remove(&key)
+            };
             *work = work.saturating_sub(done);
         }
     }
 
-    /// Removes the document of the first deleted key, and returns the work.
-    fn read_deleted(&mut self, keys: &Documents<'_>) -> Option<usize> {
-        let key = self.deleted.pop_first()?;
-        // The store may insert a key after it has removed it, without marking it again.
-        if keys.item(&key).is_some() {
-            self.dirty.insert(key);
-            return Some(1);
-        }
-        self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
-        self.read_keys += 1;
-        Some(self.index.remove(&key))
+    /// Takes a step of the build, or reads a written key. Returns the work, or `None` if it must
+    /// wait.
+    fn read_next(&mut self, keys: &Documents<'_>) -> Option<usize> {
+        let may_find =
+            self.has_unfound_keys() && !self.is_paused() && keys.store.table.is_settled();
+        let may_build = may_find || !self.pending.found.is_empty();
+        let builds = may_build && (self.prefers_build || self.pending.written.is_empty());
+        let done = match builds {
+            true if self.pending.found.is_empty() => self.find_keys(keys),
+            _ => self.read_document(keys, builds)?,
+        };
+        self.prefers_build = !builds;
+        Some(done)
     }
 
-    /// Marks some deferred documents, or those of the next buckets, as dirty, and returns the work.
-    fn continue_build(&mut self, Documents { store, database, .. }: &Documents<'_>) -> usize {
-        let (before, mut items) = (self.dirty.len(), 0);
-        while items < FETCHED_DOCUMENTS && !self.is_built() {
-            if let Some(key) = self.deferred.pop_first() {
-                self.dirty.insert(key);
+    /// Takes some deferred documents, or those of the next buckets, and returns the work.
+    fn find_keys(&mut self, Documents { store, database, .. }: &Documents<'_>) -> usize {
+        let mut items = 0;
+        while items < FETCHED_DOCUMENTS && self.has_unfound_keys() {
+            if let Some(key) = self.pending.deferred.pop_first() {
+                self.pending.found.insert(key);
                 items += 1;
                 continue;
             }
-            let bucket = &store.table.buckets[self.next_bucket];
+            let (bucket, schema) = (&store.table.buckets[self.next_bucket], self.index.schema());
             bucket.iter().for_each(Item::prefetch_key);
             for item in bucket.iter().filter(|item| item.database() == *database) {
-                let schema = self.index.schema();
-                if item.form().kind() == Some(schema.kind) && schema.covers(item.key()) {
-                    self.add_dirty(item.key());
+                if item.form().kind() == Some(schema.kind)
+                    && schema.covers(item.key())
+                    && self.pending.found.insert(item.key().into())
+                {
+                    self.pending.bytes += PENDING_KEY_BYTES + item.key().len();
                 }
             }
-            (self.next_bucket, items) = (self.next_bucket + 1, items + bucket.len());
+            self.next_bucket += 1;
+            items += bucket.len();
         }
-        self.bucket_keys = self.dirty.len().min(2 * (self.dirty.len() - before));
-        self.backlog = self.backlog.min(self.written_keys());
-        1 + items / 16 + self.bucket_keys / 2
+        1 + items / 16 + self.pending.found.len()
     }
 
-    /// Indexes, removes or defers the first dirty key, and returns the work. Returns `None` if its
-    /// value is being fetched, unless it `blocks`.
-    fn read_dirty(&mut self, keys: &Documents<'_>, blocks: bool) -> Option<usize> {
+    /// Indexes, removes or defers the first found or written key, and returns the work. Returns
+    /// `None` if there is none, or if its value is being fetched.
+    fn read_document(&mut self, keys: &Documents<'_>, is_found: bool) -> Option<usize> {
+        let set = if is_found { &mut self.pending.found } else { &mut self.pending.written };
         let kind = Some(self.index.schema().kind);
-        let item = keys.item(self.dirty.first()?).filter(|item| item.form().kind() == kind);
-        let is_cold = item.is_some_and(Item::is_absent);
-        if is_cold && !blocks && !self.fetch(keys) {
+        let item = keys.item(set.first()?).filter(|item| item.form().kind() == kind);
+        if item.is_some_and(Item::is_absent) && !keys.fetch_first(set.iter().map(|key| &**key)) {
             return None;
         }
-        let key = self.pop_dirty()?;
-        let before = self.index.bytes();
+        let (key, before) = (set.pop_first()?, self.index.bytes());
+        self.read_keys += 1;
         let Put { work, lacks_memory } = match item.zip(item.and_then(Item::collection)) {
             Some((item, value)) => {
                 let deadline = item.deadline().map(|it| it.0);
@@ -422,50 +373,56 @@ impl Maintained {
             }
             None => Put { work: self.index.remove(&key), lacks_memory: false },
         };
-        let work = work + if is_cold && blocks { COLD_READ_WORK } else { 0 };
         if lacks_memory {
-            self.deferred.insert(key);
+            self.pending.deferred.insert(key);
             self.retry_bytes = self.index.bytes() / 8 * 7;
             return Some(work);
         }
-        self.dirty_bytes -= DIRTY_KEY_BYTES + key.len();
+        self.pending.bytes -= PENDING_KEY_BYTES + key.len();
         let growth_bytes = self.index.bytes().saturating_sub(before);
-        self.growth_bytes = growth_bytes.max(self.growth_bytes / 16 * 15);
+        self.grown_bytes += growth_bytes;
         self.headroom_bytes = self.headroom_bytes.saturating_sub(growth_bytes);
         self.is_shrinking &= growth_bytes == 0;
         Some(work)
     }
 
-    /// Takes the first dirty key, and counts it towards the bucket, the backlog or the lag.
-    fn pop_dirty(&mut self) -> Option<Box<[u8]>> {
-        self.read_keys += 1;
-        self.prefers_lag = !self.prefers_lag;
-        if self.bucket_keys > 0 {
-            self.bucket_keys -= 1;
-        } else if !self.prefers_lag || self.lag() == 0 {
-            self.backlog = self.backlog.saturating_sub(1);
+    /// Updates the first outdated document, or makes it pending. Returns as `read_document` does.
+    fn read_outdated(&mut self, keys: &Documents<'_>) -> Option<usize> {
+        let key = Box::<[u8]>::from(self.index.outdated_keys().next()?);
+        let item = keys.item(&key);
+        if item.is_some_and(Item::is_absent) && !keys.fetch_first(self.index.outdated_keys()) {
+            return None;
         }
-        self.dirty.pop_first()
-    }
-
-    /// Returns whether the values of the next dirty keys are in memory, and fetches them otherwise.
-    fn fetch(&self, keys: &Documents<'_>) -> bool {
-        let next = self.dirty.iter().take(FETCHED_DOCUMENTS);
-        keys.fetch(&mut next.scan(0, |bytes, key| {
-            let fits = *bytes < FETCHED_BYTES_SOFT;
-            *bytes += keys.item(key).map_or(0, Item::size);
-            fits.then_some(&**key)
-        }))
+        let value = item.and_then(Item::collection);
+        value.and_then(|value| self.index.update_outdated(&key, value)).or_else(|| {
+            self.pending.add_written(&key);
+            self.read_document(keys, false)
+        })
     }
 
     /// Frees a part of a dropped index, and returns whether it is empty.
     pub(super) fn free(&mut self, mut work: usize) -> bool {
         while work > 0 {
-            let sets = [&mut self.dirty, &mut self.deleted, &mut self.deferred];
-            let key = sets.into_iter().find_map(BTreeSet::pop_first);
+            let Pending { written, found, deleted, deferred, .. } = &mut self.pending;
+            let key = [written, found, deleted, deferred].into_iter().find_map(Keys::pop_first);
             let Some(done) = key.map(|_| 1).or_else(|| self.index.remove_any()) else { break };
             work = work.saturating_sub(done);
         }
         work > 0
+    }
+
+    /// Checks the sets of pending keys, with a pass over them.
+    pub(super) fn check_invariants(&self) -> Result<(), &'static str> {
+        let keys = || self.pending.sets().into_iter().flatten();
+        if BTreeSet::from_iter(keys()).len() < keys().count() {
+            return Err("no key is in two sets of an index's pending keys");
+        }
+        if keys().map(|key| PENDING_KEY_BYTES + key.len()).sum::<usize>() != self.pending.bytes {
+            return Err("an index counts the memory of its pending keys");
+        }
+        if self.pending.deferred.iter().any(|key| self.index.contains(key)) {
+            return Err("an index has no deferred document");
+        }
+        Ok(())
     }
 }
