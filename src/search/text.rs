@@ -49,6 +49,7 @@ pub fn spans(mut text: &[u8], separates: impl Fn(u8) -> bool) -> impl Iterator<I
                 [] => break 0,
                 [b'\\', _, ..] => 2,
                 [byte, ..] if separates(byte) => break 1,
+                [..0x80, ..] => 1,
                 _ => match typographic_separator(&text[end..]) {
                     Some(len) => break len,
                     None => 1,
@@ -99,8 +100,9 @@ pub struct Pattern {
 pub enum Verdict {
     Match,
     Mismatch,
-    /// No word matches that starts with this many of its bytes.
-    DeadEnd(usize),
+    /// No later word with the same first bytes matches, unless it continues with the character or
+    /// a higher one. Has the number of those bytes.
+    DeadEnd(usize, Option<char>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,8 +152,11 @@ impl Pattern {
             _ if word.len() > WORD_BYTES_MAX => false,
             Form::Wildcard => matches_wildcard(&self.text, word),
             Form::Fuzzy(edits) => match String::from_utf8_lossy(word) {
-                Cow::Borrowed(word) => return compare_fuzzy(&self.characters, word, edits),
-                Cow::Owned(word) => compare_fuzzy(&self.characters, &word, edits) == Verdict::Match,
+                // Invalid bytes match this character, but do not have its place in the dictionary.
+                Cow::Borrowed(word) if !self.characters.contains(&char::REPLACEMENT_CHARACTER) => {
+                    return compare_fuzzy(&self.characters, word, edits);
+                }
+                word => compare_fuzzy(&self.characters, &word, edits) == Verdict::Match,
             },
         };
         if is_match { Verdict::Match } else { Verdict::Mismatch }
@@ -180,7 +185,9 @@ fn compare_fuzzy(wanted: &[char], word: &str, edits: usize) -> Verdict {
             (before, least) = (band[at], least.min(band[at]));
         }
         if least > edits {
-            return Verdict::DeadEnd(offset + character.len_utf8());
+            // Only a character that the band has compared could have done better.
+            let compared = wanted.iter().take(read + edits).skip(read.saturating_sub(edits + 1));
+            return Verdict::DeadEnd(offset, compared.copied().filter(|it| *it > character).min());
         }
     }
     match (wanted.len() + edits).checked_sub(read).and_then(|at| band.get(at)) {
@@ -236,8 +243,9 @@ mod tests {
             let near = Vec::from_iter(all.iter().filter(|it| is_near(it)));
             for word in &all {
                 match pattern.test(word.as_bytes()) {
-                    Verdict::DeadEnd(len) => {
-                        assert!(!near.iter().any(|it| it.starts_with(&word[..len])))
+                    Verdict::DeadEnd(len, next) => {
+                        let end = format!("{}{}", &word[..len], next.unwrap_or(char::MAX));
+                        assert!(!near.iter().any(|it| (word..&end).contains(it)), "{wanted} {word}")
                     }
                     verdict => {
                         assert_eq!(verdict == Verdict::Match, is_near(word), "{wanted} {word}")

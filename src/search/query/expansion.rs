@@ -11,7 +11,7 @@ use crate::index::{Index, Slot};
 use crate::text::{Pattern, Verdict};
 
 /// After this many terms of a dead end, a search for the next one is faster than the scan.
-const SKIPPED_TERMS_MAX: usize = 8;
+const SKIPPED_TERMS_MAX: usize = 4;
 
 /// The work of that search, and of adding the documents of a term.
 const SEEK_WORK: usize = 12;
@@ -85,8 +85,8 @@ impl Expansion {
         let prefix = slot.key(pattern.prefix());
         let mut terms =
             index.terms.from(if let Next::Term(key) = &self.next { key } else { &prefix });
-        // The start of some keys that do not match, and the number of those so far.
-        let mut dead_end: Option<(&[u8], usize)> = None;
+        // The key at which the current dead end stops, and the number of its terms so far.
+        let (mut resumption, mut skipped) = (Vec::new(), 0);
         self.next = loop {
             let Some((key, id)) = terms.next().filter(|it| it.0.starts_with(&prefix)) else {
                 break Next::End;
@@ -94,14 +94,11 @@ impl Expansion {
             if self.work >= end {
                 break Next::Term(key.into());
             }
-            if let Some((start, count)) = dead_end.as_mut().filter(|it| key.starts_with(it.0)) {
-                *count += 1;
+            if *key < *resumption {
+                skipped += 1;
                 self.work += 1;
-                if *count == SKIPPED_TERMS_MAX {
-                    // A dead end is UTF-8, so its last byte is not the highest.
-                    let mut later = start.to_vec();
-                    later.last_mut().into_iter().for_each(|byte| *byte += 1);
-                    terms = index.terms.from(&later);
+                if skipped == SKIPPED_TERMS_MAX {
+                    terms = index.terms.from(&resumption);
                     self.work += SEEK_WORK;
                 }
                 continue;
@@ -116,7 +113,14 @@ impl Expansion {
                     self.work += TERM_WORK + usize::try_from(term.count() / 16).unwrap_or(0);
                 }
                 Verdict::Mismatch => {}
-                Verdict::DeadEnd(len) => dead_end = Some((&key[..size_of::<Slot>() + len], 0)),
+                Verdict::DeadEnd(len, next) => {
+                    key[..size_of::<Slot>() + len].clone_into(&mut resumption);
+                    match next {
+                        Some(next) => resumption.extend(next.encode_utf8(&mut [0; 4]).bytes()),
+                        None => resumption.push(u8::MAX),
+                    }
+                    skipped = 0;
+                }
             }
         };
     }
