@@ -265,6 +265,8 @@ rules! {
         outlines_documents,
         /// The leader records the size of the search indexes, which a rebuild reserves.
         records_index_bytes,
+        /// `RESTORE` and `FUNCTION RESTORE` try a payload of any version, also without a checksum.
+        restores_any_version,
     }
 }
 
@@ -322,7 +324,8 @@ pub fn features_above(held: u16) -> String {
             RELEASE_0_1_5,
             "the detection of foreign value files, FT.DROPINDEX DD of indexed documents only, JSON \
              filters with several matches, short floats, the count of PUBLISH in scripts, machine \
-             discard, writes at a follower in one round trip, pipelines of blocking commands",
+             discard, writes at a follower in one round trip, pipelines of blocking commands, \
+             RESTORE from Redis 8.10 and Valkey 9.2",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

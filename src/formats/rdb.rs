@@ -4,7 +4,9 @@
 //! name and its value. Some opcodes, such as that of an expiry time, apply to the next key.
 
 use kvorum_collections::stream::Stream;
-use kvorum_commands::rdb::{self, Budget, CollectionType, ModuleData, Reader, Version};
+use kvorum_commands::rdb::{
+    self, Budget, CollectionType, Item, ModuleData, Reader, Templates, Version, put_length,
+};
 use kvorum_protocol::Limits;
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::limits::{COMBINED_ELEMENTS_MAX, DATABASES};
@@ -14,6 +16,7 @@ use super::input::{BUFFER_BYTES_MAX, Input};
 use super::value::{Large, Size, Small, Unread, Value, Visit};
 
 pub mod opcode {
+    pub const HASH_TEMPLATE: u8 = 242;
     /// In Redis, metadata of modules for the next key. In Valkey, a slot migration in progress.
     pub const KEY_METADATA_OR_SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
@@ -29,9 +32,11 @@ pub mod opcode {
     pub const END: u8 = 255;
 }
 
-/// The name of an auxiliary field that stands for search indexes. Its value has the strings of
-/// their definitions, separated by zero bytes, or is empty if there are too many.
+/// The name of an auxiliary field that stands for search indexes. Its value has the strings that
+/// may be aliases, separated by zero bytes. It is empty if there are too many, and for Valkey.
 pub const SEARCH_INDEXES: &[u8] = b"search-indexes";
+
+const KEY_METADATA: &str = "kvorum does not support the metadata that a module has attached";
 
 /// The first version with a checksum.
 const CHECKSUMS: Version = Version(5);
@@ -87,6 +92,12 @@ pub struct RdbReader<'i, 'a> {
     offset: u64,
     /// The [`Large`] collection that comes next in the input, and its name.
     unread: Option<(CollectionType, Vec<u8>)>,
+    templates: Templates,
+    /// The plain encoding of the current [`Small`] hash, if the file has it with a template.
+    plain: Vec<u8>,
+    /// Whether the input has only one value, which can therefore be skipped whatever its type.
+    is_payload: bool,
+    has_valkey_filters: bool,
 }
 
 /// Returns whether a file that begins with these bytes claims to be an RDB file.
@@ -115,7 +126,24 @@ impl<'i, 'a> RdbReader<'i, 'a> {
     }
 
     fn of_value(input: &'i mut Input<'a>, version: Version, limits: Limits) -> Self {
-        RdbReader { offset: input.offset(), input, version, limits, database: 0, unread: None }
+        RdbReader {
+            offset: input.offset(),
+            input,
+            version,
+            limits,
+            database: 0,
+            unread: None,
+            templates: Templates::default(),
+            plain: Vec::new(),
+            is_payload: false,
+            has_valkey_filters: false,
+        }
+    }
+
+    /// Whether it has skipped a Bloom filter of Valkey.
+    #[must_use]
+    pub fn has_valkey_filters(&self) -> bool {
+        self.has_valkey_filters
     }
 
     /// Reports the keys that a server with these limits refuses as unsupported.
@@ -143,7 +171,12 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         let (&type_byte, value) = content.split_first().ok_or_else(damaged)?;
         let mut input = Input::new(value);
         let mut reader = RdbReader::of_value(&mut input, version, limits);
-        reader.database = database.into();
+        (reader.database, reader.is_payload) = (database.into(), true);
+        if type_byte == opcode::KEY_METADATA_OR_SLOT_IMPORT {
+            return Err(reader
+                .of_key(name.to_vec(), Problem::Unsupported(KEY_METADATA.into()))
+                .into());
+        }
         take(reader.key(type_byte, name.to_vec(), expires_at.map(|at| at.max(1)))?)
     }
 
@@ -170,8 +203,8 @@ impl<'i, 'a> RdbReader<'i, 'a> {
                     return Ok(Some(Record::Function { offset: self.offset, code }));
                 }
                 Ok(Step::Key(type_byte, name)) if has_metadata => {
-                    let what = "kvorum does not support the metadata that a module has attached";
-                    let error = self.of_key(name.clone(), Problem::Unsupported(what.to_owned()));
+                    let error =
+                        self.of_key(name.clone(), Problem::Unsupported(KEY_METADATA.into()));
                     break self.key(type_byte, name, None).and(Err(error));
                 }
                 Ok(Step::Key(type_byte, name)) => break self.key(type_byte, name, expires_at),
@@ -212,6 +245,9 @@ impl<'i, 'a> RdbReader<'i, 'a> {
                     (name, Some(1..), strings) if name == "ft_index0" => {
                         return Ok(Step::Aux(SEARCH_INDEXES.into(), strings));
                     }
+                    (name, ..) if name == "Vk-Search" => {
+                        return Ok(Step::Aux(SEARCH_INDEXES.into(), Vec::new()));
+                    }
                     (name, ..) if name == "ft_index0" || name == "scdtype00" => {}
                     (name, ..) => {
                         let what =
@@ -219,6 +255,11 @@ impl<'i, 'a> RdbReader<'i, 'a> {
                         return Err(Problem::Unsupported(what));
                     }
                 }
+            }
+            opcode::HASH_TEMPLATE if self.version.has_templates() => {
+                let mut templates = std::mem::take(&mut self.templates);
+                self.decode(|it| templates.read(it))?;
+                self.templates = templates;
             }
             opcode::KEY_METADATA_OR_SLOT_IMPORT if self.version >= Version::VALKEY_9 => {
                 let what = "the file was saved during a slot migration, so some of its slots are \
@@ -258,12 +299,17 @@ impl<'i, 'a> RdbReader<'i, 'a> {
     }
 
     fn unknown(&self, what: &str, byte: u8) -> Problem {
-        let remedy = if self.version == self.version.known() {
-            "the input is damaged, or not from a release of Redis or Valkey"
-        } else {
-            "it needs a newer format than that of Redis 8.8 and Valkey 9.1"
+        let cause = match self.version.is_future() {
+            true => "the format is newer than that of Redis 8.10 and Valkey 9.2",
+            false => "the input is damaged, or not from a release of Redis or Valkey",
         };
-        Problem::Unreadable(format!("unknown {what} {byte}; {remedy}"))
+        let what = format!("unknown {what} {byte}: {cause}");
+        if self.is_payload {
+            return Problem::Unsupported(what);
+        }
+        Problem::Unreadable(format!(
+            "{what}; import the rest --from a running server with --scan --skip-unsupported"
+        ))
     }
 
     /// Reads a key's value, or stops before it if it is large.
@@ -273,10 +319,9 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         name: Vec<u8>,
         expires_at: Option<u64>,
     ) -> Result<Key<'_>, FileError> {
-        let version = self.version.known();
-        let found = match CollectionType::of(type_byte, version) {
+        let found = match CollectionType::of(type_byte, self.version) {
             Some(collection) => Ok(match self.measure_small(collection) {
-                Some((len, size)) => Found::Small(len, size),
+                Some((len, size)) => Found::Small(collection, len, size),
                 None => Found::Large(collection),
             }),
             None => self.whole_value(type_byte).map(Found::Whole),
@@ -287,7 +332,7 @@ impl<'i, 'a> RdbReader<'i, 'a> {
             Ok((found, Err(problem))) => {
                 match found {
                     Found::Whole(_) => {}
-                    Found::Small(len, _) => _ = self.input.take_buffered(len),
+                    Found::Small(_, len, _) => _ = self.input.take_buffered(len),
                     Found::Large(collection) => self.unread = Some((collection, name.clone())),
                 }
                 return Err(self.of_key(name, problem));
@@ -297,8 +342,12 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         let offset = self.offset;
         let value = match found {
             Found::Whole(value) => value,
-            Found::Small(len, size) => {
-                let encoded = self.input.take_buffered(len);
+            Found::Small(collection, len, size) => {
+                let (stored, version) = (self.input.take_buffered(len), self.version.portable());
+                let (type_byte, encoded) = match collection.has_template() {
+                    true => (rdb::HASH, &self.plain[..]),
+                    false => (type_byte, stored),
+                };
                 Value::Small(Small { size, type_byte, version, encoded })
             }
             Found::Large(collection) => {
@@ -324,8 +373,14 @@ impl<'i, 'a> RdbReader<'i, 'a> {
             rdb::MODULE => self.decode(|it| {
                 ModuleData::read(it).map(|it| (it.name(), it.value(Rules::of(NEWEST))))
             })?,
+            rdb::PATH_HASH if self.version.has_path_hashes() => {
+                self.decode(skip_path_hash)?;
+                let what = "kvorum does not support the path hashes of Valkey";
+                return Err(Problem::Unsupported(what.to_owned()));
+            }
             unknown => return Err(self.unknown("value type", unknown)),
         };
+        self.has_valkey_filters |= name == rdb::VALKEY_FILTER_TYPE;
         match value {
             Some(value) => value.map(Value::Opaque).map_err(Problem::deferred),
             None => {
@@ -345,14 +400,23 @@ impl<'i, 'a> RdbReader<'i, 'a> {
             let mut budget = Budget::new(COMBINED_ELEMENTS_MAX, SMALL_INFLATED_BYTES_MAX);
             let mut reader = Reader::new(window, &mut budget);
             let mut size = Size::new(collection.kind());
-            let walked = collection.walk(&mut reader, &mut |item| {
+            self.plain.clear();
+            let walked = collection.walk(&mut reader, &self.templates, &mut |item| {
                 size.add(item);
-                Ok(())
+                match collection.has_template() {
+                    true => put_field(item, &mut self.plain, len_max),
+                    false => Ok(()),
+                }
             });
             let (len, may_grow) = (window.len() - reader.buffered().len(), window.len() < len_max);
             match walked {
                 Ok(stream) => {
                     size.add_groups(stream.as_ref());
+                    if collection.has_template() {
+                        let mut count = Vec::new();
+                        put_length(size.items, &mut count);
+                        self.plain.splice(..0, count);
+                    }
                     break Some((len, size));
                 }
                 Err(rdb::Error::Malformed) if may_grow && self.input.read_more() => {}
@@ -386,13 +450,15 @@ impl Unread for RdbReader<'_, '_> {
     fn read(&mut self, visit: Visit<'_>) -> Result<(Size, Option<Stream>), FileError> {
         let (collection, name) = self.unread.take().expect("a large value is read once");
         let (mut size, limit) = (Size::new(collection.kind()), self.limits.value_bytes_max);
+        let templates = std::mem::take(&mut self.templates);
         let walked = self.decode(|reader| {
-            collection.walk(reader, &mut |item| {
+            collection.walk(reader, &templates, &mut |item| {
                 size.add(item);
                 let continues = size.longest > limit || visit(item);
                 if continues { Ok(()) } else { Err(rdb::Error::Malformed) }
             })
         });
+        self.templates = templates;
         let problem = match walked {
             Ok(stream) if size.longest <= limit => {
                 size.add_groups(stream.as_ref());
@@ -420,7 +486,7 @@ enum Step {
 enum Found<'r> {
     Whole(Value<'r>),
     /// The next bytes of the buffer.
-    Small(usize, Size),
+    Small(CollectionType, usize, Size),
     Large(CollectionType),
 }
 
@@ -433,6 +499,30 @@ pub(super) fn check_database(database: u64) -> Result<u8, Problem> {
     let missing = || format!("kvorum has no database {database}, only 0 to {}", DATABASES - 1);
     let database = u8::try_from(database).ok().filter(|database| *database < DATABASES);
     database.ok_or_else(|| Problem::Unsupported(missing()))
+}
+
+/// Appends a field to the plain encoding of a hash, unless that could then exceed `len_max`.
+fn put_field(item: Item<'_>, plain: &mut Vec<u8>, len_max: usize) -> rdb::Result {
+    /// The most bytes of the field's two lengths, and of the hash's count.
+    const LENGTHS_BYTES: usize = 15;
+    let Item::Element(field) = item else { return Err(rdb::Error::Malformed) };
+    if plain.len() + field.name().len() + field.value().len() + LENGTHS_BYTES > len_max {
+        return Err(rdb::Error::TooLarge { what: "hash", limit: len_max });
+    }
+    for string in [field.name(), field.value()] {
+        put_length(string.len() as u64, plain);
+        plain.extend_from_slice(string);
+    }
+    Ok(())
+}
+
+/// Skips the paths of a path hash, each of which has fields with values.
+fn skip_path_hash(reader: &mut Reader<'_>) -> rdb::Result {
+    (0..reader.length()?).try_for_each(|_| {
+        reader.string()?;
+        (0..reader.length()?)
+            .try_for_each(|_| reader.string().and_then(|_| reader.string()).map(drop))
+    })
 }
 
 /// Skips what modules have attached to the next key.

@@ -9,6 +9,7 @@ use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
 use super::module::{ModuleData, OTHER_TYPE};
 use super::reader::{Budget, Reader};
+use super::template::Templates;
 use super::types::{MODULE, Type};
 use super::{Error, Result, check_limit, elements, ensure, payload, stream};
 use crate::keyspace::OwnedValue;
@@ -17,7 +18,7 @@ const NO_ARRAYS: &str = "ERR the payload holds an array, which kvorum does not s
 
 /// Returns the value in a payload. A hash still has the fields that have expired.
 pub fn decode(payload: &[u8], budget: &mut Budget, cluster_version: u16) -> Result<OwnedValue> {
-    let (content, version) = payload::open(payload)?;
+    let (content, version) = payload::open(payload, Rules::of(cluster_version))?;
     let mut reader = Reader::new(content, budget);
     reader.cluster_version = cluster_version;
     let type_byte = reader.byte()?;
@@ -39,7 +40,7 @@ pub fn decode(payload: &[u8], budget: &mut Budget, cluster_version: u16) -> Resu
         Type::Collection(kind, encoding) => {
             let mut builder = Builder::new(kind);
             let mut add = |element: Element<'_>| ensure(builder.insert(element));
-            elements::read(&mut reader, kind, encoding, &mut add)?;
+            elements::read(&mut reader, kind, encoding, &Templates::default(), &mut add)?;
             let collection = builder.finish();
             ensure(!collection.as_ref().is_empty())?;
             OwnedValue::Collection(collection)

@@ -4,6 +4,7 @@ use kvorum_collections::{ELEMENT_BYTES_MAX, Element, FIELD_DEADLINE_MAX, Field, 
 
 use super::containers::{Container, Intset, Listpack, Ziplist, Zipmap};
 use super::reader::{Reader, parse};
+use super::template::Templates;
 use super::types::Encoding;
 use super::{Error, Result, array, check_limit, ensure};
 
@@ -17,6 +18,7 @@ pub(super) fn read(
     reader: &mut Reader<'_>,
     kind: Kind,
     encoding: Encoding,
+    templates: &Templates,
     visit: &mut dyn FnMut(Element<'_>) -> Result,
 ) -> Result {
     let mut elements = Elements { reader, kind, visit };
@@ -35,6 +37,11 @@ pub(super) fn read(
         }
         Encoding::AbsoluteTtls => elements.counted(Elements::absolute_field),
         Encoding::Indexed => elements.indexed(),
+        Encoding::Template(form) => {
+            templates.read_hash(elements.reader, form, |reader, name, value| {
+                Elements { reader, kind, visit: elements.visit }.field(name, value, None)
+            })
+        }
         Encoding::ListpackTtls => {
             let _earliest: [u8; 8] = elements.reader.array()?;
             elements.container(encoding)

@@ -40,7 +40,7 @@ pub(crate) fn decode(
     payload: &[u8],
     cluster_version: u16,
 ) -> Result<Vec<Vec<u8>>, CommandError<'static>> {
-    let (content, version) = payload::open(payload)?;
+    let (content, version) = payload::open(payload, Rules::of(cluster_version))?;
     let (libraries_max, inflated_bytes_max) = match cluster_version {
         _ if Rules::of(cluster_version).restores_newer_functions => {
             (RESTORED_LIBRARIES_MAX, VALUE_BYTES_MAX)

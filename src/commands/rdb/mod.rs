@@ -10,6 +10,7 @@
 //! | `containers` | the formats that pack many elements into one string |
 //! | `types` | the type byte that begins a value |
 //! | `elements` | the elements of a collection, one at a time, whatever its encoding |
+//! | `template` | the field names that hashes share |
 //! | `array` | the values and the cursor of an array |
 //! | `stream` | streams and their consumer groups |
 //! | `module`, `cbor` | JSON documents and Bloom filters |
@@ -39,6 +40,7 @@ mod module;
 mod payload;
 mod reader;
 mod stream;
+mod template;
 mod types;
 mod walk;
 mod writer;
@@ -52,11 +54,12 @@ pub use dialect::{Dialect, Loss};
 pub use encode::dump;
 pub(crate) use encode::encode;
 pub use libraries::is_library_key;
-pub use module::ModuleData;
-pub use payload::{Checksum, Version, seal, unseal};
+pub use module::{ModuleData, VALKEY_FILTER_TYPE};
+pub use payload::{Checksum, Version, is_portable, seal, unseal};
 pub use reader::{Budget, Reader, Source};
 pub use stream::Fields;
-pub use types::{MODULE, STRING};
+pub use template::Templates;
+pub use types::{HASH, MODULE, PATH_HASH, STRING};
 pub use walk::{CollectionType, Item};
 pub use writer::put_length;
 

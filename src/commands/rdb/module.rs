@@ -26,6 +26,9 @@ use super::{Error, Result, cbor, check_limit, types};
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
 
+/// The type of valkey-bloom's filters, whose hash function differs from that of kvorum and Redis.
+pub const VALKEY_FILTER_TYPE: &str = "bloomfltr";
+
 /// The tags of the fields.
 const END: u64 = 0;
 const SIGNED: u64 = 1;
@@ -125,7 +128,7 @@ impl<'a> ModuleData<'a> {
                     .ok_or(Error::Unsupported(OLD_FILTER))
             }
             ("ReJSON-RL" | "MBbloom--", ..) => Err(Error::Unsupported(OTHER_VERSION)),
-            ("bloomfltr", ..) => Err(Error::Unsupported(VALKEY_FILTER)),
+            (VALKEY_FILTER_TYPE, ..) => Err(Error::Unsupported(VALKEY_FILTER)),
             _ => return None,
         };
         Some(check_limit("value", self.string_bytes, VALUE_BYTES_MAX).and(value))

@@ -2,6 +2,7 @@
 //! are little-endian.
 
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
+use kvorum_protocol::cluster_version::Rules;
 
 use super::{Error, Result};
 
@@ -39,31 +40,71 @@ impl Version {
     pub(super) const REDIS_7_0: Self = Self(10);
     pub(super) const REDIS_7_4: Self = Self(12);
     pub(super) const REDIS_8_8: Self = Self(14);
+    const REDIS_8_10: Self = Self(15);
     /// Valkey shares the versions and the types of Redis up to Redis 7.2, and has its own since.
     pub const VALKEY_9: Self = Self(80);
+    const VALKEY_9_2: Self = Self(81);
 
-    /// Returns the latest version up to this one that the decoders know. Later versions add type
-    /// bytes, and never change the meaning of one.
+    /// Returns the latest version up to this one that every cluster version accepts. Later versions
+    /// add type bytes, and never change the meaning of one.
     #[must_use]
-    pub fn known(self) -> Version {
+    pub fn portable(self) -> Version {
         if self >= Version::VALKEY_9 { Version::VALKEY_9 } else { self.min(Version::REDIS_8_8) }
     }
+
+    /// Whether it may have types that the decoders do not know.
+    #[must_use]
+    pub fn is_future(self) -> bool {
+        self > if self >= Version::VALKEY_9 { Version::VALKEY_9_2 } else { Version::REDIS_8_10 }
+    }
+
+    /// Whether it has the hash templates of Redis.
+    #[must_use]
+    pub fn has_templates(self) -> bool {
+        (Version::REDIS_8_10..Version::VALKEY_9).contains(&self)
+    }
+
+    /// Whether it has the path hashes of Valkey.
+    #[must_use]
+    pub fn has_path_hashes(self) -> bool {
+        self >= Version::VALKEY_9_2
+    }
 }
 
-/// Verifies the checksum, and returns the content before the footer and the version.
-pub fn unseal(payload: &[u8]) -> Result<(&[u8], Version)> {
+/// Returns the content before the footer, the version and the stored checksum.
+fn split(payload: &[u8]) -> Result<(&[u8], Version, u64)> {
     let (checked, checksum) = payload.split_last_chunk().ok_or(Error::Footer)?;
     let (content, version) = checked.split_last_chunk().ok_or(Error::Footer)?;
-    if CHECKSUM.checksum(checked) != u64::from_le_bytes(*checksum) {
-        return Err(Error::Footer);
-    }
-    Ok((content, Version(u16::from_le_bytes(*version))))
+    Ok((content, Version(u16::from_le_bytes(*version)), u64::from_le_bytes(*checksum)))
 }
 
-/// Like [`unseal`], but rejects an unknown version.
-pub(super) fn open(payload: &[u8]) -> Result<(&[u8], Version)> {
-    let (content, version) = unseal(payload)?;
-    if version == version.known() { Ok((content, version)) } else { Err(Error::Footer) }
+fn checksum_of(payload: &[u8]) -> u64 {
+    CHECKSUM.checksum(&payload[..payload.len() - size_of::<u64>()])
+}
+
+/// Verifies the checksum, and returns the content before the footer and the version. Redis writes
+/// zeros for no checksum.
+pub fn unseal(payload: &[u8]) -> Result<(&[u8], Version)> {
+    let (content, version, checksum) = split(payload)?;
+    let is_valid = checksum == 0 || checksum == checksum_of(payload);
+    if is_valid { Ok((content, version)) } else { Err(Error::Footer) }
+}
+
+/// Whether a payload has a checksum, and a version that every cluster version accepts.
+#[must_use]
+pub fn is_portable(payload: &[u8]) -> bool {
+    split(payload).is_ok_and(|(_, version, checksum)| {
+        version == version.portable() && (checksum != 0 || checksum_of(payload) == 0)
+    })
+}
+
+/// Like [`unseal`], but accepts only what a cluster version does.
+pub(super) fn open(payload: &[u8], rules: Rules) -> Result<(&[u8], Version)> {
+    if rules.restores_any_version || is_portable(payload) {
+        unseal(payload)
+    } else {
+        Err(Error::Footer)
+    }
 }
 
 /// Appends the footer.

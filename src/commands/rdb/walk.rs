@@ -6,7 +6,8 @@ use kvorum_collections::{Element, Kind};
 use super::payload::Version;
 use super::reader::Reader;
 use super::stream::Fields;
-use super::types::Type;
+use super::template::Templates;
+use super::types::{Encoding, Type};
 use super::{Error, Result, elements, stream};
 
 /// An element of a collection, or an entry of a stream.
@@ -35,17 +36,24 @@ impl CollectionType {
         if let Type::Collection(kind, _) = self.0 { kind } else { Kind::Stream }
     }
 
+    /// Whether it is a hash whose field names are in a template.
+    #[must_use]
+    pub fn has_template(self) -> bool {
+        matches!(self.0, Type::Collection(_, Encoding::Template(_)))
+    }
+
     /// Reads a collection, and calls `visit` for each item. Of a stream, it returns the rest: its
     /// metadata and its groups. Unlike `RESTORE`, it does not detect duplicate or misordered items.
     pub fn walk(
         self,
         reader: &mut Reader<'_>,
+        templates: &Templates,
         visit: &mut dyn FnMut(Item<'_>) -> Result,
     ) -> Result<Option<Stream>> {
         match self.0 {
             Type::Collection(kind, encoding) => {
                 let mut visit = |element: Element<'_>| visit(Item::Element(element));
-                elements::read(reader, kind, encoding, &mut visit).map(|()| None)
+                elements::read(reader, kind, encoding, templates, &mut visit).map(|()| None)
             }
             Type::Stream(layout) => {
                 let mut visit = |id, fields: &Fields<'_>| visit(Item::Entry(id, fields));

@@ -1,6 +1,7 @@
 //! `DUMP` and `RESTORE`: values travel between kvorum and Redis in both directions.
 
 mod invalid;
+mod newer;
 mod streams;
 
 use crc::{CRC_64_REDIS, Crc};
@@ -246,7 +247,7 @@ fn options_and_errors_are_those_of_redis() {
     let (mut redis, valid) = (Redis::start(), sealed(b"\x00\x01v", 9));
     let mut damaged = valid.clone();
     damaged[2] ^= 1;
-    let payloads = [valid, damaged, sealed(b"\x00\x3fv", 9), sealed(b"\x00\x01v", 15), Vec::new()];
+    let payloads = [valid, damaged, sealed(b"\x00\x3fv", 9), Vec::new()];
     let options = ", REPLACE, absttl, REPLACE ABSTTL REPLACE, IDLETIME 5, IDLETIME -1, IDLETIME x, \
         IDLETIME, FREQ 255 FREQ 0 REPLACE, FREQ 256, FREQ -1, FREQ 1 IDLETIME x, \
         IDLETIME 1 FREQ 1, NOSUCH";
