@@ -19,11 +19,14 @@ pub struct RdbWriter {
 }
 
 impl RdbWriter {
-    /// Begins a file that this release of Redis and all later ones load.
+    /// Begins a file that this release and all later ones load.
     #[must_use]
     pub fn new(dialect: Dialect) -> RdbWriter {
-        let out = format!("REDIS{:04}", dialect.version().0).into();
-        RdbWriter { dialect, out, checksum: Checksum::default(), database: None }
+        let header = match (dialect, dialect.version().0) {
+            (Dialect::Valkey9, version) => format!("VALKEY{version:03}"),
+            (_, version) => format!("REDIS{version:04}"),
+        };
+        RdbWriter { dialect, out: header.into(), checksum: Checksum::default(), database: None }
     }
 
     /// Adds a library of functions.

@@ -47,7 +47,7 @@ pub(crate) struct ExportFlags {
     /// The format of the file
     #[arg(long, value_enum, default_value = "json")]
     format: Format,
-    /// With --format rdb, the oldest Redis that must be able to load the file [default: 7.0]
+    /// With --format rdb, the oldest release that must load the file [default: 7.0]
     #[arg(long, value_enum, value_name = "VERSION")]
     pub(super) redis_version: Option<RedisVersion>,
     /// Read the keys from this backup or snapshot instead of a server
@@ -59,7 +59,7 @@ pub(crate) struct ExportFlags {
     /// Omit expires_at_ms, for programs that reject this field
     #[arg(long)]
     pub(super) no_expiry: bool,
-    /// With --format rdb or --to, leave out the arrays that a Redis before 8.8 cannot store
+    /// With --format rdb or --to, leave out the types that the destination cannot store
     #[arg(long, conflicts_with = "finish")]
     pub(crate) skip_unsupported: bool,
     /// The file to write, which must not exist; - for standard output

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_collections::Kind;
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb::{Dialect, Loss};
 use kvorum_formats::{Name, RdbWriter};
@@ -14,55 +15,67 @@ use crate::output::{counted, warn};
 /// The file is written in parts of this size.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// The oldest release of Redis that must be able to load an export.
+/// The oldest release of Redis or Valkey that must be able to load an export.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
 pub(crate) enum RedisVersion {
-    /// Valkey loads it too. Hash fields lose their TTLs
+    /// Valkey loads it too. Hash fields lose their TTLs, and JSON documents need a module
     #[default]
     #[value(name = "7.0")]
     Redis7_0,
-    /// Keeps the TTLs of hash fields, and JSON and Bloom filters, which need their modules
+    /// Keeps the TTLs of hash fields, and Bloom filters, which need a module. Valkey refuses it
     #[value(name = "7.4")]
     Redis7_4,
     /// Also keeps arrays, and encodes streams as this release does
     #[value(name = "8.8")]
     Redis8_8,
+    /// Like 7.0, but keeps JSON documents even with --skip-unsupported
+    #[value(name = "valkey-8")]
+    Valkey8,
+    /// Also keeps the TTLs of hash fields, and encodes streams as this release does
+    #[value(name = "valkey-9")]
+    Valkey9,
 }
 
 impl From<RedisVersion> for Dialect {
     fn from(version: RedisVersion) -> Dialect {
         match version {
-            RedisVersion::Redis7_0 => Dialect::Redis7_0,
+            RedisVersion::Redis7_0 | RedisVersion::Valkey8 => Dialect::Redis7_0,
             RedisVersion::Redis7_4 => Dialect::Redis7_4,
             RedisVersion::Redis8_8 => Dialect::Redis8_8,
+            RedisVersion::Valkey9 => Dialect::Valkey9,
         }
     }
 }
 
 pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
-    let dialect = flags.redis_version.unwrap_or_default().into();
-    let mut writer = RdbWriter::new(dialect);
+    use RedisVersion::{Redis7_0, Redis7_4, Redis8_8};
+    let version = flags.redis_version.unwrap_or_default();
+    let mut writer = RdbWriter::new(version.into());
     // For each kind of loss, the number of keys and the name of the first.
-    let (mut losses, mut keys) = (BTreeMap::new(), 0);
+    let (mut losses, mut keys, mut has_documents) = (BTreeMap::new(), 0, false);
     let indexes = each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => writer.function(code),
             Exported::Key { database, name, expires_at, value, .. } => {
-                // A Redis without the module would refuse the whole file.
-                let is_opaque = matches!(value, Value::Collection(it) if it.kind().is_opaque());
-                let loss = match is_opaque && dialect == Dialect::Redis7_0 {
-                    true => Some(Loss::Modules),
-                    false => writer.key(database, name, expires_at, value),
+                let kind = if let Value::Collection(it) = value { Some(it.kind()) } else { None };
+                // A server without the module refuses the whole file.
+                let loss = match (kind, version) {
+                    (Some(Kind::Json), Redis7_0) if flags.skip_unsupported => Some(Loss::Documents),
+                    (Some(Kind::Bloom), _) if !matches!(version, Redis7_4 | Redis8_8) => {
+                        Some(Loss::Filters)
+                    }
+                    _ => writer.key(database, name, expires_at, value),
                 };
-                let is_omitted = matches!(loss, Some(Loss::Arrays | Loss::Modules));
+                let is_omitted =
+                    matches!(loss, Some(Loss::Arrays | Loss::Documents | Loss::Filters));
                 if is_omitted && !flags.skip_unsupported {
-                    let (cause, version) = match is_opaque {
-                        true => ("has a module type, which needs Redis Stack or Redis 8", "7.4"),
-                        false => ("is an array, which needs Redis 8.8", "8.8"),
+                    let (cause, version) = match loss {
+                        Some(Loss::Arrays) => ("an array, which needs Redis 8.8", "8.8"),
+                        _ => ("a Bloom filter, which needs Redis Stack or Redis 8", "7.4"),
                     };
                     let what = format!(
-                        "key {} of database {database} {cause}; use --redis-version {version}, or \
-                         --skip-unsupported to export the rest",
+                        "key {} of database {database} is {cause}; use --redis-version {version}, \
+                         or --skip-unsupported to export the rest",
                         Name(name)
                     );
                     return Err(Error::Command(what.into()));
@@ -71,6 +84,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
                     losses.entry(loss).or_insert_with(|| (0, name.to_vec())).0 += 1;
                 }
                 keys += u64::from(!is_omitted);
+                has_documents |= kind == Some(Kind::Json) && !is_omitted;
             }
         }
         if writer.buffered() >= WRITE_BYTES {
@@ -81,11 +95,22 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
     if !indexes.is_empty() {
         warn(OMITS_INDEXES);
     }
+    if has_documents && matches!(version, Redis7_0) {
+        warn(
+            "the file has JSON documents, so only a server with a JSON module loads it; \
+              --skip-unsupported leaves them out",
+        );
+    }
     for (loss, (count, name)) in losses {
-        let keys = counted(count, "key", "keys");
-        let version = if matches!(loss, Loss::FieldTtls | Loss::Modules) { "7.4" } else { "8.8" };
-        let name = Name(&name);
-        warn(format_args!("{keys}, such as {name}: {loss}; see --redis-version {version}"));
+        let (keys, name) = (counted(count, "key", "keys"), Name(&name));
+        let versions = match loss {
+            Loss::FieldTtls => "7.4 or valkey-9",
+            Loss::Documents => "7.4 or valkey-8",
+            Loss::Filters => "7.4",
+            Loss::DisputedLength => "8.8 or valkey-9",
+            Loss::Arrays | Loss::Flags => "8.8",
+        };
+        warn(format_args!("{keys}, such as {name}: {loss}; see --redis-version {versions}"));
     }
     output.write(&writer.finish(), keys)
 }

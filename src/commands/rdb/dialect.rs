@@ -1,4 +1,4 @@
-//! The releases of Redis for which a value can be encoded, and what the older ones lack.
+//! The releases of Redis and Valkey for which a value can be encoded, and what the older ones lack.
 
 use std::fmt;
 
@@ -11,6 +11,9 @@ pub enum Dialect {
     Redis7_0,
     /// Redis 7.4, which adds the TTLs of hash fields.
     Redis7_4,
+    /// Valkey 9, which has its own format for them, and the listpacks of Redis 8.8. No release of
+    /// Redis reads it, and it cannot read the format of Redis 7.4.
+    Valkey9,
     /// Redis 8.8, which can represent every value.
     Redis8_8,
 }
@@ -22,6 +25,7 @@ impl Dialect {
         match self {
             Dialect::Redis7_0 => Version::REDIS_7_0,
             Dialect::Redis7_4 => Version::REDIS_7_4,
+            Dialect::Valkey9 => Version::VALKEY_9,
             Dialect::Redis8_8 => Version::REDIS_8_8,
         }
     }
@@ -38,18 +42,19 @@ pub enum Loss {
     Arrays,
     /// A string is written without its Memcached or Consul flags.
     Flags,
-    /// A JSON document or a Bloom filter is left out.
-    Modules,
+    /// A JSON document is left out.
+    Documents,
+    /// A Bloom filter is left out.
+    Filters,
 }
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Loss::FieldTtls => "hash fields lose their TTLs, which need Redis 7.4",
+            Loss::FieldTtls => "hash fields lose their TTLs, which need Redis 7.4 or Valkey 9",
             Loss::Arrays => "arrays are left out, because they need Redis 8.8",
-            Loss::Modules => {
-                "JSON documents and Bloom filters are left out, because they need modules"
-            }
+            Loss::Documents => "JSON documents are left out, because they need a module",
+            Loss::Filters => "Bloom filters are left out, because they need the module of Redis",
             Loss::Flags => {
                 "Memcached items and Consul keys lose their flags, which Redis cannot store"
             }

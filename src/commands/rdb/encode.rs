@@ -42,7 +42,12 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
     if writer.dialect < Dialect::Redis7_4 && earliest.take().is_some() {
         writer.loss = Some(Loss::FieldTtls);
     }
+    let has_valkey_ttls = writer.dialect == Dialect::Valkey9 && earliest.take().is_some();
     let type_byte = match collection.kind() {
+        Kind::Hash if has_valkey_ttls => {
+            writer.require(Version::VALKEY_9);
+            types::VALKEY_HASH_WITH_TTLS
+        }
         Kind::Hash if earliest.is_some() => types::HASH_WITH_TTLS,
         Kind::Hash => types::HASH,
         Kind::Set => types::SET,
@@ -66,7 +71,11 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
                 writer.length(field.deadline.map_or(0, |deadline| deadline - earliest + 1));
             }
             writer.string(field.name)?;
-            writer.string(field.value)
+            writer.string(field.value)?;
+            if has_valkey_ttls {
+                writer.raw(&field.deadline.map_or(-1, u64::cast_signed).to_le_bytes())?;
+            }
+            Ok(())
         }
         Element::Scored(member, score) => {
             writer.string(member)?;

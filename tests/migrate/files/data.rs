@@ -92,9 +92,39 @@ pub fn expiry(ms: u64) -> Vec<u8> {
     [&[252][..], &ms.to_le_bytes()].concat()
 }
 
+/// Encodes a listpack as a string. Its entries are separated by spaces, and have under 64 bytes.
+pub fn listpack(entries: &str) -> Vec<u8> {
+    let encode = |entry: &str| match (entry.parse::<u8>(), u8::try_from(entry.len()).unwrap()) {
+        (Ok(number @ ..128), _) => vec![number, 1],
+        (_, len) => [&[0x80 | len], entry.as_bytes(), &[len + 1]].concat(),
+    };
+    let entries: Vec<_> = entries.split(' ').map(encode).collect();
+    let size = u32::try_from(entries.concat().len() + 7).unwrap().to_le_bytes();
+    let count = u16::try_from(entries.len()).unwrap().to_le_bytes();
+    string([&size[..], &count, &entries.concat(), &[255]].concat())
+}
+
+/// Encodes the id of a module's type, and one string as its data.
+pub fn module(name: &str, version: u64, data: &str) -> Vec<u8> {
+    let alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let digits = name.chars().map(|it| alphabet.find(it).unwrap() as u64);
+    let mut out = Vec::new();
+    put_length(digits.fold(0, |id, digit| id << 6 | digit) << 10 | version, &mut out);
+    [out, vec![5], string(data), vec![0]].concat()
+}
+
+/// Returns the command that Redis 8.10 propagates for `HIMPORT SET`, whose payload has no checksum.
+pub fn himport(key: &str, fields: &str, values: &str) -> Vec<u8> {
+    let values = listpack(&format!("7 {values}"));
+    let payload = [&[29, 0][..], &listpack(fields), &values, &[15, 0], &[0; 8]].concat();
+    crate::support::resp::encode(&[b"RESTORE", key.as_bytes(), b"0", &payload, b"REPLACE"])
+}
+
 /// Returns an RDB file of this version with these records.
 pub fn rdb(version: u16, records: &[&[u8]]) -> Vec<u8> {
-    let mut file = [format!("REDIS{version:04}").as_bytes(), &records.concat(), &[255]].concat();
+    let header =
+        if version < 80 { format!("REDIS{version:04}") } else { format!("VALKEY{version:03}") };
+    let mut file = [header.as_bytes(), &records.concat(), &[255]].concat();
     let mut checksum = Checksum::default();
     checksum.update(&file);
     file.extend(checksum.bytes());

@@ -70,7 +70,7 @@ fn values_over_the_limit_of_an_argument_return_from_each_kind_of_export() {
         assert!(contents(client) == expected);
     }
 
-    tool(&["export", "--format=rdb", "-"]).fails(&["has a module type", "--redis-version 7.4"]);
+    tool(&["export", "--format=rdb", "-"]).fails(&["is a Bloom filter", "--redis-version 7.4"]);
     export(&server, &["--skip-unsupported"]).warns("Bloom filters are left out");
     let plain = Source::start("redis-server", &[]);
     tool(&["export", "--to", &format!("redis://{}", plain.redis.address())]).fails(&["the module"]);

@@ -50,6 +50,7 @@ fn redis_8_data_arrives_and_returns() {
 fn valkey_9_data_arrives_and_returns() {
     let Some(valkey) = program("valkey", "valkey-server") else { return };
     there_and_back(&valkey, Release::FieldTtls, &valkey, &[]);
+    there_and_back(&valkey, Release::FieldTtls, &valkey, &["--redis-version", "valkey-9"]);
 }
 
 /// Returns a file of Redis 5 with each opcode, and with the encodings that only old servers write.

@@ -19,7 +19,6 @@ use std::str::FromStr;
 use super::{Container, END, check_end};
 use crate::rdb::cursor::Cursor;
 use crate::rdb::dialect::{Dialect, Loss};
-use crate::rdb::payload::Version;
 use crate::rdb::reader::{digits, parse};
 use crate::rdb::writer::Writer;
 use crate::rdb::{Error, Result, ensure};
@@ -116,7 +115,7 @@ pub(in crate::rdb) struct ListpackWriter {
 
 impl ListpackWriter {
     pub(in crate::rdb) fn new(dialect: Dialect) -> Self {
-        let pads = dialect < Dialect::Redis8_8;
+        let pads = dialect < Dialect::Valkey9;
         ListpackWriter { pads, entries: Vec::new(), count: 0, has_disputed_entry: false }
     }
 
@@ -169,7 +168,7 @@ impl ListpackWriter {
         } else if self.has_disputed_entry {
             // A server that expects the other back length accepts the listpack, and crashes when
             // it reads the entry. This version makes all of those reject the payload instead.
-            writer.require(Version::REDIS_8_8);
+            writer.require(writer.dialect.version());
         }
         let size = u32::try_from(self.entries.len() + 7).map_err(|_| Error::Malformed)?;
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);

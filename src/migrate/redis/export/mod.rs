@@ -82,9 +82,11 @@ impl Destination {
                 )));
             }
             has_field_ttls &= connection.has_command("HPEXPIREAT")?;
-            // This command is new in Redis 8.8. Valkey reads only the format of Redis 7.0 to 7.2.
+            // These commands are new in Redis 8.8, and in Valkey 9.
             if !connection.has_command("XNACK")? {
-                dialect = Dialect::Redis7_0;
+                let is_valkey_9 = connection.has_command("DELIFEQ")?;
+                dialect =
+                    dialect.min(if is_valkey_9 { Dialect::Valkey9 } else { Dialect::Redis7_0 });
                 missing_kinds.push(Kind::Array);
             }
             // Valkey's filters have another format, and no such command.
@@ -180,9 +182,11 @@ impl Destination {
         if self.omits(value) {
             let (loss, cause) = match kind {
                 Some(Kind::Json) => {
-                    (Loss::Modules, "a JSON document, which needs the module ReJSON")
+                    (Loss::Documents, "a JSON document, which needs the module for JSON")
                 }
-                Some(Kind::Bloom) => (Loss::Modules, "a Bloom filter, which needs the module bf"),
+                Some(Kind::Bloom) => {
+                    (Loss::Filters, "a Bloom filter, which needs the module of Redis")
+                }
                 _ => (Loss::Arrays, "an array, which needs Redis 8.8"),
             };
             if !self.skips_unsupported {
@@ -235,7 +239,10 @@ impl Destination {
     /// Returns the number of keys that were left out.
     #[must_use]
     pub fn omitted(&self) -> u64 {
-        [Loss::Arrays, Loss::Modules].iter().filter_map(|it| Some(self.losses.get(it)?.0)).sum()
+        [Loss::Arrays, Loss::Documents, Loss::Filters]
+            .iter()
+            .filter_map(|it| Some(self.losses.get(it)?.0))
+            .sum()
     }
 
     /// Waits until all keys are stored. Returns a line for each kind of data that was lost.
