@@ -10,6 +10,7 @@
 //! | `aof` | commands |
 //! | `replay` | the writes of an AOF |
 //! | `source` | the files of an `appendonlydir`, gzip, and recognizing a format |
+//! | `compressed` | the RDB files that Valkey compresses with LZ4 or Zstandard |
 //! | `tail` | the end of a file after a crash |
 //! | `writer` | writes an RDB file |
 //! | `bolt` | the pages of an etcd snapshot, which `source` also recognizes |
@@ -20,6 +21,7 @@
 
 mod aof;
 pub mod bolt;
+mod compressed;
 mod error;
 mod input;
 pub mod json;

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use flate2::bufread::MultiGzDecoder;
 
+use super::compressed::{self, Decompressor};
 use super::tail::WithoutZeros;
 use super::{Input, bolt, rdb};
 
@@ -131,14 +132,14 @@ impl Member {
                 file.seek(SeekFrom::Start(start))?;
             }
             let file = file.take(member.extent.map_or(u64::MAX, |(_, len)| len));
-            let mut input =
-                Input::new(WithoutZeros::new(Counted(file, Rc::clone(&member.on_read))));
-            let is_compressed = input.look_ahead(GZIP_MAGIC.len()).starts_with(&GZIP_MAGIC);
-            Ok(if is_compressed {
-                Input::new(WithoutZeros::new(MultiGzDecoder::new(input)))
-            } else {
-                input
-            })
+            let mut input = Input::new(Counted(file, Rc::clone(&member.on_read)));
+            if input.look_ahead(GZIP_MAGIC.len()).starts_with(&GZIP_MAGIC) {
+                input = Input::new(MultiGzDecoder::new(Input::new(WithoutZeros::new(input))));
+            }
+            if input.look_ahead(compressed::MAGIC.len()).starts_with(compressed::MAGIC) {
+                input = Input::new(Decompressor::new(input)?);
+            }
+            Ok(Input::new(WithoutZeros::new(input)))
         };
         self.peeked.take().map_or_else(|| open(self), Ok).map_err(|it| unreadable(&self.path, it))
     }
@@ -153,9 +154,12 @@ impl<R: Read> Read for Counted<R> {
 }
 
 pub(super) fn unreadable(path: &Path, error: io::Error) -> ImportError {
-    // Only the decompressor reports errors that are not the system's.
-    let remedy =
-        if error.raw_os_error().is_some() { "check the path" } else { "test it with gunzip -t" };
+    // Only the decompressors report errors that are not the system's.
+    let remedy = match error.kind() {
+        _ if error.raw_os_error().is_some() => "check the path",
+        io::ErrorKind::Unsupported => "save it again with rdbcompression yes",
+        _ => "copy or save it again",
+    };
     ImportError::new(path, format!("{error}; {remedy}"))
 }
 

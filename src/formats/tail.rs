@@ -33,8 +33,8 @@ pub(super) struct WithoutZeros<'a> {
 }
 
 impl<'a> WithoutZeros<'a> {
-    pub fn new(source: impl Read + 'a) -> Self {
-        WithoutZeros { input: Input::new(source), held: 0 }
+    pub fn new(input: Input<'a>) -> Self {
+        WithoutZeros { input, held: 0 }
     }
 }
 

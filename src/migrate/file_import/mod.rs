@@ -275,7 +275,7 @@ fn explain(error: Error, path: &Path) -> ImportError {
             format!("{error}; copy or save it again")
         }
         Error::File(error) if error.io().is_some_and(|it| it.raw_os_error().is_none()) => {
-            format!("{error}; decompress it with gunzip, and import the result")
+            format!("{error}; copy or save it again")
         }
         Error::File(error) => error.to_string(),
         Error::Target(error) => error.to_string(),

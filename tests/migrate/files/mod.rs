@@ -3,8 +3,9 @@
 mod aof;
 mod arrays;
 mod check;
+mod compressed;
 mod contents;
-mod data;
+pub mod data;
 mod dry_run;
 mod export;
 mod json;
