@@ -245,6 +245,30 @@ impl Schema {
             && self.fields.iter().zip(&former.fields).all(is_same)
     }
 
+    /// Removes the distinctions that Valkey's `FT.INFO` cannot show, so that two schemas can be
+    /// compared. Valkey reorders the fields, sorts by any of them, and splits every tag.
+    #[must_use]
+    #[expect(clippy::cast_possible_truncation, reason = "Valkey stores the score in 32 bits")]
+    pub fn reduced_to_valkey(mut self) -> Schema {
+        self.fields.sort_by(|one, other| one.name.cmp(&other.name));
+        self.prefixes.sort();
+        self.score = f64::from(self.score as f32);
+        (self.has_own_stopwords, self.skips_initial_scan) = (false, false);
+        if self.fields.iter().all(|field| field.mask() == 0) {
+            self.stopwords.clear();
+        }
+        for field in &mut self.fields {
+            field.number = 0;
+            field.flags &= !(1 << Flag::Sortable as u8 | 1 << Flag::Unnormalized as u8);
+            match &mut field.kind {
+                FieldKind::Text { ordinal, .. } => *ordinal = 0,
+                FieldKind::Tag { separator } => _ = separator.get_or_insert(b','),
+                _ => {}
+            }
+        }
+        self
+    }
+
     pub(crate) fn field(&self, name: &[u8]) -> Option<&Field> {
         self.fields.iter().find(|field| field.name == name)
     }

@@ -7,7 +7,7 @@ use kvorum_client::Value;
 
 use super::Error;
 use super::connection::{Connection, read_line};
-use super::indexes::{HIDDEN_ALIASES, HIDDEN_OPTIONS, Indexes};
+use super::indexes::Indexes;
 use super::topology::Shard;
 use crate::Notify;
 use crate::groups::Groups;
@@ -17,8 +17,9 @@ use kvorum_formats::{Input, Record, SEARCH_INDEXES};
 /// The length of a replication id, and of the mark that ends a diskless transfer.
 const ID_BYTES: usize = 40;
 
-/// Valkey sends its newest RDB format only to a replica that announces a matching version.
-const VALKEY_VERSION: &str = "9.1.0";
+/// Valkey sends the RDB format of the version that a replica announces, and fails if that format
+/// lacks the type of a key.
+const VALKEY_VERSION: &str = "9.2.0";
 
 /// A point in a replication stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,8 +101,6 @@ impl Loaded {
         skips: &dyn Fn(&dyn Display) -> bool,
     ) -> Result<Indexes, Error> {
         let Some(strings) = &self.index_strings else { return Ok(Indexes::default()) };
-        notify(HIDDEN_OPTIONS);
-        strings.is_empty().then(|| notify(HIDDEN_ALIASES));
         let candidates = strings.split(|byte| *byte == 0).filter(|it| !it.is_empty());
         let indexes = Indexes::to_import(
             &mut connect()?,
@@ -109,6 +108,7 @@ impl Loaded {
             groups,
             skips,
         )?;
+        indexes.warn(!strings.is_empty(), notify);
         indexes.is_empty().then(|| notify("none of the snapshot's search indexes is copied"));
         Ok(indexes)
     }

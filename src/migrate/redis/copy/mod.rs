@@ -13,7 +13,7 @@ use kvorum_protocol::limits::DATABASES;
 use super::connection::Connection;
 use super::export::follow::check_unfollowed;
 use super::follow::ledger;
-use super::indexes::{HIDDEN_ALIASES, HIDDEN_OPTIONS, Indexes, UNREADABLE};
+use super::indexes::{Indexes, UNREADABLE};
 use super::psync::{self, Snapshot, Sync};
 use super::switch::check_unswitched;
 use super::topology::{Nodes, Shard, Topology};
@@ -321,9 +321,8 @@ fn scan_indexes(
     if shard.has_functions {
         match Indexes::of_redis(node, &[])? {
             None => notify(&format!("{UNREADABLE}, so none is copied")),
-            Some(indexes) if indexes.is_empty() => {}
             Some(indexes) => {
-                [HIDDEN_OPTIONS, HIDDEN_ALIASES].into_iter().for_each(notify);
+                indexes.warn(false, notify);
                 return Ok(indexes);
             }
         }

@@ -1,7 +1,11 @@
 //! Reads, compares and recreates the definitions of search indexes.
 //!
-//! Redis cannot list aliases, but `FT.INFO` resolves one. Callers therefore pass *candidates*:
-//! names that may be aliases, such as the strings of the search module's record in a snapshot.
+//! Redis before 8.10 cannot list aliases, but `FT.INFO` resolves one. Callers therefore pass
+//! *candidates*: names that may be aliases, such as the strings of the search module's record in a
+//! snapshot. Valkey has no aliases, but has indexes in every database.
+
+mod info;
+mod valkey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -14,10 +18,11 @@ use kvorum_search::{Catalog, Schema};
 
 use super::connection::{Connection, elements, field, is_transient};
 use super::replay::is;
-use super::{Error, Words, quoted, words};
+use super::{Error, Words, default_if_refused, quoted, words};
 use crate::Notify;
 use crate::groups::{Groups, if_permitted};
 use crate::target::{Mode, Target};
+use info::{text, texts};
 
 pub(super) const DENIED: &str =
     "the search indexes of kvorum cannot be read without +ft._definitions";
@@ -25,16 +30,22 @@ pub(super) const UNREADABLE: &str =
     "the search indexes of Redis cannot be read without +ft._list +ft.info and ~*";
 pub(super) const HIDDEN_OPTIONS: &str =
     "search indexes are copied without PHONETIC, TEMPORARY and synonyms, which kvorum lacks";
-pub(super) const HIDDEN_ALIASES: &str =
-    "Redis cannot list the aliases of its search indexes; if it has any, add them with FT.ALIASADD";
+const HIDDEN_ALIASES: &str = "Redis cannot list the aliases of its search indexes before release \
+    8.10, or without +ft.aliaslist; if it has any, add them with FT.ALIASADD";
+pub(super) const ONLY_DATABASE_0: &str = "kvorum has search indexes only in database 0";
 
 /// The definitions of all search indexes of a server.
 #[derive(Clone, Debug, Default)]
 pub struct Indexes {
-    /// The arguments of `FT.CREATE` after each name.
+    /// The arguments of `FT.CREATE` after each name, or none if `FT.INFO` has an unknown format.
     schemas: BTreeMap<Vec<u8>, Words>,
     /// The index of each alias.
     aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The descriptions of Valkey's indexes in the other databases than 0.
+    elsewhere: Vec<String>,
+    is_of_valkey: bool,
+    /// The server has not listed the aliases of an index.
+    may_lack_aliases: bool,
 }
 
 impl Indexes {
@@ -83,6 +94,7 @@ impl Indexes {
         node: &mut Connection,
         candidates: &[Vec<u8>],
     ) -> Result<Option<Indexes>, Error> {
+        node.select(0)?;
         let mut all = Indexes::default();
         let names = match node.call(&["FT._LIST"])? {
             Value::Error(text) if is_transient(&text) => {
@@ -99,12 +111,55 @@ impl Indexes {
                 Value::Error(text) => return Err(node.refusal("FT.INFO", &text)),
                 info => info,
             };
-            let parsed = field(&info, "index_name").map(text).zip(schema_of(&info));
-            let (index, schema) = parsed.ok_or_else(|| node.unexpected("FT.INFO"))?;
-            all.aliases.extend((index != *name).then(|| (name.clone(), index.clone())));
-            all.schemas.insert(index, schema);
+            all.add(name, &info);
+        }
+        if names.is_empty() || all.is_of_valkey {
+            all.find_elsewhere(node)?;
+        } else {
+            all.list_aliases(node)?;
         }
         Ok(Some(all))
+    }
+
+    /// Adds the reply to `FT.INFO` for an index or an alias.
+    fn add(&mut self, name: &[u8], info: &Value) {
+        self.is_of_valkey = valkey::has_sent(info);
+        let schema =
+            if self.is_of_valkey { valkey::schema_of(info) } else { info::schema_of(info) };
+        let index = field(info, "index_name").map_or(name.into(), text);
+        self.aliases.extend((index != name).then(|| (name.into(), index.clone())));
+        self.schemas.insert(index, schema.unwrap_or_default());
+    }
+
+    fn list_aliases(&mut self, node: &mut Connection) -> Result<(), Error> {
+        for index in self.schemas.keys() {
+            let reply = node.call(&[&b"FT.ALIASLIST"[..], index])?;
+            self.may_lack_aliases |= matches!(reply, Value::Error(_));
+            self.aliases.extend(texts(&reply).into_iter().map(|alias| (alias, index.clone())));
+        }
+        Ok(())
+    }
+
+    /// Finds the indexes in the other databases that have keys.
+    fn find_elsewhere(&mut self, node: &mut Connection) -> Result<(), Error> {
+        for database in node.databases()?.into_iter().filter(|it| *it != 0) {
+            // A user that only receives snapshots may lack the permission.
+            if default_if_refused(node.select(database))? {
+                let names = node.try_call(&["FT._LIST"])?.as_ref().map(texts).unwrap_or_default();
+                let describe =
+                    |name: &Vec<u8>| format!("{} in database {database}", describe(name));
+                self.elsewhere.extend(names.iter().map(describe));
+            }
+        }
+        node.select(0).map(drop)
+    }
+
+    /// Reports what a copy of the indexes may miss, given whether the candidates were complete.
+    pub(super) fn warn(&self, had_all_candidates: bool, notify: Notify<'_>) {
+        if !self.is_empty() && !self.is_of_valkey {
+            notify(HIDDEN_OPTIONS);
+            (self.may_lack_aliases && !had_all_candidates).then(|| notify(HIDDEN_ALIASES));
+        }
     }
 
     /// Reads the indexes of a Redis that has some, without those that are unsupported and skipped.
@@ -130,12 +185,16 @@ impl Indexes {
         groups: &Groups,
         skips: &dyn Fn(&dyn Display) -> bool,
     ) -> Result<Indexes, Error> {
+        let skip =
+            |what: String| if skips(&what) { Ok(()) } else { Err(Error::unsupported(&what)) };
+        self.elsewhere.drain(..).try_for_each(|it| skip(format!("{it}: {ONLY_DATABASE_0}")))?;
         if self.is_empty() {
             return Ok(self);
         }
         let target = Target::connect(groups.clone())?;
         for (name, schema) in self.schemas.clone() {
             let cause = match Schema::parse(&Vec::from_iter(schema.iter().map(Vec::as_slice))) {
+                _ if schema.is_empty() => "the reply to FT.INFO has an unknown format".into(),
                 Err(error) => error.0,
                 _ if groups.map().is_some() => "a sharded store has no search".into(),
                 _ if Rules::of(target.cluster_version()).has_modules => continue,
@@ -143,11 +202,7 @@ impl Indexes {
                       later without --hold-cluster-version"
                     .into(),
             };
-            let what =
-                format!("search index {}: {}", quoted(&name), cause.trim_start_matches("ERR "));
-            if !skips(&what) {
-                return Err(Error::unsupported(&what));
-            }
+            skip(format!("{}: {}", describe(&name), cause.trim_start_matches("ERR ")))?;
             self.schemas.remove(&name);
             self.aliases.retain(|_, index| *index != name);
         }
@@ -199,8 +254,11 @@ impl Indexes {
     }
 
     fn shares(&self, other: &Indexes, name: &[u8]) -> bool {
+        let has_valkey = self.is_of_valkey || other.is_of_valkey;
         let both = self.schemas.get(name).zip(other.schemas.get(name));
-        both.is_some_and(|(own, other)| own == other || meaning(own) == meaning(other))
+        both.is_some_and(|(own, other)| {
+            own == other || meaning(own, has_valkey) == meaning(other, has_valkey)
+        })
     }
 
     /// Describes each index and alias without an equal in `other`, and whether its name is there.
@@ -209,7 +267,8 @@ impl Indexes {
         let aliases =
             self.aliases.keys().filter(|it| other.aliases.get(*it) != self.aliases.get(*it));
         indexes
-            .map(|it| (format!("search index {}", quoted(it)), other.schemas.contains_key(it)))
+            .map(|it| (describe(it), other.schemas.contains_key(it)))
+            .chain(self.elsewhere.iter().map(|it| (it.clone(), false)))
             .chain(
                 aliases.map(|it| (format!("alias {}", quoted(it)), other.aliases.contains_key(it))),
             )
@@ -238,6 +297,10 @@ impl Indexes {
     }
 }
 
+fn describe(index: &[u8]) -> String {
+    format!("search index {}", quoted(index))
+}
+
 fn portable(schema: &[Vec<u8>]) -> Words {
     let given = Vec::from_iter(schema.iter().map(Vec::as_slice));
     Schema::portable(&given).map_or_else(|_| schema.into(), |it| words(&it))
@@ -245,7 +308,7 @@ fn portable(schema: &[Vec<u8>]) -> Words {
 
 fn is_unknown_index(error: &str) -> bool {
     let error = error.to_ascii_lowercase();
-    ["unknown index", "no such index", "index not found"].iter().any(|it| error.contains(it))
+    ["unknown index", "no such index", "not found"].iter().any(|it| error.contains(it))
 }
 
 fn without_options<'a>(schema: &'a Words, options: &[&str]) -> Vec<&'a [u8]> {
@@ -256,64 +319,8 @@ fn without_options<'a>(schema: &'a Words, options: &[&str]) -> Vec<&'a [u8]> {
 }
 
 /// Returns a text that is equal for all spellings of a schema, whatever their tuning options.
-fn meaning(schema: &Words) -> String {
+fn meaning(schema: &Words, is_in_valkey: bool) -> String {
     let tuning = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
-    format!("{:?}", Schema::parse(&without_options(schema, &tuning)))
-}
-
-fn text(value: &Value) -> Vec<u8> {
-    match value {
-        Value::Integer(number) => number.to_string().into(),
-        _ => value.as_bytes().unwrap_or_default().into(),
-    }
-}
-
-fn texts(list: &Value) -> Words {
-    elements(list).iter().map(text).collect()
-}
-
-fn counted(option: &[u8], list: Words) -> Words {
-    [vec![option.into(), list.len().to_string().into()], list].concat()
-}
-
-/// Turns a reply to `FT.INFO` into the arguments of `FT.CREATE`. An unknown property becomes an
-/// option of the same name, which kvorum then refuses.
-fn schema_of(info: &Value) -> Option<Words> {
-    let mut all = texts(field(info, "index_options")?);
-    for pair in elements(field(info, "index_definition")?).chunks_exact(2) {
-        all.extend(match (&text(&pair[0])[..], &text(&pair[1])[..]) {
-            (b"key_type", kind) => words(&[b"ON", kind]),
-            (b"prefixes", _) => counted(b"PREFIX", texts(&pair[1])),
-            // A tuning option, and the defaults that older releases report.
-            (b"indexes_all", _) | (_, b"__language" | b"__score" | b"__payload") => continue,
-            (name, value) => words(&[name.strip_prefix(b"default_").unwrap_or(name), value]),
-        });
-    }
-    all.extend(
-        field(info, "stopwords_list").into_iter().flat_map(|it| counted(b"STOPWORDS", texts(it))),
-    );
-    all.push(b"SCHEMA".into());
-    for attribute in elements(field(info, "attributes")?).iter().map(texts) {
-        let [_, place, _, name, _, kind, options @ ..] = &attribute[..] else { return None };
-        all.extend(words(&[place, b"AS", name, kind]));
-        all.extend(field_options(options));
-    }
-    Some(all)
-}
-
-fn field_options(reported: &[Vec<u8>]) -> Words {
-    let mut all = match reported {
-        [name, none, flags @ ..] if is(name, "SEPARATOR") && none.is_empty() => flags.into(),
-        [name, algorithm, rest @ ..] if is(name, "algorithm") => {
-            let (pairs, flags) = rest.split_at(rest.len() / 2 * 2);
-            let pairs = pairs
-                .iter()
-                .map(|it| if is(it, "data_type") { b"TYPE".into() } else { it.clone() });
-            [counted(algorithm, pairs.collect()), flags.into()].concat()
-        }
-        _ => reported.to_vec(),
-    };
-    // Redis accepts these only after the other options.
-    all.sort_by_key(|word| ["SORTABLE", "UNF", "NOINDEX"].iter().any(|it| is(word, it)));
-    all
+    let parsed = Schema::parse(&without_options(schema, &tuning));
+    format!("{:?}", if is_in_valkey { parsed.map(Schema::reduced_to_valkey) } else { parsed })
 }
