@@ -132,11 +132,17 @@ impl fmt::Display for FileError {
                 write!(f, " in database {database}")?;
             }
         }
-        match &self.problem {
-            Problem::Io(error) => write!(f, ": cannot read the input: {error}"),
-            Problem::Truncated(end) => write!(f, ": the input is truncated after {end} bytes"),
-            Problem::Damaged(how) => write!(f, ": the input is damaged ({how})"),
-            Problem::Unsupported(what) | Problem::Unreadable(what) => write!(f, ": {what}"),
+        write!(f, ": {}", self.problem)
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Problem::Io(error) => write!(f, "cannot read the input: {error}"),
+            Problem::Truncated(end) => write!(f, "the input is truncated after {end} bytes"),
+            Problem::Damaged(how) => write!(f, "the input is damaged ({how})"),
+            Problem::Unsupported(what) | Problem::Unreadable(what) => f.write_str(what),
         }
     }
 }

@@ -1,25 +1,29 @@
 //! Turns a write of an AOF into commands that kvorum accepts, and that each fit in a request.
 //! In a sharded store, it also assigns them to the groups.
 
-use kvorum_commands::{CommandNumber, Observed, rdb};
+use kvorum_commands::Observed;
 use kvorum_protocol::Limits;
-use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::Args;
 
 use crate::groups::Groups;
-use crate::redis::replay::translate;
-use crate::target::{Add, Error, REQUEST_OVERHEAD_BYTES, commands_of};
-use crate::unix_time_ms;
-use kvorum_formats::{Problem, RdbReader, Write};
+use crate::redis::replay::{is, translate};
+use crate::redis::restore::Restore;
+use crate::redis::unsupported::Screen;
+use crate::target::{Add, Error, REQUEST_OVERHEAD_BYTES};
+use kvorum_formats::{Problem, Write};
 
 /// Receives a command and its database.
 pub(super) type AddTo<'a> = &'a mut dyn FnMut(u8, &[&[u8]]);
 
 /// Like [`convert_plain`], but also handles the commands of a slot migration.
-pub(super) fn convert(write: &Write<'_>, limits: Limits, add: AddTo<'_>) -> Result<(), Error> {
+pub(super) fn convert(
+    write: &Write<'_>,
+    limits: Limits,
+    screen: &mut Screen,
+    add: AddTo<'_>,
+) -> Result<(), Error> {
     let database = write.checked_database()?;
-    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     let mut trim = |bounds: &[&[u8]]| {
         let words = [&[&b"IMPORT"[..], b"FLUSHSLOTS"], bounds].concat();
         (0..DATABASES).for_each(|database| add(database, &words));
@@ -31,20 +35,7 @@ pub(super) fn convert(write: &Write<'_>, limits: Limits, add: AddTo<'_>) -> Resu
         }
         [name, verb, ..]
             if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
-        // Redis writes zeros for no checksum.
-        [
-            name,
-            key,
-            ttl,
-            &[ref content @ .., low, high, 0, 0, 0, 0, 0, 0, 0, 0],
-            ref options @ ..,
-        ] if is(name, "RESTORE") || is(name, "RESTORE-ASKING") => {
-            let payload =
-                rdb::seal(content.to_vec(), rdb::Version(u16::from_le_bytes([low, high])));
-            let words = &[&[name, key, ttl, &payload], options].concat();
-            convert_plain(&Write { words, ..*write }, limits, &mut |words| add(database, words))?;
-        }
-        _ => convert_plain(write, limits, &mut |words| add(database, words))?,
+        _ => convert_plain(write, limits, screen, &mut |words| add(database, words))?,
     }
     Ok(())
 }
@@ -54,41 +45,33 @@ pub(super) fn convert(write: &Write<'_>, limits: Limits, add: AddTo<'_>) -> Resu
 /// # Errors
 /// kvorum lacks the command, or it is too large. Nothing was added, unless the error is in a large
 /// `RESTORE` payload.
-fn convert_plain(write: &Write<'_>, limits: Limits, add: Add<'_>) -> Result<(), Error> {
+fn convert_plain(
+    write: &Write<'_>,
+    limits: Limits,
+    screen: &mut Screen,
+    add: Add<'_>,
+) -> Result<(), Error> {
     let unsupported = |what: String| Error::File(write.error(Problem::Unsupported(what)));
     let bytes_max = limits.request_bytes_max() - REQUEST_OVERHEAD_BYTES;
     let key_bytes = write.words.get(1).map_or(0, |key| key.len());
     let value_bytes_max = limits.value_bytes_max.min(bytes_max.saturating_sub(key_bytes + 256));
-    let is = |name: &str| write.words[0].eq_ignore_ascii_case(name.as_bytes());
-    match *write.words {
-        [_, key, value, ref options @ ..]
-            if value.len() > value_bytes_max && (is("SET") || is("APPEND")) =>
-        {
-            let mut chunks = value.chunks(value_bytes_max.max(1));
-            add(&[&[write.words[0], key, chunks.next().unwrap_or_default()], options].concat());
-            chunks.for_each(|chunk| add(&[b"APPEND", key, chunk]));
-            return Ok(());
-        }
-        [_, key, ttl, payload, ref options @ ..]
-            if payload.len() > value_bytes_max && (is("RESTORE") || is("RESTORE-ASKING")) =>
-        {
-            let is_absolute = options.iter().any(|it| it.eq_ignore_ascii_case(b"ABSTTL"));
-            let ttl = str::from_utf8(ttl).ok().and_then(|ttl| ttl.parse::<u64>().ok());
-            let since = if is_absolute { 0 } else { unix_time_ms() };
-            let expires_at = ttl.filter(|ttl| *ttl > 0).map(|ttl| ttl.saturating_add(since));
-            let place = (write.checked_database()?, key, expires_at);
-            let read = RdbReader::read_payload(place, payload, limits, |key| {
-                commands_of(key, limits, add).map(drop)
-            });
-            return read.map_err(|error| match error {
-                Error::File(error) if error.is_truncated() => {
-                    write.error(Problem::Damaged("a short DUMP payload")).into()
-                }
-                Error::File(error) => write.error(error.problem).into(),
-                error => error,
-            });
-        }
-        _ => {}
+    if let [name, key, value, ref options @ ..] = *write.words
+        && value.len() > value_bytes_max
+        && (is(name, "SET") || is(name, "APPEND"))
+    {
+        let mut chunks = value.chunks(value_bytes_max.max(1));
+        add(&[&[name, key, chunks.next().unwrap_or_default()], options].concat());
+        chunks.for_each(|chunk| add(&[b"APPEND", key, chunk]));
+        return Ok(());
+    }
+    if let Some(restore) = Restore::of(write.words)
+        && (restore.payload.len() > value_bytes_max || restore.is_newer())
+    {
+        let added = restore.commands(write.checked_database()?, limits, add);
+        return added.map_err(|error| match error {
+            Error::File(error) => write.error(error.problem).into(),
+            error => error,
+        });
     }
     let longest = write.words[1..].iter().map(|word| word.len()).max().unwrap_or(0);
     if longest > limits.value_bytes_max.max(limits.key_bytes_max) {
@@ -97,24 +80,14 @@ fn convert_plain(write: &Write<'_>, limits: Limits, add: Add<'_>) -> Result<(), 
             limits.value_bytes_max
         )));
     }
-    let mut is_known = true;
+    let mut checked = Ok(());
     let translated = translate(write.words, bytes_max, &mut |words| {
-        is_known &= exists(words[0]);
-        if is_known {
-            add(words);
+        if checked.is_ok() {
+            checked = screen.check(words).map(|()| add(words));
         }
     });
-    if !is_known {
-        let name = write.words[0][..write.words[0].len().min(64)].to_ascii_uppercase();
-        return Err(unsupported(format!("kvorum has no command {}", name.escape_ascii())));
-    }
+    checked.map_err(unsupported)?;
     translated.map_err(|what| write.error(Problem::Unreadable(what)).into())
-}
-
-fn exists(name: &[u8]) -> bool {
-    let mut call = Vec::with_capacity(64);
-    Call::encode(0, [name].into_iter(), &mut call);
-    CommandNumber::of_call(Call::written(&call)) != CommandNumber::default()
 }
 
 /// Receives a command and the position of its group.

@@ -6,6 +6,7 @@ use super::Options;
 use super::commands::{convert, route};
 use super::loader::Loader;
 use crate::groups::Groups;
+use crate::redis::unsupported::Screen;
 use crate::target::{Checker, Error};
 use crate::unix_time_ms;
 use kvorum_formats::{
@@ -69,6 +70,7 @@ pub(super) struct Pass<'t> {
     groups: Option<Groups>,
     options: Options,
     limits: Limits,
+    screen: Screen,
     now: u64,
 }
 
@@ -93,6 +95,7 @@ impl<'t> Pass<'t> {
             groups,
             options,
             limits,
+            screen: Screen::default(),
             now,
         }
     }
@@ -128,6 +131,7 @@ impl<'t> Pass<'t> {
             let result = self.record(record, notify);
             self.tolerate(result, notify)?;
         }
+        self.screen.has_valkey_filters |= reader.has_valkey_filters();
         Ok(())
     }
 
@@ -190,7 +194,7 @@ impl<'t> Pass<'t> {
     fn write(&mut self, write: &Write<'_>) -> Result<(), Error> {
         if self.checker.is_enabled() {
             let mut result = Ok(());
-            convert(write, self.limits, &mut |database, words| {
+            convert(write, self.limits, &mut self.screen, &mut |database, words| {
                 if result.is_ok() {
                     result = self.checker.rehearse(database, words);
                 }
@@ -201,7 +205,7 @@ impl<'t> Pass<'t> {
             loader.begin(true)?;
         }
         let (mut stored, mut routed) = (Ok(()), Ok(()));
-        let converted = convert(write, self.limits, &mut |database, words| {
+        let converted = convert(write, self.limits, &mut self.screen, &mut |database, words| {
             if stored.is_ok() {
                 stored = self.checker.require(words).map_err(Error::from);
             }

@@ -14,8 +14,10 @@ mod follow;
 mod indexes;
 mod psync;
 pub mod replay;
+pub(crate) mod restore;
 mod switch;
 mod topology;
+pub(crate) mod unsupported;
 mod verify;
 
 use std::fmt;
@@ -116,12 +118,15 @@ impl From<TargetError> for Error {
     }
 }
 
+/// Valkey also closes it if the snapshot has a type that is newer than the replica.
+const CLOSED: &str = "the connection closed; if this repeats, see the source's log";
+
 impl From<target::Error> for Error {
     fn from(error: target::Error) -> Error {
         match error {
             target::Error::Target(error) => error.into(),
             target::Error::File(error) if error.is_truncated() || error.io().is_some() => {
-                let cause = error.io().map_or("the connection closed".into(), |io| io.to_string());
+                let cause = error.io().map_or(CLOSED.into(), |io| io.to_string());
                 Error::transient(format!("the transfer of the source's snapshot failed: {cause}"))
             }
             target::Error::File(ref cause) if cause.is_unsupported() => Error::unsupported(&error),

@@ -1,7 +1,7 @@
 //! Translates the commands that Redis propagates, to a replica or an AOF, into commands for kvorum.
 //!
-//! Most are ordinary commands already. An unknown one passes unchanged and fails on the target, so
-//! nothing that changes data is skipped.
+//! Most are ordinary commands already. An unknown one passes unchanged, so that the caller reports
+//! it.
 
 use super::quoted;
 
@@ -16,7 +16,8 @@ const SENTINEL_CHANNEL: &[u8] = b"__sentinel__:hello";
 /// with which a stream detects a repeated `XADD`.
 const IGNORED: [&str; 5] = ["PING", "REPLCONF", "PFDEBUG", "XCFGSET", "XIDMPRECORD"];
 
-const DEFINITIONS: [&str; 7] = [
+/// The commands with which Redis, and then Valkey, propagate a change of a search index.
+const DEFINITIONS: [&str; 10] = [
     "FT._CREATEIFNX",
     "FT._ALTERIFNX",
     "FT._DROPINDEXIFX",
@@ -24,6 +25,9 @@ const DEFINITIONS: [&str; 7] = [
     "FT._ALIASADDIFNX",
     "FT._ALIASDELIFX",
     "FT.ALIASUPDATE",
+    "FT.CREATE",
+    "FT.DROPINDEX",
+    "FT.INTERNAL_UPDATE",
 ];
 
 /// Commands that end in a list of independent elements: the name, the number of words before the
@@ -51,7 +55,7 @@ const VARIADIC: [(&str, usize, usize); 20] = [
     ("ZREM", 2, 1),
 ];
 
-pub(super) fn is(word: &[u8], name: &str) -> bool {
+pub(crate) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
@@ -99,6 +103,20 @@ pub fn translate(
         [name, key, item] if is(name, "BF.ADD") => split(&[b"BF.MADD", key, item], bytes_max, emit),
         [name, ..] if is(name, "XADD") || is(name, "XTRIM") => {
             plain_stream_write(words).map_or(Ok(()), |words| split(&words, bytes_max, emit))
+        }
+        // The index may be in the snapshot of an AOF, from which none is imported.
+        [name, index] if is(name, "FT.DROPINDEX") => {
+            split(&[b"FT._DROPINDEXIFX", index], bytes_max, emit)
+        }
+        [name, key, database, option] if is(name, "MOVE") && is(option, "REPLACE") => {
+            split(&[b"COPY", key, key, b"DB", database, option], bytes_max, emit)?;
+            split(&[b"DEL", key], bytes_max, emit)
+        }
+        // Valkey keeps the condition, which has held.
+        [name, key, ref options @ ..] if is(name, "INCREX") => {
+            let mut words = vec![name, key];
+            words.extend(options.iter().filter(|it| !is(it, "NX") && !is(it, "XX")));
+            split(&words, bytes_max, emit)
         }
         [name, ..] if deletes_documents(words) => Err(format!(
             "{} does not name the keys that it has deleted; import a later snapshot",
@@ -208,6 +226,7 @@ mod tests {
             ("XADD s IDMP p * MAXLEN 5 1-1 IDMP *", "XADD s MAXLEN 5 1-1 IDMP *"),
             ("XADD s MAXLEN 5 IDMPAUTO p * f v", ""),
             ("JSON.SET k $ 1", "JSON.SET k $ 1"),
+            ("INCREX XX xx BYINT 2", "INCREX XX BYINT 2"),
         ] {
             assert_eq!(translated(command, 1000).unwrap(), expected);
         }

@@ -11,6 +11,7 @@ mod export;
 mod json;
 mod large;
 mod modules;
+mod newer;
 mod rdb;
 mod scan;
 

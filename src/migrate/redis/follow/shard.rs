@@ -16,6 +16,7 @@ use crate::redis::Error;
 use crate::redis::connection::{Connection, SILENCE_MAX};
 use crate::redis::psync::{self, Offset, Sync};
 use crate::redis::topology::Shard;
+use crate::redis::unsupported::Screen;
 use crate::target::Target;
 use kvorum_formats::Input;
 
@@ -124,8 +125,10 @@ impl<'a> Replica<'a> {
     /// Follows the shard over one connection.
     fn attempt(&mut self) -> End {
         let Context { source, halt, options, .. } = self.context;
-        let resume = self.ledger.offset();
+        let (resume, mut screen) = (self.ledger.offset(), Screen::default());
         let attached = source.connect(&self.shard.address, halt).and_then(|mut connection| {
+            // Only the module of Valkey has this command.
+            screen.has_valkey_filters = connection.has_command("BF.LOAD")?;
             psync::attach(&mut connection, resume.as_ref()).map(|sync| (connection, sync))
         });
         let (connection, offset, is_full) = match attached {
@@ -157,7 +160,7 @@ impl<'a> Replica<'a> {
                 spool.close(error.to_string());
                 error
             });
-            let (Ok(error) | Err(error)) = self.apply(&spool, offset, resync);
+            let (Ok(error) | Err(error)) = self.apply(&spool, offset, resync, screen);
             spool.close(error.to_string());
             let received = receiver.join().expect("the receiver does not panic");
             End::Failed(if received.is_transient { error } else { received })
@@ -189,6 +192,7 @@ impl<'a> Replica<'a> {
         spool: &Spool,
         mut offset: Offset,
         resync: Option<Resync>,
+        screen: Screen,
     ) -> Result<Error, Error> {
         let connect = || Ok(Target::connect(Groups::one(self.context.client))?);
         let mut target = self.ledger.retry(connect)?;
@@ -211,6 +215,7 @@ impl<'a> Replica<'a> {
             &mut target,
             self.progress,
             offset,
+            screen,
         );
         Ok(applier.run(stream))
     }

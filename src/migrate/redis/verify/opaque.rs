@@ -42,8 +42,12 @@ fn is_same<'a>(theirs: Bloom<'a>, ours: Bloom<'a>) -> bool {
 
 /// Returns the path of the first difference. Redis reorders the members when it deletes one.
 fn difference(theirs: Json<'_>, ours: Json<'_>) -> Option<String> {
-    if let (Some(Number::Float(one)), Some(Number::Float(other))) = (theirs.number(), ours.number())
-    {
+    // Valkey prints a computed float without its fraction if that is zero.
+    let float = |number| match number {
+        Number::Float(float) => float,
+        Number::Integer(integer) => integer as f64,
+    };
+    if let (Some(one), Some(Number::Float(other))) = (theirs.number().map(float), ours.number()) {
         // One side may have all digits of a float that Redis keeps in a short type.
         let is_short = |exact: f64, short: f64| {
             let all = [Precision::Bf16, Precision::F16, Precision::F32];

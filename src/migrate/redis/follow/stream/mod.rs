@@ -9,6 +9,8 @@
 
 mod ttls;
 
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::Read;
 use std::sync::Arc;
 
@@ -23,13 +25,14 @@ use super::ledger::{Ledger, State};
 use super::shard::Progress;
 use crate::groups::Groups;
 use crate::redis::copy::{check_database, skipper};
-use crate::redis::indexes::{HIDDEN_OPTIONS, Indexes};
+use crate::redis::indexes::{HIDDEN_OPTIONS, Indexes, ONLY_DATABASE_0};
 use crate::redis::psync::Offset;
 use crate::redis::replay::{call_bytes, defines_index, is, translate};
+use crate::redis::restore::Restore;
 use crate::redis::topology::{Shard, Slots};
-use crate::redis::{Endpoint, Error};
-use crate::target::Target;
-use crate::unix_time_ms;
+use crate::redis::unsupported::Screen;
+use crate::redis::{Endpoint, Error, quoted};
+use crate::target::{self, Target};
 use ttls::Ttls;
 
 /// The most bytes of the stream that are read for one batch.
@@ -37,6 +40,9 @@ const CHUNK_BYTES: usize = 512 << 10;
 
 /// Commands that a source propagates without a client's write: expiry, eviction and messages.
 const BACKGROUND: [&str; 5] = ["DEL", "UNLINK", "HDEL", "PUBLISH", "SPUBLISH"];
+
+/// The most causes of skipped commands that are remembered, so that each is reported once.
+const SKIPPED_MAX: usize = 1024;
 
 /// The commands that are not committed yet, as encoded calls.
 #[derive(Default)]
@@ -58,6 +64,9 @@ pub(super) struct Applier<'a, 'c> {
     batch: Batch,
     args: Args,
     ttls: Ttls<'a>,
+    screen: Screen,
+    /// The causes for which commands were skipped.
+    skipped: BTreeSet<String>,
     /// The search indexes that the target has after the batch.
     indexes: Indexes,
     /// The point before the command that is being processed.
@@ -76,11 +85,14 @@ impl<'a, 'c> Applier<'a, 'c> {
         target: &'a mut Target,
         progress: &'a Progress,
         offset: Offset,
+        screen: Screen,
     ) -> Applier<'a, 'c> {
         let source = Endpoint { address: shard.address.clone(), ..context.source.clone() };
         Applier {
             ttls: Ttls::new(source, Arc::clone(&context.halt), context.notify),
             context,
+            screen,
+            skipped: BTreeSet::new(),
             indexes: Indexes::default(),
             shard,
             ledger,
@@ -177,6 +189,9 @@ impl<'a, 'c> Applier<'a, 'c> {
                 self.offset.database = integer(number).unwrap_or(u32::MAX);
             }
             [name, ..] if is(name, "FUNCTION") && !self.shard.has_functions => {}
+            [name, ..] if is(name, "FT.CREATE") && self.offset.database != 0 => {
+                self.skip(words, &ONLY_DATABASE_0)?;
+            }
             [_, name, ref rest @ ..] if defines_index(words) => {
                 if rest.iter().any(|it| is(it, "PHONETIC") || is(it, "TEMPORARY")) {
                     (self.context.notify)(HIDDEN_OPTIONS);
@@ -194,24 +209,42 @@ impl<'a, 'c> Applier<'a, 'c> {
             // Valkey replicates the state of a slot migration.
             [name, verb, ..]
                 if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
-            [name, key, ttl, payload, ref options @ ..]
-                if (is(name, "RESTORE") || is(name, "RESTORE-ASKING"))
-                    && payload.len()
-                        > self.target.limits().value_bytes_max.min(self.bytes_max / 2) =>
-            {
-                self.restore(key, ttl, payload, options)?;
-            }
-            _ => {
-                let mut pushed = Ok(());
-                translate(words, self.bytes_max, &mut |words| {
-                    if pushed.is_ok() {
-                        pushed = self.database().and_then(|database| self.push(database, words));
-                    }
-                })
-                .map_err(|reason| Error::fatal(format!("the source's command {reason}")))?;
-                pushed?;
-            }
+            _ => match Restore::of(words) {
+                Some(restore) if self.is_large(&restore) || restore.is_newer() => {
+                    self.restore(words, &restore)?;
+                }
+                _ => self.replay(words)?,
+            },
         }
+        Ok(())
+    }
+
+    fn replay(&mut self, command: &[&[u8]]) -> Result<(), Error> {
+        let mut pushed = Ok(());
+        translate(command, self.bytes_max, &mut |words| {
+            if pushed.is_ok() {
+                pushed = match self.screen.check(words) {
+                    Ok(()) => self.database().and_then(|database| self.push(database, words)),
+                    Err(cause) => self.skip(command, &cause),
+                };
+            }
+        })
+        .map_err(|reason| Error::fatal(format!("the source's command {reason}")))?;
+        pushed
+    }
+
+    /// Leaves out a command that kvorum cannot apply, or fails unless the user has asked for that.
+    fn skip(&mut self, words: &[&[u8]], cause: &dyn Display) -> Result<(), Error> {
+        let cause = cause.to_string();
+        if self.skipped.contains(&cause) {
+            return Ok(());
+        }
+        let command = Vec::from_iter(words.iter().take(2).map(|it| quoted(it))).join(" ");
+        let what = format!("the source's command {command}, and any like it: {cause}");
+        if !skipper(self.context.options, self.context.notify)(&what) {
+            return Err(Error::unsupported(&what));
+        }
+        self.skipped.extend((self.skipped.len() < SKIPPED_MAX).then_some(cause));
         Ok(())
     }
 
@@ -261,24 +294,41 @@ impl<'a, 'c> Applier<'a, 'c> {
         self.flush(&named.intersection(&self.shard.slots), 0..DATABASES)
     }
 
-    /// Stores a value that is too large for one request in parts.
-    fn restore(
-        &mut self,
-        key: &[u8],
-        ttl: &[u8],
-        payload: &[u8],
-        options: &[&[u8]],
-    ) -> Result<(), Error> {
+    /// Whether a value needs requests of its own.
+    fn is_large(&self, restore: &Restore<'_>) -> bool {
+        restore.payload.len() > self.target.limits().value_bytes_max.min(self.bytes_max / 2)
+    }
+
+    /// Stores a value whose payload is too large or too new for the target's `RESTORE`.
+    fn restore(&mut self, words: &[&[u8]], restore: &Restore<'_>) -> Result<(), Error> {
+        let &Restore { key, expires_at, payload } = restore;
         if !self.shard.slots.has_key(key) {
             return Ok(());
         }
-        let start = if options.iter().any(|it| is(it, "ABSTTL")) { 0 } else { unix_time_ms() };
-        let ttl = integer::<u64>(ttl).filter(|ttl| *ttl > 0);
-        self.commit_all()?;
-        self.progress.count_command(true);
-        self.ledger.guard(self.target)?;
-        self.target.restore(self.database()?, key, ttl.map(|ttl| ttl + start), payload)?;
-        Ok(self.target.flush()?)
+        let (database, mut pushed) = (self.database()?, Ok(()));
+        let stored = if self.is_large(restore) {
+            self.commit_all()?;
+            self.progress.count_command(true);
+            self.ledger.guard(self.target)?;
+            let stored = self.target.restore(database, key, expires_at, payload);
+            self.target.flush()?;
+            stored
+        } else {
+            restore.commands(database, self.target.limits(), &mut |words| {
+                if pushed.is_ok() {
+                    pushed = self.push(database, words);
+                }
+            })
+        };
+        pushed?;
+        match stored {
+            Err(target::Error::File(error)) if error.is_unsupported() => {
+                self.skip(words, &error.problem)?;
+                // The source has replaced any former value.
+                self.push(database, &[b"DEL", key])
+            }
+            stored => Ok(stored?),
+        }
     }
 
     /// Adds a command to the batch, unless its key belongs to another shard.
