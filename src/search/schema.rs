@@ -253,7 +253,7 @@ impl Schema {
         self.fields.sort_by(|one, other| one.name.cmp(&other.name));
         self.prefixes.sort();
         self.score = f64::from(self.score as f32);
-        (self.has_own_stopwords, self.skips_initial_scan) = (false, false);
+        self.has_own_stopwords = false;
         if self.fields.iter().all(|field| field.mask() == 0) {
             self.stopwords.clear();
         }

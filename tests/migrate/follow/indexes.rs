@@ -60,6 +60,7 @@ fn indexes_are_scanned_verified_and_exported() {
     run(target, "FLUSHALL; FT.CREATE h SCHEMA o TAG");
     cli(source, &format!("export --to redis://{target}")).expect(1, "not empty");
     cli(source, &format!("export --to redis://{target} --overwrite")).expect(0, "");
+    cli(source, &format!("verify --against redis://{target}")).expect(0, "no differences");
     assert_eq!(run(target, SEARCH), "*1 :1");
     verify().expect(0, "no differences");
     let plain = Source::start("");

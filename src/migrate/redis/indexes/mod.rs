@@ -320,7 +320,7 @@ fn without_options<'a>(schema: &'a Words, options: &[&str]) -> Vec<&'a [u8]> {
 
 /// Returns a text that is equal for all spellings of a schema, whatever their tuning options.
 fn meaning(schema: &Words, is_in_valkey: bool) -> String {
-    let tuning = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
+    let tuning = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "SKIPINITIALSCAN"];
     let parsed = Schema::parse(&without_options(schema, &tuning));
     format!("{:?}", if is_in_valkey { parsed.map(Schema::reduced_to_valkey) } else { parsed })
 }
