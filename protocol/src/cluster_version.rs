@@ -267,6 +267,9 @@ rules! {
         records_index_bytes,
         /// `RESTORE` and `FUNCTION RESTORE` try a payload of any version, also without a checksum.
         restores_any_version,
+        /// `XADD`, `XREAD`, `XREADGROUP` and `ZSCAN` accept the options of Redis 8.10 and Valkey 9,
+        /// and a stream can hold the state that they need.
+        has_redis_8_10_options,
     }
 }
 
@@ -325,7 +328,9 @@ pub fn features_above(held: u16) -> String {
             "the detection of foreign value files, FT.DROPINDEX DD of indexed documents only, JSON \
              filters with several matches, short floats, the count of PUBLISH in scripts, machine \
              discard, writes at a follower in one round trip, pipelines of blocking commands, \
-             RESTORE from Redis 8.10 and Valkey 9.2",
+             RESTORE from Redis 8.10 and Valkey 9.2, \
+             INCREX, LMOVEM, BLMOVEM, SUNIONCARD, SDIFFCARD, XADD IDMP, the newer options of \
+             XREAD, XREADGROUP and ZSCAN",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

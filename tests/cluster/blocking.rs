@@ -136,6 +136,27 @@ fn no_client_hangs_on_a_node_that_has_lost_its_cluster() {
 }
 
 #[test]
+fn a_claim_and_a_batch_wait_at_a_learner_across_a_change_of_leader() {
+    let cluster = Cluster::start_with(3, 1, &FORWARD);
+    add_entry(&cluster, "1-1");
+    let mut client = Resp::connect(cluster.address(4));
+    let words = |line: &'static str| Vec::from_iter(line.split(' '));
+    assert_eq!(client.ask(&words("XGROUP CREATE s g 0")), ["+OK "]);
+    client.ask(&words("XREADGROUP GROUP g a STREAMS s >"));
+    let claim = words("XREADGROUP GROUP g b CLAIM 3600000 BLOCK 0 STREAMS s >");
+    let mut consumer = block_on(cluster.address(4), &claim);
+    let batch = words("BLMOVEM k to LEFT RIGHT 0 EXACTLY 2 BULK");
+    let mut worker = block_on(cluster.address(1), &batch);
+    client.ask(&words("RPUSH k a"));
+    transfer(&cluster);
+    client.ask(&words("XCLAIM s g a 0 1-1 IDLE 3599800 JUSTID"));
+    client.ask(&words("RPUSH k b"));
+    let reply = consumer.next();
+    assert!(reply.starts_with("*1 *2 $1 s *1 *4 $3 1-1 ") && reply.ends_with(" :1 "), "{reply}");
+    assert_eq!(worker.next(), "*2 $1 a $1 b ");
+}
+
+#[test]
 fn forwarding_workers_wait_on_any_node_without_writing_and_across_changes_of_leader() {
     let mut cluster = Cluster::start_with(3, 1, &FORWARD);
     let mut learner = Resp::connect(cluster.address(4));

@@ -424,6 +424,20 @@ fn streams_survive_an_export_and_an_import() {
 }
 
 #[test]
+fn a_stream_keeps_its_idempotent_ids() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let [mut redis, mut copy] = [&source, &target].map(|it| Resp::connect(it.address()));
+    ask(&mut redis, "XGROUP CREATE s g 0 MKSTREAM; XCFGSET s IDMP-DURATION 900 IDMP-MAXSIZE 7");
+    ask(&mut redis, "XADD s IDMP p i * f v; XADD s IDMPAUTO p MAXLEN 1 * f v");
+    ask(&mut redis, "XREADGROUP GROUP g c CLAIM 0 STREAMS s >");
+    let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
+    assert_eq!(import(&target, "", &text), "imported 1 pairs\n");
+    for command in ["XADD s IDMP p i * f v", "XADD s IDMPAUTO p * f v", "XINFO STREAM s"] {
+        assert_eq!(ask(&mut copy, command), ask(&mut redis, command));
+    }
+}
+
+#[test]
 fn a_large_stream_takes_several_lines_and_loses_only_pending_entries_that_were_deleted() {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));

@@ -83,6 +83,8 @@ fn every_blocking_command_waits_for_a_push_and_times_out() {
         ("BLPOP other k TIMEOUT", "RPUSH k a b", "*2 $1 k $1 a "),
         ("BRPOP k k TIMEOUT", "RPUSH k a b", "*2 $1 k $1 b "),
         ("BLMOVE k to LEFT RIGHT TIMEOUT", "RPUSH k a b", "$1 a "),
+        ("BLMOVEM k to LEFT RIGHT TIMEOUT COUNT 5 BULK", "RPUSH k a b", "*2 $1 a $1 b "),
+        ("BLMOVEM k to LEFT LEFT TIMEOUT EXACTLY 2 OBO", "RPUSH k a b", "*2 $1 b $1 a "),
         ("BRPOPLPUSH k to TIMEOUT", "RPUSH k a b", "$1 b "),
         ("BLMPOP TIMEOUT 2 other k LEFT COUNT 5", "RPUSH k a b", "*2 $1 k *2 $1 a $1 b "),
         ("BZPOPMIN k TIMEOUT", "ZADD k 1 a 2 b", "*3 $1 k $1 a $1 1 "),
@@ -445,6 +447,55 @@ fn consumers_of_an_idle_stream_write_nothing_and_are_served_in_order() {
     node.ask("XGROUP SETID s g 0");
     assert_eq!(b.next(), entry("s", "1-1"));
     assert_eq!(node.ask("XREADGROUP GROUP g idle BLOCK 0 STREAMS s 0"), "*1 *2 $1 s *0 ");
+}
+
+#[test]
+fn an_exact_batch_waits_for_all_its_elements_and_lets_smaller_ones_pass() {
+    let mut node = Node::start(&[]);
+    let [mut three, mut two] =
+        [3, 2].map(|count| node.block(&format!("BLMOVEM k to LEFT RIGHT 0 EXACTLY {count} BULK")));
+    let before = node.last_index();
+    node.ask("RPUSH k a");
+    assert_eq!((node.blocked(), node.last_index()), (2, before + 1));
+    node.ask("LINSERT k AFTER a b");
+    assert_eq!(two.next(), "*2 $1 a $1 b ");
+    node.ask("RPUSH k c d e f");
+    assert_eq!(three.next(), "*3 $1 c $1 d $1 e ");
+    assert_eq!(node.ask("LRANGE k 0 -1"), "*1 $1 f ");
+}
+
+#[test]
+fn a_claiming_consumer_wakes_when_an_entry_becomes_idle_and_writes_nothing_until_then() {
+    let mut node = Node::start(&[]);
+    let read = |idle_ms: u32| format!("XREADGROUP GROUP g b CLAIM {idle_ms} BLOCK 0 STREAMS s >");
+    let claimed = |reply: String| {
+        let rest = reply.strip_prefix("*1 *2 $1 s *1 *4 $3 1-1 *2 $1 f $1 v :").expect(&reply);
+        let numbers = rest.trim_end().split(" :").map(|number| number.parse::<u32>().unwrap());
+        <[u32; 2]>::try_from(Vec::from_iter(numbers)).unwrap()
+    };
+    node.ask("XGROUP CREATE s g $ MKSTREAM");
+    let mut consumer = node.block(&read(3_600_000));
+    node.ask("XADD s 1-1 f v");
+    assert_eq!(claimed(consumer.next()), [0, 0]);
+
+    node.block_on(&mut consumer, &read(3_600_000));
+    let before = node.last_index();
+    let [idle_ms, deliveries] = claimed(node.ask(&read(300)));
+    assert!(idle_ms >= 300 && deliveries == 1, "{idle_ms} {deliveries}");
+    assert_eq!(node.last_index(), before + 1);
+
+    // Another command brings the time of the claim forward.
+    node.ask("XCLAIM s g a 0 1-1 IDLE 3599900 JUSTID");
+    assert!(claimed(consumer.next())[0] >= 3_600_000);
+    node.block_on(&mut consumer, &read(3_600_000));
+    node.ask("XNACK s g FAIL IDS 1 1-1");
+    assert_eq!(claimed(consumer.next())[1], 3);
+
+    // A pending entry that was deleted wakes no consumer.
+    node.ask("XDEL s 1-1");
+    let before = node.last_index();
+    assert_eq!(node.ask("XREADGROUP GROUP g b CLAIM 0 BLOCK 250 STREAMS s >"), NULL);
+    assert_eq!(node.last_index(), before);
 }
 
 #[test]

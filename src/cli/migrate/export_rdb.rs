@@ -108,7 +108,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
             Loss::Documents => "7.4 or valkey-8",
             Loss::Filters => "7.4",
             Loss::DisputedLength => "8.8 or valkey-9",
-            Loss::Arrays | Loss::Flags => "8.8",
+            Loss::Arrays | Loss::Flags | Loss::IdempotentIds => "8.8",
         };
         warn(format_args!("{keys}, such as {name}: {loss}; see --redis-version {versions}"));
     }

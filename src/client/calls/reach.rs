@@ -39,8 +39,17 @@ const KEYSPACE: [&str; 12] = [
 ];
 
 /// The commands whose keys follow their count, by the position of the count.
-const COUNT_FIRST: [&str; 7] =
-    ["lmpop", "sintercard", "zdiff", "zinter", "zintercard", "zmpop", "zunion"];
+const COUNT_FIRST: [&str; 9] = [
+    "lmpop",
+    "sdiffcard",
+    "sintercard",
+    "sunioncard",
+    "zdiff",
+    "zinter",
+    "zintercard",
+    "zmpop",
+    "zunion",
+];
 const COUNT_SECOND: [&str; 5] = ["blmpop", "bzmpop", "zdiffstore", "zinterstore", "zunionstore"];
 
 impl Reach {

@@ -10,10 +10,10 @@
 
 use super::groups::NAME_AT;
 use super::records::{Tag, number_at};
-use super::{Block, Consumer, Group, Pending, Record, Stream, StreamId};
+use super::{Block, Consumer, Group, Idempotence, IdempotentId, Pending, Record, Stream, StreamId};
 use crate::Invalid;
 use crate::element::Queue;
-use crate::tree::{Diff, KeyOf, Step, Tree};
+use crate::tree::{Diff, KeyOf, Step};
 
 /// A block starts with its last id, which identifies it.
 const BLOCK_KEY_BYTES: usize = 16;
@@ -25,6 +25,8 @@ const PENDING_KEY_BYTES: usize = 24;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     CompareSerials,
+    /// Removes the records with a tag that the new stream lacks.
+    Remove(Tag),
     RemovePending,
     RemoveConsumers,
     RemoveGroups,
@@ -33,11 +35,16 @@ pub(crate) enum Phase {
     PutBlocks,
     PutMembers,
     PutPending,
+    /// Adds or replaces the records with a tag.
+    Put(Tag),
 }
 
 impl Phase {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::CompareSerials,
+        Self::Remove(Tag::IdempotentId),
+        Self::Remove(Tag::Idempotence),
+        Self::Remove(Tag::DeliveryOrder),
         Self::RemovePending,
         Self::RemoveConsumers,
         Self::RemoveGroups,
@@ -45,24 +52,32 @@ impl Phase {
         Self::Metadata,
         Self::PutBlocks,
         Self::PutMembers,
+        Self::Put(Tag::DeliveryOrder),
         Self::PutPending,
+        Self::Put(Tag::Idempotence),
+        Self::Put(Tag::IdempotentId),
     ];
 
     /// Starts the comparison of this phase.
     pub(crate) fn diff(self, old: Option<&Stream>, new: Option<&Stream>) -> Diff {
-        let (tree_of, key_of): (fn(&Stream) -> Tree, KeyOf) = match self {
-            Self::CompareSerials => (|it| it.serials.clone(), |record| (&record[..8], &[])),
-            Self::Metadata => (|it| with(Tree::default(), &it.metadata_record()), |_| (&[], &[])),
+        let (tag, key_of): (Option<Tag>, KeyOf) = match self {
+            Self::CompareSerials => (None, |record| (&record[..8], &[])),
+            Self::Metadata => (Some(Tag::Metadata), |_| (&[], &[])),
             Self::RemoveBlocks | Self::PutBlocks => {
-                (Stream::block_tree, |record| (&record[..BLOCK_KEY_BYTES], &[]))
+                (Some(Tag::Block), |record| (&record[..BLOCK_KEY_BYTES], &[]))
             }
             Self::RemoveConsumers | Self::RemoveGroups | Self::PutMembers => {
-                (|it| it.members.clone(), |record| (&record[..8], &record[NAME_AT..]))
+                (Some(Tag::Member), |record| (&record[..8], &record[NAME_AT..]))
             }
             Self::RemovePending | Self::PutPending => {
-                (|it| it.pending.clone(), |record| (&record[..PENDING_KEY_BYTES], &[]))
+                (Some(Tag::Pending), |record| (&record[..PENDING_KEY_BYTES], &[]))
             }
+            Self::Remove(tag @ Tag::IdempotentId) | Self::Put(tag @ Tag::IdempotentId) => {
+                (Some(tag), |record| (record, &[]))
+            }
+            Self::Remove(tag) | Self::Put(tag) => (Some(tag), |_| (&[], &[])),
         };
+        let tree_of = |it: &Stream| tag.map_or_else(|| it.serials.clone(), |tag| it.records(tag));
         let [old, new] = [old, new].map(|stream| stream.map(tree_of).unwrap_or_default());
         Diff::sorted(old, new, key_of)
     }
@@ -74,7 +89,7 @@ impl Phase {
 
     /// Queues the change for a step, if it belongs to this phase.
     pub(crate) fn encode(self, step: Step<'_>, queue: &mut Queue) {
-        let [metadata, block, member, pending] = Tag::ALL.map(|tag| [tag as u8]);
+        let [metadata, block, member, pending, ..] = Tag::ALL.map(|tag| [tag as u8]);
         match (self, step.old, step.new) {
             (Self::RemovePending, Some(old), _) => queue.remove(&[&pending, old]),
             (Self::RemoveConsumers | Self::RemoveGroups, Some(old), new)
@@ -89,6 +104,8 @@ impl Phase {
             (Self::PutBlocks, _, Some(new)) => queue.put(&[&block, new]),
             (Self::PutMembers, _, Some(new)) => queue.put(&[&member, new]),
             (Self::PutPending, _, Some(new)) => queue.put(&[&pending, new]),
+            (Self::Remove(tag), Some(old), None) => queue.remove(&[&[tag as u8], old]),
+            (Self::Put(tag), _, Some(new)) => queue.put(&[&[tag as u8], new]),
             _ => {}
         }
     }
@@ -108,6 +125,10 @@ pub enum StreamEdit<'a> {
     Consumer(Option<Consumer<'a>>, Option<Consumer<'a>>),
     /// The old and the new state of the pending entry with one group and id.
     Pending(Option<Pending>, Option<Pending>),
+    /// The settings of the idempotent IDs have changed to these.
+    Idempotence(Idempotence),
+    /// An idempotent ID that the old stream lacks.
+    IdempotentId(IdempotentId<'a>),
     /// A key of a group or consumer has different meanings in the two streams.
     Unrelated,
 }
@@ -115,8 +136,13 @@ pub enum StreamEdit<'a> {
 impl Stream {
     /// Calls `each` for the differences between `base` and this stream.
     pub(crate) fn edits_since(&self, base: Option<&Self>, each: &mut dyn FnMut(StreamEdit<'_>)) {
-        use Phase::{CompareSerials, PutBlocks, PutMembers, PutPending};
-        for phase in [CompareSerials, PutBlocks, PutMembers, PutPending] {
+        use Phase::{CompareSerials, Put, PutBlocks, PutMembers, PutPending};
+        let [old, new] =
+            [base, Some(self)].map(|it| it.and_then(Self::idempotence).unwrap_or_default());
+        if old.settings() != new.settings() {
+            each(StreamEdit::Idempotence(new));
+        }
+        for phase in [CompareSerials, PutBlocks, PutMembers, PutPending, Put(Tag::IdempotentId)] {
             let mut diff = phase.diff(base, Some(self));
             while let Some(step @ Step { old, new, .. }) = diff.step() {
                 let Some(record) = old.or(new) else { continue };
@@ -136,6 +162,10 @@ impl Stream {
                         let [old, new] = [old, new].map(|record| record.map(Pending::decode));
                         each(StreamEdit::Pending(old, new));
                     }
+                    Put(_) => {
+                        let added = new.and_then(IdempotentId::decode);
+                        added.into_iter().for_each(|id| each(StreamEdit::IdempotentId(id)));
+                    }
                     _ if phase.is_conflict(step) => return each(StreamEdit::Unrelated),
                     _ => {}
                 }
@@ -144,20 +174,19 @@ impl Stream {
     }
 }
 
-/// Returns `tree` with one more record at its end.
-fn with(mut tree: Tree, record: &[u8]) -> Tree {
-    tree.insert(tree.len(), &[record]);
-    tree
-}
-
 impl Stream {
-    /// Adds an untrusted record, or replaces the metadata or the state of a group or consumer.
+    /// Adds an untrusted record, or replaces the metadata, the state of a group or consumer, or
+    /// the settings of the idempotent IDs.
     pub(crate) fn put_record(stream: &mut Option<Box<Self>>, bytes: &[u8]) -> Result<(), Invalid> {
         let record = Record::check(bytes)?;
         match (record.tag, stream.as_mut()) {
             (Tag::Metadata, Some(stream)) => stream.replace_metadata(record.contents),
             (Tag::Block, Some(stream)) => stream.insert_block(Block(record.contents)),
             (Tag::Member, Some(stream)) => stream.update_member(record.contents),
+            (Tag::Idempotence, Some(stream)) => {
+                stream.set_idempotence(Idempotence::decode(record.contents));
+                Ok(())
+            }
             _ => Self::load(stream, record),
         }
     }
@@ -170,7 +199,7 @@ impl Stream {
             Record::check(bytes)?;
         }
         match tag {
-            Tag::Metadata if stream.summary.len > 0 => return Err(Invalid::IN_USE),
+            Tag::Metadata if stream.summary().len > 1 => return Err(Invalid::IN_USE),
             Tag::Metadata => *slot = None,
             Tag::Block => {
                 let id = StreamId::from_bytes(contents.try_into().or(Err(Invalid::LENGTH))?);
@@ -184,13 +213,13 @@ impl Stream {
                 let Pending { consumer, id, .. } = Pending::decode(contents);
                 stream.remove_pending(consumer.group, id).then_some(()).ok_or(Invalid::MISSING)?;
             }
+            Tag::DeliveryOrder => stream.unload_delivery_order()?,
+            Tag::Idempotence => stream.unload_idempotence()?,
+            Tag::IdempotentId => {
+                stream.unload_id(IdempotentId::decode(contents).ok_or(Invalid::RECORD)?)?;
+            }
         }
         Ok(())
-    }
-
-    /// Returns all blocks, including the last one.
-    fn block_tree(&self) -> Tree {
-        self.last_block().map(|last| with(self.sealed.clone(), last.0)).unwrap_or_default()
     }
 
     fn replace_metadata(&mut self, record: &[u8]) -> Result<(), Invalid> {

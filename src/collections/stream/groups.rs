@@ -7,11 +7,12 @@ use std::cmp::Ordering;
 use std::ops::{Range, RangeInclusive};
 
 use super::records::{Tag, id_at, number_at, numbers};
-use super::{Stream, StreamId};
+use super::{Stream, StreamId, deliveries};
 use crate::Invalid;
 use crate::tree::{Cursor, Tree, prefix};
 
-/// Maximum size of the name of a group or consumer. Callers check it before they create one.
+/// Maximum size of the name of a group, a consumer, a producer or an idempotent ID. Callers check
+/// it before they create one.
 pub const NAME_BYTES_MAX: usize = 4096;
 
 /// The first number in the record of a group. In that of a consumer it is the group's.
@@ -26,7 +27,7 @@ const PENDING_BYTES: usize = 48;
 
 /// Identifies a group within its stream, for as long as the group exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct GroupKey(u64);
+pub struct GroupKey(pub(super) u64);
 
 /// Identifies a consumer within its stream, for as long as the consumer exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -226,6 +227,9 @@ impl Stream {
         }
         let (cursor, _) = find_id(&self.owned, consumer.serial, id);
         self.owned.insert_at(cursor, &[&consumer.serial.to_be_bytes(), &id.to_bytes()]);
+        if let Some(index) = self.deliveries_mut() {
+            deliveries::insert(index, pending);
+        }
         old
     }
 
@@ -253,6 +257,9 @@ impl Stream {
         let serial = number_at(record, 1);
         let ranks = ranks_of(&self.pending, serial);
         self.pending.drain(ranks, |record| self.summary -= Tag::Pending.summary(record));
+        if let Some(index) = self.deliveries_mut() {
+            index.remove(ranks_of(index, serial));
+        }
         self.remove_members(ranks_of(&self.members, serial));
         self.remove_members(rank..rank + 1);
     }
@@ -357,11 +364,14 @@ impl Stream {
         });
     }
 
-    /// Removes a pending entry from the summary and from its consumer.
+    /// Removes a pending entry from the summary and from the indexes.
     fn forget_pending(&mut self, pending: Pending) {
         self.summary -= Tag::Pending.summary(&pending.encode());
         let (cursor, _) = find_id(&self.owned, pending.consumer.serial, pending.id);
         self.owned.remove_at(cursor, |_| {});
+        if let Some(index) = self.deliveries_mut() {
+            deliveries::remove(index, pending);
+        }
     }
 }
 
@@ -386,7 +396,7 @@ fn find_id(tree: &Tree, number: u64, id: StreamId) -> (Cursor, Option<&[u8]>) {
 }
 
 /// Returns the ranks of the records that start with `number`.
-fn ranks_of(tree: &Tree, number: u64) -> Range<usize> {
+pub(super) fn ranks_of(tree: &Tree, number: u64) -> Range<usize> {
     let bound = |ties| tree.search(|first| first.cmp(&number), |_| ties).0;
     bound(Ordering::Greater)..bound(Ordering::Less)
 }

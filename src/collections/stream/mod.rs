@@ -7,7 +7,7 @@
 //!
 //! # File format
 //!
-//! A record of a stream starts with its tag. A piece has the records in the order of their tags.
+//! A record of a stream starts with its tag. A piece has the records in the order of this table.
 //! Unlike elsewhere, fixed-width numbers are big-endian, so that records sort as bytes. They have
 //! 64 bits, and an id is two of them. An absent number is `u64::MAX`.
 //!
@@ -17,10 +17,14 @@
 //! | 1 | block | last id, base id, entries (`u8`), entries ever appended (`u8`), names, entries |
 //! | 2 | group | 0, serial number, last delivered id, entries read, name |
 //! | 2 | consumer | its group's serial number, its own, seen time, active time, 0, name |
+//! | 4 | delivery order | nothing: the stream indexes its pending entries by delivery time |
 //! | 3 | pending entry | group's serial number, id, consumer's, delivery time, deliveries |
+//! | 5 | idempotence | seconds and IDs per producer to keep, IDs added, repetitions detected |
+//! | 6 | idempotent ID | the entry's id; the producer and the name, each after its `u16` length |
 //!
 //! Each new group or consumer gets the next serial number, starting from 1. From cluster version 9
-//! on, a pending entry without a consumer has its group's serial number in that place.
+//! on, a pending entry without a consumer has its group's serial number in that place. Tags 4 to 6
+//! exist from cluster version 11 on.
 //!
 //! *Names* are their number and their total size as varints, and each name after its length as a
 //! varint. An *entry* is three varints and a body. The varints are its milliseconds minus those of
@@ -29,13 +33,15 @@
 //! block, and its values. A *value* is the varint `2 * length` and its bytes or, for a canonical
 //! integer of a magnitude below 2^62, the varint `4 * magnitude + 2 * is negative + 1`.
 //!
-//! In the [`Summary`], each record counts as an element, whose term is the 64-bit XXH3 of its
+//! In the [`Summary`](crate::Summary), each record counts as an element, whose term is the 64-bit XXH3 of its
 //! contents with the tag as the seed.
 
 mod block;
 mod changes;
+mod deliveries;
 mod groups;
 mod id;
+mod idempotence;
 mod records;
 mod tail;
 
@@ -48,13 +54,16 @@ pub use groups::{
     Activity, Consumer, ConsumerKey, Group, GroupKey, NAME_BYTES_MAX, Pending, Progress,
 };
 pub use id::{StreamId, Text};
+use idempotence::Ids;
+pub use idempotence::{Idempotence, IdempotentId};
 pub use records::Part;
+use records::Totals;
 pub(crate) use records::{Record, Tag};
 use tail::Tail;
 
+use crate::Invalid;
 use crate::cpu::Shared;
 use crate::tree::{Tree, bisect};
-use crate::{Invalid, Summary};
 
 /// The ids and the counter that a stream keeps even when it has no entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,7 +98,33 @@ pub struct Stream {
     /// The consumer's serial number and the id of each pending entry.
     owned: Tree,
     /// The totals over all records but the metadata.
-    summary: Summary,
+    summary: Totals,
+    extras: Option<Box<Extras>>,
+}
+
+// The allocator's next size class is a quarter larger.
+const _: () = assert!(size_of::<Stream>() <= 256);
+
+/// The state that few streams have.
+#[derive(Clone, Default)]
+struct Extras {
+    /// The index of the pending entries by their last delivery.
+    deliveries: Option<Tree>,
+    ids: Option<Ids>,
+}
+
+impl Extras {
+    fn trees(&mut self) -> impl Iterator<Item = &mut Tree> {
+        self.deliveries.iter_mut().chain(self.ids.iter_mut().flat_map(Ids::trees))
+    }
+
+    /// Estimates the bytes beyond those of the records.
+    fn index_bytes(&self) -> u64 {
+        const FIXED: u64 = 256;
+        let deliveries = self.deliveries.as_ref().map_or(0, Tree::len);
+        let ids = self.ids.as_ref().map_or(0, |ids| ids.bytes + ids.by_age.len() as u64);
+        FIXED + ((deliveries::RECORD_BYTES + 1) * deliveries) as u64 + 2 * ids
+    }
 }
 
 impl Stream {
@@ -246,17 +281,26 @@ impl Stream {
         // The index of a pending entry has 25 bytes, and that of a member repeats its name.
         let indexes = 17 * self.pending.len() + 32 * self.members.len();
         let bytes = self.summary.bytes + (24 * self.sealed.len() + indexes) as u64;
+        // Removing the last of their records leaves the allocation, which is not part of the state.
+        let extras = self.extras.as_ref().filter(|it| it.deliveries.is_some() || it.ids.is_some());
+        let bytes = bytes + extras.map_or(0, |it| it.index_bytes());
         FIXED + bytes + bytes / 8
     }
 
-    pub(crate) fn into_trees(self) -> [Tree; 5] {
-        [self.sealed, self.members, self.serials, self.pending, self.owned]
+    pub(crate) fn into_trees(mut self) -> Vec<Tree> {
+        self.trees().map(std::mem::take).collect()
     }
 
     /// Moves the last block to a new allocation, and returns the trees for the same purpose.
-    pub(crate) fn relocate_tail(&mut self) -> [&mut Tree; 5] {
+    pub(crate) fn relocate_tail(&mut self) -> impl Iterator<Item = &mut Tree> {
         self.tail = self.tail.as_deref().map(|tail| Shared::new(tail.clone()));
-        [&mut self.sealed, &mut self.members, &mut self.serials, &mut self.pending, &mut self.owned]
+        self.trees()
+    }
+
+    fn trees(&mut self) -> impl Iterator<Item = &mut Tree> {
+        let Self { sealed, members, serials, pending, owned, extras, .. } = self;
+        let extras = extras.as_deref_mut().into_iter().flat_map(Extras::trees);
+        [sealed, members, serials, pending, owned].into_iter().chain(extras)
     }
 
     pub(crate) fn sealed(&self) -> &Tree {
@@ -418,6 +462,27 @@ impl StreamBuilder {
     /// Fails if its id is already pending in the group, or if its consumer does not exist.
     pub fn pending(&mut self, pending: Pending) -> Result<(), Invalid> {
         self.stream.load_pending(pending)
+    }
+
+    /// Sets the settings and the counters of the idempotent IDs, which follow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a setting is out of bounds.
+    pub fn idempotence(&mut self, idempotence: Idempotence) -> Result<(), Invalid> {
+        Idempotence::check(&idempotence.encode())?;
+        self.stream.set_idempotence(idempotence);
+        Ok(())
+    }
+
+    /// Adds an idempotent ID, in any order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if its name is taken, or if that or the producer is too long.
+    pub fn idempotent_id(&mut self, id: IdempotentId<'_>) -> Result<(), Invalid> {
+        [id.producer, id.name].into_iter().try_for_each(|name| check_name(name, false))?;
+        self.stream.load_id(id)
     }
 
     /// Returns the stream.

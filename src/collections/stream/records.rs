@@ -1,11 +1,14 @@
 //! A stream as a sequence of records, which pieces contain and the summary adds up.
 
-use std::ops::ControlFlow;
+use std::ops::{AddAssign, ControlFlow, SubAssign};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::groups::{check_member, check_pending};
-use super::{Block, Consumer, Entry, Group, Metadata, Pending, Stream, StreamId};
+use super::{
+    Block, Consumer, Entry, Group, Idempotence, IdempotentId, Metadata, Pending, Stream, StreamId,
+};
+use crate::tree::Tree;
 use crate::{Invalid, Page, Summary};
 
 const METADATA_BYTES: usize = 48;
@@ -26,6 +29,12 @@ pub enum Part<'a> {
     Consumer(Consumer<'a>),
     /// A pending entry.
     Pending(Pending),
+    /// The stream indexes its pending entries by their last delivery.
+    DeliveryOrder,
+    /// The settings of the idempotent IDs, which come before these.
+    Idempotence(Idempotence),
+    /// An idempotent ID.
+    IdempotentId(IdempotentId<'a>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,15 +45,47 @@ pub(crate) enum Tag {
     /// A group or a consumer.
     Member,
     Pending,
+    DeliveryOrder,
+    Idempotence,
+    IdempotentId,
 }
 
 impl Tag {
-    pub(super) const ALL: [Self; 4] = [Self::Metadata, Self::Block, Self::Member, Self::Pending];
+    pub(super) const ALL: [Self; 7] = [
+        Self::Metadata,
+        Self::Block,
+        Self::Member,
+        Self::Pending,
+        Self::DeliveryOrder,
+        Self::Idempotence,
+        Self::IdempotentId,
+    ];
 
     /// Returns the share of a record in the summary.
     pub(crate) fn summary(self, contents: &[u8]) -> Summary {
         let bytes = contents.len() as u64 + Summary::ELEMENT_OVERHEAD;
         Summary { len: 1, bytes, digest: xxh3_64_with_seed(contents, self as u64) }
+    }
+}
+
+/// A [`Summary`] without the number of records, which the trees of a stream have.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Totals {
+    pub(super) bytes: u64,
+    digest: u64,
+}
+
+impl AddAssign<Summary> for Totals {
+    fn add_assign(&mut self, other: Summary) {
+        self.bytes = self.bytes.wrapping_add(other.bytes);
+        self.digest = self.digest.wrapping_add(other.digest);
+    }
+}
+
+impl SubAssign<Summary> for Totals {
+    fn sub_assign(&mut self, other: Summary) {
+        self.bytes = self.bytes.wrapping_sub(other.bytes);
+        self.digest = self.digest.wrapping_sub(other.digest);
     }
 }
 
@@ -73,6 +114,9 @@ impl<'a> Record<'a> {
             Tag::Block => Block::check(contents).map(drop),
             Tag::Member => check_member(contents),
             Tag::Pending => check_pending(contents),
+            Tag::DeliveryOrder => contents.is_empty().then_some(()).ok_or(Invalid::LENGTH),
+            Tag::Idempotence => Idempotence::check(contents),
+            Tag::IdempotentId => IdempotentId::decode(contents).map(drop).ok_or(Invalid::RECORD),
         }?;
         Ok(Self { tag, contents })
     }
@@ -89,8 +133,11 @@ impl<'a> Record<'a> {
             Tag::Member if Group::is_record(contents) => Some(Part::Group(Group::decode(contents))),
             Tag::Member => Some(Part::Consumer(Consumer::decode(contents))),
             Tag::Pending => Some(Part::Pending(Pending::decode(contents))),
+            Tag::DeliveryOrder => Some(Part::DeliveryOrder),
+            Tag::Idempotence => Some(Part::Idempotence(Idempotence::decode(contents))),
+            Tag::IdempotentId => IdempotentId::decode(contents).map(Part::IdempotentId),
         };
-        let entries = single.is_none().then(|| Block(contents).entries());
+        let entries = (tag == Tag::Block).then(|| Block(contents).entries());
         single.into_iter().chain(entries.into_iter().flatten().map(Part::Entry))
     }
 }
@@ -98,7 +145,11 @@ impl<'a> Record<'a> {
 impl Stream {
     /// Returns the totals over all records.
     pub(crate) fn summary(&self) -> Summary {
-        self.summary + Tag::Metadata.summary(&self.metadata_record())
+        let ids = self.ids().map_or(0, |ids| 1 + ids.by_age.len());
+        let extras = ids + usize::from(self.orders_deliveries());
+        let len = (self.block_count() + self.members.len() + self.pending.len() + extras) as u64;
+        let Totals { bytes, digest } = self.summary;
+        Summary { len, bytes, digest } + Tag::Metadata.summary(&self.metadata_record())
     }
 
     /// Returns the bytes of the summary.
@@ -121,11 +172,33 @@ impl Stream {
             visit(Tag::Block as u8, block.0)?;
         }
         rank = rank.saturating_sub(self.block_count());
-        for (tag, tree) in [(Tag::Member, &self.members), (Tag::Pending, &self.pending)] {
+        let order =
+            [Tag::Member, Tag::DeliveryOrder, Tag::Pending, Tag::Idempotence, Tag::IdempotentId];
+        for tag in order {
+            let tree = self.records(tag);
             tree.range(rank..tree.len()).try_for_each(|record| visit(tag as u8, record))?;
             rank = rank.saturating_sub(tree.len());
         }
         ControlFlow::Continue(())
+    }
+
+    /// Returns the records with a tag.
+    pub(super) fn records(&self, tag: Tag) -> Tree {
+        let with = |mut tree: Tree, record: &[u8]| {
+            tree.insert(tree.len(), &[record]);
+            tree
+        };
+        let only = |record: &[u8]| with(Tree::default(), record);
+        let records = match tag {
+            Tag::Metadata => Some(only(&self.metadata_record())),
+            Tag::Block => self.last_block().map(|last| with(self.sealed.clone(), last.0)),
+            Tag::Member => Some(self.members.clone()),
+            Tag::Pending => Some(self.pending.clone()),
+            Tag::DeliveryOrder => self.deliveries().map(|_| only(&[])),
+            Tag::Idempotence => self.idempotence().map(|it| only(&it.encode())),
+            Tag::IdempotentId => self.ids().map(|ids| ids.by_age.clone()),
+        };
+        records.unwrap_or_default()
     }
 
     /// Adds a record to a stream that is being loaded. The first record creates the stream.
@@ -141,6 +214,18 @@ impl Stream {
             (Tag::Block, Some(stream)) => stream.load_block(Block(contents)),
             (Tag::Member, Some(stream)) => stream.load_member(contents),
             (Tag::Pending, Some(stream)) => stream.load_pending(Pending::decode(contents)),
+            (Tag::DeliveryOrder, Some(stream)) if !stream.orders_deliveries() => {
+                stream.order_deliveries();
+                Ok(())
+            }
+            (Tag::Idempotence, Some(stream)) if stream.idempotence().is_none() => {
+                stream.set_idempotence(Idempotence::decode(contents));
+                Ok(())
+            }
+            (Tag::DeliveryOrder | Tag::Idempotence, Some(_)) => Err(Invalid::DUPLICATE),
+            (Tag::IdempotentId, Some(stream)) => {
+                stream.load_id(IdempotentId::decode(contents).ok_or(Invalid::RECORD)?)
+            }
         }
     }
 
@@ -177,7 +262,7 @@ impl Stream {
         Ok(())
     }
 
-    pub(super) fn metadata_record(&self) -> [u8; METADATA_BYTES] {
+    fn metadata_record(&self) -> [u8; METADATA_BYTES] {
         let Metadata { last_id: last, max_deleted_id: deleted, entries_added } = self.metadata;
         numbers(&[last.ms, last.seq, deleted.ms, deleted.seq, entries_added, self.last_serial])
     }

@@ -1,13 +1,13 @@
 //! Compares streams with a model, and feeds them damaged pieces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::{Collection, Kind, Large, Piece};
+use crate::{Collection, Kind, Large, Piece, Summary};
 
 const ALL: RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
@@ -18,6 +18,8 @@ type OwnedFields = Vec<(Bytes, Bytes)>;
 struct Model {
     entries: BTreeMap<StreamId, OwnedFields>,
     groups: BTreeMap<Bytes, ModelGroup>,
+    /// The entry and the name of each idempotent ID of a producer.
+    producers: BTreeMap<Bytes, BTreeSet<(StreamId, Bytes)>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -54,6 +56,9 @@ fn read(stream: &Stream) -> Model {
             (consumer.name.to_vec(), consumer.activity)
         });
         let consumers = consumers.collect();
+        let ordered = pending.clone().filter(|_| stream.orders_deliveries());
+        let ordered: BTreeSet<_> = ordered.map(|it| (it.delivered_at, it.id)).collect();
+        assert!(stream.by_delivery(group.key).eq(ordered));
         let owner =
             |it: Pending| (it.id, (stream.consumer_name(it.consumer).into(), it.deliveries));
         let (progress, pending) = (group.progress, pending.map(owner).collect());
@@ -65,7 +70,16 @@ fn read(stream: &Stream) -> Model {
     assert_eq!(stream.blocks().map(Block::entry_count).sum::<usize>(), stream.len());
     assert_eq!(stream.members.len(), stream.serials.len());
     assert_eq!(stream.pending.len(), stream.owned.len());
-    Model { entries: entries.into_iter().collect(), groups: stream.groups().map(group).collect() }
+    assert!(stream.deliveries().is_none_or(|index| index.len() == stream.pending.len()));
+    let named = |id: IdempotentId<'_>| {
+        assert_eq!(stream.entry_named(id.producer, id.name, 0), Some(id.entry));
+        (id.entry, id.name.to_vec())
+    };
+    let producers = stream.producers(StreamId::MIN);
+    let producers =
+        producers.map(|(name, ids)| (name.to_vec(), ids.map(named).collect())).collect();
+    let (entries, groups) = (entries.into_iter().collect(), stream.groups().map(group).collect());
+    Model { entries, groups, producers }
 }
 
 fn large(stream: &Stream) -> Large {
@@ -169,9 +183,45 @@ fn change_groups(rng: &mut SmallRng, stream: &mut Stream, model: &mut Model) {
         _ => {
             let activity = Activity { seen_at: id.ms, active_at: progress.entries_read };
             let consumer = stream.put_consumer(key, &name, activity);
-            stream.put_pending(Pending { id, consumer, delivered_at: 9, deliveries: number });
+            stream.put_pending(Pending {
+                id,
+                consumer,
+                delivered_at: 9 - number,
+                deliveries: number,
+            });
             group.consumers.insert(name.clone(), activity);
             group.pending.insert(id, (name, number));
+        }
+    }
+}
+
+fn change_ids(rng: &mut SmallRng, stream: &mut Stream, model: &mut Model) {
+    let (producer, name, entry) =
+        (random_name(rng, 4), random_name(rng, 6), random_id(rng, stream));
+    match rng.random_range(0..40) {
+        0 => {
+            stream.clear_idempotent_ids();
+            stream.set_idempotence(Idempotence { ids_max: 3, ..Idempotence::default() });
+            model.producers.clear();
+        }
+        1 => {
+            let idempotence = stream.idempotence().unwrap_or_default();
+            // The model has more IDs than one call removes.
+            (0..2)
+                .for_each(|_| stream.remove_expired_ids(entry.ms + 1000 * idempotence.duration_s));
+            model.producers.values_mut().for_each(|ids| ids.retain(|it| it.0.ms > entry.ms));
+            model.producers.retain(|_, ids| !ids.is_empty());
+        }
+        2..10 => stream.order_deliveries(),
+        _ => {
+            stream.add_idempotent_id(IdempotentId { producer: &producer, name: &name, entry });
+            let ids = model.producers.entry(producer).or_default();
+            let replaces = ids.extract_if(.., |it| it.1 == name).count() > 0;
+            if !replaces && ids.len() as u64 >= stream.idempotence().unwrap().ids_max {
+                // Names of one entry are ordered by their length first, and these differ in it.
+                ids.pop_first();
+            }
+            ids.insert((entry, name));
         }
     }
 }
@@ -181,6 +231,9 @@ fn change(seed: u64, steps: usize, stream: &mut Stream, model: &mut Model) {
     for _ in 0..steps {
         change_entries(&mut rng, stream, model);
         change_groups(&mut rng, stream, model);
+        if seed > 0 {
+            change_ids(&mut rng, stream, model);
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::formats::mutate;
 use super::*;
-use crate::stream::{Activity, Pending, Progress, Stream, StreamId};
+use crate::stream::{Activity, IdempotentId, Pending, Progress, Stream, StreamId};
 
 const ALL_KINDS: [Kind; 6] =
     [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Array];
@@ -52,6 +52,15 @@ fn write_stream(rng: &mut SmallRng, stream: &mut Stream, value: &[u8]) {
         (3..6, _) => _ = stream.delete(some),
         (6..12, Some(group)) => _ = stream.remove_pending(group, some),
         (12..22, _) => deliver(stream, &group, &consumer, some),
+        (22, _) => stream.order_deliveries(),
+        (23, _) => stream.clear_idempotent_ids(),
+        (24..28, _) => {
+            stream.add_idempotent_id(IdempotentId {
+                producer: &group,
+                name: &consumer,
+                entry: some,
+            });
+        }
         _ => _ = append(stream, value),
     }
 }

@@ -92,6 +92,13 @@ fn rewrite_log(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
 /// because the log already holds every write.
 fn shutdown(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let count = |option: &str| args.from(1).filter(|word| is(word, option)).count();
+    if count("SAFE") + count("FAILOVER") > 0 {
+        return Err(CommandError::Words(
+            "ERR SHUTDOWN SAFE and SHUTDOWN FAILOVER are not supported: a leader always transfers \
+             its leadership before it stops; check the other voters with `kvorum status`, and \
+             leave the option out",
+        ));
+    }
     let [nosave, save, now, force, abort] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"].map(count);
     let others = nosave + save + now + force;
     if 1 + others + abort != args.len() || nosave > 0 && save > 0 || abort > 0 && others > 0 {

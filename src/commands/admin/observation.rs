@@ -10,7 +10,7 @@ use crate::spec::flag::Flag;
 use crate::spec::{
     ABOUT, About, CommandContext, CommandSpec, Handler, Kind, argument, optional, row,
 };
-use crate::words::integer;
+use crate::words::{integer, is};
 
 const FAMILY: About = About {
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
@@ -40,6 +40,14 @@ const HOT_KEYS_DEFAULT: usize = 10;
 
 /// `HOTKEYS [count]`: replies with each key, its database and its estimated requests per second.
 fn hot_keys(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    let is_subcommand =
+        |word| ["START", "STOP", "GET", "RESET", "HELP"].iter().any(|it| is(word, it));
+    if args.from(1).next().is_some_and(is_subcommand) {
+        return Err(CommandError::Words(
+            "ERR HOTKEYS START, STOP, GET, RESET and HELP are not supported: a node always samples \
+             its requests; use HOTKEYS [count]",
+        ));
+    }
     let count = match args.len() {
         1 => HOT_KEYS_DEFAULT,
         2 => usize::try_from(integer(args.get(1))?).map_err(|_| CommandError::Syntax)?,

@@ -45,6 +45,12 @@ fn info(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
 
 /// `BGSAVE [SCHEDULE]`. `SCHEDULE` has no effect, because no other job delays a snapshot.
 fn bgsave(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    if args.len() == 2 && args.get(1).eq_ignore_ascii_case(b"CANCEL") {
+        return Err(CommandError::Words(
+            "ERR BGSAVE CANCEL is not supported: a node needs its snapshots to compact its log; \
+             wait until INFO persistence reports the end",
+        ));
+    }
     if args.len() > 2 || args.from(1).any(|word| !word.eq_ignore_ascii_case(b"SCHEDULE")) {
         return Err(CommandError::Syntax);
     }

@@ -11,7 +11,7 @@ use crate::keyspace::KeyspaceMut;
 use crate::spec::key_spec::KeyUse;
 use crate::spec::traits::Blocking;
 use crate::spec::{Handler, WriteFn};
-use crate::table::{BLOCKS, resolve};
+use crate::table::{BLOCKS, resolve, resolve_in};
 
 impl CommandNumber {
     /// Whether the command can wait for an element.
@@ -68,7 +68,7 @@ pub struct Pop<'a> {
 impl<'a> Pop<'a> {
     /// Each of these builds its reply before it changes a key, and the reply is the same on all
     /// nodes. Sessions store these replies, so a change of the list needs a new cluster version.
-    const NAMES: [&'static str; 17] = [
+    const NAMES: [&'static str; 19] = [
         "lpop",
         "rpop",
         "lmove",
@@ -86,12 +86,15 @@ impl<'a> Pop<'a> {
         "bzpopmin",
         "bzpopmax",
         "bzmpop",
+        "lmovem",
+        "blmovem",
     ];
 
     /// Returns `None` for a call of another command, or with a wrong number of arguments.
     #[must_use]
-    pub fn of(call: Call<'a>, args: &mut Args) -> Option<Pop<'a>> {
-        let row = resolve(args.load(call)).ok().filter(|row| Pop::NAMES.contains(&row.name))?;
+    pub fn of(call: Call<'a>, cluster_version: u16, args: &mut Args) -> Option<Pop<'a>> {
+        let row = resolve_in(args.load(call), cluster_version).ok();
+        let row = row.filter(|row| Pop::NAMES.contains(&row.name))?;
         let Handler::Write(run) = row.run else { return None };
         Some(Pop { call, run })
     }

@@ -97,15 +97,23 @@ fn of_call(call: Call<'_>, cluster_version: u16, args: &mut Args, each: &mut dyn
     let args = args.load(call);
     let Ok(row) = resolve_in(args, cluster_version) else { return };
     if row.about.role != Role::RunsAsUser {
-        return of_command(row, args, each);
+        return of_command(row, args, cluster_version, each);
     }
     if let Ok(row) = resolve_in(args.rest(3), cluster_version) {
-        of_command(row, args.rest(3), each);
+        of_command(row, args.rest(3), cluster_version, each);
     }
 }
 
 /// Calls `each` for the parts that one command touches.
-pub(crate) fn of_command(row: &CommandSpec, args: Arguments<'_>, each: &mut dyn FnMut(Target)) {
+pub(crate) fn of_command(
+    row: &CommandSpec,
+    args: Arguments<'_>,
+    cluster_version: u16,
+    each: &mut dyn FnMut(Target),
+) {
+    if row.hides_keys(args, cluster_version) {
+        return;
+    }
     if let Role::UsesLeases(count) = row.about.role {
         let ids = args.from(2).take(count).filter_map(|word| leases::id(word).ok());
         ids.for_each(|id| each(slot_of_lease(id).map_or(Target::RootLease, Target::Slot)));

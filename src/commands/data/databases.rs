@@ -127,6 +127,8 @@ pub(super) enum Scanned {
     Keys,
     Fields,
     Members,
+    /// The members of a sorted set, under a cluster version that has `NOSCORES`.
+    Scores,
 }
 
 /// The options of the `SCAN` family.
@@ -135,7 +137,7 @@ pub(super) struct ScanOptions<'a> {
     pub(super) count: usize,
     /// `TYPE`, which only `SCAN` has.
     kind: Option<&'a [u8]>,
-    /// `NOVALUES`, which only `HSCAN` has.
+    /// `NOVALUES` of `HSCAN`, or `NOSCORES` of `ZSCAN`.
     pub(super) no_values: bool,
 }
 
@@ -155,9 +157,11 @@ impl<'a> ScanOptions<'a> {
                 options.pattern = value()?;
             } else if is(option, "TYPE") && scanned == Scanned::Keys {
                 options.kind = Some(value()?);
-            } else if is(option, "NOVALUES") && scanned == Scanned::Fields {
+            } else if is(option, "NOVALUES") && scanned == Scanned::Fields
+                || is(option, "NOSCORES") && scanned == Scanned::Scores
+            {
                 options.no_values = true;
-            } else if is(option, "NOVALUES") && scanned == Scanned::Members {
+            } else if is(option, "NOVALUES") && scanned != Scanned::Keys {
                 return Err(CommandError::Words("ERR NOVALUES option can only be used in HSCAN"));
             } else {
                 return Err(CommandError::Syntax);

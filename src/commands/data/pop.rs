@@ -24,7 +24,7 @@ use crate::spec::{
 use crate::words::is;
 use crate::{score, spec};
 
-const TIMEOUT: Argument = argument("timeout", spec::Kind::Double);
+pub(super) const TIMEOUT: Argument = argument("timeout", spec::Kind::Double);
 const NUMKEYS: Argument = argument("numkeys", spec::Kind::Integer);
 const COUNT: Argument = optional(token("COUNT", "count", spec::Kind::Integer));
 const SIDE: Argument = argument("where", list::SIDES);
@@ -66,7 +66,7 @@ const BZPOP: About = About {
     ..BPOP
 };
 
-const BMOVE: About = About {
+pub(super) const BMOVE: About = About {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Blocking],
     categories: BMPOP.categories,
     ..MOVE
@@ -156,7 +156,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 ];
 
 /// Parses a timeout in seconds, and rounds it up to milliseconds.
-fn timeout(word: &[u8]) -> Checked<Option<u64>> {
+pub(super) fn timeout(word: &[u8]) -> Checked<Option<u64>> {
     /// Like Redis, this leaves space to add the present time within 63 bits.
     const MILLISECONDS_MAX: f64 = 9.2e18;
     let seconds = score::parse(word)
@@ -173,12 +173,7 @@ fn timeout(word: &[u8]) -> Checked<Option<u64>> {
 /// Parses `key [key ...] timeout`.
 fn wait_for_any(args: Arguments<'_>, kind: Kind) -> Checked<Blocking<'_>> {
     let timeout_ms = timeout(args.get(args.len() - 1))?;
-    Ok(Blocking {
-        timeout_ms,
-        kind,
-        consumer: None,
-        keys: Keys { args: args.rest(1), count: args.len() - 2 },
-    })
+    Ok(Blocking::new(kind, Keys { args: args.rest(1), count: args.len() - 2 }, timeout_ms))
 }
 
 /// Parses `source destination ... timeout`.
@@ -190,7 +185,7 @@ fn wait_for_source(args: Arguments<'_>) -> Checked<Blocking<'_>> {
 /// Parses `timeout numkeys key [key ...] where [COUNT count]`. Redis checks the timeout last.
 fn wait_for_many(args: Arguments<'_>, kind: Kind) -> Checked<Blocking<'_>> {
     let keys = Many::parse(args.rest(2), kind)?.keys;
-    Ok(Blocking { timeout_ms: timeout(args.get(1))?, kind, consumer: None, keys })
+    Ok(Blocking::new(kind, keys, timeout(args.get(1))?))
 }
 
 /// Finds the first key that exists and appends it to the reply, as the first of `len` values.

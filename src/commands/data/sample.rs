@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kvorum_collections::{Element, Hash, Set, SortedSet};
 use kvorum_protocol::DecodeError;
+use kvorum_protocol::cluster_version::{COLLECTIONS, RELEASE_0_1_5, Rules};
 use kvorum_protocol::limits::REPEATED_PICKS_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, encode_bulk};
 
@@ -87,8 +88,17 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     .summary("Returns some fields of a hash and a cursor for the next ones."),
     row("sscan", -3, Handler::Read(sscan), scans(&[KEY, CURSOR, MATCH, COUNT], SET))
         .summary("Returns some members of a set and a cursor for the next ones."),
-    row("zscan", -3, Handler::Read(zscan), scans(&[KEY, CURSOR, MATCH, COUNT], SORTED_SET))
-        .summary("Returns some members of a sorted set and a cursor for the next ones."),
+    row(
+        "zscan",
+        -3,
+        Handler::Read(zscan),
+        scans(&[KEY, CURSOR, MATCH, COUNT, optional(word("noscores", "NOSCORES"))], SORTED_SET),
+    )
+    .options_version(|args| match ScanOptions::parse(args.from(3), Scanned::Scores) {
+        Ok(options) if options.no_values => RELEASE_0_1_5,
+        _ => COLLECTIONS,
+    })
+    .summary("Returns some members of a sorted set and a cursor for the next ones."),
 ];
 
 /// The size of an empty element in a reply.
@@ -290,7 +300,13 @@ fn pick_count(args: Arguments<'_>, option: Option<&str>) -> Checked<i64> {
 /// Runs `SSCAN` or one of its relatives. An invalid cursor precedes the error in `view`.
 fn scan(view: Checked<View<'_>>, args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     let (cursor, view) = (cursor(args.get(2))?, view?);
-    let scanned = if matches!(view, View::Hash(_)) { Scanned::Fields } else { Scanned::Members };
+    let scanned = match view {
+        View::Hash(_) => Scanned::Fields,
+        View::SortedSet(_) if Rules::of(reply.cluster_version).has_redis_8_10_options => {
+            Scanned::Scores
+        }
+        _ => Scanned::Members,
+    };
     // Redis ignores the options if the key is absent.
     let first_option = if view.len() == 0 { args.len() } else { 3 };
     let options = ScanOptions::parse(args.from(first_option), scanned)?;

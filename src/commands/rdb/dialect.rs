@@ -36,6 +36,8 @@ impl Dialect {
 pub enum Loss {
     /// The fields of a hash are written without their TTLs.
     FieldTtls,
+    /// A stream is written without the state of `XADD ... IDMP`.
+    IdempotentIds,
     /// A stream has a string whose encoding differs between releases.
     DisputedLength,
     /// The value is an array. Its payload is not valid, and the key must be left out.
@@ -58,6 +60,7 @@ impl fmt::Display for Loss {
             Loss::Flags => {
                 "Memcached items and Consul keys lose their flags, which Redis cannot store"
             }
+            Loss::IdempotentIds => "streams lose their idempotent IDs, which need Redis 8.8",
             Loss::DisputedLength => {
                 "a stream has a name or value of exactly 16378 or 2097146 bytes, which is written \
                  as Redis 7.0 does and crashes Redis 8.8 and Valkey 9 when they read it"

@@ -312,7 +312,9 @@ fn check_slots(
 ) -> Result<(), CommandError<'static>> {
     let Some(group) = keys.state().group() else { return Ok(()) };
     let (writes, mut is_served) = (matches!(keys, ScriptKeys::Write(..)), true);
-    reach::of_command(row, args, &mut |target| is_served &= group.serves(target, writes));
+    reach::of_command(row, args, keys.cluster_version(), &mut |target| {
+        is_served &= group.serves(target, writes)
+    });
     is_served.then_some(()).ok_or(CommandError::Words(
         "ERR Script attempted to access a non local key in a cluster node",
     ))

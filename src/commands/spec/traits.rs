@@ -128,11 +128,20 @@ pub struct Blocking<'a> {
     pub kind: Kind,
     /// The group and the consumer of `XREADGROUP`.
     pub consumer: Option<(&'a [u8], &'a [u8])>,
+    /// The number of elements that a list must have for the command to take any.
+    pub elements_min: usize,
+    /// The idle time, in milliseconds, from which `XREADGROUP` also takes a pending entry.
+    pub idle_min_ms: Option<u64>,
     /// No keys if the arguments do not make the command wait.
     pub(crate) keys: Keys<'a>,
 }
 
 impl<'a> Blocking<'a> {
+    /// Returns the wait for one element in any of the keys.
+    pub(crate) fn new(kind: Kind, keys: Keys<'a>, timeout_ms: Option<u64>) -> Blocking<'a> {
+        Blocking { timeout_ms, kind, consumer: None, elements_min: 1, idle_min_ms: None, keys }
+    }
+
     /// Returns the keys to wait on, in the order in which the command tries them. They can repeat.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
         self.keys.iter()

@@ -165,6 +165,9 @@ fn keys_of(
     if specs.is_empty() {
         return Err(CommandError::Words("ERR The command has no key arguments"));
     }
+    if row.hides_keys(call, cluster_version) {
+        return Err(WRONG_COUNT);
+    }
     let mut keys = Vec::new();
     for spec in specs {
         let (positions, usage) = (spec.positions(call).ok_or(WRONG_COUNT)?, spec.usage_with(call));

@@ -83,6 +83,8 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::json::ROWS,
     data::bloom::ROWS,
     data::search::ROWS,
+    data::string::increx::ROWS,
+    data::list::batch::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.

@@ -12,9 +12,8 @@ const WORD_OVERHEAD: usize = 4;
 /// The channel on which Sentinels announce themselves to each other.
 const SENTINEL_CHANNEL: &[u8] = b"__sentinel__:hello";
 
-/// Commands that change nothing that kvorum stores: the encoding of a HyperLogLog, and the state
-/// with which a stream detects a repeated `XADD`.
-const IGNORED: [&str; 5] = ["PING", "REPLCONF", "PFDEBUG", "XCFGSET", "XIDMPRECORD"];
+/// Commands that change nothing that kvorum stores, such as the encoding of a HyperLogLog.
+const IGNORED: [&str; 3] = ["PING", "REPLCONF", "PFDEBUG"];
 
 /// The commands with which Redis, and then Valkey, propagate a change of a search index.
 const DEFINITIONS: [&str; 10] = [
@@ -118,6 +117,10 @@ pub fn translate(
             words.extend(options.iter().filter(|it| !is(it, "NX") && !is(it, "XX")));
             split(&words, bytes_max, emit)
         }
+        // The entry may have been trimmed, or an earlier ID may not have expired here yet.
+        [name, _, _, _, _] if is(name, "XIDMPRECORD") => {
+            split(&[words, &[b"FORCE"]].concat(), bytes_max, emit)
+        }
         [name, ..] if deletes_documents(words) => Err(format!(
             "{} does not name the keys that it has deleted; import a later snapshot",
             quoted(name)
@@ -126,12 +129,13 @@ pub fn translate(
     }
 }
 
-/// Returns an `XADD` or `XTRIM` without the options that have done their work on the source, or
-/// `None` if it has changed nothing.
+/// Returns an `XADD` or `XTRIM` in a form that clients may send, or `None` if it has changed
+/// nothing.
 ///
 /// Redis propagates an approximate trim as the exact one that it turned out to be, but keeps its
-/// `LIMIT`, which only a replica accepts and ignores. It also propagates an `XADD` that `IDMP` has
-/// found to be a repetition, which is the only kind that still has `*` for its id.
+/// `LIMIT`, which only a replica accepts and ignores. Likewise, only a replica accepts `IDMP` with
+/// an explicit id, for which kvorum needs `FORCE`. Redis also propagates an `XADD` that `IDMP` has
+/// found to be a repetition, which is the only kind that can still have `*` for its id.
 fn plain_stream_write<'a>(words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let (mut words, mut at, mut is_idempotent) = (words.to_vec(), 2, false);
     while let Some(&option) = words.get(at) {
@@ -139,7 +143,9 @@ fn plain_stream_write<'a>(words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         if is(option, "LIMIT") && at + 1 < words.len() {
             words.drain(at..at + 2);
         } else if is_any(&["IDMP", "IDMPAUTO"]) && at + 2 < words.len() {
-            words.drain(at..at + 2 + usize::from(is(option, "IDMP")));
+            at += 2 + usize::from(is(option, "IDMP"));
+            words.insert(at, b"FORCE");
+            at += 1;
             is_idempotent = true;
         } else if is_any(&["MAXLEN", "MINID"]) {
             at += 2 + usize::from(matches!(words.get(at + 1), Some(&(b"=" | b"~"))));
@@ -223,7 +229,8 @@ mod tests {
             ("RESTORE-ASKING k 0 v", "RESTORE k 0 v"),
             ("XADD s MAXLEN = 5 LIMIT 9 1-1 LIMIT 2", "XADD s MAXLEN = 5 1-1 LIMIT 2"),
             ("XTRIM LIMIT LIMIT 9 MINID = 5", "XTRIM LIMIT MINID = 5"),
-            ("XADD s IDMP p * MAXLEN 5 1-1 IDMP *", "XADD s MAXLEN 5 1-1 IDMP *"),
+            ("XADD s IDMP p * MAXLEN 5 1-1 IDMP *", "XADD s IDMP p * FORCE MAXLEN 5 1-1 IDMP *"),
+            ("XIDMPRECORD s p i 1-1", "XIDMPRECORD s p i 1-1 FORCE"),
             ("XADD s MAXLEN 5 IDMPAUTO p * f v", ""),
             ("JSON.SET k $ 1", "JSON.SET k $ 1"),
             ("INCREX XX xx BYINT 2", "INCREX XX BYINT 2"),

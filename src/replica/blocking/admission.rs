@@ -169,7 +169,7 @@ impl<C: Credentials> Waiters<C> {
         } else {
             let database = call.database();
             let is_queued = self.queues.enqueue(slot, sources_of_pop(database, &blocking));
-            if is_queued && blocking.consumer.is_some() {
+            if is_queued && (blocking.consumer.is_some() || blocking.elements_min > 1) {
                 self.note_empty(slot, node);
             }
             if is_queued
@@ -182,7 +182,7 @@ impl<C: Credentials> Waiters<C> {
         self.run_ready(now, node, stamp);
     }
 
-    /// Records that a waiter's streams have nothing for it, while they are still in memory.
+    /// Records that a waiter's keys have nothing for it, while they are still in memory.
     fn note_empty(&mut self, slot: usize, node: &Node) {
         if Tier::is_enabled(node.store())
             && self.queues.sources(slot).all(|it| it.supply(node) == 0)
@@ -243,10 +243,16 @@ pub(super) fn sources_of_pop<'a>(
 ) -> impl Iterator<Item = Source> + use<'a> {
     let target = match blocking.consumer {
         Some((group, _)) => Target::Group(group.into()),
+        None if blocking.elements_min > 1 => Target::Batch(blocking.elements_min),
         None if blocking.kind == Kind::List => Target::List,
         None => Target::SortedSet,
     };
-    blocking.keys().map(move |key| Source { database, key: key.into(), target: target.clone() })
+    let claim = blocking.consumer.zip(blocking.idle_min_ms);
+    let idle = claim.map(|((group, _), idle_min_ms)| Target::Idle(group.into(), idle_min_ms));
+    blocking.keys().flat_map(move |key| {
+        let targets = std::iter::once(target.clone()).chain(idle.clone());
+        targets.map(move |target| Source { database, key: key.into(), target })
+    })
 }
 
 /// Whether a write need not wait in the applied state, and its keys are certainly in this group.
@@ -259,7 +265,8 @@ fn finds_element(database: u8, blocking: &Blocking<'_>, node: &Node) -> bool {
 /// Estimates the memory of a waiter.
 fn waiter_bytes(call: Call<'_>, blocking: &Blocking<'_>) -> usize {
     let group_bytes = blocking.consumer.map_or(0, |(group, _)| group.len());
-    3 * call.as_bytes().len() + (1 + blocking.keys().len()) * (OVERHEAD_BYTES + group_bytes)
+    let sources = blocking.keys().len() * (1 + usize::from(blocking.idle_min_ms.is_some()));
+    3 * call.as_bytes().len() + (1 + sources) * (OVERHEAD_BYTES + group_bytes)
 }
 
 /// Returns how long a write of a session may wait.

@@ -1,5 +1,7 @@
 //! What a blocked command waits for, and whether the applied state has it.
 
+use std::time::Duration;
+
 use kvorum_collections::stream::{Stream, StreamId};
 use kvorum_collections::{CollectionRef, Kind};
 
@@ -31,10 +33,14 @@ pub struct Source {
 pub enum Target {
     /// Elements of a list.
     List,
+    /// This many elements of a list at once, and at least two.
+    Batch(usize),
     /// Members of a sorted set.
     SortedSet,
     /// The entries of a stream that this consumer group has not delivered.
     Group(Box<[u8]>),
+    /// The pending entries of this consumer group that have been idle for so many milliseconds.
+    Idle(Box<[u8]>, u64),
     /// The entries of a stream after this id. Reading leaves them to other commands.
     After(StreamId),
 }
@@ -43,10 +49,20 @@ impl Target {
     /// Returns the type of the key.
     pub fn kind(&self) -> Kind {
         match self {
-            Target::List => Kind::List,
+            Target::List | Target::Batch(_) => Kind::List,
             Target::SortedSet => Kind::SortedSet,
-            Target::Group(_) | Target::After(_) => Kind::Stream,
+            Target::Group(_) | Target::Idle(..) | Target::After(_) => Kind::Stream,
         }
+    }
+
+    /// Whether each pushed element serves one command, which can then follow the push in the log.
+    pub fn follows_pushes(&self) -> bool {
+        matches!(self, Target::List | Target::SortedSet | Target::Group(_))
+    }
+
+    /// Whether the passage of time can serve a command.
+    pub fn is_timed(&self) -> bool {
+        matches!(self, Target::Idle(..))
     }
 }
 
@@ -63,11 +79,33 @@ impl Source {
                     found => found.and_then(Item::collection).map_or(0, |it| it.len()),
                 }
             }
+            // A move that finds too few elements would leave a cold list on the disk.
+            Target::Batch(count) => {
+                let list = found.filter(|it| it.form().kind() == Some(Kind::List));
+                list.and_then(Item::collection).map_or(0, |it| it.len() / count)
+            }
+            Target::Idle(..) => usize::from(self.time_to_claim(node) == Some(Duration::ZERO)),
             Target::After(id) if stream().is_some_and(|it| it.has_entry_after(*id)) => usize::MAX,
             Target::After(_) => 0,
             // Without the group, every waiter gets an error.
             Target::Group(name) => stream().and_then(|it| backlog(it, name)).unwrap_or(usize::MAX),
         }
+    }
+
+    /// Returns how long it takes until a pending entry is idle enough, or `None` if there is none.
+    pub fn time_to_claim(&self, node: &Node) -> Option<Duration> {
+        let Target::Idle(name, idle_min_ms) = &self.target else { return None };
+        let stream = stream(node, self.database, &self.key)?;
+        let group = stream.group(name)?.key;
+        // The first claim builds the index.
+        if !stream.orders_deliveries() {
+            return Some(Duration::ZERO);
+        }
+        let (time, _) = stream.by_delivery(group).find(|(_, id)| stream.entry(*id).is_some())?;
+        // A released entry has the time 0, and any claim gets it.
+        let idle_at = if time == 0 { 0 } else { time.saturating_add(*idle_min_ms) };
+        let now = node.store().time().max(node.state().read_time);
+        Some(Duration::from_millis(idle_at.saturating_sub(now.0)))
     }
 
     /// Whether its key is only on the disk, and has not changed since an index. The stream of an

@@ -70,7 +70,7 @@ fn encode(source: &Source) -> Option<Arc<[u8]>> {
         Target::List => (0, &[]),
         Target::SortedSet => (1, &[]),
         Target::Group(group) if group.len() <= KEY_BYTES_MAX => (2, group),
-        Target::Group(_) | Target::After(_) => return None,
+        Target::Group(_) | Target::Batch(_) | Target::Idle(..) | Target::After(_) => return None,
     };
     let [low, high] = u16::try_from(source.key.len()).ok()?.to_le_bytes();
     Some([&[source.database, kind, low, high], &*source.key, group].concat().into())

@@ -28,8 +28,11 @@ impl ClientState {
         request: &Request<'_>,
         command: CommandNumber,
     ) -> bool {
-        const MOVES: [CommandNumber; 2] =
-            [CommandNumber::of("blmove"), CommandNumber::of("brpoplpush")];
+        const MOVES: [CommandNumber; 3] = [
+            CommandNumber::of("blmove"),
+            CommandNumber::of("blmovem"),
+            CommandNumber::of("brpoplpush"),
+        ];
         let state = turn.node.state();
         // A command that is about to block would lose its place while it waits for its destination.
         if let Request::Write(Command { op: Op::Call(call), .. }) = request

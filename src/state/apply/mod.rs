@@ -124,7 +124,7 @@ fn apply_once(
     if refusal.is_none()
         && known.keeps_pops(parts.metadata.version)
         && let Op::Call(call) = entry.command.op
-        && let Some(pop) = Pop::of(call, parts.args)
+        && let Some(pop) = Pop::of(call, parts.metadata.version, parts.args)
     {
         return apply_pop(&mut parts, entry, known, pop);
     }

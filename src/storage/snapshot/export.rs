@@ -314,7 +314,7 @@ impl<'a> Export<'a> {
             };
             let exported = |element| exported(element, self.time, self.options);
             let piece = item.piece();
-            let parts: Vec<_> = piece.into_iter().flat_map(Piece::stream_parts).collect();
+            let parts: Vec<_> = piece.into_iter().flat_map(exported_parts).collect();
             let elements: Vec<_> = match piece {
                 Some(piece) => piece.elements().filter_map(exported).collect(),
                 None => {
@@ -341,7 +341,12 @@ impl<'a> Export<'a> {
 /// Returns the number of elements that are exported from a piece.
 fn count(piece: Piece<'_>, time: LogTimeMs, options: ExportOptions) -> usize {
     let elements = piece.elements().filter_map(|element| exported(element, time, options));
-    elements.count() + piece.stream_parts().count()
+    elements.count() + exported_parts(piece).count()
+}
+
+/// Returns the parts of a stream that are data, and not the note of an index.
+fn exported_parts(piece: Piece<'_>) -> impl Iterator<Item = Part<'_>> {
+    piece.stream_parts().filter(|part| !matches!(part, Part::DeliveryOrder))
 }
 
 /// Returns an element as it is exported, or `None` for a field that has expired by `time`.
@@ -413,6 +418,18 @@ impl Names {
                 write!(out, r#","pending":"{}""#, pending.id)?;
                 write!(out, r#","delivered_at_ms":{}"#, pending.delivered_at)?;
                 write!(out, r#","deliveries":{}"#, pending.deliveries)?;
+            }
+            Part::DeliveryOrder => return Ok(()),
+            Part::Idempotence(idempotence) => {
+                let [duration, size] = idempotence.settings();
+                write!(out, r#"{{"idmp_duration":{duration},"idmp_maxsize":{size}"#)?;
+            }
+            Part::IdempotentId(id) => {
+                out.write_all(br#"{"producer":"#)?;
+                write_bytes(id.producer, out)?;
+                out.write_all(br#","idempotent_id":"#)?;
+                write_bytes(id.name, out)?;
+                write!(out, r#","entry":"{}""#, id.entry)?;
             }
         }
         out.write_all(b"}")

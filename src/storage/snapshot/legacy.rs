@@ -123,10 +123,15 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
         _ => record_in(item).is_some_and(|record| record.map.is_split()),
     };
     let is_released = |part| matches!(part, Part::Pending(pending) if pending.is_released());
-    let has_released = || item.piece().into_iter().flat_map(Piece::stream_parts).any(is_released);
+    let is_newer =
+        |part| matches!(part, Part::DeliveryOrder | Part::Idempotence(_) | Part::IdempotentId(_));
+    let parts = || item.piece().into_iter().flat_map(Piece::stream_parts);
     match item.fields.form.kind() {
         _ if needs_slots => rules.has_shards,
-        Some(kvorum_collections::Kind::Stream) if has_released() => rules.has_xnack,
+        Some(kvorum_collections::Kind::Stream) if parts().any(is_newer) => {
+            rules.has_redis_8_10_options
+        }
+        Some(kvorum_collections::Kind::Stream) if parts().any(is_released) => rules.has_xnack,
         Some(kvorum_collections::Kind::Stream) => rules.has_streams,
         Some(kvorum_collections::Kind::Array) => rules.has_arrays,
         Some(kind) if kind.is_opaque() => rules.has_modules,

@@ -78,7 +78,8 @@ const EDITS: &str = "HSET hash f# #; HDEL hash f#; HPEXPIRE hash 9#000 FIELDS 1 
     XGROUP DESTROY stream h; XREADGROUP GROUP h c COUNT 2 STREAMS stream >; \
     XGROUP DELCONSUMER stream g c#; XAUTOCLAIM stream g c# 0 @ COUNT 2; PEXPIRE list 9#000; \
     PERSIST list; PEXPIRE set 9#000; ARSET array # #; ARDEL array #; ARINSERT array #; \
-    ARSEEK array #";
+    ARSEEK array #; XADD stream IDMP p # FORCE 1-* f #; \
+    XREADGROUP GROUP g c# COUNT 2 CLAIM 0 STREAMS stream >";
 
 #[test]
 fn large_collections_are_edited_in_place() {
@@ -114,7 +115,9 @@ fn large_collections_are_edited_in_place() {
     }
     wait_for_redis(server.address(), &redis);
     assert_equal(server.address(), &redis);
-    for command in "hset srem zadd linsert lrem ltrim xadd xclaim xdel armset ardel".split(' ') {
+    for command in
+        "hset srem zadd linsert lrem ltrim xadd xclaim xdel xidmprecord armset ardel".split(' ')
+    {
         assert!(calls(&redis, command) > 0, "{command}");
     }
     // The marks account for 41.

@@ -1,5 +1,6 @@
 //! List commands.
 
+pub(crate) mod batch;
 pub(crate) mod ranks;
 mod rows;
 

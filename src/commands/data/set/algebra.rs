@@ -64,11 +64,9 @@ pub(super) fn sdiffstore(
     Ok(())
 }
 
-pub(super) fn sintercard(
-    args: Arguments<'_>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Checked {
+/// Parses `numkeys key [key ...] [LIMIT limit]`, and returns the number of keys and the limit.
+/// `APPROX` allows an estimate, so it has no effect on the exact count.
+fn counted_keys(args: Arguments<'_>, accepts_approx: bool) -> Checked<(usize, usize)> {
     const NO_KEYS: &str = "ERR numkeys should be greater than 0";
     let count = natural(args.get(1), NO_KEYS)?;
     if count == 0 {
@@ -78,13 +76,50 @@ pub(super) fn sintercard(
     }
     let (mut limit, mut words) = (0, args.from(2 + count));
     while let Some(option) = words.next() {
+        if accepts_approx && is(option, "APPROX") {
+            continue;
+        }
         let value = words.next().filter(|_| is(option, "LIMIT")).ok_or(CommandError::Syntax)?;
         limit = natural(value, "ERR LIMIT can't be negative")?;
     }
-    let limit = if limit == 0 { usize::MAX } else { limit };
+    Ok((count, if limit == 0 { usize::MAX } else { limit }))
+}
+
+pub(super) fn sintercard(
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
+    let (count, limit) = counted_keys(args, false)?;
     let sets = distinct_sets(keys, args.from(2).take(count))?;
     let common = intersect(sets, limit, reply)?;
     reply.unsigned(common.len() as u64);
+    Ok(())
+}
+
+pub(super) fn sunioncard(
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
+    let (count, limit) = counted_keys(args, true)?;
+    let sets = distinct_sets(keys, args.from(2).take(count))?;
+    let largest = sets.iter().map(|set| set.len()).max().unwrap_or(0);
+    let is_known = largest >= limit || largest == total_len(&sets);
+    let len = if is_known { largest } else { merge(&sets, reply)?.len() };
+    reply.unsigned(len.min(limit) as u64);
+    Ok(())
+}
+
+pub(super) fn sdiffcard(
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
+    let (count, limit) = counted_keys(args, false)?;
+    let (first, others) = (set(keys, args.get(2))?, args.from(3).take(count - 1));
+    let members = subtract(first, distinct_sets(keys, others)?, limit, reply)?;
+    reply.unsigned(members.len() as u64);
     Ok(())
 }
 
@@ -189,16 +224,25 @@ fn difference<'k>(
     names: Arguments<'_>,
     reply: &mut Reply<'_>,
 ) -> Checked<Members<'k>> {
-    let first = set(keys, names.get(0))?;
-    let mut others = distinct_sets(keys, names.from(1))?;
+    subtract(set(keys, names.get(0))?, distinct_sets(keys, names.from(1))?, usize::MAX, reply)
+}
+
+/// Returns the first `limit` members of `first` that are in none of `others`.
+fn subtract<'k>(
+    first: Set<'k>,
+    mut others: Vec<Set<'k>>,
+    limit: usize,
+    reply: &mut Reply<'_>,
+) -> Checked<Members<'k>> {
     others.retain(|other| !other.is_empty());
     let total = total_len(&others).saturating_add(first.len());
     if first.len().saturating_mul(others.len()) <= total {
-        return filter(first, &others, false, usize::MAX, reply);
+        return filter(first, &others, false, limit, reply);
     }
     // One lookup in the union of many small sets is cheaper than a lookup in each of them.
     let (excluded, mut members) = (merge(&others, reply)?, collect(&[first], reply)?);
     members.retain(|member| excluded.binary_search(member).is_err());
+    members.truncate(limit);
     Ok(members)
 }
 

@@ -3,11 +3,13 @@
 mod algebra;
 
 use kvorum_collections::{Kind as CollectionKind, Located};
-use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_protocol::cluster_version::{COLLECTIONS, RELEASE_0_1_5};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use self::algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
+use self::algebra::{
+    sdiff, sdiffcard, sdiffstore, sinter, sintercard, sinterstore, sunion, sunioncard, sunionstore,
+};
 use super::collection::{check_elements, put_element, set, update};
 use super::keys::delete_one;
 use super::listing::{Form, put_all};
@@ -18,6 +20,7 @@ use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
+    word,
 };
 use crate::words::integer;
 
@@ -67,6 +70,17 @@ const STORE: About = About {
     ..COMBINE
 };
 
+const NUMKEYS: Argument = argument("numkeys", Kind::Integer);
+const LIMIT: Argument = optional(token("LIMIT", "limit", Kind::Integer));
+
+const COUNT: About = About {
+    flags: &[Flag::ReadOnly, Flag::MovableKeys],
+    keys: &[KeySpec::counted(1, KeyUse::Read)],
+    since: "7.0.0",
+    arguments: &[NUMKEYS, many(KEY), LIMIT],
+    ..COMBINE
+};
+
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("sadd", -3, Handler::Write(sadd), WRITE)
         .summary("Adds members to a set and returns the number of new members.")
@@ -96,16 +110,17 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .complexity("O(1)")
         .arguments(&[argument("source", Kind::Key), DESTINATION, MEMBER]),
     row("sinter", -2, Handler::Read(sinter), COMBINE).summary("Returns the intersection of sets."),
-    row("sintercard", -3, Handler::Read(sintercard), COMBINE)
-        .summary("Returns the size of the intersection of sets.")
-        .flags(&[Flag::ReadOnly, Flag::MovableKeys])
-        .key_specs(&[KeySpec::counted(1, KeyUse::Read)])
-        .since("7.0.0")
-        .arguments(&[
-            argument("numkeys", Kind::Integer),
-            many(KEY),
-            optional(token("LIMIT", "limit", Kind::Integer)),
-        ]),
+    row("sintercard", -3, Handler::Read(sintercard), COUNT)
+        .summary("Returns the size of the intersection of sets."),
+    row("sunioncard", -3, Handler::Read(sunioncard), COUNT)
+        .summary("Returns the size of the union of sets.")
+        .since("8.10.0")
+        .arguments(&[NUMKEYS, many(KEY), optional(word("approx", "APPROX")), LIMIT])
+        .cluster_version(RELEASE_0_1_5),
+    row("sdiffcard", -3, Handler::Read(sdiffcard), COUNT)
+        .summary("Returns the number of members of a set that are in none of the other sets.")
+        .since("8.10.0")
+        .cluster_version(RELEASE_0_1_5),
     row("sinterstore", -3, Handler::Write(sinterstore), STORE)
         .summary("Stores the intersection of sets under a key.")
         .key_specs(&[KeySpec::one(1, KeyUse::Update), SOURCES]),

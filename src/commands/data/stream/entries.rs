@@ -2,9 +2,11 @@
 
 use kvorum_collections::stream::{ENTRY_BYTES_MAX, Metadata, Stream, StreamId, entry_bytes};
 use kvorum_protocol::DecodeError;
+use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_5, STREAMS};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::id::{self, NewId};
+use super::idempotence::count_duplicate;
 use super::trim::Options;
 use super::{NO_SUCH_KEY, collect, find, notify, put_entries, put_id, update};
 use crate::command_error::Checked;
@@ -17,8 +19,11 @@ pub(super) fn xadd(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Checked {
-    let (options, id_at) = Options::parse(args, true)?;
+    let (options, id_at) = Options::parse(args, true, reply.cluster_version)?;
     let new_id = (id_at < args.len()).then(|| NewId::parse(args.get(id_at))).transpose()?;
+    if let Some((idempotent, id)) = options.idempotent.zip(new_id) {
+        idempotent.check_id(id)?;
+    }
     let trim = options.trim()?;
     let words = args.len().saturating_sub(id_at + 1);
     let Some(new_id) = new_id.filter(|_| words > 0 && words.is_multiple_of(2)) else {
@@ -27,8 +32,16 @@ pub(super) fn xadd(
     if new_id == NewId::Exact(StreamId::MIN) {
         return Err(Words("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let key = args.get(1);
+    let (key, now_ms) = (args.get(1), keys.time().0);
     let stream = find(keys, key)?;
+    let named = options.idempotent.map(|it| (it, it.name(args.rest(id_at + 1))));
+    if let Some((idempotent, name)) = &named
+        && let Some(id) = stream.and_then(|it| idempotent.repeated(it, name, new_id, now_ms))
+    {
+        put_id(reply, id)?;
+        update(keys, key, count_duplicate);
+        return Ok(());
+    }
     let last_id = match stream {
         Some(stream) => stream.metadata().last_id,
         None if options.needs_stream => {
@@ -42,7 +55,7 @@ pub(super) fn xadd(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         ));
     }
-    let id = new_id.after(last_id, keys.time().0).ok_or(Words(
+    let id = new_id.after(last_id, now_ms).ok_or(Words(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     ))?;
     let fields = (id_at + 1..args.len()).step_by(2).map(|at| (args.get(at), args.get(at + 1)));
@@ -63,6 +76,10 @@ pub(super) fn xadd(
     }
     let trimmed = update(keys, key, |stream| {
         append(stream);
+        stream.remove_expired_ids(now_ms);
+        if let Some((idempotent, name)) = &named {
+            idempotent.record(stream, name, id);
+        }
         // This fails only for a script without steps, whose writes are all discarded.
         let plan = plan.map(Ok).or_else(|| Some(trim?.plan(stream, reply))).transpose();
         plan.map(|plan| plan.map_or(0, |plan| plan.apply(stream)))
@@ -72,6 +89,14 @@ pub(super) fn xadd(
         notify(keys, "xtrim", key);
     }
     Ok(())
+}
+
+/// Returns the cluster version that the options of an `XADD` need.
+pub(super) fn xadd_version(args: Arguments<'_>) -> u16 {
+    match Options::parse(args, true, NEWEST) {
+        Ok((options, _)) if options.idempotent.is_some() => RELEASE_0_1_5,
+        _ => STREAMS,
+    }
 }
 
 pub(super) fn xlen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {

@@ -1,4 +1,5 @@
-//! `XINFO`, with the fields of Redis 7.2.
+//! `XINFO`, with the fields of Redis 7.2. Some clients reject a field that they do not know, so
+//! only a stream that uses idempotent IDs has the fields for those.
 
 use kvorum_collections::stream::{Consumer, Group, Stream, StreamId};
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -70,6 +71,22 @@ fn progress_fields(reply: &mut Reply<'_>, stream: &Stream, group: Group<'_>) -> 
     Ok(())
 }
 
+fn idempotence_fields(reply: &mut Reply<'_>, stream: &Stream, now_ms: u64) -> Checked {
+    let Some(idempotence) = stream.idempotence() else { return Ok(()) };
+    let (mut producers, mut ids) = (0, 0);
+    for (_, live) in stream.producers(idempotence.first_live(now_ms)) {
+        charge(reply, 3 * SEARCH_VISITS, 0)?;
+        producers += usize::from(live.len() > 0);
+        ids += live.len();
+    }
+    number_field(reply, "idmp-duration", idempotence.duration_s)?;
+    number_field(reply, "idmp-maxsize", idempotence.ids_max)?;
+    count_field(reply, "pids-tracked", producers)?;
+    count_field(reply, "iids-tracked", ids)?;
+    number_field(reply, "iids-added", idempotence.added)?;
+    number_field(reply, "iids-duplicates", idempotence.duplicates)
+}
+
 pub(super) fn stream<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,
@@ -91,7 +108,7 @@ pub(super) fn stream<'a>(
         }
     };
     let (metadata, first) = (stream.metadata(), stream.first());
-    reply.map(if full_count.is_some() { 9 } else { 10 });
+    reply.map(9 + usize::from(full_count.is_none()) + stream.idempotence().map_or(0, |_| 6));
     count_field(reply, "length", stream.len())?;
     count_field(reply, "radix-tree-keys", stream.block_count())?;
     // The shape of the real tree differs between the nodes of a cluster.
@@ -100,6 +117,7 @@ pub(super) fn stream<'a>(
     id_field(reply, "max-deleted-entry-id", metadata.max_deleted_id)?;
     number_field(reply, "entries-added", metadata.entries_added)?;
     id_field(reply, "recorded-first-entry-id", first.map_or(StreamId::MIN, |entry| entry.id))?;
+    idempotence_fields(reply, stream, keys.time().0)?;
     if let Some(count) = full_count {
         put_element(reply, b"entries")?;
         let entries = collect(reply, stream.entries(ALL).take(count))?;

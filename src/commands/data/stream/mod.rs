@@ -3,11 +3,14 @@
 //! Ids, idle times and delivery times come from log time. A command that writes first plans its
 //! changes and writes its reply, and only then changes the stream, so a failure changes nothing.
 
+mod allowance;
 mod claim;
 mod delete;
+mod deliver;
 mod entries;
 mod groups;
 mod id;
+mod idempotence;
 mod info;
 mod parts;
 mod pending;
@@ -20,7 +23,7 @@ use kvorum_collections::Kind;
 use kvorum_collections::stream::{Entry, Group, NAME_BYTES_MAX, Stream, StreamId};
 use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
-pub(crate) use rows::ROWS;
+pub(crate) use rows::{FORMER_XADD, FORMER_XREAD, FORMER_XREADGROUP, ROWS};
 
 use super::collection;
 use super::collection::put_element;
@@ -89,6 +92,11 @@ fn put_number(reply: &mut Reply<'_>, number: u64) {
 /// Appends an entry as its id and the array of its names and values.
 fn put_entry(reply: &mut Reply<'_>, entry: Entry<'_>) -> Checked {
     reply.array(2);
+    put_id_and_fields(reply, entry)
+}
+
+#[inline]
+fn put_id_and_fields(reply: &mut Reply<'_>, entry: Entry<'_>) -> Checked {
     put_id(reply, entry.id)?;
     reply.array(2 * entry.field_count());
     entry.fields().try_for_each(|(name, value)| {

@@ -1,5 +1,6 @@
 //! Predicts the entries that commands read.
 
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::resp::{Arguments, parse_integer};
 
 use super::id;
@@ -9,7 +10,8 @@ use crate::words::is;
 
 /// `XADD` reads the first entries only in order to trim.
 pub(super) fn of_xadd(args: Arguments<'_>, _: usize) -> Part<'_> {
-    let trims = args.from(2).take(3).any(|word| is(word, "MAXLEN") || is(word, "MINID"));
+    // The longest options before these are `NOMKSTREAM`, `ACKED`, and `IDMP` with three words.
+    let trims = args.from(2).take(7).any(|word| is(word, "MAXLEN") || is(word, "MINID"));
     if trims { Part::Ends } else { Part::Head }
 }
 
@@ -28,7 +30,7 @@ pub(super) fn entry<const AT: usize>(args: Arguments<'_>, _: usize) -> Part<'_> 
 }
 
 pub(super) fn of_read<const HAS_GROUP: bool>(args: Arguments<'_>, at: usize) -> Part<'_> {
-    let Ok(Read { streams, count, group, .. }) = Read::parse(args, HAS_GROUP) else {
+    let Ok(Read { streams, count, group, .. }) = Read::parse(args, HAS_GROUP, NEWEST) else {
         return Part::Head;
     };
     match (args.from(at).nth(streams), group) {

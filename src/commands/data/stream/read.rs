@@ -1,23 +1,19 @@
-//! `XREAD` and `XREADGROUP`. The handlers never wait: without entries they reply with a null, as
-//! Redis does in a transaction.
-
-use std::collections::BTreeMap;
+//! `XREAD`, and the arguments that it shares with `XREADGROUP`. The handlers never wait: without
+//! entries they reply with a null, as Redis does in a transaction.
 
 use kvorum_collections::Kind;
-use kvorum_collections::stream::{Entry, Group, Pending, Progress, Stream, StreamId};
+use kvorum_collections::stream::{Group, Stream, StreamId};
+use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_5, Rules, STREAMS};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::groups::{Attempt, Counts, update_for_consumer};
-use super::{
-    check_fit, check_name, collect, count_or_all, find, find_group, id, put_entries, put_entry,
-    put_id,
-};
+use super::allowance::Allowance;
+use super::{check_name, collect, count_or_all, find, find_group, id, put_entries};
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::SEARCH_VISITS;
 use crate::data::collection::{charge, put_element};
-use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::spec::Answered;
+use crate::data::list::ranks;
+use crate::keyspace::Keyspace;
 use crate::spec::traits::{Blocking, Keys};
 use crate::words::{integer, is};
 
@@ -37,8 +33,14 @@ pub(crate) struct Read<'a> {
     /// The group and the consumer of `XREADGROUP`.
     pub(crate) group: Option<(&'a [u8], &'a [u8])>,
     /// `NOACK`: the entries do not become pending.
-    skips_pending: bool,
+    pub(super) skips_pending: bool,
+    /// `CLAIM`: pending entries that have been idle for this long precede the new ones.
+    pub(super) idle_min_ms: Option<u64>,
+    pub(super) allowance: Allowance,
 }
+
+/// The options of cluster version 11. Each has one argument.
+const NEWER_OPTIONS: [&str; 3] = ["CLAIM", "MAXCOUNT", "MAXSIZE"];
 
 /// Where `XREAD` starts in one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,24 +77,42 @@ impl Start {
     }
 }
 
-/// Returns the position of the first key, if the options lead to `STREAMS`. Permissions depend on
-/// it, so it skips the arguments of options exactly as [`Read::parse`] does.
-pub(super) fn first_key(args: Arguments<'_>) -> Option<usize> {
-    let mut at = 1;
+/// Returns the position of the first key, if the options lead to `STREAMS`, and the cluster version
+/// that they need. Permissions depend on it, so it skips the arguments of options exactly as
+/// [`Read::parse`] does.
+fn skip_options(args: Arguments<'_>) -> (Option<usize>, u16) {
+    let (mut at, mut version) = (1, STREAMS);
     while at < args.len() {
         at += match args.get(at) {
-            word if is(word, "STREAMS") => return Some(at + 1),
+            word if is(word, "STREAMS") => return (Some(at + 1), version),
             word if is(word, "GROUP") => 3,
             word if is(word, "COUNT") || is(word, "BLOCK") => 2,
             word if is(word, "NOACK") => 1,
-            _ => return None,
+            word if NEWER_OPTIONS.iter().any(|name| is(word, name)) => {
+                version = RELEASE_0_1_5;
+                2
+            }
+            _ => break,
         };
     }
-    None
+    (None, version)
+}
+
+pub(super) fn first_key(args: Arguments<'_>) -> Option<usize> {
+    skip_options(args).0
+}
+
+pub(super) fn options_version(args: Arguments<'_>) -> u16 {
+    skip_options(args).1
 }
 
 impl<'a> Read<'a> {
-    pub(crate) fn parse(args: Arguments<'a>, is_xreadgroup: bool) -> Checked<Read<'a>> {
+    pub(crate) fn parse(
+        args: Arguments<'a>,
+        is_xreadgroup: bool,
+        cluster_version: u16,
+    ) -> Checked<Read<'a>> {
+        let (mut idle_min_ms, mut allowance) = (None, Allowance::UNLIMITED);
         let (mut count, mut block_ms, mut group, mut skips_pending) = (0, None, None, false);
         let mut words = args.from(1);
         let following = loop {
@@ -109,6 +129,14 @@ impl<'a> Read<'a> {
                 group = Some((next()?, next()?));
             } else if is(word, "NOACK") {
                 skips_pending = true;
+            } else if !Rules::of(cluster_version).has_redis_8_10_options {
+                return Err(CommandError::Syntax);
+            } else if is(word, "CLAIM") {
+                idle_min_ms = Some(idle_min(next()?, is_xreadgroup)?);
+            } else if is(word, "MAXCOUNT") {
+                allowance.entries = positive(next()?, "ERR MAXCOUNT must be a positive integer")?;
+            } else if is(word, "MAXSIZE") {
+                allowance.bytes = positive(next()?, "ERR MAXSIZE must be a positive integer")?;
             } else {
                 return Err(CommandError::Syntax);
             }
@@ -134,9 +162,22 @@ impl<'a> Read<'a> {
         if is_xreadgroup && group.is_none() {
             return Err(Words("ERR Missing GROUP option for XREADGROUP"));
         }
-        let (keys_at, streams, count) =
-            (args.len() - following, following / 2, count_or_all(count));
-        Ok(Read { args, keys_at, streams, count, block_ms, group, skips_pending })
+        if usize::try_from(count).is_ok_and(|count| count > allowance.entries) {
+            return Err(Words("ERR MAXCOUNT must be greater than or equal to COUNT"));
+        }
+        let (keys_at, streams) = (args.len() - following, following / 2);
+        let count = count_or_all(count).min(allowance.entries);
+        Ok(Read {
+            args,
+            keys_at,
+            streams,
+            count,
+            block_ms,
+            group,
+            skips_pending,
+            idle_min_ms,
+            allowance,
+        })
     }
 
     /// Returns each key with its id as it was given. Keys can repeat.
@@ -180,147 +221,59 @@ fn timeout(word: &[u8]) -> Checked<u64> {
     }
 }
 
+/// Parses the argument of `CLAIM`.
+fn idle_min(word: &[u8], is_xreadgroup: bool) -> Checked<u64> {
+    let error = match integer(word) {
+        _ if !is_xreadgroup => {
+            "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead."
+        }
+        Ok(milliseconds @ 0..) => return Ok(milliseconds.cast_unsigned()),
+        Ok(_) => "ERR min-idle-time must be a positive integer",
+        Err(_) => "ERR min-idle-time is not an integer or out of range",
+    };
+    Err(Words(error))
+}
+
+fn positive(word: &[u8], error: &'static str) -> Checked<usize> {
+    integer(word).and_then(|_| ranks::count(word, 1, error))
+}
+
 /// Starts a reply with entries from this many streams.
-fn begin_reply(reply: &mut Reply<'_>, streams: usize) {
+pub(super) fn begin_reply(reply: &mut Reply<'_>, streams: usize) {
     if streams == 0 { reply.null_array() } else { reply.paired_map(streams) }
 }
 
 pub(super) fn xread(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    let read = Read::parse(args, false)?;
+    let read = Read::parse(args, false, reply.cluster_version)?;
     charge(reply, read.streams * SEARCH_VISITS, 0)?;
-    let mut ready = Vec::new();
+    let (mut ready, mut allowance) = (Vec::new(), read.allowance);
+    let is_limited = allowance != Allowance::UNLIMITED;
+    // A reply that reaches its own limit fails, so counting stops there.
+    allowance.bytes = allowance.bytes.min(reply.capacity_left().saturating_add(1));
     for (key, id) in read.sources() {
         let stream = find(keys, key)?;
         let after = Start::parse(id)?.resolve(stream);
-        ready.extend(stream.filter(|it| it.has_entry_after(after)).map(|it| (key, it, after)));
+        let Some(stream) = stream.filter(|it| it.has_entry_after(after)) else { continue };
+        let mut count = read.count;
+        if is_limited {
+            let entries = stream.entries(id::after(after)).take(count);
+            count = entries.take_while(|it| allowance.take(it.id, Some(*it))).count();
+        }
+        ready.extend((count > 0).then_some((key, stream, after, count)));
     }
     begin_reply(reply, ready.len());
-    ready.into_iter().try_for_each(|(key, stream, after)| {
+    ready.into_iter().try_for_each(|(key, stream, after, count)| {
         put_element(reply, key)?;
-        let entries = collect(reply, stream.entries(id::after(after)).take(read.count))?;
+        let entries = collect(reply, stream.entries(id::after(after)).take(count))?;
         put_entries(reply, &entries)
     })
-}
-
-/// What `XREADGROUP` changes for one key.
-struct Delivery<'a> {
-    key: &'a [u8],
-    attempt: Attempt<'a>,
-    /// The group's progress after new entries. It is `None` for history, or without entries.
-    progress: Option<Progress>,
-    /// The ids of the entries in the reply.
-    ids: Vec<StreamId>,
-}
-
-impl Delivery<'_> {
-    fn changes_stream(&self) -> bool {
-        !self.ids.is_empty() || self.attempt.is_due()
-    }
-
-    /// Returns whether the consumer is new.
-    fn apply(&self, stream: &mut Stream, read: &Read<'_>, now_ms: u64) -> bool {
-        let adds_pending = self.progress.is_some() && !read.skips_pending;
-        let (consumer, is_new) = self.attempt.apply(stream, adds_pending);
-        if let Some(progress) = self.progress {
-            stream.put_group(read.group.unwrap_or_default().0, progress);
-        }
-        for &id in self.ids.iter().filter(|_| adds_pending || self.progress.is_none()) {
-            let old = if adds_pending { None } else { stream.pending_entry(consumer.group, id) };
-            let deliveries = old.map_or(1, |old| old.deliveries.saturating_add(1));
-            stream.put_pending(Pending { id, consumer, delivered_at: now_ms, deliveries });
-        }
-        is_new
-    }
-}
-
-pub(super) fn xreadgroup<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
-    let (read, now_ms) = (Read::parse(args, true)?, keys.time().0);
-    for delivery in plan(&read, keys, reply)?.iter().filter(|it| it.changes_stream()) {
-        update_for_consumer(keys, delivery.key, |stream| delivery.apply(stream, &read, now_ms));
-    }
-    Ok(())
-}
-
-/// The entries of one key in the reply. In a history, the entry of an id may have been removed.
-type Listed<'k> = Vec<(StreamId, Option<Entry<'k>>)>;
-
-/// Writes the reply of `XREADGROUP`, and returns the changes to make.
-fn plan<'a>(
-    read: &Read<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Result<Vec<Delivery<'a>>, CommandError<'a>> {
-    let ((group_name, consumer), now_ms) = (read.group.unwrap_or_default(), keys.time().0);
-    let (mut deliveries, mut listings, mut total) = (Vec::<Delivery<'a>>::new(), Vec::new(), 0);
-    // A key that repeats sees its earlier deliveries, which are made on a copy of the stream. This
-    // map has the position of each key's latest delivery, and the copy as it was before that.
-    let mut earlier = BTreeMap::<_, (usize, Option<Box<Stream>>)>::new();
-    for (key, id) in read.sources() {
-        let (stream, group, history) = read.open(keys, (key, id))?;
-        let copy = earlier.remove(key).map(|(at, copy)| {
-            let mut copy = copy.unwrap_or_else(|| Box::new(stream.clone()));
-            if deliveries[at].changes_stream() {
-                deliveries[at].apply(&mut copy, read, now_ms);
-            }
-            copy
-        });
-        let groups = copy.as_deref().unwrap_or(stream);
-        let attempt = Attempt::new(groups, group.key, consumer, now_ms)?;
-        let mut progress = None;
-        let listed: Listed<'_> = if let Some(after) = history {
-            let consumer = groups.consumer(group.key, consumer);
-            let pending = consumer.map(|it| groups.pending_of(it.key, id::after(after)));
-            let ids = pending.into_iter().flatten().take(read.count).map(|pending| pending.id);
-            collect(reply, ids.map(|id| (id, stream.entry(id))))?
-        } else {
-            let before =
-                copy.as_ref().and_then(|it| it.group(group_name)).unwrap_or(group).progress;
-            let entries = stream.entries(id::after(before.last_id)).take(read.count);
-            let listed = collect(reply, entries.map(|entry| (entry.id, Some(entry))))?;
-            if !listed.is_empty() {
-                let counts = Counts::of(stream);
-                progress = Some(listed.iter().fold(before, |it, &(id, _)| counts.advance(it, id)));
-            }
-            listed
-        };
-        total += listed.len();
-        check_fit(reply, total)?;
-        charge(reply, (1 + listed.len()) * SEARCH_VISITS, 0)?;
-        if read.streams > 1 {
-            earlier.insert(key, (deliveries.len(), copy));
-        }
-        let ids = listed.iter().filter_map(|(_, entry)| Some(entry.as_ref()?.id)).collect();
-        deliveries.push(Delivery { key, attempt, progress, ids });
-        if history.is_some() || !listed.is_empty() {
-            listings.push((key, listed));
-        }
-    }
-    begin_reply(reply, listings.len());
-    for (key, listed) in listings {
-        put_element(reply, key)?;
-        reply.array(listed.len());
-        for (id, entry) in listed {
-            let Some(entry) = entry else {
-                reply.array(2);
-                put_id(reply, id)?;
-                reply.null_array();
-                continue;
-            };
-            put_entry(reply, entry)?;
-        }
-    }
-    Ok(deliveries)
 }
 
 /// Parses either command. It waits only with `BLOCK`, and not if it reads a consumer's history.
 ///
 /// The server does the waiting.
 pub(super) fn wait_for_entries(args: Arguments<'_>) -> Checked<Blocking<'_>> {
-    let read = Read::parse(args, is(args.get(0), "XREADGROUP"))?;
+    let read = Read::parse(args, is(args.get(0), "XREADGROUP"), NEWEST)?;
     let mut waits = read.block_ms.is_some();
     for (_, id) in read.sources() {
         match read.group {
@@ -330,7 +283,8 @@ pub(super) fn wait_for_entries(args: Arguments<'_>) -> Checked<Blocking<'_>> {
     }
     let keys = Keys { args: args.rest(read.keys_at), count: if waits { read.streams } else { 0 } };
     let timeout_ms = read.block_ms.filter(|ms| *ms > 0);
-    Ok(Blocking { timeout_ms, kind: Kind::Stream, consumer: read.group, keys })
+    let wait = Blocking::new(Kind::Stream, keys, timeout_ms);
+    Ok(Blocking { consumer: read.group, idle_min_ms: read.idle_min_ms, ..wait })
 }
 
 impl Blocking<'_> {

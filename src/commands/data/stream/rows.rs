@@ -1,8 +1,10 @@
 //! The rows of the stream commands.
 
-use kvorum_protocol::cluster_version::{RELEASE_0_1_3, STREAMS};
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, RELEASE_0_1_5, STREAMS};
 
-use super::{claim, delete, entries, groups, info, parts, pending, read, release, trim};
+use super::{
+    claim, delete, deliver, entries, groups, idempotence, info, parts, pending, read, release, trim,
+};
 use crate::Part;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -125,19 +127,56 @@ const PENDING_FILTERS: Argument = argument(
     ]),
 );
 
+const FORCE: Argument = optional(word("force", "FORCE"));
+const NOMKSTREAM: Argument = optional(word("nomkstream", "NOMKSTREAM"));
+const NEW_ID: Argument = argument("id-selector", Kind::OneOf(&[word("auto-id", "*"), ID]));
+const PRODUCER: Argument = argument("pid", Kind::String);
+const IDEMPOTENT_ID: Argument = argument("iid", Kind::String);
+const IDEMPOTENT: Argument = optional(argument(
+    "idmp",
+    Kind::OneOf(&[
+        token("IDMPAUTO", "pid", Kind::String),
+        token("IDMP", "idmp", Kind::Block(&[PRODUCER, IDEMPOTENT_ID])),
+    ]),
+));
+const READER: Argument = token("GROUP", "group-block", Kind::Block(&[GROUP, CONSUMER]));
+const MAXCOUNT: Argument = optional(token("MAXCOUNT", "maxcount", Kind::Integer));
+const MAXSIZE: Argument = optional(token("MAXSIZE", "maxsize", Kind::Integer));
+const CLAIM: Argument = optional(token("CLAIM", "min-idle-time", Kind::Integer));
+const NOACK: Argument = optional(word("noack", "NOACK"));
+
+// The arguments before cluster version 11.
+pub(crate) const FORMER_XADD: &[Argument] =
+    &[KEY, NOMKSTREAM, REFERENCES, optional(TRIM), NEW_ID, many(FIELD)];
+pub(crate) const FORMER_XREAD: &[Argument] = &[COUNT, BLOCK, SOURCES];
+pub(crate) const FORMER_XREADGROUP: &[Argument] = &[READER, COUNT, BLOCK, NOACK, SOURCES];
+
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("xadd", -5, Handler::Write(entries::xadd), ADD)
         .needs_part(parts::of_xadd)
         .summary("Appends an entry to a stream, and optionally trims the stream.")
         .complexity("O(log N + M) where M of N entries are trimmed")
+        .arguments(&[KEY, NOMKSTREAM, REFERENCES, IDEMPOTENT, optional(TRIM), NEW_ID, many(FIELD)])
+        .options_version(entries::xadd_version),
+    row("xcfgset", -2, Handler::Write(idempotence::xcfgset), ADD)
+        .needs_part(|_, _| Part::Head)
+        .summary("Sets how long and how many idempotent IDs a stream keeps.")
+        .flags(FAST_WRITE.flags)
+        .since("8.6.0")
+        .complexity("O(N) where N idempotent IDs are removed")
         .arguments(&[
             KEY,
-            optional(word("nomkstream", "NOMKSTREAM")),
-            REFERENCES,
-            optional(TRIM),
-            argument("id-selector", Kind::OneOf(&[word("auto-id", "*"), ID])),
-            many(FIELD),
-        ]),
+            optional(token("IDMP-DURATION", "idmp-duration", Kind::Integer)),
+            optional(token("IDMP-MAXSIZE", "idmp-maxsize", Kind::Integer)),
+        ])
+        .cluster_version(RELEASE_0_1_5),
+    row("xidmprecord", -5, Handler::Write(idempotence::xidmprecord), ADD)
+        .needs_part(parts::entry::<4>)
+        .summary("Records the idempotent ID of an existing entry.")
+        .since("8.6.2")
+        .complexity("O(log N) for N entries and idempotent IDs")
+        .arguments(&[KEY, PRODUCER, IDEMPOTENT_ID, argument("stream-id", Kind::String), FORCE])
+        .cluster_version(RELEASE_0_1_5),
     row(
         "xrange",
         -4,
@@ -206,21 +245,17 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .categories(&["@read", "@stream", "@slow", "@blocking"])
         .blocking(super::read::wait_for_entries)
         .key_specs(&[KeySpec::after("STREAMS", 1, read::first_key, KeyUse::Read).rest(2)])
-        .arguments(&[COUNT, BLOCK, SOURCES]),
-    row("xreadgroup", -7, Handler::Write(read::xreadgroup), WRITE)
+        .arguments(&[COUNT, MAXCOUNT, MAXSIZE, BLOCK, SOURCES])
+        .options_version(read::options_version),
+    row("xreadgroup", -7, Handler::Write(deliver::xreadgroup), WRITE)
         .needs_part(parts::of_read::<true>)
         .summary("Delivers new or pending entries to a consumer of a group, or waits for some.")
         .flags(&[Flag::Write, Flag::Blocking, Flag::MovableKeys])
         .categories(&["@write", "@stream", "@slow", "@blocking"])
         .blocking(super::read::wait_for_entries)
         .key_specs(&[KeySpec::after("STREAMS", 4, read::first_key, KeyUse::Read).rest(2)])
-        .arguments(&[
-            token("GROUP", "group-block", Kind::Block(&[GROUP, CONSUMER])),
-            COUNT,
-            BLOCK,
-            optional(word("noack", "NOACK")),
-            SOURCES,
-        ]),
+        .arguments(&[READER, COUNT, MAXCOUNT, MAXSIZE, BLOCK, CLAIM, NOACK, SOURCES])
+        .options_version(read::options_version),
     row("xack", -4, Handler::Write(pending::xack), FAST_WRITE)
         .needs_part(|_, _| Part::Head)
         .growth(Growth::Never)
@@ -244,7 +279,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             ),
             IDS,
             optional(token("RETRYCOUNT", "count", Kind::Integer)),
-            optional(word("force", "FORCE")),
+            FORCE,
         ])
         .cluster_version(RELEASE_0_1_3),
     row("xpending", -3, Handler::Read(pending::xpending), RANGE)
@@ -264,7 +299,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             optional(token("IDLE", "ms", Kind::Integer)),
             optional(token("TIME", "unix-time-milliseconds", Kind::Integer)),
             optional(token("RETRYCOUNT", "count", Kind::Integer)),
-            optional(word("force", "FORCE")),
+            FORCE,
             JUSTID,
             optional(token("LASTID", "lastid", Kind::String)),
         ]),

@@ -5,9 +5,11 @@
 use std::ops::RangeInclusive;
 
 use kvorum_collections::stream::{BLOCK_ENTRIES_MAX, Block, Stream, StreamId};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::delete::{References, is_needed, remove_references};
+use super::idempotence::Idempotent;
 use super::{count_or_all, find, id, notify, update};
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
@@ -37,18 +39,23 @@ impl Threshold {
 
 /// The options of `XTRIM` or `XADD`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Options {
+pub(super) struct Options<'a> {
     /// `NOMKSTREAM`
     pub(super) needs_stream: bool,
+    pub(super) idempotent: Option<Idempotent<'a>>,
     threshold: Option<Threshold>,
     is_approximate: bool,
     limit: Option<i64>,
     references: Option<References>,
 }
 
-impl Options {
+impl<'a> Options<'a> {
     /// Parses the options after the key, and returns them with the position of the next argument.
-    pub(super) fn parse(args: Arguments<'_>, is_xadd: bool) -> Checked<(Options, usize)> {
+    pub(super) fn parse(
+        args: Arguments<'a>,
+        is_xadd: bool,
+        cluster_version: u16,
+    ) -> Checked<(Options<'a>, usize)> {
         let (mut options, mut at) = (Options::default(), 2);
         while at < args.len() {
             let (word, following) = (args.get(at), args.len() - at - 1);
@@ -79,6 +86,12 @@ impl Options {
                 options.needs_stream = true;
             } else if let (None, new @ Some(_)) = (options.references, References::parse(word)) {
                 options.references = new;
+            } else if is_xadd
+                && matches!(word, [b'I' | b'i', ..])
+                && Rules::of(cluster_version).has_redis_8_10_options
+                && let len @ 1.. = Idempotent::parse(args.rest(at), &mut options.idempotent)?
+            {
+                at += len - 1;
             } else {
                 break;
             }
@@ -209,7 +222,7 @@ pub(super) fn xtrim(
 ) -> Checked {
     const NO_STRATEGY: CommandError<'static> =
         Words("ERR syntax error, XTRIM must be called with a trimming strategy");
-    let (key, (options, end)) = (args.get(1), Options::parse(args, false)?);
+    let (key, (options, end)) = (args.get(1), Options::parse(args, false, reply.cluster_version)?);
     if end < args.len() {
         return Err(CommandError::Syntax);
     }

@@ -27,6 +27,15 @@ impl From<i64> for Extended {
 impl Extended {
     pub(crate) const ZERO: Extended = Extended(X87DoubleExtended::ZERO);
 
+    /// Returns the greatest finite number.
+    pub(crate) fn largest() -> Extended {
+        Extended(X87DoubleExtended::largest())
+    }
+
+    pub(crate) fn negated(self) -> Extended {
+        Extended(-self.0)
+    }
+
     /// Parses the whole word like C's `strtold`. Returns `None` for invalid input, overflow, or
     /// underflow to zero.
     pub(crate) fn read(word: &[u8]) -> Option<Extended> {

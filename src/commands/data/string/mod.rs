@@ -5,6 +5,7 @@ mod bitop;
 pub(crate) mod bits;
 pub(crate) mod conditions;
 pub(crate) mod extended;
+pub(crate) mod increx;
 pub(crate) mod lcs;
 pub(crate) mod msetex;
 pub(crate) mod numbers;

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use kvorum_collections::stream::{
-    Activity, GroupKey, Metadata, NAME_BYTES_MAX, Pending, Progress, Stream, StreamBuilder,
-    StreamId,
+    Activity, GroupKey, Idempotence, IdempotentId, Metadata, NAME_BYTES_MAX, Pending, Progress,
+    Stream, StreamBuilder, StreamId,
 };
 use kvorum_protocol::cluster_version::Rules;
 
@@ -37,7 +37,7 @@ pub(in crate::rdb) fn read(
         decoder.group_members(group)?;
     }
     if layout >= Layout::Redis8_6 {
-        decoder.skip_producers()?;
+        decoder.producers()?;
     }
     Ok(decoder.builder.finish(metadata)?)
 }
@@ -137,17 +137,40 @@ impl<'a> Decoder<'_, 'a> {
         ensure(owned == pending.len())
     }
 
-    /// Skips what `XADD ... IDMP` needs to detect repeated messages. kvorum lacks that option.
-    fn skip_producers(&mut self) -> Result {
-        let _settings = (self.reader.length()?, self.reader.length()?);
-        for _ in 0..self.reader.length()? {
-            self.reader.string()?;
+    /// Reads the idempotent IDs, which the cluster versions before 11 drop.
+    fn producers(&mut self) -> Result {
+        let is_kept = Rules::of(self.reader.cluster_version).has_redis_8_10_options;
+        let (duration_s, ids_max) = (self.reader.length()?, self.reader.length()?);
+        let settings = Idempotence { duration_s, ids_max, ..Idempotence::default() };
+        let producers = self.reader.length()?;
+        if is_kept && producers > 0 {
+            self.builder.idempotence(settings)?;
+        }
+        for _ in 0..producers {
+            let producer = self.reader.string()?;
             for _ in 0..self.reader.length()? {
-                let _message = (self.reader.string()?, self.id()?);
+                let (name, entry) = (self.reader.string()?, self.id()?);
+                if is_kept {
+                    self.reader.budget.count_element()?;
+                    self.idempotent_id(IdempotentId { producer: &producer, name: &name, entry })?;
+                }
             }
         }
-        let _counters = (self.reader.length()?, self.reader.length()?);
+        let (added, duplicates) = (counter(self.reader.length()?), counter(self.reader.length()?));
+        let idempotence = Idempotence { added, duplicates, ..settings };
+        if is_kept && idempotence != Idempotence::default() {
+            self.builder.idempotence(idempotence)?;
+        }
         Ok(())
+    }
+
+    fn idempotent_id(&mut self, id: IdempotentId<'_>) -> Result {
+        ensure(!id.producer.is_empty() && !id.name.is_empty())?;
+        let len = id.producer.len().max(id.name.len());
+        match check_limit("producer or idempotent ID", len, NAME_BYTES_MAX) {
+            Ok(()) => Ok(self.builder.idempotent_id(id)?),
+            Err(error) => self.reader.defer(error),
+        }
     }
 
     fn name(&mut self) -> Result<Cow<'a, [u8]>> {

@@ -3,25 +3,28 @@
 //! That layout lacks the active time of a consumer, for which a reader takes the seen time. The two
 //! differ for every consumer that polls, so keeping it would lock Redis 7.0 out of most streams.
 //!
-//! Only a stream with entries that `XNACK` released gets the layout of Redis 8.8. For an older
-//! dialect, a consumer with an empty name owns these entries, which any claim still finds idle.
+//! Only a stream that uses idempotent IDs, or has entries that `XNACK` released, gets the layout of
+//! Redis 8.8. An older dialect drops the IDs. There, a consumer with an empty name owns the released
+//! entries, which any claim still finds idle.
 
-use kvorum_collections::stream::{Activity, Consumer, Group, Stream, StreamId};
+use kvorum_collections::stream::{Activity, Consumer, Group, Idempotence, Stream, StreamId};
 
 use super::node;
-use crate::rdb::dialect::Dialect;
+use crate::rdb::dialect::{Dialect, Loss};
 use crate::rdb::payload::Version;
 use crate::rdb::writer::Writer;
 use crate::rdb::{Result, types};
 
 const ALL: std::ops::RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
-/// Redis's default `IDMP` settings, no producers, and two counters.
-const NO_PRODUCERS: [u64; 5] = [100, 100, 0, 0, 0];
-
 pub(in crate::rdb) fn write(writer: &mut Writer, stream: &Stream) -> Result {
     let has_released = |group: Group<'_>| stream.pending_of(group.key.no_consumer(), ALL).len() > 0;
-    let is_8_8 = writer.dialect >= Dialect::Redis8_8 && stream.groups().any(has_released);
+    let is_idempotent = stream.idempotence().is_some_and(|it| it != Idempotence::default());
+    let is_8_8 =
+        writer.dialect >= Dialect::Redis8_8 && (is_idempotent || stream.groups().any(has_released));
+    if is_idempotent && !is_8_8 {
+        writer.loss = Some(Loss::IdempotentIds);
+    }
     writer.require(if is_8_8 { Version::REDIS_8_8 } else { Version::REDIS_7_0 });
     writer.raw(&[if is_8_8 { types::STREAM_WITH_RELEASED } else { types::STREAM }])?;
     writer.count(stream.block_count());
@@ -35,8 +38,26 @@ pub(in crate::rdb) fn write(writer: &mut Writer, stream: &Stream) -> Result {
     writer.count(stream.groups().len());
     stream.groups().try_for_each(|group| write_group(writer, stream, group, is_8_8))?;
     if is_8_8 {
-        NO_PRODUCERS.into_iter().for_each(|number| writer.length(number));
+        write_producers(writer, stream)?;
     }
+    Ok(())
+}
+
+/// The IDs include those that have expired, which a reader ignores by their times.
+fn write_producers(writer: &mut Writer, stream: &Stream) -> Result {
+    let idempotence = stream.idempotence().unwrap_or_default();
+    idempotence.settings().into_iter().for_each(|number| writer.length(number));
+    writer.count(stream.producers(StreamId::MIN).count());
+    for (producer, ids) in stream.producers(StreamId::MIN) {
+        writer.string(producer)?;
+        writer.count(ids.len());
+        for id in ids {
+            writer.string(id.name)?;
+            write_id(writer, id.entry);
+        }
+    }
+    writer.length(idempotence.added);
+    writer.length(idempotence.duplicates);
     Ok(())
 }
 

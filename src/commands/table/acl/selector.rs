@@ -181,7 +181,7 @@ impl Selector {
         if row.has(Flag::GrantedByName) && self.grants_by_name(row) {
             return Ok(());
         }
-        if !self.all_keys {
+        if !self.all_keys && !row.hides_keys(args, cluster_version) {
             let needs_read = row.needed_read_permission_in(cluster_version);
             for (at, usage) in row.keys(args).filter(|(_, usage)| *usage != KeyUse::NotKey) {
                 let usage = if needs_read { KeyUse::ReadUpdate } else { usage };

@@ -8,6 +8,7 @@
 mod acl;
 mod arrays;
 mod cold;
+mod documented;
 mod draw;
 mod dump;
 mod geo;
@@ -17,6 +18,7 @@ mod model;
 mod modules;
 mod newest;
 mod node;
+mod recent;
 mod redis;
 #[path = "../resp_support/mod.rs"]
 mod resp_support;

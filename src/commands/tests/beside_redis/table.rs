@@ -33,7 +33,7 @@ pub fn names(reply: &[u8]) -> Vec<String> {
 }
 
 /// Returns first key, last key, step and key specifications from a reply to `COMMAND INFO`.
-fn keys(reply: &[u8]) -> Vec<Value> {
+pub fn keys(reply: &[u8]) -> Vec<Value> {
     let mut entry = array(parsed(reply).remove(0));
     let specs = array(entry.remove(8)).into_iter().map(|spec| {
         // Some of Redis's begin with a field `notes`, for people.
@@ -86,7 +86,7 @@ fn key_specifications_are_those_of_redis() {
 }
 
 /// Returns the arity, flags, categories, first version and group of a command.
-fn metadata(name: &str, mut ask: impl FnMut(&[Vec<u8>]) -> Vec<u8>) -> Vec<Value> {
+pub fn metadata(name: &str, mut ask: impl FnMut(&[Vec<u8>]) -> Vec<u8>) -> Vec<Value> {
     let info = array(parsed(&ask(&words(&format!("COMMAND INFO {name}")))).remove(0));
     let docs = array(parsed(&ask(&words(&format!("COMMAND DOCS {name}")))).remove(1));
     [&info[1], &info[2], &info[6], &docs[3], &docs[5]].map(Value::clone).to_vec()

@@ -5,7 +5,7 @@ use crate::resp_support::{Value, read_reply};
 use crate::words;
 
 /// A time in the year 2023.
-const NOW_MS: u64 = 1_700_000_000_000;
+pub const NOW_MS: u64 = 1_700_000_000_000;
 
 fn shown(value: Value) -> String {
     match value {
@@ -21,7 +21,7 @@ fn shown(value: Value) -> String {
 }
 
 /// Returns the reply to a command, followed by its keyspace events.
-fn outcome(node: &mut Node, time_ms: u64, command: &str) -> String {
+pub fn outcome(node: &mut Node, time_ms: u64, command: &str) -> String {
     let reply = shown(read_reply(&node.ask(time_ms, &words(command))).unwrap().0);
     node.model.events.drain(..).fold(reply, |text, event| text + " " + &event)
 }

@@ -6,7 +6,7 @@ use kvorum_commands::{
 };
 use kvorum_protocol::cluster_version::{
     COLLECTIONS, COMMANDS, COUNTED_LOOPS, ETCD, HARDENED, NEWEST, RELEASE_0_1_3, RELEASE_0_1_4,
-    SHARDS, STREAMS,
+    RELEASE_0_1_5, SHARDS, STREAMS,
 };
 use kvorum_protocol::command::{Call, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::Args;
@@ -63,9 +63,9 @@ fn listed(cluster_version: u16) -> Vec<String> {
     names(alone(cluster_version, "COMMAND LIST").as_bytes())
 }
 
-/// The beginnings of the commands after cluster version 5 that a Redis without modules lacks.
+/// The beginnings of the commands after cluster version 5 that Redis 8.8 lacks without modules.
 const OWN: &str = "bf. catalog changes config|record consul convert ft. import json. lease| \
-    locks mc pipeline shard";
+    locks mc pipeline shard blmovem lmovem sdiffcard sunioncard";
 
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
@@ -96,6 +96,38 @@ fn a_newer_command_is_unknown_wherever_it_is_applied() {
             assert!(op.cluster_version() > version, "{name}");
         }
     }
+}
+
+#[test]
+fn version_10_rejects_the_options_of_redis_8_10_as_it_did() {
+    let user = User::parse(b"~other +@all");
+    for (call, error) in [
+        ("XADD s IDMP p i * f v", "-ERR Invalid stream ID"),
+        ("XADD s IDMPAUTO p * f v", "-ERR Invalid stream ID"),
+        ("XREAD MAXCOUNT 1 STREAMS s 0", "-ERR syntax error"),
+        ("XREADGROUP GROUP g c MAXSIZE 1 STREAMS s >", "-ERR syntax error"),
+        ("XREADGROUP GROUP g c CLAIM 1 STREAMS s >", "-ERR syntax error"),
+        ("ZSCAN z 0 NOSCORES", "-ERR syntax error"),
+    ] {
+        let bytes = transaction(call);
+        let op = Op::Transaction(Transaction::decode(&bytes).unwrap());
+        assert_eq!(cluster_version_of(&op), RELEASE_0_1_5, "{call}");
+        let (mut model, mut out) = (model(RELEASE_0_1_4), Vec::new());
+        for call in ["ZADD z 1 a", call] {
+            out.clear();
+            run(&mut model, Call::written(&encoded(call)), &mut Args::new(), &mut out);
+        }
+        assert!(out.starts_with(error.as_bytes()), "{call}: {}", out.escape_ascii());
+        let docs = format!("COMMAND DOCS {}", call.split(' ').next().unwrap());
+        assert_ne!(alone(RELEASE_0_1_4, &docs), alone(RELEASE_0_1_5, &docs), "{call}");
+    }
+    // Version 10 finds no key after such an option.
+    let call = "XREAD MAXCOUNT 1 STREAMS s 0";
+    assert!(in_script(RELEASE_0_1_4, Some(&user), call).starts_with("-ERR syntax error"));
+    assert!(in_script(RELEASE_0_1_5, Some(&user), call).starts_with("-ERR The user"));
+    let keys = format!("COMMAND GETKEYS {call}");
+    assert!(alone(RELEASE_0_1_4, &keys).starts_with("-ERR Invalid number"));
+    assert_eq!(alone(RELEASE_0_1_5, &keys), "*1\r\n$1\r\ns\r\n");
 }
 
 #[test]

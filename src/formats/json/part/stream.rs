@@ -4,8 +4,9 @@ use serde_json::{Map, Value};
 
 use super::bytes;
 
-pub(super) const EXPECTED: &str = "the metadata, an entry, a group, a consumer or a pending entry, \
-                                   with the fields that kvorum export writes";
+pub(super) const EXPECTED: &str = "the metadata, an entry, a group, a consumer, a pending entry, \
+                                   or an idempotent ID or its settings, with the fields that \
+                                   kvorum export writes";
 
 type Words = Vec<Vec<u8>>;
 
@@ -19,6 +20,9 @@ pub enum StreamElement {
     Pending(Words),
     /// A pending entry without a consumer.
     Released(Words),
+    /// The settings of the idempotent IDs.
+    Idempotence(Words),
+    IdempotentId(Words),
 }
 
 /// Builds arguments from the fields of an object.
@@ -96,6 +100,15 @@ impl StreamElement {
             arguments = arguments.option("MAXDELETEDID", "max_deleted_id", id)?;
             return arguments.finish().map(Self::Metadata);
         }
+        if object.contains_key("idmp_duration") {
+            arguments = arguments.option("IDMP-DURATION", "idmp_duration", number)?;
+            arguments = arguments.option("IDMP-MAXSIZE", "idmp_maxsize", number)?;
+            return arguments.finish().map(Self::Idempotence);
+        }
+        if object.contains_key("producer") {
+            arguments = arguments.field("producer", bytes)?.field("idempotent_id", bytes)?;
+            return arguments.field("entry", id)?.word("FORCE").finish().map(Self::IdempotentId);
+        }
         arguments = arguments.field("group", bytes)?;
         if !object.contains_key("consumer") && object.contains_key("pending") {
             arguments = arguments.word("FAIL").word("IDS").word("1").field("pending", id)?;
@@ -128,6 +141,8 @@ impl StreamElement {
             Self::Consumer(words) => ("XGROUP CREATECONSUMER", words),
             Self::Pending(words) => ("XCLAIM", words),
             Self::Released(words) => ("XNACK", words),
+            Self::Idempotence(words) => ("XCFGSET", words),
+            Self::IdempotentId(words) => ("XIDMPRECORD", words),
         }
     }
 

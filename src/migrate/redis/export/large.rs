@@ -86,7 +86,22 @@ impl Destination {
         {
             self.count_loss(Loss::FieldTtls, name);
         }
+        self.count_lost_ids(name, value);
         Ok(())
+    }
+
+    pub(super) fn has_idempotent_ids(&self) -> bool {
+        self.dialect == rdb::Dialect::Redis8_8
+    }
+
+    /// Counts a stream that is stored in parts or edited, if it loses idempotent IDs.
+    pub(super) fn count_lost_ids(&mut self, name: &[u8], value: Value<'_>) {
+        let Value::Collection(collection) = value else { return };
+        if !self.has_idempotent_ids()
+            && collection.stream().is_some_and(|it| it.idempotent_id_count() > 0)
+        {
+            self.count_loss(Loss::IdempotentIds, name);
+        }
     }
 
     /// Runs commands atomically, and returns their replies. The first renews the temporary key,

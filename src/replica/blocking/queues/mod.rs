@@ -7,13 +7,18 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
+use std::time::Duration;
 
 use kvorum_collections::Kind;
 use kvorum_core::{Instant, Refusal};
 use slab::Slab;
 
-use super::source::{Source, Target};
+use super::source::Source;
 use super::turns::TURN_WAIT_MAX;
+
+/// The delay before a claim that has found nothing is repeated, although this node's clock shows an
+/// idle entry. That clock may be ahead of the leader's.
+const CLAIM_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A [`Source`] that its queue and its waiters share.
 type Name = Rc<Source>;
@@ -81,6 +86,8 @@ struct Queue {
     expected: usize,
     /// Until when its elements are left for the clients of other nodes.
     deferred_until: Option<Instant>,
+    /// When a pending entry becomes idle enough for its waiters.
+    alarm: Option<Instant>,
 }
 
 /// The waiters that other members have for a [`Source`].
@@ -112,8 +119,10 @@ pub struct Queues<T> {
     /// Requests that have ended without an element, and are not answered yet.
     ended: Vec<(T, End)>,
     rivals: HashMap<Source, Rivals>,
-    /// The queues that are checked again at the end of a deferral.
+    /// The queues that are checked again at the end of a deferral, or at their alarm.
     deferred: BTreeSet<(Instant, Name)>,
+    /// The queues of claims that have nothing now, and need an alarm.
+    need_alarm: Vec<Name>,
     /// The queues that have gained or lost a waiter, possibly repeated.
     changed: Vec<Name>,
     arrivals: u64,
@@ -134,6 +143,7 @@ impl<T> Default for Queues<T> {
             ended: Vec::new(),
             rivals: HashMap::new(),
             deferred: BTreeSet::new(),
+            need_alarm: Vec::new(),
             changed: Vec::new(),
             arrivals: 0,
             bytes: 0,
@@ -259,8 +269,10 @@ impl<T> Queues<T> {
     /// Records that a push of `count` elements is admitted, so that pops may follow it in the log.
     pub fn expect(&mut self, database: u8, key: &[u8], kind: Kind, count: usize) {
         for name in self.by_key.get(key).into_iter().flatten() {
-            let is_read = matches!(name.target, Target::After(_));
-            if name.database == database && name.target.kind() == kind && !is_read {
+            if name.database == database
+                && name.target.kind() == kind
+                && name.target.follows_pushes()
+            {
                 let queue = self.queues.get_mut(name).expect("it is listed under its key");
                 queue.expected = queue.waiting.len().min(queue.expected + count);
                 queue.mark_ready(name, &mut self.ready);
@@ -294,9 +306,10 @@ impl<T> Queues<T> {
 
     // Work for the caller
 
-    /// Whether [`next_ready`](Queues::next_ready) has a queue to check.
+    /// Whether [`next_ready`](Queues::next_ready) or [`set_alarms`](Queues::set_alarms) has a
+    /// queue to check.
     pub fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+        !self.ready.is_empty() || !self.need_alarm.is_empty()
     }
 
     /// Returns the oldest waiter for which there is an element, and the state to run it in.
@@ -328,6 +341,7 @@ impl<T> Queues<T> {
             };
             if unclaimed == 0 {
                 queue.deferred_until = None;
+                self.need_alarm.extend(name.target.is_timed().then_some(name));
                 continue;
             }
             if let Some(rivals) = rivals.filter(|_| unclaimed <= ahead) {
@@ -344,6 +358,25 @@ impl<T> Queues<T> {
             return Some((slot, State::Running { is_speculative }));
         }
         None
+    }
+
+    /// Schedules the next check of the claims that have found nothing. `time_to_claim` returns when
+    /// a source will have an idle entry.
+    pub fn set_alarms(
+        &mut self,
+        now: Instant,
+        time_to_claim: impl Fn(&Source) -> Option<Duration>,
+    ) {
+        for name in self.need_alarm.drain(..) {
+            let Some(queue) = self.queues.get_mut(&name) else { continue };
+            let wait = time_to_claim(&name);
+            let alarm =
+                wait.map(|it| now.after(if it.is_zero() { CLAIM_RETRY_INTERVAL } else { it }));
+            if let Some(old) = std::mem::replace(&mut queue.alarm, alarm) {
+                self.deferred.remove(&(old, Rc::clone(&name)));
+            }
+            self.deferred.extend(alarm.map(|alarm| (alarm, name)));
+        }
     }
 
     /// Returns when the next waiter times out.
@@ -444,7 +477,11 @@ impl<T> Queues<T> {
             let queue = self.queues.get_mut(name).expect("it has this waiter");
             queue.in_flight.remove(&waiter.arrival);
             queue.waiting.insert(waiter.arrival, slot);
-            queue.mark_ready(name, &mut self.ready);
+            if name.target.is_timed() {
+                self.need_alarm.push(Rc::clone(name));
+            } else {
+                queue.mark_ready(name, &mut self.ready);
+            }
         }
     }
 
@@ -478,6 +515,9 @@ impl<T> Queues<T> {
             }
             self.changed.push(Rc::clone(name));
             if queue.waiting.is_empty() && queue.in_flight.is_empty() {
+                if let Some(alarm) = queue.alarm {
+                    self.deferred.remove(&(alarm, Rc::clone(name)));
+                }
                 self.queues.remove(name);
                 let of_key = self.by_key.get_mut(&name.key).expect("it lists every queue");
                 of_key.remove(name);
@@ -489,6 +529,7 @@ impl<T> Queues<T> {
         if self.waiters.is_empty() {
             self.ready.clear();
             self.deferred.clear();
+            self.need_alarm.clear();
         }
         waiter.request
     }
@@ -519,6 +560,7 @@ impl<T> Queues<T> {
                 && supply(name) > queue.in_flight.len()
                 && !self.ready.iter().any(|(_, ready)| ready == name)
                 && !self.deferred.iter().any(|(_, deferred)| deferred == name)
+                && !self.need_alarm.contains(name)
         })
     }
 }

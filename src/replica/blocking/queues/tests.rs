@@ -1,4 +1,5 @@
 use super::*;
+use crate::blocking::source::Target;
 
 /// Waiters whose request is a letter.
 type Letters = Queues<char>;
@@ -142,4 +143,27 @@ fn an_element_is_left_for_an_older_client_of_another_node_but_not_for_long() {
     let next = queues.next_ready(until, |_| 2);
     assert_eq!(next.map(|(slot, _)| *queues.request(slot)), Some('b'));
     assert_eq!(pop(&mut queues, &[("k", 2)]), "b", "the other client has missed its turn");
+}
+
+#[test]
+fn a_claim_has_one_alarm_and_is_not_repeated_at_once() {
+    let (mut queues, now) = (Letters::default(), Instant(0));
+    let source = Source { target: Target::Idle([].into(), 1), ..list("s") };
+    let slot = queues.add('a', 1, TICKET, Instant::NEVER, 100);
+    queues.enqueue(slot, std::iter::once(source));
+    for wait in [1, 2].map(Duration::from_secs) {
+        queues.note_change(0, b"s");
+        assert_eq!(queues.next_ready(now, |_| 0), None);
+        queues.set_alarms(now, |_| Some(wait));
+        assert_eq!(queues.deferral_deadline(), now.after(wait));
+    }
+    queues.end_deferrals(queues.deferral_deadline());
+    let (_, state) = queues.next_ready(now, |_| 1).unwrap();
+    queues.begin(slot, state);
+    assert_eq!(queues.next_ready(now, |_| 1), None);
+    // The leader's clock is behind, so the claim has found nothing.
+    queues.resume(slot);
+    assert_eq!(queues.next_ready(now, |_| 1), None);
+    queues.set_alarms(now, |_| Some(Duration::ZERO));
+    assert_eq!(queues.deferral_deadline(), now.after(CLAIM_RETRY_INTERVAL));
 }

@@ -1,7 +1,7 @@
 use std::ops::ControlFlow;
 
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::cluster_version::{COLLECTIONS, STREAMS};
+use kvorum_protocol::cluster_version::{COLLECTIONS, RELEASE_0_1_4, RELEASE_0_1_5, STREAMS};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, SessionSequence, Term};
@@ -71,6 +71,8 @@ fn only_a_pop_in_a_window_of_one_is_kept_from_its_cluster_version_on() {
     for (version, window, line, kept) in [
         (STREAMS, 1, "LPOP list", 7),
         (STREAMS, 1, "BLMOVE list other LEFT LEFT 0", 7),
+        (RELEASE_0_1_5, 1, "LMOVEM list other LEFT LEFT", 11),
+        (RELEASE_0_1_4, 1, "LMOVEM list other LEFT LEFT", 0),
         (STREAMS, 1, "BZPOPMIN absent 0", 5),
         (STREAMS, 1, "SPOP absent", 0),
         (STREAMS, 1, "LINDEX list 0", 0),

@@ -21,6 +21,10 @@ pub const START: &str = "XADD s 1-1 f v
 const COMMANDS: &str = "XADD <s> [NOMKSTREAM] *|*|5-* <string> <string> [f,v]
     XADD <s> MAXLEN =|~ <number> * f <string>
     XADD <s> [KEEPREF|DELREF|ACKED] [MINID,<id>] <id> f v
+    XADD <s> IDMP <consumer> <string> [FORCE] [MAXLEN,<number>] *|*|5-0 f v
+    XADD <s> IDMPAUTO <consumer> * <string> <string>
+    XCFGSET <s> [IDMP-DURATION,<number>] [IDMP-MAXSIZE,<number>]
+    XIDMPRECORD <s> <consumer> <string> <id> [FORCE]
     XTRIM <s> MAXLEN ~ <number> [LIMIT,<number>] [KEEPREF|DELREF|ACKED]
     XTRIM <s> MINID =|~ <id>
     XDEL <s> <id> [<id>]
@@ -31,6 +35,8 @@ const COMMANDS: &str = "XADD <s> [NOMKSTREAM] *|*|5-* <string> <string> [f,v]
     XSETID <s> <id> [ENTRIESADDED,<number>] [MAXDELETEDID,<id>]
     XREAD [COUNT,<number>] STREAMS <s> <s> <id> $|+|0
     XREADGROUP GROUP <group> <consumer> [COUNT,<number>] [NOACK] STREAMS <s> >|>|0
+    XREAD MAXCOUNT|MAXSIZE <number> STREAMS <s> <s> <id> 0
+    XREADGROUP GROUP <group> <consumer> CLAIM <ms> [MAXCOUNT|MAXSIZE,<number>] STREAMS s <s> > >|0
     XGROUP CREATE <s> <group> $|0|2 [MKSTREAM] [ENTRIESREAD,<number>]
     XGROUP SETID <s> <group> <id> [ENTRIESREAD,<number>]
     XGROUP CREATECONSUMER|DELCONSUMER <s> <group> <consumer>
@@ -72,6 +78,9 @@ const COMMANDS: &str = "XADD <s> [NOMKSTREAM] *|*|5-* <string> <string> [f,v]
     FT.ALTER|FT._ALTERIFNX i|j|a SCHEMA ADD <string> [AS,<string>] TEXT|NUMERIC [SORTABLE]
     FT.ALIASADD|FT.ALIASUPDATE|FT._ALIASADDIFNX a|i i|j|a
     FT.DROPINDEX|FT.DROP|FT._DROPIFX|FT.ALIASDEL i|j|a [DD|KEEPDOCS]
+    INCREX <key> [BYINT|BYFLOAT,<number>] [LBOUND|UBOUND,<number>] [SATURATE] [PX,<ms>] [ENX]
+    LMOVEM <key> <key> LEFT|RIGHT LEFT|RIGHT [COUNT|EXACTLY,<number>,OBO|BULK]
+    SUNIONCARD|SDIFFCARD 2 <key> <key> [LIMIT,<number>]
     COPY|RENAME <key> <key>
     DUMP <key>";
 

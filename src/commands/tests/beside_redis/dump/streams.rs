@@ -1,6 +1,6 @@
 //! Streams, which Redis describes before and after they have passed through kvorum.
 
-use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_4, SHARDS};
 
 use super::invalid::{compressed, rejection};
 use super::{OK, Server, exchange, recorded, redis_8, sealed, strict, version_of, with_payload};
@@ -98,6 +98,27 @@ fn streams_travel_to_and_from_redis_8() {
     let mut older = Node::new();
     older.model.cluster_version = SHARDS;
     assert!(older.restore(&payload).escape_ascii().to_string().contains("XNACK"));
+}
+
+#[test]
+fn idempotent_ids_travel_to_and_from_redis_8() {
+    let Some(mut redis) = redis_8() else { return };
+    let additions =
+        ["XADD k IDMP p i * f v", "XADD k IDMPAUTO p * a 1 bb 22", "XADD k IDMPAUTO q * a 1 a 1"];
+    let settings = ["XADD k 1 f v", "XCFGSET k IDMP-DURATION 900 IDMP-MAXSIZE 7"];
+    redis.fill(&Vec::from_iter(settings.into_iter().chain(additions).map(words)));
+    let ids = additions.map(|addition| redis.value(addition));
+    let (expected, payload) = (description(&mut redis), redis.dump());
+    assert_eq!(redis.restore(&passed_through(&payload)), OK);
+    assert!(description(&mut redis) == expected);
+    assert_eq!(additions.map(|addition| redis.value(addition)), ids);
+    let mut node = Node::new();
+    node.restore(&payload);
+    assert_eq!(node.value("COPY k copy"), Value::Integer(1));
+    assert_eq!(additions.map(|addition| node.value(&addition.replace(" k ", " copy "))), ids);
+    node.model.cluster_version = RELEASE_0_1_4;
+    assert_eq!(node.restore(&payload), OK);
+    assert_eq!(version_of(&node.dump()), 10, "this version drops the IDs");
 }
 
 /// Redis 7.0 would accept the listpack of this entry, and crash when it reads it.

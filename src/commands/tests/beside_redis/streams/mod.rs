@@ -2,6 +2,7 @@
 //! whose consumers and counters it has changed, and for the newer commands and options.
 
 mod direct;
+mod recent;
 
 use kvorum_test_support::program;
 use rand::RngExt;
@@ -66,6 +67,12 @@ pub fn drawn(word: &str, random: &mut SmallRng) -> Option<Vec<u8>> {
 
 /// Returns whether a mistake has given `command` a minimum idle time that can pass during the test.
 pub fn depends_on_timing(command: &Command) -> bool {
+    let is_short = |word: &[u8]| {
+        str::from_utf8(word).is_ok_and(|it| it.parse::<u32>().is_ok_and(|it| it < 100_000_000))
+    };
+    if command.windows(2).any(|pair| pair[0].eq_ignore_ascii_case(b"CLAIM") && is_short(&pair[1])) {
+        return true;
+    }
     let has_minimum = match command[0].to_ascii_uppercase().as_slice() {
         b"XCLAIM" | b"XAUTOCLAIM" => true,
         b"XPENDING" => command.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"IDLE")),
@@ -99,7 +106,7 @@ fn with_groups(lens: &[u32], random: &mut SmallRng) -> Vec<Command> {
     commands
 }
 
-/// The fields of `XINFO` that describe one server's own structures, or features that kvorum lacks.
+/// The fields of `XINFO` that describe one server's own structures, or that kvorum can omit.
 const OWN_FIELDS: [&str; 5] = ["radix-tree-", "idmp-", "pids-", "iids-", "nacked-"];
 
 /// Reduces times to their magnitude and idle times to about days, and drops `OWN_FIELDS`.
@@ -146,7 +153,7 @@ fn normalize(command: &[Vec<u8>], reply: Vec<u8>) -> Vec<u8> {
         (_, Value::Error(text)) if text.starts_with("ERR Unbalanced") => text.truncate(14),
         // A mistyped key has no entry in the future, so its id has each server's time.
         (b"XADD", Value::Bulk(id)) if id.len() == 15 && id.starts_with(b"1") => id.truncate(1),
-        (b"XINFO", _) => value = rounded(value),
+        (b"XINFO" | b"XREADGROUP", _) => value = rounded(value),
         (b"XPENDING", Value::Array(rows)) if command.len() > 3 => {
             for row in rows {
                 let Value::Array(row) = row else { continue };

@@ -32,6 +32,7 @@ pub(super) fn commands(
     old: &Large,
     new: &Large,
     has_field_ttls: bool,
+    has_idempotent_ids: bool,
 ) -> Option<Vec<Words>> {
     let mut commands = Commands::new(key);
     commands.add("PERSIST", &[]);
@@ -40,7 +41,7 @@ pub(super) fn commands(
         Kind::Hash | Kind::Set | Kind::SortedSet => commands.named(old, new, has_field_ttls),
         Kind::Array => commands.array(old, new),
         Kind::List => commands.list(old, new),
-        Kind::Stream => commands.stream(old, new),
+        Kind::Stream => commands.stream(old, new, has_idempotent_ids),
         Kind::Json | Kind::Bloom => return None,
     }
     if let Some(at) = expires_at {
@@ -181,7 +182,7 @@ impl<'k> Commands<'k> {
         }
     }
 
-    fn stream(&mut self, old: &Large, new: &Large) {
+    fn stream(&mut self, old: &Large, new: &Large, has_idempotent_ids: bool) {
         let streams = CollectionRef::Large(old).stream().zip(CollectionRef::Large(new).stream());
         let Some((before, after)) = streams else { return self.needs_whole = true };
         let Metadata { last_id, max_deleted_id, entries_added } = after.metadata();
@@ -195,6 +196,15 @@ impl<'k> Commands<'k> {
             }
             Edit::Stream(StreamEdit::PutBlock(block)) => {
                 block.entries().for_each(|entry| self.entry(entry, before, added_after));
+            }
+            Edit::Stream(StreamEdit::Idempotence(_) | StreamEdit::IdempotentId(_))
+                if !has_idempotent_ids => {}
+            Edit::Stream(StreamEdit::Idempotence(idempotence)) => {
+                let [duration, size] = idempotence.settings().map(text);
+                of_groups.add("XCFGSET", &[b"IDMP-DURATION", &duration, b"IDMP-MAXSIZE", &size]);
+            }
+            Edit::Stream(StreamEdit::IdempotentId(id)) => {
+                of_groups.add("XIDMPRECORD", &[id.producer, id.name, &id.entry.text()]);
             }
             Edit::Stream(edit) => of_groups.group_edit(edit, before, after),
             _ => self.needs_whole = true,

@@ -124,8 +124,10 @@ impl Writer {
         let value = value.ok_or_else(|| invalid("a collection has no elements"))?;
         self.copies.insert(name.clone(), value.clone());
         let key = (&*name.1, expires_at);
-        match copy.and_then(|copy| edits::commands(key, &copy, &value, redis.has_field_ttls)) {
+        let (has_field_ttls, has_ids) = (redis.has_field_ttls, redis.has_idempotent_ids());
+        match copy.and_then(|copy| edits::commands(key, &copy, &value, has_field_ttls, has_ids)) {
             Some(commands) => {
+                redis.count_lost_ids(&name.1, Value::Collection(CollectionRef::Large(&value)));
                 if !redis.has_field_ttls && CollectionRef::Large(&value).first_deadline().is_some()
                 {
                     redis.count_loss(Loss::FieldTtls, &name.1);
