@@ -270,6 +270,10 @@ rules! {
         /// `XADD`, `XREAD`, `XREADGROUP` and `ZSCAN` accept the options of Redis 8.10 and Valkey 9,
         /// and a stream can hold the state that they need.
         has_redis_8_10_options,
+        /// An element of a collection may be as large as a string.
+        has_large_elements,
+        /// A script can call `INFO`, `WAIT`, `WAITAOF` and `CLUSTER KEYSLOT`.
+        widens_script_commands,
     }
 }
 
@@ -330,7 +334,8 @@ pub fn features_above(held: u16) -> String {
              discard, writes at a follower in one round trip, pipelines of blocking commands, \
              RESTORE from Redis 8.10 and Valkey 9.2, \
              INCREX, LMOVEM, BLMOVEM, SUNIONCARD, SDIFFCARD, XADD IDMP, the newer options of \
-             XREAD, XREADGROUP and ZSCAN",
+             XREAD, XREADGROUP and ZSCAN, \
+             elements over 16 MiB, INFO and WAIT in scripts",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

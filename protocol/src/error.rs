@@ -30,6 +30,19 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
+    /// Returns the message for the client whose request is refused. It names the setting of a size
+    /// limit.
+    #[must_use]
+    pub fn for_client(&self) -> String {
+        match self {
+            DecodeError::TooLarge { what: "key", .. } => format!("{self} bytes (--key-bytes-max)"),
+            DecodeError::TooLarge { what: "value" | "request", .. } => {
+                format!("{self} bytes (--value-bytes-max)")
+            }
+            _ => self.to_string(),
+        }
+    }
+
     /// Returns the error code for a request that fails to decode with this error.
     #[must_use]
     pub fn code(&self) -> ErrorCode {

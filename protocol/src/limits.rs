@@ -9,14 +9,27 @@ use std::time::Duration;
 /// The longest key, in bytes: `key_length` is a `u16`.
 pub const KEY_BYTES_MAX: usize = 65_535;
 
-/// The default of `--value-bytes-max`.
-pub const VALUE_BYTES_DEFAULT: usize = 8 << 20;
+/// The default of `--value-bytes-max`, unless a container's memory is too small for it.
+pub const VALUE_BYTES_DEFAULT: usize = VALUE_BYTES_MAX;
+
+/// The longest value for which a node keeps space ready, in its log and in any container. Tools
+/// also size their batches by it.
+pub const VALUE_BYTES_ORDINARY: usize = 8 << 20;
 
 /// The longest value that `--value-bytes-max` may allow.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// The most bytes of a log command other than a transaction: the largest SET, or one SET_MANY.
 pub const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX + 64;
+
+/// The most bytes of a hash field's name and value together, and of a stream entry.
+pub const RECORD_BYTES_MAX: usize = VALUE_BYTES_MAX + (1 << 20);
+
+/// The most bytes of one piece of a collection in a snapshot: the largest record with its framing.
+pub const PIECE_BYTES_MAX: usize = RECORD_BYTES_MAX + (64 << 10);
+
+/// The most bytes of a `SHARD PIECE` command: the largest piece, after the usual amount of others.
+pub const PIECE_COMMAND_BYTES_MAX: usize = PIECE_BYTES_MAX + (1 << 20);
 
 /// The most keys in one GET_MANY, SET_MANY or DELETE_MANY.
 pub const KEYS_PER_REQUEST_MAX: usize = 65_536;
@@ -410,6 +423,12 @@ impl Limits {
     pub const MAX: Limits =
         Limits { key_bytes_max: KEY_BYTES_MAX, value_bytes_max: VALUE_BYTES_MAX };
 
+    /// Returns these limits without the values over [`VALUE_BYTES_ORDINARY`].
+    #[must_use]
+    pub fn ordinary(&self) -> Limits {
+        Limits { value_bytes_max: self.value_bytes_max.min(VALUE_BYTES_ORDINARY), ..*self }
+    }
+
     /// The most bytes of one request in any protocol: the largest SET, or as much in a SET_MANY.
     /// At least 1 MiB, so that small values still come many to a request.
     #[inline]
@@ -437,7 +456,7 @@ pub const RETIREMENT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(RETIREMENT.as_millis() > MEMBERS_AGE_MAX.as_millis());
 const _: () = assert!(KEY_BYTES_MAX == u16::MAX as usize);
-const _: () = assert!(VALUE_BYTES_DEFAULT <= VALUE_BYTES_MAX);
+const _: () = assert!(PIECE_COMMAND_BYTES_MAX <= TRANSACTION_ENTRY_BYTES_MAX);
 const _: () = assert!(COMMAND_BYTES_MAX >= 1 << 20);
 const _: () = assert!(COMMAND_BYTES_MAX <= TRANSACTION_BYTES_DEFAULT);
 const _: () = assert!(BATCH_BYTES_MAX < u32::MAX as usize / 4);
@@ -449,7 +468,7 @@ const _: () =
 const _: () = assert!(PEER_FRAME_BYTES_MAX < u32::MAX as usize / 4);
 const _: () = assert!(HANDSHAKE_FRAME_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 const _: () = assert!(SESSION_WINDOW_MAX as usize <= SESSION_SLOTS_MAX);
-const _: () = assert!(REPLY_BYTES_MAX > VALUE_BYTES_MAX);
+const _: () = assert!(REPLY_BYTES_MAX > PIECE_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX < 1_000_000_000, "a RESP length has at most nine digits");
 const _: () = assert!((RESP_ARGS_MAX + 1) * RESP_ARG_FRAMING_BYTES_MAX <= RESP_ARGS_BYTES_MAX);
 const _: () = assert!(COMMAND_BYTES_MAX + RESP_ARGS_BYTES_MAX < u32::MAX as usize / 4);

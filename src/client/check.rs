@@ -11,6 +11,7 @@ pub(super) fn check(request: &Request<'_>) -> Result<(), DecodeError> {
         Request::Write(command) => {
             command.check(&Limits::MAX)?;
             check_bytes(command.encoded_len())
+                .or_else(|error| command.is_large_piece().then_some(()).ok_or(error))
         }
         Request::Read(Read::Get(key) | Read::Length(key)) => check_key(key, &Limits::MAX),
         // Each key was checked when the list was made.

@@ -332,7 +332,8 @@ impl From<ErrorCode> for Cause {
 /// A request that no server accepts, and that was not sent.
 impl From<DecodeError> for Error {
     fn from(error: DecodeError) -> Error {
-        Error::new(ErrorKind::WrongUsage, Cause::from(error.code())).with_message(error.to_string())
+        Error::new(ErrorKind::WrongUsage, Cause::from(error.code()))
+            .with_message(error.for_client())
     }
 }
 
@@ -455,7 +456,10 @@ mod tests {
              not have been applied"
         );
         let wrong = Error::from(DecodeError::TooLarge { what: "key", limit: 7 });
-        assert_eq!(wrong.to_string(), "TOO_LARGE: key is over the limit of 7");
+        assert_eq!(
+            wrong.to_string(),
+            "TOO_LARGE: key is over the limit of 7 bytes (--key-bytes-max)"
+        );
         assert_eq!(wrong.kind(), ErrorKind::WrongUsage);
     }
 }

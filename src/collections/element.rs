@@ -5,6 +5,7 @@
 use std::cmp::Ordering;
 use std::ops::{Add, AddAssign, SubAssign};
 
+use kvorum_protocol::limits::RECORD_BYTES_MAX;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{ELEMENT_BYTES_MAX, Invalid, Kind};
@@ -132,7 +133,9 @@ impl<'a> Element<'a> {
         if head != element.head().bytes() || is_invalid {
             return Err(Invalid::RECORD);
         }
-        if name.len().max(value.len()) > ELEMENT_BYTES_MAX {
+        if name.len().max(value.len()) > ELEMENT_BYTES_MAX
+            || name.len() + value.len() > RECORD_BYTES_MAX
+        {
             return Err(Invalid::LIMIT);
         }
         Ok(element)

@@ -118,8 +118,9 @@ pub use tree::{Descent, Garbage, Page, PageBytes, PageContents, PageSource};
 pub const RELOCATED_BYTES_MAX: usize = 512 << 10;
 
 /// Maximum size of a field name, value, member or list element. Callers check it before they
-/// insert, because [`Piece::check`] rejects anything longer.
-pub const ELEMENT_BYTES_MAX: usize = 16 << 20;
+/// insert, because [`Piece::check`] rejects anything longer. That also holds for a name and its
+/// value together, whose limit is [`RECORD_BYTES_MAX`](kvorum_protocol::limits::RECORD_BYTES_MAX).
+pub const ELEMENT_BYTES_MAX: usize = kvorum_protocol::limits::VALUE_BYTES_MAX;
 
 /// The latest expiry time of a hash field, in Unix milliseconds: that of Redis, in the year 4199.
 pub const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;

@@ -40,6 +40,8 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct Denials {
     entries: VecDeque<Entry>,
+    /// The totals of failed logins, and of denied commands, keys and channels.
+    pub(crate) totals: [u64; 4],
 }
 
 impl Denials {
@@ -69,6 +71,12 @@ impl Denials {
         client: &str,
         wall_ms: u64,
     ) {
+        self.totals[match reason {
+            None => 0,
+            Some(Reason::Command | Reason::Database) => 1,
+            Some(Reason::Key) => 2,
+            Some(Reason::Channel) => 3,
+        }] += 1;
         let object = &object[..object.len().min(OBJECT_BYTES_MAX)];
         let is_same = |entry: &Entry| {
             (entry.reason, entry.context, &*entry.object, &*entry.user)

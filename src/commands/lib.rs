@@ -79,6 +79,7 @@ pub use connection::tracking::{Tracking, TrackingMode};
 pub use connection::{CLIENT_ID_BITS, CommandNumber, ConnectionState, Mode};
 pub use data::changes;
 pub use data::export::{ExportCommand, ExportOptions};
+pub use data::functions::function_counts;
 pub use data::functions::moves::{
     deleted_libraries, libraries_version, lists_deleted_libraries, receive_library,
 };
@@ -111,8 +112,8 @@ pub use spec::traits::{Blocking, Role};
 pub use stats::commands::{CommandStats, CommandUse, ErrorReply, Work, is_rejection};
 pub use stats::facts::{
     ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, LocalSettings,
-    MachineMemory, NodeRole, REDIS_VERSION, ReplicaFacts, ServerFacts, SnapshotFacts, SocketFacts,
-    StatsFacts, UserFacts, VersionFacts,
+    MachineMemory, NodeRole, REDIS_VERSION, ReplicaFacts, ResourceFacts, ServerFacts,
+    SnapshotFacts, SocketFacts, StatsFacts, UserFacts, VersionFacts,
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::indexes::IndexFacts;
@@ -122,6 +123,6 @@ pub use table::acl;
 pub use table::plain::PlainCommand;
 pub use table::spelled::{Spelled, command_of};
 pub use table::{
-    cluster_version_of, data_commands, first_key, is_command, likely_element, reports_leader,
-    reports_memory, role_of,
+    cluster_version_of, data_commands, first_key, is_command, is_valid_call, likely_element,
+    reports_leader, reports_memory, role_of,
 };

@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kvorum_protocol::limits::{VALUE_BYTES_MAX, VALUE_BYTES_ORDINARY};
 use kvorum_state::store::tier::STEP_BYTES;
 
 use super::{Config, RawConfig};
@@ -24,6 +25,10 @@ const TIERING_BYTES: u64 = 8 * STEP_BYTES as u64;
 
 /// The allocator wastes about this fraction of the data, on size classes and partly used pages.
 const WASTE_PART: u64 = 10;
+
+/// A stream of writes holds up to this many copies of a value: in the input, the forwarded
+/// message, the batches of the log and its write buffer.
+const VALUE_COPIES: u64 = 8;
 
 /// Huge pages and the allocator's reserves take some 50 MiB, and more after a burst. With less
 /// headroom than this, the allocator does without them.
@@ -71,18 +76,23 @@ impl Config {
             // Polling would use up the quota, and the kernel would then pause the whole node.
             self.busy_poll_us.get_or_insert(0);
         }
-        // The largest value still has to pass in both directions.
-        let transfer_min = 2 * self.limits.value_bytes_max as u64 + MIB;
         let lower = |bytes: &mut usize, max: u64| {
             *bytes = usize::try_from(max).map_or(*bytes, |max| max.min(*bytes));
         };
+        let headroom = self.headroom(footprint);
+        if let Some(headroom) = headroom.filter(|_| raw.get("value_bytes_max").is_none()) {
+            let fitting = headroom / VALUE_COPIES / MIB * MIB;
+            lower(&mut self.limits.value_bytes_max, fitting.max(VALUE_BYTES_ORDINARY as u64));
+        }
+        // The largest value still has to pass in both directions.
+        let transfer_min = 2 * self.limits.value_bytes_max as u64 + MIB;
         for (bytes, min) in
             [(&mut self.history_bytes, MIB), (&mut self.client_output_bytes_max, transfer_min / 2)]
         {
             let part = *bytes as u64 / u64::from(footprint.members);
             lower(bytes, part.max(min));
         }
-        let Some(headroom) = self.headroom(footprint) else { return self };
+        let Some(headroom) = headroom else { return self };
         let fit = |bytes: &mut usize, part: u64, min: u64| lower(bytes, (headroom / part).max(min));
         if raw.get("history_bytes").is_none() {
             fit(&mut self.history_bytes, 16, MIB);
@@ -148,6 +158,13 @@ impl Config {
             );
         }
         self.plan_for(footprint).inspect(|(level, plan)| log::log!(*level, "{plan}"));
+        let value_bytes = self.limits.value_bytes_max as u64;
+        if self.headroom(footprint).is_some_and(|it| it < VALUE_COPIES * VALUE_BYTES_MAX as u64) {
+            log::info!(
+                "--value-bytes-max is {value_bytes} bytes; a write needs up to {VALUE_COPIES} \
+                 times its size beyond --memory-max, which limits the default in this container"
+            );
+        }
     }
 
     fn plan_for(&self, footprint: Footprint) -> Option<(log::Level, String)> {
@@ -315,6 +332,20 @@ mod tests {
             assert_eq!((buffers_mib(&config), config.is_memory_tight()), (buffers, is_tight));
             assert_eq!(config.busy_poll_us, limit_mib.map(|_| 0));
         }
+    }
+
+    #[test]
+    fn the_largest_value_fits_the_headroom_unless_it_is_given() {
+        for (limit_mib, data, value_mib) in [
+            (None, "1gb", 64),
+            (Some(1024), "512mb", 64),
+            (Some(1024), "800mb", 28),
+            (Some(64), "1gb", 8),
+        ] {
+            assert_eq!(within(limit_mib, &with_data(data)).limits.value_bytes_max, value_mib << 20);
+        }
+        let flags = ServeFlags { value_bytes_max: Some("64mb".into()), ..ServeFlags::default() };
+        assert_eq!(within(Some(256), &flags).limits.value_bytes_max, 64 << 20);
     }
 
     #[test]

@@ -427,7 +427,8 @@ pub struct ServeFlags {
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub key_bytes_max: Option<String>,
 
-    /// Maximum value size, at most 64mb [default: 8mb]
+    /// Maximum size of a string, a field or an element, at most 64mb [default: 64mb, or in a
+    /// container 1/8 of the memory beyond --memory-max, at least 8mb]
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub value_bytes_max: Option<String>,
 

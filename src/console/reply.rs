@@ -1,4 +1,4 @@
-//! Reads RESP2 replies in bounded memory. An element of a collection can have 16 MiB, so the reader
+//! Reads RESP2 replies in bounded memory. An element of a collection can have 64 MiB, so the reader
 //! keeps only the start of a long string, and discards the rest as it arrives.
 
 use std::io::{self, BufRead, ErrorKind, Read as _};

@@ -97,6 +97,14 @@ impl Scripts {
         Ok(())
     }
 
+    /// Returns the size of an idle interpreter, and that of the compiled code in its cache.
+    pub fn bytes(&self) -> [usize; 2] {
+        let machine = self.machine.take();
+        let bytes = machine.as_ref().map_or([0; 2], |it| it.images.bytes());
+        self.machine.set(machine);
+        bytes
+    }
+
     /// Takes over the interpreter of a state that is being replaced.
     pub fn inherit(&mut self, former: &mut Scripts) {
         self.machine.swap(&former.machine);

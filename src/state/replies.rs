@@ -3,9 +3,7 @@
 
 use std::collections::VecDeque;
 
-use kvorum_collections::ELEMENT_BYTES_MAX;
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::resp::parse_integer;
 
 use crate::outcome::Applied;
@@ -13,8 +11,8 @@ use crate::outcome::Applied;
 /// The longest reply that counts as short.
 const SHORT_BYTES_MAX: usize = 4096;
 
-/// A longer reply is not kept. The reply of a pop fits: an element, its key and a score.
-const REPLY_BYTES_MAX: usize = ELEMENT_BYTES_MAX + KEY_BYTES_MAX + 1024;
+/// A longer reply is not kept, because it would displace most others.
+const REPLY_BYTES_MAX: usize = 17 << 20;
 
 /// Size limit of the cache.
 const ALL_BYTES_MAX: usize = 64 << 20;

@@ -1,12 +1,16 @@
-//! Large values are sent without copying, even after a quorum read.
+//! Large values: they pass on every path, and larger ones get an error that names the setting.
 
 use kvorum::client::{Connection, Reply};
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::{Read, Request};
 
 use crate::support::cluster::Cluster;
 use crate::support::deadline;
-use crate::support::resp::{Resp, bulk, encode_text, numbered};
+use crate::support::process::succeeds;
+use crate::support::resp::{Resp, ask, bulk, encode_text, numbered};
+use crate::support::server::{Server, kvorum};
+use crate::support::store::Store;
 
 /// Enough reads to enable zero-copy for a value.
 const READS: usize = 20;
@@ -38,4 +42,91 @@ fn every_member_returns_large_values_intact_and_in_order() {
             assert!(is_whole, "{bytes} at {id}");
         }
     }
+}
+
+/// A write and a read of the largest element of each type, where `#` stands for the element.
+const LARGEST: [(&str, &str); 6] = [
+    ("SET {k}string #", "GET {k}string"),
+    ("HSET {k}hash f #", "HGET {k}hash f"),
+    ("RPUSH {k}list a # b", "LINDEX {k}list 1"),
+    ("SADD {k}set #", "SRANDMEMBER {k}set"),
+    ("ZADD {k}sorted 1 #", "ZRANGE {k}sorted 0 0"),
+    ("XADD {k}stream 1 f #", "XRANGE {k}stream - +"),
+];
+
+fn write_largest(address: &str, value: &str) {
+    let mut client = Resp::connect(address);
+    for (write, _) in LARGEST {
+        let reply = ask(&mut client, &write.replace('#', value));
+        assert!(!reply.starts_with('-'), "{write}: {reply}");
+    }
+}
+
+fn assert_has_largest(address: &str, value: &str) {
+    let mut client = Resp::connect(address);
+    for (_, read) in LARGEST {
+        let reply = ask(&mut client, read);
+        assert!(reply.ends_with(value), "{read}: {reply:.200}");
+    }
+}
+
+#[test]
+fn the_largest_elements_are_forwarded_and_survive_snapshots_and_backups() {
+    let (mut cluster, value) = (Cluster::start(3), "x".repeat(VALUE_BYTES_MAX));
+    let [through, absent] = cluster.followers()[..] else { panic!("two followers") };
+    cluster.kill(absent);
+    write_largest(cluster.address(through), &value);
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup");
+    succeeds(kvorum().args(["backup", "--server", cluster.address(through)]).arg(&backup));
+    cluster.start_node(absent);
+    cluster.wait_until_applied(&[through, absent]);
+    assert_has_largest(cluster.address(absent), &value);
+    drop(cluster);
+
+    let data = directory.path().join("data");
+    succeeds(kvorum().arg("restore").arg(&backup).arg("--data").arg(&data));
+    assert_has_largest(Server::start_in(&data, &[]).address(), &value);
+}
+
+#[test]
+fn the_largest_elements_stay_readable_as_cold_values() {
+    let (mut server, value) =
+        (Server::start(&["--resident-max", "16mb"]), "x".repeat(VALUE_BYTES_MAX));
+    write_largest(server.address(), &value);
+    assert_eq!(ask(&mut Resp::connect(server.address()), "SAVE"), "+OK");
+    server.kill();
+    server.start_again();
+    assert_has_largest(server.address(), &value);
+}
+
+#[test]
+fn the_largest_elements_move_to_another_group_and_through_an_exported_file() {
+    let (store, value) = (Store::start(&[1, 1]), "x".repeat(VALUE_BYTES_MAX));
+    write_largest(store.root().address(1), &value);
+    store.move_key("k", 2);
+    let owner = store.group(2).address(1);
+    assert_has_largest(owner, &value);
+
+    let (directory, copy) = (tempfile::tempdir().unwrap(), Server::start(&[]));
+    let file = directory.path().join("dump.rdb");
+    succeeds(kvorum().args(["export", "--server", owner]).arg(&file));
+    succeeds(kvorum().args(["import", "--server", copy.address()]).arg(&file));
+    assert_has_largest(copy.address(), &value);
+}
+
+#[test]
+fn a_larger_value_is_refused_by_the_name_of_the_setting_and_the_connection_stays_open() {
+    let server = Server::start(&["--value-bytes-max", "1mb"]);
+    let (mut client, value) = (Resp::connect(server.address()), "x".repeat(3 << 20));
+    let (set, push) = (format!("SET k {value}"), format!("RPUSH k {value} a"));
+    let replies = client.pipeline(&[&set, "MULTI", &push, "SET k 1", "EXEC", "EXISTS k"]);
+    for at in [0, 2] {
+        assert!(replies[at].contains("1048576 bytes (--value-bytes-max)"), "{replies:?}");
+    }
+    assert!(replies[4].starts_with("-EXECABORT") && replies[5] == ":0 ", "{replies:?}");
+
+    let mut text = server.text();
+    assert!(text.ask(&set).ends_with("1048576 bytes (--value-bytes-max)"));
+    assert_eq!(text.ask("SET k 1"), "OK");
 }

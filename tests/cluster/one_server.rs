@@ -57,6 +57,19 @@ fn every_node_reports_the_role_master_only_on_request() {
 }
 
 #[test]
+fn the_only_master_has_no_replicas_whichever_node_leads() {
+    let cluster = start(&["--report-role", "master"]);
+    for mut client in connect(&cluster) {
+        let replies = client.pipeline(&["SET k v", "WAIT 2 0", "WAIT 1 0", "WAIT 0 0"]);
+        assert_eq!(replies, ["+OK ", ":2 ", ":1 ", ":0 "]);
+        assert_eq!(ask(&mut client, "WAITAOF 1 0 0"), "*2 :1 :0");
+        assert!(ask(&mut client, "ROLE").ends_with(" *0"));
+        let info = ask(&mut client, "INFO replication");
+        assert!(info.contains("connected_slaves:0\r\n") && !info.contains("slave0"), "{info}");
+    }
+}
+
+#[test]
 fn a_confirmed_subscription_counts_on_every_node() {
     let cluster = start(&PATIENT);
     let (mut subscribers, mut clients) = (connect(&cluster), connect(&cluster));
@@ -254,7 +267,7 @@ fn a_transaction_over_a_limit_gets_the_number_and_the_remedy() {
         (["--hold-cluster-version", "8"], 8_454_207, "cluster version 9"),
         (["--memory-per-address-max", "8mb"], 8_454_207, "memory limit"),
     ] {
-        let server = Server::start(&flags);
+        let server = Server::start(&[flags, ["--value-bytes-max", "8mb"]].concat());
         let mut client = Resp::connect(server.address());
         let set = format!("SET k {value}");
         let replies = ["MULTI", &set, &set, "EXEC", "EXISTS k"].map(|line| ask(&mut client, line));

@@ -22,6 +22,7 @@ mod operators;
 mod packaging;
 mod plain_commands;
 mod python_client;
+mod redis_reports;
 mod resp_compat;
 mod scripts;
 mod search;

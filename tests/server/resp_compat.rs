@@ -5,7 +5,6 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use redis::{Commands as _, Connection, ErrorKind, RedisResult, ServerErrorKind};
 
@@ -123,17 +122,12 @@ fn replies_to_a_pipeline_come_in_order() {
 fn large_values_pass_and_larger_ones_are_refused() {
     let server = Server::start();
     let mut redis = server.connect("resp2");
-    let largest = vec![b'x'; 8 << 20];
+    let largest = vec![b'x'; 64 << 20];
     let () = redis.set("key", &largest[..]).unwrap();
     let value: Vec<u8> = redis.get("key").unwrap();
     assert!(value == largest);
-    // The declared length closes the connection, before the payload is sent.
-    let mut stream = TcpStream::connect(server.server.address()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    stream.write_all(b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$8388609\r\n").unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    assert_eq!(reply, "-ERR Protocol error: invalid bulk length\r\n");
+    let error = redis.set::<_, _, ()>("key", vec![b'y'; largest.len() + 1]).unwrap_err();
+    assert!(error.to_string().contains("67108864 bytes (--value-bytes-max)"), "{error}");
     let value: Vec<u8> = redis.get("key").unwrap();
     assert!(value == largest);
 }

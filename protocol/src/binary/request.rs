@@ -4,7 +4,7 @@ use crate::binary::{CONNECTION_ID, CRC_BYTES, FrameError, LENGTH_BYTES, put_crc,
 use crate::catalog::check_call;
 use crate::command::{Call, Command, KeyList, Transaction, check_key};
 use crate::error::DecodeError;
-use crate::limits::{DATABASES, Limits, VOTERS_MAX};
+use crate::limits::{DATABASES, Limits, PIECE_COMMAND_BYTES_MAX, VALUE_BYTES_MAX, VOTERS_MAX};
 use crate::membership::Change;
 use crate::request::{Password, Read, Request, SnapshotRead, Watch};
 use crate::types::{LogIndex, NodeId, Quorum};
@@ -110,7 +110,12 @@ pub fn decode_request<'a>(
     input: &'a [u8],
     limits: &Limits,
 ) -> Result<Option<(RequestFrame<'a>, usize)>, FrameError> {
-    let length_max = limits.request_bytes_max() + LENGTH_OVERHEAD;
+    // A node that accepts the largest value also accepts the piece of a move that holds one.
+    let length_max = LENGTH_OVERHEAD
+        + match limits.value_bytes_max {
+            VALUE_BYTES_MAX => PIECE_COMMAND_BYTES_MAX,
+            _ => limits.request_bytes_max(),
+        };
     let Some(frame) = take_frame(input, LENGTH_OVERHEAD + OPERATION_HEADER_BYTES, length_max)?
     else {
         return Ok(None);

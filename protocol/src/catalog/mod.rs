@@ -125,7 +125,15 @@ pub fn check_call(call: Call<'_>, limits: &Limits) -> Result<(), DecodeError> {
     if call.as_bytes().len() <= short { Ok(()) } else { check_long_call(call, limits) }
 }
 
+/// Whether a call is a `SHARD PIECE`. Its items are no value, and may exceed the largest one.
+pub(crate) fn is_piece(call: Call<'_>) -> bool {
+    call.iter().take(2).eq([&b"SHARD"[..], b"PIECE"])
+}
+
 fn check_long_call(call: Call<'_>, limits: &Limits) -> Result<(), DecodeError> {
+    if is_piece(call) {
+        return Ok(());
+    }
     let keys = resolve(call).map_or(&[][..], |entry| entry.keys);
     let is_key = |at| keys.iter().any(|range| range.contains(at, call.len()));
     call.iter().enumerate().skip(1).try_for_each(|(at, argument)| match is_key(at) {

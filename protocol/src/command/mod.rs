@@ -317,7 +317,16 @@ impl<'a> Command<'a> {
             Op::Transaction(_) => crate::limits::TRANSACTION_ENTRY_BYTES_MAX,
             _ => crate::limits::COMMAND_BYTES_MAX,
         };
-        self.encoded_len() <= bytes_max
+        self.encoded_len() <= bytes_max || self.is_large_piece()
+    }
+
+    /// Whether it is a piece of a move within [its own limit](crate::limits::PIECE_COMMAND_BYTES_MAX).
+    #[doc(hidden)]
+    #[cold]
+    #[must_use]
+    pub fn is_large_piece(&self) -> bool {
+        matches!(self.op, Op::Call(call) if crate::catalog::is_piece(call))
+            && self.encoded_len() <= crate::limits::PIECE_COMMAND_BYTES_MAX
     }
 }
 

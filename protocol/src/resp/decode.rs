@@ -32,6 +32,8 @@ pub struct Decoder {
     args_left: usize,
     /// Whether the command is over the limit and is being discarded.
     skips: bool,
+    /// Whether `scanned` is the end of a discarded argument, which may lie beyond the input.
+    is_in_argument: bool,
 }
 
 /// The result of decoding the front of the input.
@@ -60,13 +62,13 @@ pub enum Decoded {
 pub enum ProtocolError {
     /// The number of arguments is not a number, or over [`RESP_ARGS_MAX`].
     MultibulkLength,
-    /// The length of an argument is not a number, or over the configured limits.
+    /// The length of an argument is not a number of at most nine digits.
     BulkLength,
     /// An argument starts with this byte instead of `$`.
     ExpectedBulk(u8),
     /// The content of an argument is not followed by `\r\n`, so its length was wrong.
     MissingLineEnd,
-    /// The whole command is over this many bytes.
+    /// The command, or one of its arguments, is over this many bytes.
     RequestTooLarge {
         /// The most that is accepted, in bytes.
         limit: usize,
@@ -164,17 +166,19 @@ impl Decoder {
             if number > RESP_ARGS_MAX {
                 return Err(ProtocolError::MultibulkLength);
             }
-            *self = Decoder { scanned: end, args_total: number, args_left: number, skips: false };
+            *self = Decoder { scanned: end, args_total: number, args_left: number, ..*self };
         }
         let request_bytes_max = limits.resp_command_bytes_max(self.args_total);
         while self.args_left > 0 {
-            let end = match take_length(input, self.scanned, bulk_bytes_max(limits))? {
-                Length::Line { start, length } => start + length,
+            let (length, end) = match take_length(input, self.scanned)? {
+                Length::Line { start, length } => (length, start + length),
                 Length::Incomplete => return Ok(Decoded::NeedMore { at_least: input.len() + 1 }),
             };
-            if end + 2 > request_bytes_max {
-                self.skips = true;
-                return Err(ProtocolError::RequestTooLarge { limit: request_bytes_max });
+            for (bytes, limit) in [(length, bulk_bytes_max(limits)), (end + 2, request_bytes_max)] {
+                if bytes > limit {
+                    self.skips = true;
+                    return Err(ProtocolError::RequestTooLarge { limit });
+                }
             }
             if let Some(at_least) = check_line_end(input, end)? {
                 return Ok(Decoded::NeedMore { at_least });
@@ -188,46 +192,48 @@ impl Decoder {
         Ok(Decoded::Command { consumed })
     }
 
+    /// Gives up an incomplete command, as if it were too large. Returns false if no array has
+    /// begun.
+    pub fn abandon(&mut self) -> bool {
+        self.skips |= self.args_left > 0;
+        self.skips
+    }
+
     /// Discards the rest of a command for which [`decode`](Decoder::decode) returned
-    /// [`ProtocolError::RequestTooLarge`]. Returns `None` if nothing is left to discard. Never
-    /// requests more than one argument at a time.
+    /// [`ProtocolError::RequestTooLarge`]. Returns `None` if nothing is left to discard. Consumes
+    /// the arguments as they arrive, so they need no memory.
     ///
     /// # Errors
     /// As `decode`. The connection must be closed.
-    pub fn skip(
-        &mut self,
-        input: &[u8],
-        limits: &Limits,
-    ) -> Result<Option<Decoded>, ProtocolError> {
-        if !self.skips {
-            return Ok(None);
-        }
+    #[inline]
+    pub fn skip(&mut self, input: &[u8], _: &Limits) -> Result<Option<Decoded>, ProtocolError> {
+        self.skips.then(|| self.skip_arguments(input)).transpose()
+    }
+
+    #[cold]
+    fn skip_arguments(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
         while self.args_left > 0 {
-            let at_least = match take_length(input, self.scanned, bulk_bytes_max(limits))? {
-                Length::Incomplete => Some(input.len() + 1),
-                Length::Line { start, length } => {
-                    let at_least = check_line_end(input, start + length)?;
-                    if at_least.is_none() {
-                        self.scanned = start + length + 2;
-                        self.args_left -= 1;
-                    }
-                    at_least
-                }
-            };
-            match at_least {
-                None => {}
-                Some(at_least) if self.scanned == 0 => {
-                    return Ok(Some(Decoded::NeedMore { at_least }));
-                }
-                Some(_) => {
-                    let consumed = std::mem::take(&mut self.scanned);
-                    return Ok(Some(Decoded::Skip { consumed }));
-                }
+            if !self.is_in_argument {
+                let Length::Line { start, length } = take_length(input, self.scanned)? else {
+                    break;
+                };
+                (self.scanned, self.is_in_argument) = (start + length, true);
             }
+            if check_line_end(input, self.scanned)?.is_some() {
+                break;
+            }
+            (self.scanned, self.is_in_argument) = (self.scanned + 2, false);
+            self.args_left -= 1;
         }
-        let consumed = self.scanned;
-        *self = Decoder::default();
-        Ok(Some(Decoded::Skip { consumed }))
+        let consumed = self.scanned.min(input.len());
+        self.scanned -= consumed;
+        if self.args_left == 0 {
+            *self = Decoder::default();
+        }
+        Ok(match consumed {
+            0 => Decoded::NeedMore { at_least: input.len() + 1 },
+            _ => Decoded::Skip { consumed },
+        })
     }
 
     #[inline(never)]
@@ -311,14 +317,13 @@ enum Length {
     Incomplete,
 }
 
-fn take_length(input: &[u8], at: usize, bytes_max: usize) -> Result<Length, ProtocolError> {
+fn take_length(input: &[u8], at: usize) -> Result<Length, ProtocolError> {
     match input.get(at) {
         None => return Ok(Length::Incomplete),
         Some(b'$') => {}
         Some(other) => return Err(ProtocolError::ExpectedBulk(*other)),
     }
     match take_number(input, at + 1) {
-        Number::Line { number, .. } if number > bytes_max => Err(ProtocolError::BulkLength),
         Number::Line { number: length, end: start } => Ok(Length::Line { start, length }),
         Number::Incomplete => Ok(Length::Incomplete),
         Number::Malformed => Err(ProtocolError::BulkLength),

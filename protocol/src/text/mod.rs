@@ -4,8 +4,8 @@
 //! A line ends with `\n` or `\r\n`. Exactly one space separates words, so parsing is unambiguous:
 //! the key lies between the first and second space, and the value is everything after the second,
 //! byte for byte. Every line gets exactly one reply, even if it is empty or invalid. Only two
-//! errors close the connection: an HTTP request, and a line over the limit, after which the start
-//! of the next request is unknown.
+//! errors close the connection: an HTTP request, and a line over the limit that
+//! [has no value](has_value), which is probably no request at all.
 //!
 //! A value that contains a line break is printed escaped:
 //!
@@ -95,7 +95,7 @@ impl fmt::Display for LineError<'_> {
             }
             LineError::Usage(usage) => write!(f, "usage: {usage}"),
             LineError::TooLarge { what, limit } => {
-                write!(f, "the {what} is over the limit of {limit} bytes")
+                write!(f, "the {what} is over the limit of {limit} bytes (--{what}-bytes-max)")
             }
         }
     }
@@ -107,7 +107,7 @@ impl std::error::Error for LineError<'_> {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// The line is over this many bytes: answer with [`encode_stream_error`] and close.
-    #[error("the line is over the limit of {0} bytes; closing")]
+    #[error("the line is over the limit of {0} bytes (--value-bytes-max); closing")]
     LineTooLong(usize),
     /// An HTTP request, sent by mistake or in a cross-protocol attack: close without a reply.
     #[error("this is HTTP")]
@@ -144,6 +144,15 @@ pub fn parse<'a>(
     let line = &window[..end];
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     Ok(Some((parse_line(line, limits), end + 1)))
+}
+
+/// Returns whether `input` starts with a verb whose value takes the rest of the line. If such a
+/// line is too long, its end is still the start of the next request.
+#[must_use]
+pub fn has_value(input: &[u8]) -> bool {
+    ["SET ", "SETEX ", "CAS "].iter().any(|verb| {
+        input.get(..verb.len()).is_some_and(|start| start.eq_ignore_ascii_case(verb.as_bytes()))
+    })
 }
 
 /// Returns whether `input` starts with a SET from a Redis command file: it ends in `\r\n` and its

@@ -8,7 +8,7 @@ use crate::tree::concat_into;
 use crate::{Invalid, packed};
 
 /// Maximum size of an entry, as [`entry_bytes`] counts it.
-pub const ENTRY_BYTES_MAX: usize = 32 << 20;
+pub const ENTRY_BYTES_MAX: usize = kvorum_protocol::limits::RECORD_BYTES_MAX;
 
 /// The number of entries that a block takes, including those that were removed later. It is the
 /// default of Redis's `stream-node-max-entries`.

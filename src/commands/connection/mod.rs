@@ -342,6 +342,17 @@ impl ConnectionState {
         }
     }
 
+    /// Notes that the command with this name was discarded unread, so that no transaction runs
+    /// without it.
+    pub fn note_discarded(&mut self, name: &[u8]) {
+        if name.eq_ignore_ascii_case(b"WATCH") && !self.is_in_transaction() {
+            let failed = FailedWatch::new(std::iter::empty(), None);
+            self.queue.get_or_insert_default().note_failed_watch(failed);
+        } else if let Some(queue) = &mut self.queue {
+            queue.refuse();
+        }
+    }
+
     pub(crate) fn transaction<'a>(
         &self,
         out: &'a mut Vec<u8>,
@@ -390,7 +401,11 @@ impl ConnectionState {
     }
 
     pub(crate) fn may_watch(&self, keys: usize) -> bool {
-        self.queue.as_ref().map_or(0, |queue| queue.watched_keys()) + keys <= CHECKS_MAX
+        self.watched_keys() + keys <= CHECKS_MAX
+    }
+
+    pub(crate) fn watched_keys(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.watched_keys())
     }
 
     /// Records that the node accepted the `WATCH` in `args`, whose reply comes under `tag`.

@@ -3,6 +3,8 @@
 use kvorum_collections::{
     Array, Collection, CollectionRef, ELEMENT_BYTES_MAX, Hash, Kind, List, Set, SortedSet,
 };
+use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::limits::RECORD_BYTES_MAX;
 use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
 
@@ -118,13 +120,53 @@ pub(crate) fn store(
     len
 }
 
-/// Rejects elements that are too long to be stored.
-pub(crate) fn check_elements<'e>(mut elements: impl Iterator<Item = &'e [u8]>) -> Checked {
-    let error = DecodeError::TooLarge { what: "element", limit: ELEMENT_BYTES_MAX };
-    match elements.all(|element| element.len() <= ELEMENT_BYTES_MAX) {
-        true => Ok(()),
-        false => Err(CommandError::OverLimit(error)),
+/// The limits of the parts of a collection under a cluster version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ElementLimits {
+    /// A field name, a field value, a member or a list element.
+    pub element: usize,
+    /// A field name with its value, or a stream entry.
+    pub record: usize,
+}
+
+impl ElementLimits {
+    /// The limits before cluster version 11.
+    const OLD: ElementLimits = ElementLimits { element: 16 << 20, record: 32 << 20 };
+
+    pub(crate) const NEWEST: ElementLimits =
+        ElementLimits { element: ELEMENT_BYTES_MAX, record: RECORD_BYTES_MAX };
+
+    pub(crate) fn of(cluster_version: u16) -> ElementLimits {
+        if Rules::of(cluster_version).has_large_elements { Self::NEWEST } else { Self::OLD }
     }
+}
+
+/// Rejects elements that are too long to be stored.
+pub(crate) fn check_elements<'e>(
+    keys: &dyn Keyspace,
+    elements: impl Iterator<Item = &'e [u8]>,
+) -> Checked {
+    check_fields(keys, elements.map(|element| (element, &[][..])))
+}
+
+/// Rejects hash fields whose names or values are too long to be stored.
+pub(crate) fn check_fields<'e>(
+    keys: &dyn Keyspace,
+    fields: impl Iterator<Item = (&'e [u8], &'e [u8])>,
+) -> Checked {
+    let lengths = fields.map(|(name, value)| [name.len(), value.len()]);
+    let mut large = lengths.filter(|[name, value]| name + value > ElementLimits::OLD.element);
+    large.try_for_each(|lengths| check_large_field(keys, lengths))
+}
+
+#[cold]
+fn check_large_field(keys: &dyn Keyspace, [name, value]: [usize; 2]) -> Checked {
+    let ElementLimits { element, record } = ElementLimits::of(keys.cluster_version());
+    let check = |what, bytes, limit| match bytes <= limit {
+        true => Ok(()),
+        false => Err(CommandError::OverLimit(DecodeError::TooLarge { what, limit })),
+    };
+    check("element", name.max(value), element).and(check("field", name + value, record))
 }
 
 /// Charges a script for a visit of `elements` elements with `bytes` bytes in all. Call it before

@@ -294,7 +294,7 @@ fn sort(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     };
     // Only keys at fixed positions have been checked.
     check_key(destination, &Limits::MAX).map_err(CommandError::OverLimit)?;
-    check_elements(values.iter().flatten().copied())?;
+    check_elements(keys, values.iter().flatten().copied())?;
     let mut list = Collection::new(kvorum_collections::Kind::List);
     for (rank, value) in values.into_iter().enumerate() {
         list.list_mut().insert(rank, value.unwrap_or_default());

@@ -60,7 +60,14 @@ pub fn dispatch<'a>(
     };
     action.unwrap_or_else(|refusal| {
         session.note_refusal(args, &refusal);
-        refusal.write(&mut Reply::new(out, session.version()));
+        let reply = &mut Reply::new(out, session.version());
+        match refusal {
+            // Only a refusal at this point depends on the node's settings.
+            CommandError::OverLimit(error) => {
+                reply.error(format!("ERR {}", error.for_client()).as_bytes());
+            }
+            _ => refusal.write(reply),
+        }
         Action::Reply
     })
 }

@@ -1,12 +1,13 @@
 //! Reads the elements of a hash, set, sorted set, list or array one at a time.
 
-use kvorum_collections::{ELEMENT_BYTES_MAX, Element, FIELD_DEADLINE_MAX, Field, Kind};
+use kvorum_collections::{Element, FIELD_DEADLINE_MAX, Field, Kind};
 
 use super::containers::{Container, Intset, Listpack, Ziplist, Zipmap};
 use super::reader::{Reader, parse};
 use super::template::Templates;
 use super::types::Encoding;
 use super::{Error, Result, array, check_limit, ensure};
+use crate::data::collection::ElementLimits;
 
 /// The kinds of nodes in [`Encoding::Quicklist2`].
 const PLAIN_NODE: u64 = 1;
@@ -21,7 +22,7 @@ pub(super) fn read(
     templates: &Templates,
     visit: &mut dyn FnMut(Element<'_>) -> Result,
 ) -> Result {
-    let mut elements = Elements { reader, kind, visit };
+    let mut elements = Elements { limits: reader.limits(), reader, kind, visit };
     match encoding {
         Encoding::Plain => elements.counted(Elements::plain),
         Encoding::TextScores => elements.counted(Elements::text_scored),
@@ -39,7 +40,8 @@ pub(super) fn read(
         Encoding::Indexed => elements.indexed(),
         Encoding::Template(form) => {
             templates.read_hash(elements.reader, form, |reader, name, value| {
-                Elements { reader, kind, visit: elements.visit }.field(name, value, None)
+                Elements { reader, kind, limits: elements.limits, visit: elements.visit }
+                    .field(name, value, None)
             })
         }
         Encoding::ListpackTtls => {
@@ -55,6 +57,7 @@ pub(super) fn read(
 struct Elements<'r, 'a> {
     reader: &'r mut Reader<'a>,
     kind: Kind,
+    limits: ElementLimits,
     visit: &'r mut dyn FnMut(Element<'_>) -> Result,
 }
 
@@ -107,7 +110,7 @@ impl Elements<'_, '_> {
     }
 
     fn container(&mut self, encoding: Encoding) -> Result {
-        let bytes = self.reader.string()?;
+        let bytes = self.reader.container()?;
         if self.reader.deferred().is_some() {
             return Ok(());
         }
@@ -135,7 +138,11 @@ impl Elements<'_, '_> {
     fn field(&mut self, name: &[u8], value: &[u8], deadline: Option<u64>) -> Result {
         // Valkey allows expiry times after the year 4199.
         let deadline = deadline.map(|deadline| deadline.min(FIELD_DEADLINE_MAX));
-        self.emit(Element::Field(Field { name, value, deadline }), name.len().max(value.len()))
+        let (longest, sum) = (name.len().max(value.len()), name.len() + value.len());
+        if longest <= self.limits.element {
+            check_limit("field", sum, self.limits.record).or_else(|it| self.reader.defer(it))?;
+        }
+        self.emit(Element::Field(Field { name, value, deadline }), longest)
     }
 
     fn scored(&mut self, member: &[u8], score: f64) -> Result {
@@ -151,7 +158,7 @@ impl Elements<'_, '_> {
 
     #[inline(always)]
     fn emit(&mut self, element: Element<'_>, longest: usize) -> Result {
-        check_limit("element", longest, ELEMENT_BYTES_MAX).or_else(|it| self.reader.defer(it))?;
+        check_limit("element", longest, self.limits.element).or_else(|it| self.reader.defer(it))?;
         self.reader.budget.count_element()?;
         if self.reader.deferred().is_some() { Ok(()) } else { (self.visit)(element) }
     }

@@ -18,10 +18,11 @@
 use std::borrow::Cow;
 
 use kvorum_protocol::cluster_version::NEWEST;
-use kvorum_protocol::limits::VALUE_BYTES_MAX;
+use kvorum_protocol::limits::{PIECE_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::cursor::Cursor;
 use super::{Error, Result, check_limit, ensure, lzf};
+use crate::data::collection::ElementLimits;
 
 /// Counts and bounds the work of decoding, which compression makes independent of the input's size.
 pub struct Budget {
@@ -144,10 +145,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips `len` bytes of a source if the string that they encode is too long to hold.
-    fn skips(&mut self, len: usize, string_len: usize) -> Result<bool> {
+    fn skips(&mut self, len: usize, string_len: usize, limit: usize) -> Result<bool> {
         let Input::Source(source) = &mut self.input else { return Ok(false) };
-        let Err(error) = check_limit("length of a string", len.max(string_len), VALUE_BYTES_MAX)
-        else {
+        let Err(error) = check_limit("length of a string", len.max(string_len), limit) else {
             return Ok(false);
         };
         pull(*source, len, |_| {})?;
@@ -185,13 +185,23 @@ impl<'a> Reader<'a> {
             cursor.0 = rest;
             return cursor.take((*len).into()).map(Cow::Borrowed);
         }
-        self.any_string()
+        self.any_string(VALUE_BYTES_MAX)
     }
 
-    fn any_string(&mut self) -> Result<Cow<'a, [u8]>> {
+    /// Reads a string that holds elements, and may thus exceed the largest of them.
+    pub(super) fn container(&mut self) -> Result<Cow<'a, [u8]>> {
+        self.any_string(PIECE_BYTES_MAX)
+    }
+
+    /// Returns the limits of the elements that can be stored.
+    pub(super) fn limits(&self) -> ElementLimits {
+        ElementLimits::of(self.cluster_version)
+    }
+
+    fn any_string(&mut self, limit: usize) -> Result<Cow<'a, [u8]>> {
         if self.peek() < Some(0xc0) {
             let len = self.size()?;
-            return if self.skips(len, len)? { Ok(Cow::default()) } else { self.take(len) };
+            return if self.skips(len, len, limit)? { Ok(Cow::default()) } else { self.take(len) };
         }
         match self.byte()? {
             0xc0 => Ok(digits(i8::from_le_bytes(self.array()?).into())),
@@ -199,7 +209,7 @@ impl<'a> Reader<'a> {
             0xc2 => Ok(digits(i32::from_le_bytes(self.array()?).into())),
             0xc3 => {
                 let (compressed_len, len) = (self.size()?, self.size()?);
-                if self.skips(compressed_len, len)? {
+                if self.skips(compressed_len, len, limit)? {
                     return Ok(Cow::default());
                 }
                 let compressed = self.take(compressed_len)?;

@@ -1,5 +1,6 @@
 //! Executes the commands that a script calls, and enforces the restrictions on them.
 
+mod stand_ins;
 pub(crate) mod subscribers;
 pub(crate) mod trace;
 
@@ -261,6 +262,8 @@ fn run_on_state<'a>(
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
     let state = row.run.state().filter(|_| row.is_for_scripts());
+    let state =
+        state.or_else(|| stand_ins::of(row, reply.cluster_version).map(StateHandler::Answer));
     let state =
         state.ok_or(CommandError::Words("ERR This Redis command is not allowed from script"))?;
     if waits_for_stream(row, args) {

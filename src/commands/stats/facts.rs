@@ -84,6 +84,8 @@ pub struct Facts<'a> {
     pub stats: StatsFacts,
     /// Returns the fields of `INFO tiering`, or none without `--resident-max`.
     pub tiering: &'a dyn Fn() -> Vec<(&'static str, String)>,
+    /// Returns the figures that only `INFO` reports.
+    pub resources: &'a dyn Fn() -> ResourceFacts,
     /// Returns the fields on the delays of writes.
     pub delays: &'a dyn Fn() -> Vec<(String, String)>,
     /// Returns the figures of the search indexes.
@@ -185,6 +187,33 @@ pub struct SocketFacts {
     pub output_bytes: usize,
     /// The memory of all buffers.
     pub memory_bytes: usize,
+}
+
+/// The use of the memory, the network and the disk, beyond [`StatsFacts`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ResourceFacts {
+    /// The memory of the container or the host, whichever is less.
+    pub physical_bytes: u64,
+    /// The part of `used_memory` that an empty node has.
+    pub startup_bytes: u64,
+    /// The memory of a new Lua interpreter, and that of the compiled scripts and libraries.
+    pub script_bytes: [u64; 2],
+    /// The number of function libraries.
+    pub libraries: u64,
+    /// The number of functions in them.
+    pub functions: u64,
+    /// Whether the heap is being defragmented.
+    pub is_defragmenting: bool,
+    /// The recent rates of the clients' input and output.
+    pub bytes_per_second: [u64; 2],
+    /// The snapshots that this process has completed.
+    pub snapshots: u64,
+    /// The duration of the last one.
+    pub snapshot_time: std::time::Duration,
+    /// The size of the last one.
+    pub snapshot_bytes: u64,
+    /// The size of the log.
+    pub log_bytes: u64,
 }
 
 /// The Redis version that kvorum reports. Clients choose their commands by it.

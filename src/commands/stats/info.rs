@@ -7,7 +7,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::NodeId;
 
 use super::commands::CommandUse;
-use super::facts::{Facts, Fsync, REDIS_VERSION, other_sentinels};
+use super::facts::{Facts, Fsync, REDIS_VERSION, ResourceFacts, other_sentinels};
 use super::indexes::IndexFacts;
 use crate::command_error::host_and_port;
 use crate::connection::Mode;
@@ -109,9 +109,15 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "redis_mode:{}\r\n", facts.mode.word())?;
     write!(text, "os:{} {}\r\n", std::env::consts::OS, std::env::consts::ARCH)?;
     write!(text, "arch_bits:{}\r\n", usize::BITS)?;
+    write!(text, "multiplexing_api:epoll\r\nio_threads_active:0\r\n")?;
+    // There is no build of Redis, and no `redis.conf`.
+    write!(text, "redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nconfig_file:\r\n")?;
+    let executable = std::env::current_exe().unwrap_or_default();
+    write!(text, "executable:{}\r\n", executable.to_string_lossy().escape_debug())?;
     write!(text, "process_id:{}\r\n", server.process_id)?;
     write!(text, "run_id:{}\r\n", server.run_id)?;
     write!(text, "tcp_port:{}\r\n", server.tcp_port)?;
+    write!(text, "listener0:name=tcp,bind={},port={}\r\n", facts.bind, server.tcp_port)?;
     if let Some(database) = facts.settings.consul_database {
         write!(text, "consul_database:{database}\r\n")?;
     }
@@ -127,22 +133,46 @@ fn clients(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "connected_clients:{}\r\n", facts.stats.connected_clients)?;
     write!(text, "maxclients:{}\r\n", facts.server.connections_max)?;
     write!(text, "blocked_clients:{}\r\n", facts.stats.blocked_clients)?;
+    let (mut subscribed, mut watching, mut largest) = (0, 0, facts.client.socket);
+    (facts.other_clients)(&mut |client, state| {
+        subscribed += usize::from(state.is_subscribed());
+        watching += usize::from(state.watched_keys() > 0);
+        largest.input_bytes = largest.input_bytes.max(client.socket.input_bytes);
+        largest.output_bytes = largest.output_bytes.max(client.socket.output_bytes);
+    });
+    write!(text, "pubsub_clients:{subscribed}\r\nwatching_clients:{watching}\r\n")?;
+    write!(text, "client_recent_max_input_buffer:{}\r\n", largest.input_bytes)?;
+    write!(text, "client_recent_max_output_buffer:{}\r\n", largest.output_bytes)?;
     write!(text, "tracking_clients:{}\r\n", facts.stats.tracking_clients)
 }
 
 fn memory(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
-    let stats = &facts.stats;
-    let memory_max = facts.server.memory_max.unwrap_or(0);
-    write!(text, "used_memory:{}\r\n", stats.used_memory)?;
-    write!(text, "used_memory_human:{}\r\n", Human(stats.used_memory))?;
-    write!(text, "used_memory_rss:{}\r\n", stats.resident_memory)?;
-    write!(text, "used_memory_rss_human:{}\r\n", Human(stats.resident_memory))?;
-    write!(text, "used_memory_peak:{}\r\n", stats.used_memory_peak)?;
-    write!(text, "used_memory_peak_human:{}\r\n", Human(stats.used_memory_peak))?;
-    write!(text, "used_memory_dataset:{}\r\n", stats.used_memory - stats.buffer_memory)?;
+    let (stats, resources) = (&facts.stats, (facts.resources)());
+    let [interpreter, compiled] = resources.script_bytes;
+    for (name, bytes) in [
+        ("used_memory", stats.used_memory),
+        ("used_memory_rss", stats.resident_memory),
+        ("used_memory_peak", stats.used_memory_peak),
+        ("total_system_memory", resources.physical_bytes),
+        ("used_memory_lua", interpreter),
+        ("used_memory_vm_total", interpreter),
+        ("used_memory_scripts", compiled),
+        ("maxmemory", facts.server.memory_max.unwrap_or(0)),
+    ] {
+        write!(text, "{name}:{bytes}\r\n{name}_human:{}\r\n", Human(bytes))?;
+    }
+    let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
+    let dataset = stats.used_memory - stats.buffer_memory;
+    let since_startup = stats.used_memory.saturating_sub(resources.startup_bytes);
+    let peak = percent(stats.used_memory, stats.used_memory_peak);
+    write!(text, "used_memory_peak_perc:{peak:.2}%\r\n")?;
+    write!(text, "used_memory_overhead:{}\r\n", stats.buffer_memory)?;
+    write!(text, "used_memory_startup:{}\r\n", resources.startup_bytes)?;
+    write!(text, "used_memory_dataset:{dataset}\r\n")?;
+    write!(text, "used_memory_dataset_perc:{:.2}%\r\n", percent(dataset, since_startup))?;
     write!(text, "number_of_cached_scripts:{}\r\n", stats.cached_scripts)?;
-    write!(text, "maxmemory:{memory_max}\r\n")?;
-    write!(text, "maxmemory_human:{}\r\n", Human(memory_max))?;
+    write!(text, "number_of_functions:{}\r\n", resources.functions)?;
+    write!(text, "number_of_libraries:{}\r\n", resources.libraries)?;
     write!(text, "maxmemory_policy:{}\r\n", facts.server.memory_policy)?;
     if let Some(machine) = facts.settings.machine_memory {
         write!(text, "machine_used_memory:{}\r\n", machine.used)?;
@@ -160,6 +190,9 @@ fn memory(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "mem_fragmentation_bytes:{beyond_used}\r\n")?;
     write!(text, "mem_not_counted_for_evict:{}\r\n", stats.buffer_memory)?;
     write!(text, "mem_clients_normal:{}\r\n", stats.buffer_memory)?;
+    write!(text, "mem_allocator:mimalloc\r\n")?;
+    write!(text, "active_defrag_running:{}\r\n", u8::from(resources.is_defragmenting))?;
+    zeros(text, "mem_clients_slaves mem_replication_backlog mem_total_replication_buffers")?;
     write!(text, "lazyfree_pending_objects:{}\r\n", stats.lazy_free_pending)?;
     write!(text, "lazyfreed_objects:{}\r\n", stats.lazy_freed)
 }
@@ -175,7 +208,16 @@ fn persistence(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "rdb_last_bgsave_status:{status}\r\n")?;
     write!(text, "aof_enabled:1\r\n")?;
     write!(text, "aof_rewrite_in_progress:{}\r\n", u8::from(snapshots.in_progress))?;
-    write!(text, "aof_rewrite_scheduled:0\r\n")?;
+    let ResourceFacts { snapshots, snapshot_time, snapshot_bytes, log_bytes, .. } =
+        (facts.resources)();
+    let seconds = if snapshots == 0 { -1 } else { snapshot_time.as_secs().cast_signed() };
+    write!(text, "rdb_saves:{snapshots}\r\nrdb_last_bgsave_time_sec:{seconds}\r\n")?;
+    write!(text, "aof_rewrites:{snapshots}\r\naof_last_rewrite_time_sec:{seconds}\r\n")?;
+    write!(text, "aof_base_size:{snapshot_bytes}\r\n")?;
+    write!(text, "aof_current_size:{}\r\n", snapshot_bytes + log_bytes)?;
+    zeros(text, "aof_rewrite_scheduled aof_pending_rewrite async_loading")?;
+    // A snapshot needs no fork.
+    zeros(text, "current_cow_size current_cow_peak rdb_last_cow_size aof_last_cow_size")?;
     write!(text, "aof_last_bgrewrite_status:{status}\r\n")?;
     // A failed log write would have stopped the process.
     write!(text, "aof_last_write_status:ok\r\n")
@@ -188,6 +230,9 @@ fn stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "instantaneous_ops_per_sec:{}\r\n", stats.commands_per_second)?;
     write!(text, "total_net_input_bytes:{}\r\n", stats.input_bytes_total)?;
     write!(text, "total_net_output_bytes:{}\r\n", stats.output_bytes_total)?;
+    let [input, output] = (facts.resources)().bytes_per_second.map(|it| it as f64 / 1024.0);
+    write!(text, "instantaneous_input_kbps:{input:.2}\r\n")?;
+    write!(text, "instantaneous_output_kbps:{output:.2}\r\n")?;
     write!(text, "rejected_connections:{}\r\n", stats.connections_rejected)?;
     write!(text, "expired_keys:{}\r\n", stats.expired)?;
     write!(text, "evicted_keys:{}\r\n", stats.evicted)?;
@@ -200,8 +245,12 @@ fn stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "tracking_total_items:{}\r\n", stats.tracked_items)?;
     write!(text, "tracking_total_prefixes:{}\r\n", stats.tracked_prefixes)?;
     write!(text, "total_error_replies:{}\r\n", facts.commands.errors_total())?;
-    // A snapshot needs no fork.
-    write!(text, "latest_fork_usec:0\r\ntotal_forks:0\r\n")?;
+    for (kind, count) in ["auth", "cmd", "key", "channel"].iter().zip(facts.users.denials.totals) {
+        write!(text, "acl_access_denied_{kind}:{count}\r\n")?;
+    }
+    // There is no fork, no `PSYNC` and no `MIGRATE`.
+    zeros(text, "latest_fork_usec total_forks sync_full sync_partial_ok sync_partial_err")?;
+    zeros(text, "migrate_cached_sockets slave_expires_tracked_keys")?;
     write!(text, "sessions:{}\r\n", stats.sessions)
 }
 
@@ -230,13 +279,24 @@ fn replication(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
         write!(text, "slave{number}:ip={host},port={port},state=online")?;
         write!(text, ",offset={},lag={}\r\n", replica.durable, replica.silent_s)?;
     }
-    write!(text, "master_repl_offset:{}\r\n", cluster.commit)
+    // All leaders of a cluster continue one log, which needs no second ID and no backlog.
+    write!(text, "master_failover_state:no-failover\r\n")?;
+    write!(text, "master_replid:{:040x}\r\nmaster_replid2:{:040}\r\n", cluster.cluster_id.0, 0)?;
+    write!(text, "master_repl_offset:{}\r\nsecond_repl_offset:-1\r\n", cluster.commit)?;
+    zeros(text, "repl_backlog_active repl_backlog_size")?;
+    zeros(text, "repl_backlog_first_byte_offset repl_backlog_histlen")
 }
 
 fn cpu(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let (user, system) = (facts.stats.cpu_user_us, facts.stats.cpu_system_us);
     write!(text, "used_cpu_sys:{}.{:06}\r\n", system / 1_000_000, system % 1_000_000)?;
-    write!(text, "used_cpu_user:{}.{:06}\r\n", user / 1_000_000, user % 1_000_000)
+    write!(text, "used_cpu_user:{}.{:06}\r\n", user / 1_000_000, user % 1_000_000)?;
+    write!(text, "used_cpu_sys_children:0.000000\r\nused_cpu_user_children:0.000000\r\n")
+}
+
+/// Prints the fields of something that never happens in kvorum.
+fn zeros(text: &mut String, names: &str) -> fmt::Result {
+    names.split(' ').try_for_each(|name| write!(text, "{name}:0\r\n"))
 }
 
 fn modules(text: &mut String, _: &Facts<'_>) -> fmt::Result {

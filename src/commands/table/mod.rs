@@ -298,6 +298,12 @@ pub fn is_command(name: &[u8]) -> bool {
     command(name).is_some()
 }
 
+/// Whether the arguments name a command, and their number suits it.
+#[must_use]
+pub fn is_valid_call(args: Arguments<'_>) -> bool {
+    resolve(args).is_ok()
+}
+
 /// Returns the role of the command with this name, without regard to its subcommands.
 #[must_use]
 pub fn role_of(name: &[u8]) -> Role {

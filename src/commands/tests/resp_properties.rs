@@ -246,7 +246,8 @@ fn a_claim_over_the_limits_is_refused_before_it_arrives() {
     assert_eq!(decode(b"*2097153\r\n"), None);
     assert_eq!(decode(b"*2097154\r\n"), Some(ProtocolError::MultibulkLength));
     assert_eq!(decode(b"*1\r\n$2000\r\n"), None);
-    assert_eq!(decode(b"*1\r\n$2001\r\n"), Some(ProtocolError::BulkLength));
+    assert_eq!(decode(b"*1\r\n$2001\r\n"), Some(ProtocolError::RequestTooLarge { limit: 2000 }));
+    assert_eq!(decode(b"*1\r\n$1000000000\r\n"), Some(ProtocolError::BulkLength));
     // Many arguments, each within its limit, are over the limit of a request together.
     let limits = Limits { key_bytes_max: 64, value_bytes_max: 1 << 19 };
     let megabytes = array_of(&vec![vec![b'x'; 1 << 19]; 3]);

@@ -5,7 +5,7 @@ use kvorum_commands::EvictionPolicy;
 use std::path::Path;
 
 use kvorum_protocol::Notices;
-use kvorum_protocol::limits::{DATABASES, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX};
+use kvorum_protocol::limits::{DATABASES, VALUE_BYTES_MAX};
 
 use super::Conversion;
 use super::source::{ConvertError, Directives};
@@ -129,13 +129,9 @@ fn limits(directives: &mut Directives, conversion: &mut Conversion) -> Result<()
             false => conversion.lacks(&databases, format!("kvorum has {DATABASES} databases")),
         }
     }
-    let [default, max] = [VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX].map(|bytes| bytes as u64);
+    let max = VALUE_BYTES_MAX as u64;
     let Some(bulk) = directives.take("proto-max-bulk-len") else {
-        let note = format!(
-            "values are limited to {} instead of 512mb; `value_bytes_max` allows up to {}",
-            size(default),
-            size(max)
-        );
+        let note = format!("values are limited to {} instead of 512mb", size(max));
         conversion.differs("proto-max-bulk-len", note);
         return Ok(());
     };

@@ -67,7 +67,8 @@ impl Capacity {
         let leader = leader(client)?;
         let status = if_permitted(client.status(&leader))?.unwrap_or_default();
         let limit = |name| number(status.split(' '), name);
-        let default = Limits::default();
+        // Earlier releases have a lower default.
+        let default = Limits::default().ordinary();
         let limits = Limits {
             key_bytes_max: limit("key_bytes_max=").unwrap_or(default.key_bytes_max),
             value_bytes_max: limit("value_bytes_max=").unwrap_or(default.value_bytes_max),

@@ -57,6 +57,11 @@ pub struct Images {
 }
 
 impl Images {
+    /// Returns the size of a new interpreter, and that of the images of compiled code.
+    pub fn bytes(&self) -> [usize; 2] {
+        [self.base.len(), self.compiled_bytes]
+    }
+
     /// Takes the image of a new interpreter.
     pub fn new(arena: &mut Arena) -> Images {
         Images { base: arena.image(), compiled: Vec::new(), compiled_bytes: 0, is_clean: false }

@@ -105,7 +105,7 @@ pub struct Machine {
     /// The cluster version that `lua` and the images were made for.
     cluster_version: u16,
     lua: Lua,
-    images: Images,
+    pub images: Images,
     room: Buffers,
     /// The functions registered by the last compiled library.
     pub functions: Vec<Function>,

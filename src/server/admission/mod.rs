@@ -151,10 +151,8 @@ impl BufferTotals {
 
     /// Returns the size to which the memory allows a client's transaction to grow. `counted` is
     /// its size at the last update.
-    pub fn transaction_bytes_max(&self, quota: Option<usize>, counted: usize) -> usize {
-        let left =
-            (self.input_max / 4).saturating_sub(self.sizes.queued_bytes.saturating_sub(counted));
-        quota.map_or(left, |own| own.min(left))
+    pub fn transaction_bytes_max(&self, counted: usize) -> usize {
+        (self.input_max / 4).saturating_sub(self.sizes.queued_bytes.saturating_sub(counted))
     }
 
     /// Whether a client must read all its replies before it is served.

@@ -277,7 +277,9 @@ impl Connection {
         let inbox_bytes_max =
             turn.server.buffers.inbox_bytes_max(self.client.memory_left(), self.inbox.capacity());
         let filled = match ahead {
-            [] => self.fill(read_buffer, inbox_bytes_max),
+            [] => self
+                .fill(read_buffer, inbox_bytes_max)
+                .or_else(|it| self.abandon_request(it, turn, pool)),
             input => Ok(Filled::Shared(input)),
         };
         match filled {
@@ -330,6 +332,8 @@ impl Connection {
                 Ok(consumed) => skipped = consumed,
                 Err(served) => return served,
             }
+            self.client.routing = self.frontend.routing();
+        } else if self.frontend.reconsider(&self.client, self.stream.socket(), turn, input) {
             self.client.routing = self.frontend.routing();
         }
         let input = &input[skipped..];

@@ -2,12 +2,14 @@
 
 use std::io::{self, ErrorKind, Read};
 
+use kvorum_protocol::ErrorCode;
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
 use super::{Connection, TlsState};
 use crate::frontends::Protocol as _;
-use crate::request::{Pause, ServerContext};
+use crate::output::OutboxPool;
+use crate::request::{Pause, ServerContext, Turn};
 
 /// Bytes of one large request that are read per turn, so that other connections are served.
 const LARGE_READ_BYTES: usize = 1 << 20;
@@ -111,15 +113,32 @@ impl Connection {
         if self.inbox.len() < at_least { Ok(Filled::Nothing) } else { Ok(Filled::Inbox) }
     }
 
+    /// Handles an error of [`fill`](Connection::fill). If the inbox may not grow, the frontend can
+    /// discard the request in it.
+    #[cold]
+    pub(super) fn abandon_request(
+        &mut self,
+        error: io::Error,
+        turn: &mut Turn<'_>,
+        pool: &mut OutboxPool,
+    ) -> io::Result<Filled<'static>> {
+        if error.kind() != ErrorKind::OutOfMemory {
+            return Err(error);
+        }
+        if self.frontend.abandon_request(&self.inbox, self.outbox.buffer(pool)) {
+            turn.count_refusal(ErrorCode::Busy);
+            return Ok(Filled::Inbox);
+        }
+        let peer = self.client.peer;
+        log::warn!("{peer}: closed: the memory limit for incomplete requests is reached");
+        Err(error)
+    }
+
     /// Grows the inbox for a request of `at_least` bytes, in one step if possible. Growth is
     /// bounded by the bytes received, not by the length that the client claims.
     fn grow_inbox(&mut self, at_least: usize, inbox_bytes_max: usize) -> io::Result<()> {
         let length = self.inbox.len();
         if length >= inbox_bytes_max {
-            log::warn!(
-                "{}: closed: the memory limit for incomplete requests is reached",
-                self.client.peer
-            );
             return Err(ErrorKind::OutOfMemory.into());
         }
         let in_socket = rustix::io::ioctl_fionread(self.stream.socket())?;

@@ -151,7 +151,7 @@ impl BinaryFrontend {
         let request = match &next.frame.request {
             Ok(request) => request,
             Err(error) => {
-                let message = error.to_string();
+                let message = error.for_client();
                 let response = Response::Error { code: error.code(), message: &message };
                 encode_response(out, head.id, &response);
                 turn.count_refusal(error.code());
@@ -206,7 +206,10 @@ impl BinaryFrontend {
     #[cold]
     fn send_fatal_error(&mut self, out: &mut Vec<u8>) {
         let Some(error) = self.fatal_error.take_if(|_| self.waiting == 0) else { return };
-        let message = error.to_string();
+        let message = match error {
+            FrameError::TooLong { .. } => format!("{error} (--value-bytes-max)"),
+            _ => error.to_string(),
+        };
         self.encode_fatal(&Response::Error { code: error.code(), message: &message }, out);
     }
 }

@@ -6,6 +6,7 @@ use kvorum_protocol::text::{self, LineError};
 use kvorum_protocol::{ErrorCode, Limits};
 use mio::net::TcpStream;
 
+use super::inline::continues_as_redis;
 use super::piped::{Lines, Verdict};
 use super::text::refuse_redis_commands;
 use super::{BinaryFrontend, Frontend, Port, TextFrontend};
@@ -77,13 +78,13 @@ impl Frontend {
                     let lines = lines.get_or_insert_with(|| Box::new(Lines::new(now)));
                     *self = match lines.judge(now, rest, (bytes_max, has_ended), &limits) {
                         Verdict::Open => return need(rest.len() + 1),
-                        Verdict::Text => Frontend::Text(TextFrontend::new()),
+                        Verdict::Text => Frontend::Text(TextFrontend::new(Some(mode))),
                         Verdict::Resp => resp(),
                         Verdict::Refused => {
                             let error =
                                 refuse_redis_commands("quotes and options", turn.server.resp_port);
                             out.extend_from_slice(error.as_bytes());
-                            *self = Frontend::Text(TextFrontend::new());
+                            *self = Frontend::Text(TextFrontend::new(None));
                             return Err(Served { consumed: input.len(), pause: Pause::Close });
                         }
                     };
@@ -92,6 +93,21 @@ impl Frontend {
             }
         }
         Ok(consumed)
+    }
+
+    /// Changes from the text protocol to RESP if only greetings have been answered, and `input`
+    /// continues with a command of Redis. Returns whether it has.
+    #[inline]
+    pub fn reconsider(
+        &mut self,
+        client: &ClientState,
+        socket: &TcpStream,
+        turn: &Turn<'_>,
+        input: &[u8],
+    ) -> bool {
+        let Frontend::Text(text) = self else { return false };
+        let mode = text.resp_mode().filter(|_| continues_as_redis(input, &turn.server.limits()));
+        mode.map(|mode| *self = Frontend::new(Port::Resp(mode), client.peer, socket)).is_some()
     }
 }
 

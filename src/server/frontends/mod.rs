@@ -8,6 +8,7 @@ pub mod consul;
 mod detect;
 pub mod dns;
 pub mod etcd;
+pub mod inline;
 pub mod memcached;
 mod piped;
 mod reply_queue;
@@ -112,6 +113,12 @@ pub trait Protocol {
 
     /// Encodes the error, if any, for a request that is too large for an unauthenticated client.
     fn encode_unauthenticated(&self, _out: &mut Vec<u8>) {}
+
+    /// Refuses the incomplete request in `input`, for which there is no memory, and prepares to
+    /// discard it. Returns false if only closing the connection can end it.
+    fn abandon_request(&mut self, _input: &[u8], _out: &mut Vec<u8>) -> bool {
+        false
+    }
 
     /// Whether enough replies have arrived to end a pause for them.
     fn may_resume(&self) -> bool {
@@ -220,6 +227,10 @@ impl Protocol for Frontend {
 
     fn encode_unauthenticated(&self, out: &mut Vec<u8>) {
         dispatch!(self, it => it.encode_unauthenticated(out), ());
+    }
+
+    fn abandon_request(&mut self, input: &[u8], out: &mut Vec<u8>) -> bool {
+        dispatch!(self, it => it.abandon_request(input, out), false)
     }
 
     #[inline]

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use kvorum_commands::is_command;
 use kvorum_protocol::limits::RESP_INLINE_BYTES_MAX;
-use kvorum_protocol::resp::{Args, split_inline};
 use kvorum_protocol::text::{self, Line};
 use kvorum_protocol::{Command, Limits, Op, Request};
 
+use super::inline::{Dialect, has_options};
 use kvorum_core::Instant;
 
 /// The start of the command with which redis-cli ends a file.
@@ -63,6 +63,8 @@ pub struct Lines {
     has_options: bool,
     /// Whether a line is a command of Redis that the text protocol rejects.
     has_redis_command: bool,
+    /// Whether a line is valid only in the text protocol, or in neither.
+    has_text_line: bool,
 }
 
 impl Lines {
@@ -78,6 +80,7 @@ impl Lines {
             has_quotes: false,
             has_options: false,
             has_redis_command: false,
+            has_text_line: false,
         }
     }
 
@@ -107,6 +110,12 @@ impl Lines {
             }
             if !line.ends_with(b"\n") || TRAILER.starts_with(&input[self.scanned..]) {
                 break;
+            }
+            if !self.has_text_line {
+                match Dialect::of(line, limits) {
+                    Dialect::Redis => return Verdict::Resp,
+                    dialect => self.has_text_line = dialect == Dialect::Text,
+                }
             }
             if self.is_text(line, limits) {
                 return Verdict::Text;
@@ -162,29 +171,6 @@ impl Lines {
     }
 }
 
-/// Whether the text after the key of a `SET` is a value and valid options to Redis.
-fn has_options(value: &[u8]) -> bool {
-    let is_among = |word: &[u8], names: &[&str]| {
-        names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    let mut args = Args::new();
-    if value.len() > RESP_INLINE_BYTES_MAX || split_inline(value, &mut args).is_err() {
-        return false;
-    }
-    let mut options = args.of(value).from(0).skip(1).peekable();
-    let has_any = options.peek().is_some();
-    while let Some(option) = options.next() {
-        let is_valid = match is_among(option, &["EX", "PX", "EXAT", "PXAT"]) {
-            true => options.next().is_some_and(|time| time.iter().all(u8::is_ascii_digit)),
-            false => is_among(option, &["NX", "XX", "GET", "KEEPTTL"]),
-        };
-        if !is_valid {
-            return false;
-        }
-    }
-    has_any
-}
-
 #[cfg(test)]
 mod tests {
     use super::Verdict::{Open, Refused, Resp, Text};
@@ -226,6 +212,9 @@ mod tests {
             ("# comment\nSET a v NX\n", [Open, Text, Refused]),
             (&long_line, [Open, Text, Refused]),
             (&many_quotes, [Open, Text, Refused]),
+            ("AUTH secret\r\n", [Resp; 3]),
+            ("AUTH user secret\r\nSET a 1\r\nINFO\r\nQUIT\r\n", [Resp; 3]),
+            ("SET a two words\r\nEXISTS a\r\n", [Open, Text, Text]),
             ("SET a 1\n\r\n*2\r\n$4\r\nECHO\r\n$20\r\n", [Resp; 3]),
         ] {
             assert_eq!(verdicts(input), expected, "{input:.40?}");
@@ -234,7 +223,7 @@ mod tests {
 
     #[test]
     fn the_end_of_a_file_is_found_wherever_the_input_is_split() {
-        let file = [b"SET a v EX 100\r\nHSET h f 1\r\n\r\n", TRAILER].concat();
+        let file = [b"SET a v EX 100\r\nHSET h f 1\n\r\n", TRAILER].concat();
         let (now, mut lines) = (Instant::default(), Lines::new(Instant::default()));
         for end in 1..=file.len() {
             let verdict = lines.judge(now, &file[..end], UNLIMITED, &Limits::default());

@@ -1,13 +1,14 @@
 //! Serves the text protocol: one reply line for each request line, in order.
 
 use kvorum_commands::acl::Refusal;
-use kvorum_commands::command_of;
+use kvorum_commands::{Mode, command_of};
 use kvorum_memcached::{Action, Context, Decoded, Decoder};
 use kvorum_protocol::limits::Limits;
-use kvorum_protocol::text::{self, Call, Line, Shape, StreamError};
+use kvorum_protocol::text::{self, Call, Line, LineError, Shape, StreamError};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Request, Response};
 use kvorum_state::store::Item;
 
+use super::inline::is_greeting;
 use super::{KEPT_LIST_BYTES, Protocol};
 use crate::frontends::reply_queue::ReplyQueue;
 use crate::output::Replies;
@@ -32,6 +33,10 @@ pub struct TextFrontend {
     has_begun: bool,
     /// Whether the connection has a watch.
     watches: bool,
+    /// Whether the rest of the current line is discarded, because its value is too long.
+    discards: bool,
+    /// The mode of RESP on this port, while all lines have been [greetings](is_greeting).
+    resp_mode: Option<Mode>,
 }
 
 impl Protocol for TextFrontend {
@@ -94,9 +99,22 @@ impl Protocol for TextFrontend {
 }
 
 impl TextFrontend {
-    /// Creates the state of a new connection.
-    pub fn new() -> TextFrontend {
-        TextFrontend { replies: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
+    /// Creates the state of a new connection, which may still change to RESP in this mode.
+    pub fn new(resp_mode: Option<Mode>) -> TextFrontend {
+        TextFrontend {
+            replies: ReplyQueue::new(),
+            scanned: 0,
+            has_begun: false,
+            watches: false,
+            discards: false,
+            resp_mode,
+        }
+    }
+
+    /// Returns the mode in which the connection can change to RESP now.
+    #[inline]
+    pub fn resp_mode(&self) -> Option<Mode> {
+        self.resp_mode.filter(|_| self.replies.is_empty())
     }
 
     /// Serves the lines in `input`. Encodes their commands in `scratch`.
@@ -112,6 +130,15 @@ impl TextFrontend {
         let mut consumed = 0;
         let mut message = String::new();
         loop {
+            if self.discards {
+                let Some(end) = memchr::memchr(b'\n', &input[consumed..]) else {
+                    return Served {
+                        consumed: input.len(),
+                        pause: Pause::NeedMore { at_least: 1 },
+                    };
+                };
+                (consumed, self.discards) = (consumed + end + 1, false);
+            }
             let rest = &input[consumed..];
             let (line, length) = match text::parse(rest, self.scanned, &limits) {
                 Ok(Some(parsed)) => parsed,
@@ -121,6 +148,14 @@ impl TextFrontend {
                     return Served { consumed, pause: Pause::NeedMore { at_least } };
                 }
                 Err(StreamError::Http) => return Served { consumed, pause: Pause::Abort },
+                Err(StreamError::LineTooLong(_)) if text::has_value(rest) => {
+                    turn.count_refusal(ErrorCode::TooLarge);
+                    let error =
+                        LineError::TooLarge { what: "value", limit: limits.value_bytes_max };
+                    self.replies.reply(out, |out| text::encode_line_error(out, &error));
+                    (self.scanned, self.discards, self.resp_mode) = (0, true, None);
+                    continue;
+                }
                 Err(error) => {
                     turn.count_refusal(ErrorCode::TooLarge);
                     self.replies.reply(out, |out| text::encode_stream_error(out, &error));
@@ -132,6 +167,7 @@ impl TextFrontend {
             }
             // A paused line is parsed again from its start.
             self.scanned = 0;
+            self.resp_mode = self.resp_mode.filter(|_| is_greeting(&rest[..length], &limits));
             let with_collections =
                 matches!(line, Ok(Line::Call(Call::Watch { with_collections: true, .. })));
             let options = RequestOptions { with_collections, ..RequestOptions::default() };

@@ -10,6 +10,7 @@ use kvorum_core::Instant;
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
+use kvorum_replica::snapshots::SnapshotCounts;
 use kvorum_storage::wal::Identity;
 
 use super::control::Control;
@@ -198,6 +199,8 @@ pub struct GroupContext {
     pub incarnations: BTreeMap<NodeId, u64>,
     /// The snapshot status.
     pub snapshots: SnapshotFacts,
+    /// The statistics of the snapshots and the log.
+    pub snapshot_counts: SnapshotCounts,
     /// The archive's status; `None` without `--archive-dir`.
     pub archive: Option<ArchiveStatus>,
     /// The file system of the data directory.
@@ -213,6 +216,7 @@ impl GroupContext {
             cluster_id: identity.cluster,
             incarnations: BTreeMap::from([(identity.node, identity.incarnation)]),
             snapshots: SnapshotFacts::default(),
+            snapshot_counts: SnapshotCounts::default(),
             archive: None,
             disk: None,
             snapshot_requests: Vec::new(),

@@ -2,8 +2,8 @@
 
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
 use kvorum_commands::{
-    ClientFacts, ConnectionState, Facts, IndexFacts, LogLevel, Mode, SocketFacts, SubscriptionKind,
-    UserFacts, cached_scripts, describe_client,
+    ClientFacts, ConnectionState, Facts, IndexFacts, LogLevel, Mode, ResourceFacts, SocketFacts,
+    SubscriptionKind, UserFacts, cached_scripts, describe_client, function_counts,
 };
 use kvorum_core::delays::Delay;
 use kvorum_protocol::NodeId;
@@ -59,7 +59,9 @@ pub fn with_facts<R>(
     }
     let (presence, is_one_server) = (&turn.pubsub.subscribers.presence, mode == Mode::Standalone);
     let is_anonymous = mode == Mode::Sentinel && turn.server.redis.sentinel_anonymous;
+    let is_only_master = is_one_server && turn.server.redis.reports_master;
     with_cluster(turn, mode, |cluster| {
+        let replicas = if is_only_master { &[] } else { cluster.replicas };
         visit(&Facts {
             client: client_facts(client, addresses, socket, turn),
             other_clients: &others,
@@ -68,9 +70,8 @@ pub fn with_facts<R>(
             },
             subscribers: &|kind, name| presence.subscribers(kind, name, is_one_server),
             each_subscription: &|kind, visit| presence.names(kind, is_one_server).for_each(visit),
-            is_master: cluster.role == NodeRole::Leader
-                || is_one_server && forwards && turn.server.redis.reports_master,
-            cluster: *cluster,
+            is_master: cluster.role == NodeRole::Leader || is_only_master && forwards,
+            cluster: ClusterFacts { replicas, ..*cluster },
             versions: &|| turn.node.machine().versions().facts(),
             mode,
             topology: &|| topology(turn.directory(), mode),
@@ -78,6 +79,7 @@ pub fn with_facts<R>(
             server: server_facts(turn, &data_dir),
             stats,
             tiering: &|| tiering_stats(turn).map_or_else(Vec::new, |it| it.fields()),
+            resources: &|| resource_facts(turn),
             delays: &|| delay_fields(turn),
             indexes: &|| index_facts(turn),
             databases: &databases,
@@ -281,6 +283,24 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         evicted: status.evicted,
         cpu_user_us: process.cpu_user_us,
         cpu_system_us: process.cpu_system_us,
+    }
+}
+
+fn resource_facts(turn: &Turn<'_>) -> ResourceFacts {
+    let (state, snapshots) = (turn.node.state(), &turn.group.snapshot_counts);
+    let [libraries, functions] = function_counts(&state.view(0));
+    ResourceFacts {
+        physical_bytes: turn.server.config.physical_bytes(),
+        startup_bytes: READ_BUFFER_BYTES as u64,
+        script_bytes: state.scripts.bytes().map(|bytes| bytes as u64),
+        libraries,
+        functions,
+        is_defragmenting: state.store.maintenance.is_defragmenting(),
+        bytes_per_second: turn.server.counters.bytes_per_second(turn.now.monotonic),
+        snapshots: snapshots.finished,
+        snapshot_time: snapshots.took,
+        snapshot_bytes: snapshots.bytes,
+        log_bytes: snapshots.log_bytes,
     }
 }
 

@@ -20,20 +20,30 @@ pub struct Counters {
     /// Bytes sent to clients, without TLS overhead.
     pub output_bytes: u64,
     request_rate: Rate,
+    input_rate: Rate,
+    output_rate: Rate,
     memory_bytes_peak: usize,
 }
 
 impl Counters {
-    /// Samples the request rate and the memory use at the start of a turn.
+    /// Samples the rates and the memory use at the start of a turn.
     #[inline]
     pub fn sample(&mut self, now: Instant, memory_bytes: usize) {
         self.request_rate.note(now, self.requests);
+        self.input_rate.note(now, self.input_bytes);
+        self.output_rate.note(now, self.output_bytes);
         self.memory_bytes_peak = self.memory_bytes_peak.max(memory_bytes);
     }
 
     /// Returns the recent request rate.
     pub fn requests_per_second(&self, now: Instant) -> u64 {
         self.request_rate.per_second(now, self.requests)
+    }
+
+    /// Returns the recent rates of the input and of the output.
+    pub fn bytes_per_second(&self, now: Instant) -> [u64; 2] {
+        let input = self.input_rate.per_second(now, self.input_bytes);
+        [input, self.output_rate.per_second(now, self.output_bytes)]
     }
 
     /// Returns the highest sampled memory use of the state and the buffers.

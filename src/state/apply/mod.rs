@@ -102,6 +102,7 @@ fn apply_once(
 ) -> Outcome {
     let version = entry.index;
     let (Memory { sessions, replies }, mut parts) = Parts::of(state);
+    sessions.release_replies(time, parts.metadata.version);
     let known = sessions.outcome_of(name, version, time);
     let known = match known {
         Ok(known) => known,
@@ -146,7 +147,7 @@ fn apply_once(
 fn apply_pop(parts: &mut Parts<'_>, entry: &Entry<'_>, known: Known<'_>, pop: Pop<'_>) -> Outcome {
     let mut outcome = Outcome { version: entry.index, applied: Applied::MemoryFull };
     if !refuses_for_memory(parts, entry) {
-        let (capacity, refusal) = known.reply_limit();
+        let (capacity, refusal) = known.reply_limit(parts.metadata.version);
         outcome.applied = parts.run(entry, |writer, args, reply| {
             if !pop.run(writer, capacity, args, reply) {
                 refusal.clone_into(reply);

@@ -314,6 +314,15 @@ impl Sessions {
         all
     }
 
+    /// Removes the expired sessions if their replies may leave no space for that of a pop. Precedes
+    /// each session write.
+    #[inline]
+    pub fn release_replies(&mut self, time: LogTimeMs, cluster_version: u16) {
+        if self.sums.reply_bytes > pops::crowded_bytes(cluster_version) {
+            self.free_capacity(time, None);
+        }
+    }
+
     /// Looks up the session write in the entry at `index`. If it already has an outcome, the caller
     /// replies with that. Otherwise the caller applies the write and records its outcome.
     ///
@@ -326,9 +335,6 @@ impl Sessions {
         index: LogIndex,
         time: LogTimeMs,
     ) -> Result<Known<'_>, Applied> {
-        if self.sums.reply_bytes > pops::CROWDED_BYTES {
-            self.free_capacity(time, None);
-        }
         let id = LogIndex(name.session);
         let slot = self.table.slot_of(id).ok_or(Applied::SessionExpired)?;
         if self.bounds.is_over(self.table.at(slot).last_time, time) {

@@ -24,7 +24,7 @@
 //! which come just before the key.
 
 use kvorum_collections::{Piece, Summary, check_packed};
-use kvorum_protocol::limits::{CONSUL, DATABASES, ETCD, LEASES, VALUE_BYTES_MAX};
+use kvorum_protocol::limits::{CONSUL, DATABASES, ETCD, LEASES, PIECE_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::digest::{self, KeyPrint};
@@ -109,14 +109,18 @@ impl<'a> EncodedItem<'a> {
         let (value_word, rest) = rest.split_first_chunk::<4>().ok_or(DecodeError::Truncated)?;
         let (word, value_word) = (u64::from_le_bytes(*word), u32::from_le_bytes(*value_word));
         let (flags, value_len) = (Flags::of_word(value_word), Flags::value_len(value_word));
-        if value_len > VALUE_BYTES_MAX {
-            return Err(DecodeError::TooLarge { what: "value", limit: VALUE_BYTES_MAX });
-        }
         let version = LogIndex(word >> 16);
         let (fields, rest) = match flags.is_empty() {
             true => (Fields::plain(version), rest),
             false => decode_fields(flags, version, rest)?,
         };
+        if value_len > VALUE_BYTES_MAX {
+            let is_piece = matches!(fields.form, Form::Large(_) | Form::Continuation(_));
+            let limit = if is_piece { PIECE_BYTES_MAX } else { VALUE_BYTES_MAX };
+            if value_len > limit {
+                return Err(DecodeError::TooLarge { what: "value", limit });
+            }
+        }
         let key_len = (word & 0xffff) as usize;
         let (key, rest) = rest.split_at_checked(key_len).ok_or(DecodeError::Truncated)?;
         Ok((EncodedItem { version, fields, key, value: &[] }, value_len, rest))

@@ -2,7 +2,7 @@
 
 use kvorum_collections::Kind;
 use kvorum_protocol::hash::mix;
-use kvorum_protocol::limits::VALUE_BYTES_MAX;
+use kvorum_protocol::limits::PIECE_BYTES_MAX;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::PackedAttributes;
@@ -10,7 +10,7 @@ use crate::digest::{KeyPrint, PI};
 
 const VALUE_LENGTH_BITS: u32 = 27;
 
-const _: () = assert!(VALUE_BYTES_MAX < 1 << VALUE_LENGTH_BITS);
+const _: () = assert!(PIECE_BYTES_MAX < 1 << VALUE_LENGTH_BITS);
 
 /// The type and the representation of an item's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl Flags {
     /// Combines the flags with a value length into one word.
     #[inline]
     pub(super) fn word(self, value_len: usize) -> u32 {
-        let value_len = u32::try_from(value_len).expect("bounded by VALUE_BYTES_MAX");
+        let value_len = u32::try_from(value_len).expect("bounded by PIECE_BYTES_MAX");
         value_len | self.0 << VALUE_LENGTH_BITS
     }
 

@@ -7,7 +7,7 @@ use kvorum_core::snapshot::{u32_at, u64_at};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
 use kvorum_core::state::store::BUCKETS;
-use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kvorum_protocol::limits::{KEY_BYTES_MAX, PIECE_BYTES_MAX};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
 
 use super::MAGIC;
@@ -26,7 +26,7 @@ pub const BODY_BYTES_SOFT: usize = 1 << 20;
 
 /// The maximum size of one append to a chunk: one iteration's output, including the item that
 /// exceeds 4 MiB.
-pub const SLICE_BYTES_MAX: usize = (4 << 20) + 12 + KEY_BYTES_MAX + VALUE_BYTES_MAX;
+pub const SLICE_BYTES_MAX: usize = (4 << 20) + 12 + KEY_BYTES_MAX + PIECE_BYTES_MAX;
 
 /// The maximum size of a body.
 pub const BODY_BYTES_MAX: usize = BODY_BYTES_SOFT + SLICE_BYTES_MAX;

@@ -101,7 +101,8 @@ pub struct WalConfig {
     pub segment_bytes_min: u64,
     /// Length from which segments stop growing, in bytes.
     pub segment_bytes_max: u64,
-    /// The size of the largest batch, in bytes. Every segment can hold one.
+    /// The size of the largest batch that every segment can hold. A larger one waits for a longer
+    /// segment.
     pub batch_bytes_max: usize,
     /// Bytes reserved for term and vote records when batches are rejected for lack of space.
     pub reserve_bytes: u64,
@@ -124,7 +125,7 @@ impl WalConfig {
             snapshot_index: kvorum_protocol::LogIndex(0),
             segment_bytes_min: 4 << 20,
             segment_bytes_max: 64 << 20,
-            batch_bytes_max: BATCH_BYTES_SOFT + kvorum_protocol::limits::VALUE_BYTES_DEFAULT,
+            batch_bytes_max: BATCH_BYTES_SOFT + kvorum_protocol::limits::VALUE_BYTES_ORDINARY,
             reserve_bytes: 256 << 10,
             recycle_bytes_max: LOG_BYTES_BETWEEN_SNAPSHOTS_MAX,
             prepare_in_background: true,

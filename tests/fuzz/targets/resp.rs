@@ -101,7 +101,7 @@ fn check_array(args: &[Vec<u8>]) {
             assert_eq!(consumed, bytes.len());
             assert!(read.of(&bytes).from(0).eq(args.iter().map(Vec::as_slice)));
         }
-        Err(ProtocolError::BulkLength) => assert!(args.iter().any(|arg| arg.len() > 160)),
+        Err(ProtocolError::RequestTooLarge { .. }) => assert!(args.iter().any(|arg| arg.len() > 160)),
         Ok(other) => panic!("{other:?}"),
         Err(other) => panic!("{other:?}"),
     }
@@ -206,6 +206,7 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
     let nobody = |_: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {};
     tell(&Facts {
         tiering: &Vec::new,
+        resources: &Default::default,
         delays: &Vec::new,
         indexes: &Vec::new,
         script_steps_max: 5_000_000,

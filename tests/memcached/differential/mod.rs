@@ -40,7 +40,7 @@ mod generator;
 mod pair;
 mod wire;
 
-use kvorum_protocol::limits::{REPLY_BYTES_MAX, VALUE_BYTES_DEFAULT};
+use kvorum_protocol::limits::{REPLY_BYTES_MAX, VALUE_BYTES_ORDINARY};
 
 use crate::harness::{ask, cluster, node};
 use crate::support::client::Raw;
@@ -105,8 +105,8 @@ fn unusual_requests_lose_no_data() {
 #[test]
 fn the_items_of_a_transaction_keep_the_reply_limit() {
     let (node, _) = node(&[]);
-    let (mut client, count) = (node.raw(), REPLY_BYTES_MAX / VALUE_BYTES_DEFAULT);
-    client.send(encode_text(&["SET", "a", &"x".repeat(VALUE_BYTES_DEFAULT)]).as_bytes());
+    let (mut client, count) = (node.raw(), REPLY_BYTES_MAX / VALUE_BYTES_ORDINARY);
+    client.send(encode_text(&["SET", "a", &"x".repeat(VALUE_BYTES_ORDINARY)]).as_bytes());
     client.send(format!("MULTI\r\n{}EXEC\r\n", "MCGETEX a\r\n".repeat(count)).as_bytes());
     while !client.line().unwrap().starts_with('*') {}
     for _ in 1..count {

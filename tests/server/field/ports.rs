@@ -92,6 +92,32 @@ fn health_checks_for_redis_are_answered_and_leave_no_line_in_the_log() {
     assert!(log.lines().count() < 50, "{log}");
 }
 
+#[test]
+fn inline_clients_authenticate_and_get_the_replies_of_redis() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("password");
+    std::fs::write(&file, "a-long-password\n").unwrap();
+    let server = Server::start(&["--password-file", file.to_str().unwrap()]);
+    let both = "AUTH default a-long-password\r\n";
+    let pipeline = format!("{both}SET k v\r\nEXISTS k\r\n");
+    // Each request waits for its reply.
+    let exchanges: [&[(&str, &str)]; 6] = [
+        &[("AUTH a-long-password\r\n", "+OK\r\n"), ("PING\r\n", "+PONG\r\n")],
+        &[("AUTH wrong\r\n", "-WRONGPASS")],
+        &[(&pipeline, "+OK\r\n+OK\r\n:1\r\n"), ("GET k\r\n", "$1\r\nv\r\n")],
+        &[(both, "OK\n"), ("PING\r\n", "PONG\n"), ("ROLE\r\n", "*3\r\n$6\r\nmaster")],
+        &[(both, "OK\n"), ("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", "$1\r\nv\r\n")],
+        &[(both, "OK\n"), ("GET k\r\n", "VALUE v\n"), ("DEL k\r\n", "ERROR UNKNOWN_COMMAND")],
+    ];
+    for exchange in exchanges {
+        let mut client = server.raw();
+        for (request, reply) in exchange {
+            client.send(request.as_bytes());
+            assert_eq!(String::from_utf8_lossy(&client.bytes(reply.len())), *reply, "{request:?}");
+        }
+    }
+}
+
 /// A load balancer may be configured for HTTP checks, or a user may have the wrong port.
 #[test]
 fn an_http_request_gets_one_explanatory_response() {

@@ -126,7 +126,7 @@ fn lengths_over_the_limit_are_refused_before_the_payload_arrives() {
     for (claim, refusal) in [
         ("*2097154\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
         ("*99999999999999999999\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
-        ("*2\r\n$3\r\nGET\r\n$8388609\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
+        ("*2\r\n$3\r\nGET\r\n$1000000000\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
         ("*2\r\n$3\r\nGET\r\n$-5\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
         ("*2\r\n$3\r\nGET\r\n:1\r\n", "-ERR Protocol error: expected '$', got ':'\r\n"),
     ] {

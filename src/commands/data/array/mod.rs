@@ -79,7 +79,7 @@ fn arset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     let indexes = consecutive(index(args.get(2))?, args.len() - 3);
     let values = indexes.ok_or(Words("ERR array index overflow"))?.zip(args.from(3));
     array(keys, args.get(1))?;
-    check_elements(args.from(3))?;
+    check_elements(keys, args.from(3))?;
     reply.unsigned(change(keys, args.get(1), "arset", |array| set_all(array, values)));
     Ok(())
 }
@@ -91,7 +91,7 @@ fn armset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
     let values = args.pairs_from(2).map(|(at, value)| Ok((index(at)?, value)));
     let values = values.collect::<Checked<Vec<_>>>()?.into_iter();
     array(keys, args.get(1))?;
-    check_elements(args.from(3))?;
+    check_elements(keys, args.from(3))?;
     reply.unsigned(change(keys, args.get(1), "armset", |array| set_all(array, values)));
     Ok(())
 }
@@ -99,7 +99,7 @@ fn armset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
 fn arinsert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let indexes = consecutive(array(keys, args.get(1))?.cursor(), args.len() - 2);
     let indexes = indexes.ok_or(Words("ERR insert index overflow"))?;
-    check_elements(args.from(2))?;
+    check_elements(keys, args.from(2))?;
     let last = *indexes.end();
     change(keys, args.get(1), "arinsert", |array| {
         set_all(array, indexes.zip(args.from(2)));
@@ -114,7 +114,7 @@ fn arring(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
     let size = u64::try_from(size).ok().filter(|size| *size > 0);
     let size = size.ok_or(Words("ERR size must be positive"))?;
     let ring = array(keys, args.get(1))?;
-    check_elements(args.from(3))?;
+    check_elements(keys, args.from(3))?;
     let kept = resize(ring, size, reply)?;
     let last = change(keys, args.get(1), "arring", |ring| {
         if let Some(kept) = kept {

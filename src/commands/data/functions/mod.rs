@@ -381,10 +381,16 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-fn stats(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+/// Returns the numbers of libraries and of functions.
+#[must_use]
+pub fn function_counts(keys: &dyn Keyspace) -> [u64; 2] {
     let names = names(keys);
     let functions = names.iter().map(|name| names_in(keys, &key(b'm', name)).len());
-    let functions = functions.sum::<usize>();
+    [names.len() as u64, functions.sum::<usize>() as u64]
+}
+
+fn stats(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    let [libraries, functions] = function_counts(keys);
     reply.map(2);
     reply.bulk(b"running_script");
     reply.null();
@@ -393,9 +399,9 @@ fn stats(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checke
     reply.bulk(b"LUA");
     reply.map(2);
     reply.bulk(b"libraries_count");
-    reply.unsigned(names.len() as u64);
+    reply.unsigned(libraries);
     reply.bulk(b"functions_count");
-    reply.unsigned(functions as u64);
+    reply.unsigned(functions);
     Ok(())
 }
 

@@ -36,7 +36,7 @@ fn geoadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
         .step_by(3)
         .map(|at| Ok((args.get(at + 2), Position::parse(args.get(at), args.get(at + 1))?.score())));
     let members: Vec<_> = members.collect::<Checked<_>>()?;
-    check_elements(members.iter().map(|(member, _)| *member))?;
+    check_elements(keys, members.iter().map(|(member, _)| *member))?;
     reply.unsigned(add_members(keys, args.get(1), options, members.into_iter())?);
     Ok(())
 }

@@ -13,7 +13,7 @@ use kvorum_protocol::types::LogTimeMs;
 use super::options::{HGETEX, HSETEX, Options, condition_and_fields, deadline, only_fields};
 use super::{FIELD, FIELDS_AND_VALUES, PER_FIELD, READ, SET, put_value};
 use crate::command_error::{Checked, CommandError};
-use crate::data::collection::{charge, check_elements, hash, update};
+use crate::data::collection::{charge, check_fields, hash, update};
 use crate::data::string::options::{EX, EXAT, KEEPTTL, NX_OR_XX, PX, PXAT, lifetime};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
@@ -319,8 +319,8 @@ fn hsetex<'a>(
         HSETEX.parse(args, keys)?;
     let key = args.get(1);
     let before = hash(keys, key)?;
-    check_elements(fields.clone().map(|at| args.get(at)))?;
     let pairs = fields.step_by(2).map(|at| (args.get(at), args.get(at + 1)));
+    check_fields(keys, pairs.clone())?;
     let exists = |(name, _)| before.get(name).is_some();
     let holds = key_must_exist.is_none_or(|must| must != before.is_empty())
         && must_exist.is_none_or(|must| pairs.clone().all(|pair| exists(pair) == must));

@@ -7,7 +7,7 @@ use kvorum_collections::{Field, Kind as CollectionKind};
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::collection::{charge, check_elements, hash, put_element, update};
+use super::collection::{charge, check_fields, hash, put_element, update};
 use super::listing::{Form, put_all};
 use super::string::VALUE;
 use super::string::extended::Extended;
@@ -144,7 +144,7 @@ fn set_fields(
         return Err(CommandError::WrongArity(command));
     }
     hash(keys, args.get(1))?;
-    check_elements(args.from(2))?;
+    check_fields(keys, args.pairs_from(2))?;
     Ok(update(keys, args.get(1), CollectionKind::Hash, "hset", |collection| {
         let mut hash = collection.hash_mut();
         args.pairs_from(2).map(|(name, value)| u64::from(hash.insert(name, value, None))).sum()
@@ -158,7 +158,7 @@ fn set_field(
     event: &'static str,
     field: Field<'_>,
 ) -> Checked {
-    check_elements([field.name, field.value].into_iter())?;
+    check_fields(keys, [(field.name, field.value)].into_iter())?;
     update(keys, key, CollectionKind::Hash, event, |collection| {
         collection.hash_mut().insert(field.name, field.value, field.deadline);
     });

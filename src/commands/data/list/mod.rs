@@ -28,7 +28,7 @@ fn push(
     end: End,
 ) -> Checked {
     list(keys, args.get(1))?;
-    check_elements(args.from(2))?;
+    check_elements(keys, args.from(2))?;
     reply.unsigned(add(keys, args.get(1), end, args.from(2)) as u64);
     Ok(())
 }
@@ -176,7 +176,7 @@ fn lset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     }
     let rank = ranks::existing(integer(args.get(2))?, len);
     let rank = rank.ok_or(CommandError::Words("ERR index out of range"))?;
-    check_elements(args.from(3))?;
+    check_elements(keys, args.from(3))?;
     update(keys, key, Kind::List, "lset", |list| list.list_mut().replace(rank, element));
     reply.simple("OK");
     Ok(())
@@ -237,7 +237,7 @@ fn linsert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
         reply.signed(if len == 0 { 0 } else { -1 });
         return Ok(());
     };
-    check_elements(args.from(4))?;
+    check_elements(keys, args.from(4))?;
     let rank = side.pick(pivot, pivot + 1);
     update(keys, key, Kind::List, "linsert", |list| list.list_mut().insert(rank, args.get(4)));
     reply.unsigned(len as u64 + 1);

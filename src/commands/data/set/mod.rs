@@ -135,7 +135,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 
 fn sadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let set = set(keys, args.get(1))?;
-    check_elements(args.from(2))?;
+    check_elements(keys, args.from(2))?;
     let mut members = args.from(2);
     let first = members.find_map(|member| set.locate_new(member));
     reply.unsigned(first.map_or(0, |first| add(keys, args.get(1), first, members)));

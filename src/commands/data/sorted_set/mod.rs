@@ -228,7 +228,7 @@ fn add(
         .filter(|_| others().all(|pair| pair.is_some()))
         .ok_or(CommandError::Words("ERR value is not a valid float"))?;
     // A wrong type is reported before a member that is too long.
-    check_elements(args.pairs_from(first).map(|(_, member)| member))
+    check_elements(keys, args.pairs_from(first).map(|(_, member)| member))
         .map_err(|error| sorted_set(keys, key).err().unwrap_or(error))?;
     if options.incr {
         let former = sorted_set(keys, key)?.score(member);

@@ -1,6 +1,6 @@
 //! The commands that add entries, read them by range, and set the metadata.
 
-use kvorum_collections::stream::{ENTRY_BYTES_MAX, Metadata, Stream, StreamId, entry_bytes};
+use kvorum_collections::stream::{Metadata, Stream, StreamId, entry_bytes};
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_5, STREAMS};
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -11,6 +11,7 @@ use super::trim::Options;
 use super::{NO_SUCH_KEY, collect, find, notify, put_entries, put_id, update};
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
+use crate::data::collection::ElementLimits;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::words::{integer, is};
 
@@ -59,8 +60,9 @@ pub(super) fn xadd(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     ))?;
     let fields = (id_at + 1..args.len()).step_by(2).map(|at| (args.get(at), args.get(at + 1)));
-    if entry_bytes(fields.clone()) > ENTRY_BYTES_MAX {
-        let error = DecodeError::TooLarge { what: "stream entry", limit: ENTRY_BYTES_MAX };
+    let limit = ElementLimits::of(keys.cluster_version()).record;
+    if entry_bytes(fields.clone()) > limit {
+        let error = DecodeError::TooLarge { what: "stream entry", limit };
         return Err(CommandError::OverLimit(error));
     }
     put_id(reply, id)?;

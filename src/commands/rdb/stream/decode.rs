@@ -69,11 +69,12 @@ impl<'a> Decoder<'_, 'a> {
         let (mut len, mut first_id) = (0, None);
         for _ in 0..self.reader.length()? {
             let master = self.reader.string()?.as_ref().try_into().map(StreamId::from_bytes);
-            let (master, listpack) = (master.map_err(|_| Error::Malformed)?, self.reader.string()?);
+            let (master, listpack) =
+                (master.map_err(|_| Error::Malformed)?, self.reader.container()?);
             if self.reader.deferred().is_some() {
                 continue;
             }
-            let node = node::read(master, &listpack, self.reader.budget, |id, fields| {
+            let node = node::read(master, &listpack, self.reader, |id, fields| {
                 len += 1;
                 first_id.get_or_insert(id);
                 match &mut visit {

@@ -10,10 +10,10 @@
 
 use std::borrow::Cow;
 
-use kvorum_collections::stream::{Block, ENTRY_BYTES_MAX, StreamId, entry_bytes};
+use kvorum_collections::stream::{Block, StreamId, entry_bytes};
 
 use crate::rdb::containers::{Container, Listpack, ListpackWriter};
-use crate::rdb::reader::Budget;
+use crate::rdb::reader::Reader;
 use crate::rdb::writer::Writer;
 use crate::rdb::{Result, check_limit, ensure};
 
@@ -32,13 +32,13 @@ fn footprint(fields: usize, has_master_fields: bool) -> usize {
 pub(super) fn read(
     master: StreamId,
     listpack: &[u8],
-    budget: &mut Budget,
+    reader: &mut Reader<'_>,
     mut visit: impl FnMut(StreamId, &Fields<'_>) -> Result,
 ) -> Result {
     let node = &mut Listpack::open(listpack)?;
     let declared: [usize; 2] = [node.number()?, node.number()?];
     let (mut master_names, mut own) = (Vec::new(), Vec::new());
-    strings(node.number()?, node, budget, &mut master_names)?;
+    strings(node.number()?, node, reader, &mut master_names)?;
     ensure(node.number::<u8>()? == 0)?;
     let mut live_and_deleted = [0, 0];
     while !node.has_ended()? {
@@ -48,17 +48,21 @@ pub(super) fn read(
         let id = StreamId { ms, seq: master.seq.wrapping_add_signed(node.number()?) };
         let has_master_fields = flags & HAS_MASTER_FIELDS != 0;
         let fields: Vec<_> = if has_master_fields {
-            budget.inflate(master_names.iter().map(|name| name.len()).sum())?;
-            strings(master_names.len(), node, budget, &mut own)?;
+            reader.budget.inflate(master_names.iter().map(|name| name.len()).sum())?;
+            strings(master_names.len(), node, reader, &mut own)?;
             master_names.iter().zip(&own).map(|(name, value)| (&**name, &**value)).collect()
         } else {
-            strings(node.number::<usize>()?.saturating_mul(2), node, budget, &mut own)?;
+            strings(node.number::<usize>()?.saturating_mul(2), node, reader, &mut own)?;
             own.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect()
         };
         ensure(node.number::<usize>()? == footprint(fields.len(), has_master_fields))?;
         live_and_deleted[flags & DELETED] += 1;
         if flags & DELETED == 0 {
-            check_limit("stream entry", entry_bytes(fields.iter().copied()), ENTRY_BYTES_MAX)?;
+            check_limit(
+                "stream entry",
+                entry_bytes(fields.iter().copied()),
+                reader.limits().record,
+            )?;
             visit(id, &fields)?;
         }
     }
@@ -69,14 +73,14 @@ pub(super) fn read(
 fn strings<'a>(
     count: usize,
     node: &mut Listpack<'a>,
-    budget: &mut Budget,
+    reader: &mut Reader<'_>,
     out: &mut Vec<Cow<'a, [u8]>>,
 ) -> Result {
     out.clear();
     for at in 0..count {
         // Each string counts as at least 4 bytes of an entry.
-        check_limit("stream entry", 4 * at, ENTRY_BYTES_MAX)?;
-        budget.count_element()?;
+        check_limit("stream entry", 4 * at, reader.limits().record)?;
+        reader.budget.count_element()?;
         out.push(node.entry()?);
     }
     Ok(())

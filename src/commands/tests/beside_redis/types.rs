@@ -1,7 +1,7 @@
 //! String commands and generic commands on keys of every type, and the limits of collections.
 
-use kvorum_collections::ELEMENT_BYTES_MAX;
 use kvorum_commands::{ScriptKeys, Writes, run_for_script};
+use kvorum_protocol::cluster_version::RELEASE_0_1_4;
 use kvorum_protocol::resp::Args;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -130,6 +130,7 @@ pub fn with_long(command: &str, len: usize) -> Command {
 #[test]
 fn an_element_over_the_limit_changes_nothing() {
     let mut node = Node::new();
+    node.model.cluster_version = RELEASE_0_1_4;
     for command in [
         "HSET k a 1 b #",
         "HMSET k # 1",
@@ -138,17 +139,22 @@ fn an_element_over_the_limit_changes_nothing() {
         "HINCRBYFLOAT k # 1",
         "HSETEX k FIELDS 2 a 1 b #",
         "SADD k a #",
+        "RPUSH k a #",
+        "ZADD k 1 a 2 #",
     ] {
-        let reply = node.ask(0, &with_long(command, ELEMENT_BYTES_MAX + 1));
-        assert_eq!(reply, b"-ERR element is over the limit of 16777216\r\n", "{command}");
-        assert_eq!(node.ask(0, &words("EXISTS k")), b":0\r\n", "{command}");
+        let command = with_long(command, (16 << 20) + 1);
+        assert_eq!(node.ask(0, &command), b"-ERR element is over the limit of 16777216\r\n");
+        assert_eq!(node.ask(0, &words("EXISTS k")), b":0\r\n");
+        assert!(!Node::new().ask(0, &command).starts_with(b"-ERR element"));
     }
+    let reply = node.ask(0, &with_long("XADD k 1 # #", 16 << 20));
+    assert_eq!(reply, b"-ERR stream entry is over the limit of 33554432\r\n");
 }
 
 #[test]
 fn a_reply_over_the_limit_changes_nothing() {
     let mut node = Node::new();
-    assert_eq!(node.ask(0, &with_long("HSET h f #", ELEMENT_BYTES_MAX)), b":1\r\n");
+    assert_eq!(node.ask(0, &with_long("HSET h f #", 16 << 20)), b":1\r\n");
     for command in [
         "HGETDEL h FIELDS 9 f f f f f f f f f",
         "HGETEX h EX 9 FIELDS 9 f f f f f f f f f",

@@ -121,6 +121,7 @@ pub fn facts() -> Facts<'static> {
         log_level: LogLevel::Notice,
         subscription_room_bytes: 1 << 20,
         tiering: &Vec::new,
+        resources: &Default::default,
         delays: &Vec::new,
         indexes: &Vec::new,
     }

@@ -311,7 +311,7 @@ impl MemcachedFrontend {
         let flush = flush.flatten();
         let (call, is_authorized) = (flush.as_deref().map_or(call, Call::written), flush.is_some());
         if let Err(error) = check_call(call, &exchange.turn.server.limits()) {
-            return self.refuse(exchange, ErrorCode::TooLarge, &error.to_string());
+            return self.refuse(exchange, ErrorCode::TooLarge, &error.for_client());
         }
         let request = match operation.verb {
             Verb::Get => Request::Read(Read::Call(call)),

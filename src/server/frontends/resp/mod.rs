@@ -26,7 +26,7 @@ use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
     encode_bulk_head,
 };
-use kvorum_protocol::{ErrorCode, Limits, LogIndex, Quorum, Request, Response};
+use kvorum_protocol::{Copies, ErrorCode, Limits, LogIndex, Quorum, Request, Response};
 use kvorum_state::store::{Item, KeyHash};
 use mio::net::TcpStream;
 
@@ -35,8 +35,8 @@ use crate::frontends::reply_queue::ReplyQueue;
 use crate::listener;
 use crate::output::{Fanout, Frames, Replies};
 use crate::request::{
-    CatchUp, ClientState, DecodedCommand, Lifecycle, Pause, RequestOptions, Served, ServerContext,
-    Turn,
+    CatchUp, ClientState, DecodedCommand, Lifecycle, Outcome, Pause, RequestOptions, Served,
+    ServerContext, Turn,
 };
 use kvorum_config::FollowerWrites;
 
@@ -50,6 +50,12 @@ use transaction::OpenExec;
 
 /// How a GET begins.
 const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
+
+const UNAUTHENTICATED: &[u8] = b"-ERR Protocol error: unauthenticated bulk length\r\n";
+
+const NO_INPUT_MEMORY: &str = "-ERR the memory limit for incomplete requests is reached; nothing \
+    was applied; retry when others have ended, or raise a memory limit that applies: \
+    --memory-per-user-max, --memory-per-address-max, or the container's beyond --memory-max\r\n";
 
 /// The RESP state of a connection.
 #[derive(Debug)]
@@ -65,6 +71,8 @@ pub struct RespFrontend {
     input_bytes: usize,
     exec: Option<Box<OpenExec>>,
     pipeline: Option<Box<OpenPipeline>>,
+    /// The tags of the pending `WAIT`s whose counts are [capped], with their limits.
+    wait_caps: Vec<(u32, usize)>,
     /// The commands such as `INFO` that wait for the earlier replies, with their tags.
     reports: VecDeque<(u32, Report)>,
     /// Invalidations that follow the reply to `exec`, or a blocked command's reply if it arrives
@@ -171,11 +179,18 @@ impl Protocol for RespFrontend {
                     }
                 }
                 Err(ProtocolError::Http) => break Pause::Abort,
+                Err(ProtocolError::RequestTooLarge { .. }) if client.access.needs_login() => {
+                    self.replies.reply(out, |out| out.extend_from_slice(UNAUTHENTICATED));
+                    consumed = input.len();
+                    break Pause::Close;
+                }
                 Err(error @ ProtocolError::RequestTooLarge { .. }) => {
                     turn.count_refusal(ErrorCode::TooLarge);
-                    let message =
-                        format!("-ERR {error}; nothing was applied; send smaller requests\r\n");
-                    self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
+                    let message = format!(
+                        "-ERR {error} (--value-bytes-max); nothing was applied; send smaller \
+                         requests\r\n"
+                    );
+                    self.refuse_discarded(rest, &message, out);
                 }
                 Err(error) => {
                     turn.count_refusal(ErrorCode::BadRequest);
@@ -255,9 +270,11 @@ impl Protocol for RespFrontend {
         if matches!(shape, Shape::Watch | Shape::Exec) {
             return self.complete_transaction(tag, shape, response, out);
         }
+        let at = self.wait_caps.iter().position(|(waiting, _)| *waiting == tag);
+        let lowered = at.map(|at| capped(response, Some(self.wait_caps.swap_remove(at).1)));
         replies.complete(tag, out, |(version, shape), out| {
             if let Some(version) = version {
-                encode(out, version, shape, response);
+                encode(out, version, shape, lowered.as_ref().unwrap_or(response));
             }
         });
     }
@@ -271,7 +288,15 @@ impl Protocol for RespFrontend {
     }
 
     fn encode_unauthenticated(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(b"-ERR Protocol error: unauthenticated bulk length\r\n");
+        out.extend_from_slice(UNAUTHENTICATED);
+    }
+
+    fn abandon_request(&mut self, input: &[u8], out: &mut Vec<u8>) -> bool {
+        let is_abandoned = self.decoder.abandon();
+        if is_abandoned {
+            self.refuse_discarded(input, NO_INPUT_MEMORY, out);
+        }
+        is_abandoned
     }
 
     /// A client that pipelines a transaction waits for `EXEC`'s reply, so sending `QUEUED` first
@@ -330,6 +355,7 @@ impl RespFrontend {
             exec: None,
             pipeline: None,
             reports: VecDeque::new(),
+            wait_caps: Vec::new(),
             held: Vec::new(),
             errors: Errors::default(),
             queued_bytes: 0,
@@ -388,6 +414,18 @@ impl RespFrontend {
             None => self.decoder.decode(input, limits, args),
             Some(skipped) => Ok(skipped),
         }
+    }
+
+    /// Refuses the command at the front of `input`, which the decoder discards.
+    #[cold]
+    fn refuse_discarded(&mut self, input: &[u8], error: &str, out: &mut Vec<u8>) {
+        let name = input.splitn(4, |byte| *byte == b'\n').nth(2).unwrap_or_default();
+        self.state.note_discarded(name.trim_ascii_end());
+        self.errors.note_reply(CommandNumber::default(), error.as_bytes());
+        if self.state.wants_reply() {
+            self.replies.reply(out, |out| out.extend_from_slice(error.as_bytes()));
+        }
+        self.state.end_command();
     }
 
     /// Executes one command, or returns why it must wait. `input` begins with the command, and
@@ -589,14 +627,28 @@ impl RespFrontend {
     ) -> Result<(), Pause> {
         let (version, command) = (self.reply_version(), self.state.command());
         let tag = self.replies.next_tag();
+        let is_capped = turn.server.redis.reports_master && self.state.mode() == Mode::Standalone;
+        let cap = is_capped.then_some(wait.others);
         let emit = |response: &Response<'_>| {
             self.errors.note_response(self.state.version(), command, shape, response);
             if let Some(version) = version {
-                self.replies.reply(out, |out| encode(out, version, shape, response));
+                self.replies.reply(out, |out| encode(out, version, shape, &capped(response, cap)));
             }
         };
         let outcome = client.wait(turn, tag, wait, emit);
+        self.wait_caps.extend(cap.filter(|_| outcome == Outcome::Waiting).map(|cap| (tag, cap)));
         self.replies.settle_command(outcome, (version, shape), command)
+    }
+}
+
+/// Lowers the count in the reply of `WAIT`. A port that lists no replicas reports none unasked,
+/// but a client that asks for copies still learns that they exist.
+fn capped<'r>(response: &Response<'r>, cap: Option<usize>) -> Response<'r> {
+    match (*response, cap) {
+        (Response::Copies(copies), Some(cap)) => {
+            Response::Copies(Copies { elsewhere: copies.elsewhere.min(cap), ..copies })
+        }
+        _ => *response,
     }
 }
 

@@ -79,13 +79,15 @@ impl OpenExec {
 impl RespFrontend {
     /// Sets the limits for the next command of an open transaction.
     pub(super) fn limit_transaction(&mut self, client: &ClientState, turn: &Turn<'_>) {
-        let memory = turn
-            .server
-            .buffers
-            .transaction_bytes_max(client.memory_left(), self.counted_queue_bytes);
+        // A transaction may always be as large as one request. Only a quota can exclude large values.
+        let limits = turn.server.limits();
+        let shared = turn.server.buffers.transaction_bytes_max(self.counted_queue_bytes);
+        let own = client.memory_left().unwrap_or(usize::MAX);
         self.state.limit_transaction(TransactionLimits {
             bytes_max: turn.server.redis.transaction_bytes_max,
-            memory_bytes: memory.max(turn.server.limits().request_bytes_max()),
+            memory_bytes: shared
+                .max(limits.request_bytes_max())
+                .min(own.max(limits.ordinary().request_bytes_max())),
             has_old_members: !turn.node.machine().versions().supports(RELEASE_0_1_3),
         });
     }

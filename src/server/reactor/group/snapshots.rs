@@ -49,6 +49,7 @@ impl SnapshotDriver {
         }
         // Update now: a client may query the status right after its snapshot reply.
         context.snapshots = replica.snapshots.facts();
+        context.snapshot_counts = replica.snapshots.counts();
     }
 
     /// Starts the clients' new requests.

@@ -114,7 +114,7 @@ fn read(
     let Loaded { snapshots, newest, damaged } = load_newest(disk, secret, tiering, manager)?;
     let snapshot_index = snapshots.first().map_or(LogIndex(0), |newest| newest.index);
     let wal_config = WalConfig {
-        batch_bytes_max: BATCH_BYTES_SOFT + config.limits.request_bytes_max(),
+        batch_bytes_max: BATCH_BYTES_SOFT + config.limits.ordinary().request_bytes_max(),
         snapshot_index,
         ..WalConfig::new(Identity::random(config.id, cluster))
     };

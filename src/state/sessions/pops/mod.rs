@@ -20,21 +20,37 @@ use crate::outcome::{Applied, Outcome};
 /// A reply of this size always fits. The number of sessions bounds their sum.
 const SHORT_BYTES_MAX: usize = 4096;
 
-/// The limit of one reply. The largest element fits, with its key.
-const ONE_BYTES_MAX: usize = 17 << 20;
-const _: () = assert!(ELEMENT_BYTES_MAX + KEY_BYTES_MAX + 1024 <= ONE_BYTES_MAX);
+/// The limit of one reply, and the error for a longer one. The largest element fits, with its key.
+const ONE: (usize, &[u8]) = (
+    65 << 20,
+    b"-ERR the reply is over the limit of 65 MiB for a pop in a session; \
+    pop fewer elements at once\r\n",
+);
+const _: () = assert!(ELEMENT_BYTES_MAX + KEY_BYTES_MAX + 1024 <= ONE.0);
+
+/// The same before cluster version 11.
+const OLD_ONE: (usize, &[u8]) = (
+    17 << 20,
+    b"-ERR the reply is over the limit of 17 MiB for a pop in a session; \
+    pop fewer elements at once\r\n",
+);
+
+fn one(cluster_version: u16) -> (usize, &'static [u8]) {
+    if Rules::of(cluster_version).has_large_elements { ONE } else { OLD_ONE }
+}
 
 /// A longer reply fits only while all replies together stay within this size.
 const ALL_BYTES_MAX: usize = 256 << 20;
 
-/// The size of all replies above which a reply within its own limit may not fit.
-pub(super) const CROWDED_BYTES: usize = ALL_BYTES_MAX - ONE_BYTES_MAX;
+/// Returns the size of all replies above which a reply within its own limit may not fit.
+#[inline]
+pub(super) fn crowded_bytes(cluster_version: u16) -> usize {
+    ALL_BYTES_MAX - one(cluster_version).0
+}
 
 /// The longest stored reply. The framing and the score of the last element can exceed the limit.
-pub(super) const STORED_BYTES_MAX: usize = ONE_BYTES_MAX + 1024;
+pub(super) const STORED_BYTES_MAX: usize = ONE.0 + 1024;
 
-const TOO_LARGE: &[u8] = b"-ERR the reply is over the limit of 17 MiB for a pop in a session; \
-    pop fewer elements at once\r\n";
 const NO_SPACE: &[u8] =
     b"-TRYAGAIN the unacknowledged replies of pops have reached their limit of \
     256 MiB; try again later\r\n";
@@ -68,9 +84,10 @@ impl Known<'_> {
 
     /// Returns the bytes that the reply of a pop may take, and the error for a longer one.
     #[must_use]
-    pub fn reply_limit(&self) -> (usize, &'static [u8]) {
+    pub fn reply_limit(&self, cluster_version: u16) -> (usize, &'static [u8]) {
+        let one = one(cluster_version);
         match ALL_BYTES_MAX.saturating_sub(self.sums.reply_bytes) {
-            ONE_BYTES_MAX.. => (ONE_BYTES_MAX, TOO_LARGE),
+            left if left >= one.0 => one,
             left => (left.max(SHORT_BYTES_MAX), NO_SPACE),
         }
     }

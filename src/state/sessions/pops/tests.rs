@@ -107,13 +107,23 @@ fn a_snapshot_has_the_reply_of_its_index() {
 }
 
 #[test]
+fn the_largest_element_can_be_popped_in_a_session() {
+    let mut replica = Replica::new(RELEASE_0_1_5);
+    let element = vec![b'x'; ELEMENT_BYTES_MAX];
+    (0..2).for_each(|_| drop(replica.call(None, &[b"RPUSH", b"large", &element])));
+    let name = replica.open(1);
+    assert_eq!(replica.run(name, "LPOP large 2"), ONE.1);
+    assert!(replica.run(next(name), "LPOP large").len() > element.len());
+}
+
+#[test]
 fn a_pop_over_a_limit_removes_nothing() {
     let mut replica = Replica::new(STREAMS);
-    let element = vec![b'x'; ELEMENT_BYTES_MAX];
+    let element = vec![b'x'; 16 << 20];
     replica.call(None, &[b"RPUSH", b"large", &element, &element]);
     replica.run(None, "RPUSH small a");
     let (rotate, name) = ("LMOVE large large LEFT RIGHT", replica.open(1));
-    assert_eq!(replica.run(name, "LPOP large 2"), TOO_LARGE);
+    assert_eq!(replica.run(name, "LPOP large 2"), OLD_ONE.1);
     let holders: Vec<_> = (0..15).map(|_| replica.open(1)).collect();
     holders.iter().for_each(|holder| assert!(replica.run(*holder, rotate).len() > element.len()));
 

@@ -77,7 +77,7 @@ fn unsupported_types_are_named() {
 #[test]
 fn limits_are_named() {
     for (head, len, error) in [
-        (&b"\x01\x01"[..], 16 << 20, "element"),
+        (&b"\x01\x01"[..], 64 << 20, "element"),
         (b"\x00", 64 << 20, "value"),
         (b"\x00", 256 << 20, "decompressed size of the payload"),
     ] {

@@ -185,7 +185,6 @@ fn commands_over_a_limit_are_refused_and_change_nothing() {
     ask(&mut node, &format!("ZADD big 1 {huge}"));
     let elements = "-ERR the command is over the limit of 16777216 elements to process";
     let bytes = "-ERR data to process is over the limit of 1073741824";
-    let element = "-ERR element is over the limit of 16777216";
     for (command, error) in [
         (format!("ZUNIONSTORE d 4000{}", " z".repeat(4000)), elements),
         (format!("ZINTERCARD 4000{}", " z".repeat(4000)), elements),
@@ -194,8 +193,6 @@ fn commands_over_a_limit_are_refused_and_change_nothing() {
         (format!("ZUNION 100{}", " big".repeat(100)), bytes),
         (format!("SORT big ALPHA{} STORE d", " GET #".repeat(100)), bytes),
         (format!("SORT z STORE {}", &huge[..1 << 16]), "-ERR key is over the limit of 65535"),
-        (format!("RPUSH d a {huge}x"), element),
-        (format!("ZADD d 1 a 2 {huge}x"), element),
     ] {
         assert_eq!(ask(&mut node, &command), error, "{}", &command[..12]);
     }
