@@ -72,7 +72,9 @@ pub(crate) enum CommandError<'a> {
     ClientAttribute(&'a [u8]),
     /// CLIENT LIST with an unknown type.
     ClientType(&'a [u8]),
-    /// CLIENT KILL of a user that does not exist.
+    /// The name of a filter of CLIENT LIST or CLIENT KILL, and why its value is invalid.
+    Filter(&'static str, &'static str),
+    /// CLIENT LIST or CLIENT KILL with a user that does not exist.
     NoUser(&'a [u8]),
     /// LATENCY GRAPH: no samples are recorded.
     NoSamples(&'a [u8]),
@@ -229,6 +231,7 @@ impl CommandError<'_> {
                 quote("ERR Unrecognized option '", attribute, "'")
             }
             CommandError::ClientType(word) => quote("ERR Unknown client type '", word, "'"),
+            CommandError::Filter(name, why) => format!("ERR {name} {why}").into(),
             CommandError::NoUser(word) => quote("ERR No such user '", word, "'"),
             CommandError::NoSamples(event) => {
                 quote("ERR No samples available for event '", event, "'")

@@ -9,6 +9,7 @@ use kvorum_protocol::resp::Shape;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::Tracking;
 use crate::database_limits::{DatabaseLimits, EvictionPolicy};
+use crate::stats::slow_log::LogKind;
 
 /// The name of the replicated setting that selects the keyspace events to publish.
 pub const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
@@ -43,8 +44,8 @@ pub enum ServerEffect {
     ResetStatistics,
     /// Clear the ACL log.
     ForgetDenials,
-    /// Clear the slow log.
-    ForgetSlow,
+    /// Clear the slow log, or another log of `COMMANDLOG`.
+    ResetLog(LogKind),
     /// Clear the latency monitor.
     ResetLatency,
     /// Stop the node, and close the connection.
@@ -70,14 +71,14 @@ pub enum Setting {
     ConnectionsMax(usize),
     /// `maxmemory`, in bytes; `None`: no limit.
     MemoryMax(Option<u64>),
-    /// `slowlog-log-slower-than`, in microseconds. `None` disables the slow log.
-    SlowerThan(Option<u64>),
+    /// The threshold of a log, such as `slowlog-log-slower-than`. `None` disables the log.
+    LogThreshold(LogKind, Option<u64>),
     /// `notify-keyspace-events`.
     Notices(Notices),
     /// `script-steps-max`.
     ScriptStepsMax(i64),
-    /// `slowlog-max-len`.
-    SlowLogLength(usize),
+    /// The length of a log, such as `slowlog-max-len`.
+    LogLength(LogKind, usize),
     /// `loglevel`.
     LogLevel(LogLevel),
     /// `maxmemory-policy`.
@@ -105,8 +106,8 @@ impl Setting {
             Setting::ClientOutputMax(bytes) => ("client-output-max", bytes.to_string()),
             Setting::ConnectionsMax(count) => ("maxclients", count.to_string()),
             Setting::MemoryMax(bytes) => ("maxmemory", bytes.unwrap_or(0).to_string()),
-            Setting::SlowerThan(us) => {
-                ("slowlog-log-slower-than", us.map_or_else(|| "-1".into(), |us| us.to_string()))
+            Setting::LogThreshold(kind, least) => {
+                (kind.settings()[0], least.map_or_else(|| "-1".into(), |it| it.to_string()))
             }
             Setting::Notices(notices) => {
                 // The printed form hides `n` beside `A`, as in Redis, but it must be stored.
@@ -115,7 +116,7 @@ impl Setting {
                 (NOTIFY_KEYSPACE_EVENTS, if is_hidden { letters + "n" } else { letters })
             }
             Setting::ScriptStepsMax(steps) => (SCRIPT_STEPS_MAX, steps.to_string()),
-            Setting::SlowLogLength(length) => ("slowlog-max-len", length.to_string()),
+            Setting::LogLength(kind, length) => (kind.settings()[1], length.to_string()),
             Setting::LogLevel(level) => ("loglevel", level.word().into()),
             Setting::EvictionPolicy(policy) => ("maxmemory-policy", policy.word().into()),
             Setting::DatabaseLimits(limits) => ("database-limits", limits.to_string()),

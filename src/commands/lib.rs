@@ -117,7 +117,7 @@ pub use stats::facts::{
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::indexes::IndexFacts;
-pub use stats::slow_log::{SlowCommand, SlowLog};
+pub use stats::slow_log::{LogKind, SlowCommand, SlowLog};
 pub use stats::topology::{MemberFacts, Topology};
 pub use table::acl;
 pub use table::plain::PlainCommand;

@@ -149,6 +149,19 @@ fn a_client_id_names_one_connection_in_the_cluster() {
     ask(&mut clients[1], "CLIENT SETNAME renamed");
     let replies = ["MULTI", &list, "EXEC"].map(|line| ask(&mut clients[0], line));
     assert!(replies[2].contains(" name=renamed "), "{replies:?}");
+    clients[1].pipeline(&["CLIENT CAPA redirect", "CLIENT SETINFO LIB-NAME py", "SELECT 3"]);
+    let address = cluster.address(2);
+    for (filter, is_listed) in [
+        (&*format!("LADDR {address} IP 127.0.0.1 USER default TYPE normal FLAGS N"), true),
+        ("NAME renamed CAPA r LIB-NAME py NOT-LIB-VER 1 DB 3", true),
+        (&format!("ADDR {address}"), false),
+        ("NOT-NAME renamed", false),
+        ("MAXAGE 1000", false),
+        ("IDLE 1000", false),
+    ] {
+        let list = ask(&mut clients[0], &format!("CLIENT LIST {filter}"));
+        assert_eq!(list.contains(" name=renamed "), is_listed, "{filter}: {list}");
+    }
     assert_eq!(ask(&mut clients[0], &format!("CLIENT KILL ID {} SKIPME no", ids[1])), ":0");
     let redirect = ask(&mut clients[0], &format!("CLIENT TRACKING ON REDIRECT {}", ids[2]));
     assert!(redirect.starts_with("-ERR "), "{redirect}");

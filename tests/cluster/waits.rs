@@ -165,9 +165,9 @@ const BARRIERS: [&str; 3] = [
     "asking auth client| hello multi monitor punsubscribe psubscribe quit read reset script|debug \
      shard|aware ssubscribe subscribe sunsubscribe unsubscribe",
     // They administer or describe the node or the cluster.
-    "acl| backup bg cluster| config| debug export failover import latency|reset migrate module| \
-     pfdebug pfselftest psync replconf replicaof restore-asking save sentinel| shard| shutdown \
-     slaveof slowlog|reset sync",
+    "acl| backup bg cluster| commandlog|reset config| debug export failover import latency|reset \
+     migrate module| pfdebug pfselftest psync replconf replicaof restore-asking save sentinel| \
+     shard| shutdown slaveof slowlog|reset sync",
     // They wait for an index.
     "ft._drop ft.aggregate ft.drop ft.info ft.search list",
 ];

@@ -372,6 +372,7 @@ fn a_user_reaches_no_other_database() {
         "BACKUP",
         "MONITOR",
         "SLOWLOG GET",
+        "COMMANDLOG GET 1 large-reply",
         "HOTKEYS",
         "FUNCTION FLUSH",
         "FUNCTION LOAD REPLACE code",

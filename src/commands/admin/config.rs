@@ -27,6 +27,7 @@ use crate::spec::{
     many, row,
 };
 use crate::stats::facts::{Facts, Fsync};
+use crate::stats::slow_log::LogKind;
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("config", -2, Handler::Subcommand, SERVER)
@@ -84,6 +85,10 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .categories(&["@slow"])
         .since("5.0.0"),
 ];
+
+/// Valkey's names for the settings of the slow log.
+const SLOWER_THAN: &str = "commandlog-execution-slower-than";
+const SLOW_LOG_LENGTH: &str = "commandlog-slow-execution-max-len";
 
 const USE_ACL: &str = "use `ACL SETUSER default resetpass >PASSWORD`; if the nodes have a \
                        --password-file, change that on every node instead, and send SIGHUP";
@@ -223,6 +228,11 @@ fn replicated(name: &[u8], value: &[u8]) -> Result<Option<Setting>, &'static str
 
 /// Parses a new value. Returns `None` for a setting that requires a restart.
 fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>, &'static str> {
+    let threshold = |kind| match number(value)? {
+        ..-1 => Err("argument must be -1 or more"),
+        least => Ok(Setting::LogThreshold(kind, u64::try_from(least).ok())),
+    };
+    let length = |kind| count(value).map(|length| Setting::LogLength(kind, length));
     Ok(Some(match name {
         "client-output-max" => match usize::try_from(memory(value)?) {
             Ok(0) => return Err("argument must be at least 1"),
@@ -255,11 +265,12 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
              volatile-random, volatile-ttl, volatile-lrm, allkeys-lru, allkeys-lfu, \
              allkeys-random, allkeys-lrm, noeviction",
         )?),
-        "slowlog-log-slower-than" => Setting::SlowerThan(match number(value)? {
-            -1 => None,
-            us => Some(u64::try_from(us).map_err(|_| "argument must be -1 or more")?),
-        }),
-        "slowlog-max-len" => Setting::SlowLogLength(count(value)?),
+        "slowlog-log-slower-than" | SLOWER_THAN => threshold(LogKind::Slow)?,
+        "slowlog-max-len" | SLOW_LOG_LENGTH => length(LogKind::Slow)?,
+        "commandlog-request-larger-than" => threshold(LogKind::LargeRequest)?,
+        "commandlog-large-request-max-len" => length(LogKind::LargeRequest)?,
+        "commandlog-reply-larger-than" => threshold(LogKind::LargeReply)?,
+        "commandlog-large-reply-max-len" => length(LogKind::LargeReply)?,
         "tracking-table-max-keys" => Setting::TrackedKeysMax(count(value)?),
         _ => match parameters::parse(name, value)? {
             Some((name, value)) => Setting::Tuning(name, value),
@@ -282,8 +293,6 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         Fsync::EveryMs(_) => "everysec",
         Fsync::Never => "no",
     };
-    let slower_than = facts.slow_log.threshold_us;
-    let slower_than = slower_than.map_or_else(|| "-1".to_owned(), |us| us.to_string());
     let leader = facts.cluster.leader.filter(|_| !facts.is_master);
     let leader = leader.map(|leader| host_and_port(leader.address));
     let leader = leader.map_or_else(String::new, |(host, port)| format!("{host} {port}"));
@@ -317,12 +326,20 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         (SCRIPT_STEPS_MAX, facts.script_steps_max.to_string()),
         ("slave-read-only", read_only.to_owned()),
         ("slaveof", leader),
-        ("slowlog-log-slower-than", slower_than),
-        ("slowlog-max-len", facts.slow_log.length_max.to_string()),
         ("timeout", "0".to_owned()),
         ("tracking-table-max-keys", facts.settings.tracked_keys_max.to_string()),
         ("write-quorum", facts.cluster.write_quorum.to_string()),
     ];
+    for kind in LogKind::ALL {
+        let log = &facts.slow_log[kind];
+        let threshold = Setting::LogThreshold(kind, log.threshold).pair();
+        let length = Setting::LogLength(kind, log.length_max).pair();
+        if kind == LogKind::Slow {
+            settings.push((SLOWER_THAN, threshold.1.clone()));
+            settings.push((SLOW_LOG_LENGTH, length.1.clone()));
+        }
+        settings.extend([threshold, length]);
+    }
     settings.extend(parameters::values(facts.settings));
     settings
 }

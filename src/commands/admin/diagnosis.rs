@@ -1,6 +1,6 @@
-//! Diagnostic commands: `SLOWLOG` and `MEMORY`. `DEBUG` is always rejected.
+//! Diagnostic commands: `SLOWLOG`, `COMMANDLOG` and `MEMORY`. `DEBUG` is always rejected.
 
-use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_5, Rules};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::latency;
@@ -11,9 +11,10 @@ use crate::keyspace::{Found, Keyspace};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    ABOUT, About, CommandContext, CommandSpec, Handler, KEY, Kind, argument, help, optional, row,
-    token,
+    ABOUT, About, Argument, CommandContext, CommandSpec, Handler, KEY, Kind, argument, help,
+    optional, row, token, word,
 };
+use crate::stats::slow_log::LogKind;
 use crate::words::{integer, is};
 
 const FAMILY: About = About { categories: &["@slow"], group: "server", ..ABOUT };
@@ -41,6 +42,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .since("4.0.0")
         .parent_of(MEMORY),
     row("debug", -2, Handler::Answer(debug), ADMIN).summary("Always an error."),
+    row("commandlog", -2, Handler::Subcommand, FAMILY)
+        .summary("Commands about the logs of slow commands, large requests and large replies.")
+        .since(COMMAND_LOG.since)
+        .cluster_version(RELEASE_0_1_5)
+        .parent_of(COMMANDLOG),
 ];
 
 const SLOWLOG: &[CommandSpec] = &[
@@ -48,15 +54,42 @@ const SLOWLOG: &[CommandSpec] = &[
         .summary("Returns the newest slow log entries: 10 by default, or all for -1.")
         .since("2.2.12")
         .arguments(&[optional(argument("count", Kind::Integer))]),
-    row("slowlog|len", 2, Handler::Barrier(slowlog_len), ADMIN)
+    row("slowlog|len", 2, Handler::Barrier(log_len), ADMIN)
         .summary("Returns the number of slow log entries.")
         .since("2.2.12"),
-    row("slowlog|reset", 2, Handler::Barrier(slowlog_reset), ADMIN)
+    row("slowlog|reset", 2, Handler::Barrier(log_reset), ADMIN)
         .summary("Clears the slow log.")
         .since("2.2.12"),
     row("slowlog|help", 2, Handler::Answer(|_, reply| help(SLOWLOG, reply)), HELP)
         .summary("Lists the subcommands.")
         .since("6.2.0"),
+];
+
+const LOG_TYPES: &[Argument] = &[
+    word("slow", "SLOW"),
+    word("large-request", "LARGE-REQUEST"),
+    word("large-reply", "LARGE-REPLY"),
+];
+
+const LOG_TYPE: Argument = argument("type", Kind::OneOf(LOG_TYPES));
+
+const COMMAND_LOG: About = About { since: "8.1.0", cluster_version: RELEASE_0_1_5, ..ADMIN };
+
+const COMMANDLOG: &[CommandSpec] = &[
+    row("commandlog|get", 4, Handler::Barrier(commandlog_get), COMMAND_LOG)
+        .summary("Returns the newest entries of a log, or all for -1.")
+        .complexity("O(N) where N is the number of entries returned")
+        .arguments(&[argument("count", Kind::Integer), LOG_TYPE]),
+    row("commandlog|len", 3, Handler::Barrier(log_len), COMMAND_LOG)
+        .summary("Returns the number of entries of a log.")
+        .arguments(&[LOG_TYPE]),
+    row("commandlog|reset", 3, Handler::Barrier(log_reset), COMMAND_LOG)
+        .summary("Clears a log.")
+        .arguments(&[LOG_TYPE]),
+    row("commandlog|help", 2, Handler::Answer(|_, reply| help(COMMANDLOG, reply)), HELP)
+        .summary("Lists the subcommands.")
+        .since(COMMAND_LOG.since)
+        .cluster_version(RELEASE_0_1_5),
 ];
 
 const MEMORY: &[CommandSpec] = &[
@@ -83,43 +116,65 @@ const MEMORY: &[CommandSpec] = &[
         .since("4.0.0"),
 ];
 
+/// Returns the log that the argument at `position` names. `SLOWLOG` has no such argument.
+fn log_kind(args: Arguments<'_>, position: usize) -> Result<LogKind, CommandError<'static>> {
+    let Some(name) = args.from(position).next() else { return Ok(LogKind::Slow) };
+    let at = LOG_TYPES.iter().position(|it| is(name, it.name));
+    let error = "ERR type should be one of the following: slow, large-request, large-reply";
+    at.map(|at| LogKind::ALL[at]).ok_or(CommandError::Words(error))
+}
+
+fn entry_count(word: &[u8]) -> Result<usize, CommandError<'static>> {
+    match integer(word) {
+        Ok(-1) => Ok(usize::MAX),
+        count => {
+            let count = count.ok().and_then(|count| usize::try_from(count).ok());
+            count.ok_or(CommandError::Words("ERR count should be greater than or equal to -1"))
+        }
+    }
+}
+
 /// `SLOWLOG GET [count]`.
 fn slowlog_get(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    let entries = context.facts.slow_log.entries();
     let count = match args.len() {
         2 => 10,
-        3 => match integer(args.get(2)) {
-            Ok(-1) => entries.len(),
-            count => {
-                let count = count.ok().and_then(|count| usize::try_from(count).ok());
-                let words = "ERR count should be greater than or equal to -1";
-                count.ok_or(CommandError::Words(words))?
-            }
-        },
+        3 => entry_count(args.get(2))?,
         _ => return Err(CommandError::WrongArity("slowlog|get")),
     };
-    let reply = &mut context.reply;
+    put_entries(count, LogKind::Slow, context);
+    Ok(())
+}
+
+/// `COMMANDLOG GET count type`.
+fn commandlog_get(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    put_entries(entry_count(args.get(2))?, log_kind(args, 3)?, context);
+    Ok(())
+}
+
+fn put_entries(count: usize, kind: LogKind, context: &mut CommandContext<'_>) {
+    let (entries, reply) = (&context.facts.slow_log[kind].entries, &mut context.reply);
     reply.array(count.min(entries.len()));
-    for slow in entries.iter().take(count) {
+    for entry in entries.iter().take(count) {
         reply.array(6);
-        reply.unsigned(slow.id);
-        reply.unsigned(slow.unix_time_s);
-        reply.unsigned(slow.took_us);
-        reply.array(slow.arguments.len());
-        slow.arguments.iter().for_each(|argument| reply.bulk(argument));
-        reply.bulk(slow.address.as_bytes());
-        reply.bulk(slow.name.as_bytes());
+        reply.unsigned(entry.id);
+        reply.unsigned(entry.unix_time_s);
+        reply.unsigned(entry.value);
+        reply.array(entry.arguments.len());
+        entry.arguments.iter().for_each(|argument| reply.bulk(argument));
+        reply.bulk(entry.address.as_bytes());
+        reply.bulk(entry.name.as_bytes());
     }
+}
+
+/// `SLOWLOG LEN` and `COMMANDLOG LEN type`.
+fn log_len(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    context.reply.unsigned(context.facts.slow_log[log_kind(args, 2)?].entries.len() as u64);
     Ok(())
 }
 
-fn slowlog_len(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    context.reply.unsigned(context.facts.slow_log.entries().len() as u64);
-    Ok(())
-}
-
-fn slowlog_reset(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    context.after = After::Effect(ServerEffect::ForgetSlow);
+/// `SLOWLOG RESET` and `COMMANDLOG RESET type`.
+fn log_reset(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    context.after = After::Effect(ServerEffect::ResetLog(log_kind(args, 2)?));
     context.reply.simple("OK");
     Ok(())
 }

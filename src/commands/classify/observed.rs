@@ -9,7 +9,7 @@ use crate::connection::CommandNumber;
 use crate::spec::flag::Flag;
 use crate::spec::traits::{Role, Targets};
 use crate::spec::{CommandSpec, Handler, Secrets, StateHandler};
-use crate::stats::slow_log::{SlowCommand, SlowLog};
+use crate::stats::slow_log::{LogKind, SlowCommand, SlowLog};
 use crate::table::spelled::Spelled;
 use crate::table::{NUMBERED, NUMBERS, resolve};
 use crate::words::is;
@@ -199,7 +199,51 @@ impl SlowCommand {
     /// Describes a command.
     #[must_use]
     pub fn of(args: Arguments<'_>) -> SlowCommand {
-        SlowCommand(shortened(args))
+        let mut saved = Vec::new();
+        SlowCommand::save(args, &mut saved);
+        SlowCommand::of_saved(&saved)
+    }
+
+    /// Appends the part of a command that its description needs: the number of arguments, and the
+    /// length and the beginning of each of the first ones.
+    #[inline]
+    pub fn save(args: Arguments<'_>, out: &mut Vec<u8>) {
+        let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
+        out.extend_from_slice(&args.len().to_ne_bytes());
+        for argument in args.from(0).take(kept) {
+            out.extend_from_slice(&argument.len().to_ne_bytes());
+            out.extend_from_slice(&argument[..argument.len().min(ARGUMENT_BYTES_MAX)]);
+        }
+    }
+
+    /// Describes a command that was [saved](SlowCommand::save).
+    #[must_use]
+    pub fn of_saved(mut saved: &[u8]) -> SlowCommand {
+        let take_number = |bytes: &mut &[u8]| {
+            let (number, rest) = bytes.split_first_chunk()?;
+            *bytes = rest;
+            Some(usize::from_ne_bytes(*number))
+        };
+        let count = take_number(&mut saved).unwrap_or_default();
+        let (mut args, mut omitted) = (Args::new(), Vec::new());
+        while let Some(length) = take_number(&mut saved) {
+            let (kept, rest) = saved.split_at(length.min(ARGUMENT_BYTES_MAX));
+            args.add(kept);
+            omitted.push(length - kept.len());
+            saved = rest;
+        }
+        let shown = Observed::new(args.of(&[]));
+        let shortened = |(at, argument): (usize, &[u8])| match omitted[at] {
+            more @ 1.. if !shown.is_secret(at) => {
+                [argument, format!("... ({more} more bytes)").as_bytes()].concat()
+            }
+            _ => argument.to_vec(),
+        };
+        let mut arguments: Vec<_> = shown.arguments().enumerate().map(shortened).collect();
+        if let more @ 1.. = count - arguments.len() {
+            arguments.push(format!("... ({more} more arguments)").into());
+        }
+        SlowCommand(arguments)
     }
 
     /// Describes a request of etcd or Consul by its name alone. `SLOWLOG` needs no permission for
@@ -232,25 +276,24 @@ const ARGUMENTS_MAX: usize = 32;
 
 const ARGUMENT_BYTES_MAX: usize = 128;
 
-fn shortened(args: Arguments<'_>) -> Vec<Vec<u8>> {
-    let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
-    let shown = Observed::new(args);
-    let mut arguments: Vec<Vec<u8>> = shown.arguments().take(kept).map(shortened_one).collect();
-    if kept < args.len() {
-        arguments.push(format!("... ({} more arguments)", args.len() - kept).into());
+/// The most frequent writes whose reply is a status, an id, a number or an error.
+static HAS_SHORT_REPLY: [bool; NUMBERS] = {
+    #[rustfmt::skip]
+    let names = [
+        "append", "decr", "decrby", "del", "expire", "hdel", "hincrby", "hmset", "hset", "incr",
+        "incrby", "lpush", "ltrim", "mset", "pexpire", "psetex", "publish", "rpush", "sadd",
+        "setex", "setnx", "srem", "unlink", "xack", "xadd", "zadd", "zincrby", "zrem",
+    ];
+    let (mut is_short, mut at) = ([false; NUMBERS], 0);
+    while at < names.len() {
+        is_short[CommandNumber::of(names[at]).0 as usize] = true;
+        at += 1;
     }
-    arguments
-}
+    is_short
+};
 
-fn shortened_one(argument: &[u8]) -> Vec<u8> {
-    let Some((kept, rest)) = argument.split_at_checked(ARGUMENT_BYTES_MAX) else {
-        return argument.to_vec();
-    };
-    match rest.len() {
-        0 => kept.to_vec(),
-        more => [kept, format!("... ({more} more bytes)").as_bytes()].concat(),
-    }
-}
+/// An upper bound for the size of such a reply.
+const SHORT_REPLY_BYTES_MAX: u64 = 1024;
 
 /// Whether the command with each number takes constant time for each argument.
 static IS_FAST: [bool; NUMBERS] = {
@@ -270,6 +313,16 @@ impl SlowLog {
     #[must_use]
     pub fn times(&self, command: CommandNumber, arguments: usize) -> bool {
         arguments > self.untimed_arguments_max || !IS_FAST[command.index()]
+    }
+
+    /// Whether the reply to a command can be large enough for an entry.
+    #[inline]
+    #[must_use]
+    pub fn may_log_reply(&self, command: CommandNumber, args: Arguments<'_>) -> bool {
+        let is_short = HAS_SHORT_REPLY[command.index()]
+            || command == const { CommandNumber::of("set") }
+                && !args.from(0).skip(3).any(|option| is(option, "GET"));
+        self[LogKind::LargeReply].takes(if is_short { SHORT_REPLY_BYTES_MAX } else { u64::MAX })
     }
 }
 
@@ -319,6 +372,12 @@ mod tests {
         let words: [&[u8]; 6] = [b"CONFIG", b"SET", b"MasterAuth", b"pw", b"hz", b"1"];
         let shown = observe(&words, |seen| seen.arguments().collect::<Vec<_>>().join(&b' '));
         assert_eq!(shown, b"CONFIG SET MasterAuth (redacted) hz 1");
+    }
+
+    #[test]
+    fn a_log_entry_does_not_reveal_the_length_of_a_password() {
+        let entry = observe(&[b"AUTH", &[b'x'; 200]], |seen| SlowCommand::of(seen.args));
+        assert_eq!(entry, SlowCommand::named([b"AUTH", REDACTED]));
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub struct ConnectionState {
     command: CommandNumber,
     /// Whether the connection is in `MONITOR` mode.
     is_monitor: bool,
+    /// Whether the client has sent `CLIENT CAPA redirect`. `RESET` keeps it, as in Valkey.
+    pub(crate) follows_redirects: bool,
 }
 
 /// Each is empty until it is set.

@@ -13,6 +13,7 @@
 
 use std::ops::Deref;
 
+use kvorum_protocol::cluster_version::RELEASE_0_1_5;
 use kvorum_protocol::limits::{EVALUATED_SCRIPTS_MAX, LIBRARY, SCRIPT_BYTES_MAX_WHEN_FULL};
 use kvorum_protocol::resp::{Arguments, Reply};
 use sha1::{Digest, Sha1};
@@ -105,6 +106,13 @@ const SCRIPT: &[CommandSpec] = &[
         .summary("Returns whether each script is in the cache.")
         .complexity("O(N) where N is the number of names")
         .arguments(&[many(argument("sha1", Kind::String))]),
+    row("script|show", 3, Handler::Read(show), ABOUT_SCRIPTS)
+        .summary("Returns the source of a cached script.")
+        .flags(&[Flag::NoScript, Flag::Stale])
+        .since("8.0.0")
+        .complexity("O(N) where N is the length of the script")
+        .arguments(&[argument("sha1", Kind::String)])
+        .cluster_version(RELEASE_0_1_5),
     row("script|flush", -2, Handler::Write(flush), ABOUT_SCRIPTS)
         .growth(Growth::Never)
         .summary("Clears the script cache.")
@@ -392,6 +400,13 @@ fn exist(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Che
         let is_there = name_in(word).is_some_and(|name| is_kept(keys, &name));
         reply.unsigned(u64::from(is_there));
     }
+    Ok(())
+}
+
+fn show(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    let name = name_in(args.get(2));
+    let source = name.and_then(|name| find_script(keys, &name, b"le", Source::stored));
+    reply.bulk(&source.ok_or(CommandError::Words("NOSCRIPT No matching script."))?);
     Ok(())
 }
 

@@ -184,12 +184,14 @@ fn queue<'a>(
 /// Later commands need not wait for it, so its statistics may already include them.
 #[must_use]
 pub fn only_reports(args: Arguments<'_>) -> bool {
-    const NAMES: [&str; 23] = [
+    const NAMES: [&str; 25] = [
         "acl|genpass",
         "acl|whoami",
         "client|getname",
         "client|getredir",
         "client|id",
+        "commandlog|get",
+        "commandlog|len",
         "config|get",
         "hotkeys",
         "info",

@@ -1,4 +1,4 @@
-//! The data behind INFO, SLOWLOG and HOTKEYS. The server collects it.
+//! The data behind INFO, SLOWLOG, COMMANDLOG and HOTKEYS. The server collects it.
 
 pub(crate) mod cluster_view;
 pub(crate) mod commands;

@@ -1,11 +1,12 @@
-//! The slow log (`SLOWLOG`).
+//! The slow log (`SLOWLOG`), and the logs of large requests and replies (`COMMANDLOG`).
 
 use std::collections::VecDeque;
+use std::ops::Index;
 use std::time::Duration;
 
 use super::latency::LatencyMonitor;
 
-/// The hard limit on entries, regardless of `slowlog-max-len`.
+/// The hard limit on the entries of a log, regardless of its setting.
 pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
 
 /// Reading the clock costs about as much as a constant-time command, so such a command is timed
@@ -13,66 +14,155 @@ pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
 const UNTIMED_ARGUMENTS_MAX: usize = 64;
 const LOW_THRESHOLD_US: u64 = 1000;
 
-/// The arguments of a slow log entry: redacted, and shortened as in Redis.
+const LARGE_BYTES_DEFAULT: u64 = 1 << 20;
+
+/// The arguments of a log entry: redacted, and shortened as in Redis.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowCommand(pub(crate) Vec<Vec<u8>>);
 
-/// One slow log entry.
+/// One of the logs of `COMMANDLOG`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogKind {
+    /// Commands by their execution time, in microseconds.
+    Slow,
+    /// RESP commands by their size, in bytes.
+    LargeRequest,
+    /// RESP commands by the size of their reply, in bytes.
+    LargeReply,
+}
+
+impl LogKind {
+    /// All logs, in the order of their declaration.
+    pub const ALL: [LogKind; 3] = [LogKind::Slow, LogKind::LargeRequest, LogKind::LargeReply];
+
+    /// Returns the names of the settings for its threshold and for its length.
+    pub(crate) fn settings(self) -> [&'static str; 2] {
+        match self {
+            LogKind::Slow => ["slowlog-log-slower-than", "slowlog-max-len"],
+            LogKind::LargeRequest => {
+                ["commandlog-request-larger-than", "commandlog-large-request-max-len"]
+            }
+            LogKind::LargeReply => {
+                ["commandlog-reply-larger-than", "commandlog-large-reply-max-len"]
+            }
+        }
+    }
+}
+
+/// One entry of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Slow {
+pub(crate) struct Entry {
     pub(crate) id: u64,
     /// The Unix time of the command, in seconds.
     pub(crate) unix_time_s: u64,
-    pub(crate) took_us: u64,
+    /// The duration or the size, in the unit of its [`LogKind`].
+    pub(crate) value: u64,
     pub(crate) arguments: Vec<Vec<u8>>,
     pub(crate) address: String,
     pub(crate) name: String,
 }
 
-/// The most recent slow commands.
+/// The most recent commands that have reached a threshold.
+#[derive(Debug)]
+pub struct Log {
+    /// The newest one first.
+    pub(crate) entries: VecDeque<Entry>,
+    next_id: u64,
+    /// The least value that gets an entry. `None` disables the log.
+    pub(crate) threshold: Option<u64>,
+    /// The maximum number of entries.
+    pub(crate) length_max: usize,
+}
+
+impl Log {
+    fn new(threshold: u64) -> Log {
+        Log { entries: VecDeque::new(), next_id: 0, threshold: Some(threshold), length_max: 128 }
+    }
+
+    /// Whether a command with this duration or size gets an entry.
+    #[inline]
+    pub(crate) fn takes(&self, value: u64) -> bool {
+        self.threshold.is_some_and(|threshold| value >= threshold)
+    }
+
+    fn shorten(&mut self) {
+        self.entries.truncate(self.length_max.min(SLOW_LOG_LENGTH_MAX));
+    }
+}
+
+/// A node's slow log, and its logs of large requests and replies.
 #[derive(Debug)]
 pub struct SlowLog {
-    entries: VecDeque<Slow>,
-    next_id: u64,
-    /// The threshold in microseconds. `None` disables the slow log.
-    pub(crate) threshold_us: Option<u64>,
+    logs: [Log; 3],
     /// A fast command with at most this many arguments is not timed.
     pub(crate) untimed_arguments_max: usize,
+    /// The lower of the two size thresholds, so that most commands need only one comparison.
+    large_bytes_min: u64,
     /// The history of slow commands for `LATENCY`, which has its own threshold.
     pub latency: LatencyMonitor,
-    /// The maximum number of entries.
-    pub length_max: usize,
 }
 
 impl Default for SlowLog {
-    /// Redis's defaults.
+    /// The defaults of Redis and Valkey.
     fn default() -> SlowLog {
         SlowLog {
-            entries: VecDeque::new(),
-            next_id: 0,
-            threshold_us: Some(10_000),
+            logs: [10_000, LARGE_BYTES_DEFAULT, LARGE_BYTES_DEFAULT].map(Log::new),
             untimed_arguments_max: UNTIMED_ARGUMENTS_MAX,
+            large_bytes_min: LARGE_BYTES_DEFAULT,
             latency: LatencyMonitor::default(),
-            length_max: 128,
         }
     }
 }
 
+impl Index<LogKind> for SlowLog {
+    type Output = Log;
+
+    #[inline]
+    fn index(&self, kind: LogKind) -> &Log {
+        &self.logs[kind as usize]
+    }
+}
+
 impl SlowLog {
-    /// Sets the threshold in microseconds. `None` disables the slow log.
-    pub fn set_threshold(&mut self, threshold_us: Option<u64>) {
-        let is_low = threshold_us.is_some_and(|threshold| threshold < LOW_THRESHOLD_US);
-        self.untimed_arguments_max = if is_low { 0 } else { UNTIMED_ARGUMENTS_MAX };
-        self.threshold_us = threshold_us;
+    /// Sets the threshold of a log. `None` disables the log.
+    pub fn set_threshold(&mut self, kind: LogKind, threshold: Option<u64>) {
+        self.logs[kind as usize].threshold = threshold;
+        let [slow, request, reply] =
+            self.logs.each_ref().map(|it| it.threshold.unwrap_or(u64::MAX));
+        self.untimed_arguments_max =
+            if slow < LOW_THRESHOLD_US { 0 } else { UNTIMED_ARGUMENTS_MAX };
+        self.large_bytes_min = request.min(reply);
+    }
+
+    /// Sets the maximum number of entries of a log, and drops the oldest ones beyond it.
+    pub fn set_length_max(&mut self, kind: LogKind, length_max: usize) {
+        let log = &mut self.logs[kind as usize];
+        log.length_max = length_max;
+        log.shorten();
     }
 
     /// Returns the shortest duration that gets an entry.
     #[must_use]
     pub fn threshold(&self) -> Option<Duration> {
-        self.threshold_us.map(Duration::from_micros)
+        self[LogKind::Slow].threshold.map(Duration::from_micros)
     }
 
-    /// Records a command if it reached a threshold. `client` returns its sender's address and name.
+    /// Returns the size of the smallest reply that gets an entry.
+    #[inline]
+    #[must_use]
+    pub fn reply_bytes_min(&self) -> usize {
+        let threshold = self[LogKind::LargeReply].threshold;
+        threshold.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX)
+    }
+
+    /// Whether a request or a reply of this size can get an entry.
+    #[inline]
+    #[must_use]
+    pub fn may_be_large(&self, bytes: usize) -> bool {
+        bytes as u64 >= self.large_bytes_min
+    }
+
+    /// Records the duration of a command. `client` returns its sender's address and name.
     pub fn note(
         &mut self,
         took: Duration,
@@ -82,30 +172,29 @@ impl SlowLog {
     ) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.latency.note(took_us / 1000, unix_time_s);
-        if self.threshold_us.is_none_or(|threshold| took_us < threshold) {
-            return;
-        }
-        let Some(SlowCommand(arguments)) = command() else { return };
-        let id = self.next_id;
-        self.next_id += 1;
-        let [address, name] = client();
-        self.entries.push_front(Slow { id, unix_time_s, took_us, arguments, address, name });
-        self.shorten();
+        self.note_in(LogKind::Slow, took_us, unix_time_s, command, client);
     }
 
-    /// Drops the oldest entries beyond the length limit.
-    pub fn shorten(&mut self) {
-        self.entries.truncate(self.length_max.min(SLOW_LOG_LENGTH_MAX));
+    /// Adds a command to a log if its duration or size has reached the threshold.
+    pub fn note_in(
+        &mut self,
+        kind: LogKind,
+        value: u64,
+        unix_time_s: u64,
+        command: impl FnOnce() -> Option<SlowCommand>,
+        client: impl FnOnce() -> [String; 2],
+    ) {
+        let log = &mut self.logs[kind as usize];
+        let Some(SlowCommand(arguments)) = log.takes(value).then(command).flatten() else { return };
+        let (id, [address, name]) = (log.next_id, client());
+        log.next_id += 1;
+        log.entries.push_front(Entry { id, unix_time_s, value, arguments, address, name });
+        log.shorten();
     }
 
-    /// Removes all entries.
-    pub fn clear(&mut self) {
-        self.entries.clear();
-    }
-
-    /// The newest one first.
-    pub(crate) fn entries(&self) -> &VecDeque<Slow> {
-        &self.entries
+    /// Removes all entries of a log.
+    pub fn clear(&mut self, kind: LogKind) {
+        self.logs[kind as usize].entries.clear();
     }
 }
 
@@ -125,17 +214,20 @@ mod tests {
 
     #[test]
     fn only_slow_commands_are_kept_and_only_so_many() {
-        let mut log = SlowLog { threshold_us: Some(10), length_max: 2, ..SlowLog::default() };
+        let mut log = SlowLog::default();
+        log.set_threshold(LogKind::Slow, Some(10));
+        log.set_length_max(LogKind::Slow, 2);
         for took_us in [9, 10, 11, 12] {
             note(&mut log, took_us, &[b"GET"]);
         }
-        let kept: Vec<_> = log.entries().iter().map(|slow| (slow.id, slow.took_us)).collect();
+        let kept: Vec<_> =
+            log[LogKind::Slow].entries.iter().map(|slow| (slow.id, slow.value)).collect();
         assert_eq!(kept, [(2, 12), (1, 11)]);
-        log.threshold_us = None;
+        log.set_threshold(LogKind::Slow, None);
         note(&mut log, u64::MAX, &[b"GET"]);
-        assert_eq!(log.entries().len(), 2);
-        log.clear();
-        assert!(log.entries().is_empty());
+        assert_eq!(log[LogKind::Slow].entries.len(), 2);
+        log.clear(LogKind::Slow);
+        assert!(log[LogKind::Slow].entries.is_empty());
     }
 
     #[test]
@@ -143,7 +235,7 @@ mod tests {
         let (mut log, long) = (SlowLog::default(), [b'x'; 130]);
         let words: Vec<&[u8]> = std::iter::repeat_n(&long[..], 40).collect();
         note(&mut log, 10_000, &words);
-        let arguments = &log.entries()[0].arguments;
+        let arguments = &log[LogKind::Slow].entries[0].arguments;
         assert_eq!(arguments.len(), 32);
         assert!(arguments[0].ends_with(b"x... (2 more bytes)"));
         assert_eq!(arguments[31], b"... (9 more arguments)");

@@ -3,6 +3,7 @@
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::Arguments;
 
+use crate::admin::client::control::FORMER_KILL;
 use crate::data::geo::{FORMER_SEARCH, FORMER_SEARCH_STORE};
 use crate::data::hash::expiry::FORMER_HSETEX;
 use crate::data::stream::{FORMER_XADD, FORMER_XREAD, FORMER_XREADGROUP};
@@ -24,6 +25,8 @@ impl CommandSpec {
                 FORMER_SEARCH_STORE
             }
             ("hsetex", _) if !Rules::of(cluster_version).has_redis_8_options => FORMER_HSETEX,
+            ("client|kill", _) if lacks_8_10 => FORMER_KILL,
+            ("client|list", filters) if lacks_8_10 => &filters[..2],
             ("xadd", _) if lacks_8_10 => FORMER_XADD,
             ("xread", _) if lacks_8_10 => FORMER_XREAD,
             ("xreadgroup", _) if lacks_8_10 => FORMER_XREADGROUP,

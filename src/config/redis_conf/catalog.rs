@@ -169,14 +169,14 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     (
         "the file has no such setting; `CONFIG SET` changes it until the node restarts",
         "latency-monitor-threshold=0 slowlog-log-slower-than=10000 slowlog-max-len=128 \
-         tracking-table-max-keys=1000000",
+         tracking-table-max-keys=1000000 commandlog-execution-slower-than=10000 \
+         commandlog-large-reply-max-len=128 commandlog-large-request-max-len=128 \
+         commandlog-reply-larger-than=1048576 commandlog-request-larger-than=1048576 \
+         commandlog-slow-execution-max-len=128",
     ),
     (
-        "kvorum has only `SLOWLOG`; see `CONFIG SET slowlog-log-slower-than`",
-        "commandlog-execution-slower-than=10000 commandlog-large-reply-max-len=128 \
-         commandlog-large-request-max-len=128 commandlog-reply-larger-than=1048576 \
-         commandlog-request-larger-than=1048576 commandlog-slow-execution-max-len=128 \
-         slowlog-entry-max-argc=32 slowlog-entry-max-string-len=128",
+        "an entry of `SLOWLOG` keeps at most 32 arguments of 128 bytes each",
+        "slowlog-entry-max-argc=32 slowlog-entry-max-string-len=128",
     ),
     ("`ACL LOG` has a fixed length; `audit_log_file` records every denial", "acllog-max-len=128"),
     ("the log can contain the names of keys", "hide-user-data-from-log=no"),

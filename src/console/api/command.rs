@@ -38,7 +38,7 @@ fn alternative_to(name: &str) -> Option<&'static str> {
         "subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe"
         | "sunsubscribe" | "monitor" | "wait" | "waitaof" | "readonly" | "readwrite"
         | "client|reply" | "client|setname" | "client|setinfo" | "client|tracking"
-        | "client|caching" | "shard|aware" => "use redis-cli",
+        | "client|caching" | "client|capa" | "shard|aware" => "use redis-cli",
         _ => return None,
     })
 }

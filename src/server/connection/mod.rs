@@ -546,6 +546,7 @@ impl Connection {
         match &mut self.frontend {
             Frontend::Resp(resp) => {
                 resp.report_errors(&mut server.observers.commands);
+                resp.report_large_replies(&mut self.outbox.measured, &mut server.control.slow_log);
                 sizes.queued_bytes = resp.count_queued_bytes();
             }
             Frontend::Service(it) => {

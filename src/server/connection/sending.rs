@@ -27,7 +27,8 @@ impl Connection {
         let mut whole = Vec::new();
         match self.frontend.accepts_parts(tag) {
             Some(version) => {
-                self.outbox.push_long(UnsentReply::new(reply.clone(), version));
+                let command = self.frontend.resp().and_then(|it| it.saved_command(tag));
+                self.outbox.push_long(UnsentReply::new(reply.clone(), version, command));
             }
             None => reply.write_whole(&mut whole),
         }

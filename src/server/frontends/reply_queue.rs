@@ -93,6 +93,12 @@ impl<S: Copy> ReplyQueue<S> {
         }
     }
 
+    /// Whether the request under `tag`, or an earlier one, is still unanswered.
+    #[inline]
+    pub fn contains(&self, tag: u32) -> bool {
+        (tag.wrapping_sub(self.first_tag) as usize) < self.queue.len()
+    }
+
     /// Whether any waiting request has a shape that `selects` accepts.
     pub fn has_waiting(&self, selects: impl Fn(S) -> bool) -> bool {
         self.queue.iter().any(|slot| matches!(slot, Slot::Waiting(shape, _) if selects(*shape)))

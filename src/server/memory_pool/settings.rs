@@ -1,9 +1,9 @@
 //! Encodes the settings that `CONFIG SET` changes for all members of a machine.
 
-use kvorum_commands::{EvictionPolicy, LogLevel, Setting};
+use kvorum_commands::{EvictionPolicy, LogKind, LogLevel, Setting};
 
 /// The number of such settings, besides the memory limit.
-pub(super) const COUNT: usize = 8;
+pub(super) const COUNT: usize = 12;
 
 /// The value of each setting, if it has been set.
 pub(super) type Values = [Option<u64>; COUNT];
@@ -20,10 +20,10 @@ pub(super) fn encode(setting: &Setting) -> Option<(usize, u64)> {
         Setting::LogLevel(level) => (1, LEVELS.iter().position(|it| *it == level)? as u64),
         Setting::ClientOutputMax(bytes) => (2, bytes as u64),
         Setting::ConnectionsMax(count) => (3, count as u64),
-        Setting::SlowerThan(us) => (4, us.map_or(0, |us| us + 1)),
-        Setting::SlowLogLength(length) => (5, length as u64),
-        Setting::LatencyThreshold(ms) => (6, ms),
-        Setting::TrackedKeysMax(count) => (7, count as u64),
+        Setting::LatencyThreshold(ms) => (4, ms),
+        Setting::TrackedKeysMax(count) => (5, count as u64),
+        Setting::LogThreshold(kind, least) => (6 + kind as usize, least.map_or(0, |it| it + 1)),
+        Setting::LogLength(kind, length) => (9 + kind as usize, length as u64),
         Setting::MemoryMax(_)
         | Setting::DatabaseLimits(_)
         | Setting::Notices(_)
@@ -39,10 +39,10 @@ pub(super) fn decode(position: usize, value: u64) -> Option<Setting> {
         1 => Setting::LogLevel(*LEVELS.get(number)?),
         2 => Setting::ClientOutputMax(number),
         3 => Setting::ConnectionsMax(number),
-        4 => Setting::SlowerThan(value.checked_sub(1)),
-        5 => Setting::SlowLogLength(number),
-        6 => Setting::LatencyThreshold(value),
-        7 => Setting::TrackedKeysMax(number),
+        4 => Setting::LatencyThreshold(value),
+        5 => Setting::TrackedKeysMax(number),
+        6..9 => Setting::LogThreshold(LogKind::ALL[position - 6], value.checked_sub(1)),
+        9..12 => Setting::LogLength(LogKind::ALL[position - 9], number),
         _ => return None,
     })
 }

@@ -6,6 +6,7 @@ use std::os::fd::AsFd as _;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use kvorum_commands::SlowCommand;
 use kvorum_protocol::resp::{SharedLongReply, Version};
 use kvorum_state::zero_copy::Lent;
 use kvorum_storage::{OnDemand, ThreadOptions};
@@ -81,6 +82,8 @@ pub struct Outbox {
     sent: usize,
     /// The bytes that [`send`](Outbox::send) has written since they were last taken.
     written: usize,
+    /// The commands and the sizes of the long replies that are now encoded, for `COMMANDLOG`.
+    pub measured: Vec<(SlowCommand, usize)>,
 }
 
 /// The result of sending.
@@ -164,6 +167,7 @@ impl Outbox {
         let Some(Part::Long(reply)) = self.full.front_mut() else { return };
         let (part, is_last) = reply.next_part();
         if is_last {
+            self.measured.extend(reply.command.take().map(|command| (command, reply.bytes)));
             self.full.pop_front();
             self.full_bytes -= LONG_REPLY_BYTES;
         }
@@ -306,12 +310,20 @@ pub struct UnsentReply {
     version: Version,
     /// The number of the next element.
     next: usize,
+    /// The command that it answers, if `COMMANDLOG` needs it.
+    command: Option<SlowCommand>,
+    /// The size of the parts so far.
+    bytes: usize,
 }
 
 impl UnsentReply {
     /// Starts at the first element.
-    pub fn new(reply: SharedLongReply, version: Version) -> UnsentReply {
-        UnsentReply { reply: Some(reply), version, next: 0 }
+    pub fn new(
+        reply: SharedLongReply,
+        version: Version,
+        command: Option<SlowCommand>,
+    ) -> UnsentReply {
+        UnsentReply { reply: Some(reply), version, next: 0, command, bytes: 0 }
     }
 
     /// Encodes the next part. Returns it, and whether it is the last one.
@@ -320,6 +332,7 @@ impl UnsentReply {
         let mut part = Vec::with_capacity(LONG_REPLY_PART_BYTES + LONG_REPLY_PART_BYTES / 8);
         let next = reply.write_part(self.next, LONG_REPLY_PART_BYTES, self.version, &mut part);
         self.next = next.unwrap_or_default();
+        self.bytes += part.len();
         (part, next.is_none())
     }
 }

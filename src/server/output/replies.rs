@@ -31,6 +31,8 @@ pub struct Replies<'a> {
     pipe: &'a mut Option<Pipe>,
     /// Bytes sent directly in this turn.
     sent_bytes: usize,
+    /// The part of `sent_bytes` that was never in the outbox.
+    bypassed_bytes: usize,
     /// Whether the current request is the last one in the input.
     pub is_last: bool,
 }
@@ -44,12 +46,18 @@ impl<'a> Replies<'a> {
         socket: Option<&'a TcpStream>,
         pipe: &'a mut Option<Pipe>,
     ) -> Replies<'a> {
-        Replies { outbox, sent, socket, pipe, sent_bytes: 0, is_last: false }
+        Replies { outbox, sent, socket, pipe, sent_bytes: 0, bypassed_bytes: 0, is_last: false }
     }
 
     /// Returns the bytes sent directly.
     pub fn sent_bytes(&self) -> usize {
         self.sent_bytes
+    }
+
+    /// Returns a count that grows with each byte of a reply, whether it is buffered or sent.
+    #[inline]
+    pub fn position(&self) -> usize {
+        self.outbox.len() + self.bypassed_bytes
     }
 
     /// Ends the direct sends, because the output must wait.
@@ -73,6 +81,7 @@ impl<'a> Replies<'a> {
             self.send_copy(lent.head, &[], SendFlags::MORE);
             let taken = self.splice_pages(&lent);
             self.sent_bytes += taken;
+            self.bypassed_bytes += taken;
             rest = &rest[lent.head.len() + taken..];
         }
         self.send_copy(rest, end, SendFlags::empty());
@@ -93,6 +102,7 @@ impl<'a> Replies<'a> {
 
     fn send_copy(&mut self, value: &[u8], end: &[u8], flags: SendFlags) {
         let mut taken = self.try_send(value, end, flags);
+        self.bypassed_bytes += taken;
         for part in [value, end] {
             let (_, left) = part.split_at(taken.min(part.len()));
             taken -= part.len() - left.len();

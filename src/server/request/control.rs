@@ -43,7 +43,7 @@ pub struct Baseline {
 /// The server state that clients change at runtime.
 #[derive(Debug, Default)]
 pub struct Control {
-    /// The `SLOWLOG` entries.
+    /// The entries of `SLOWLOG` and `COMMANDLOG`.
     pub slow_log: SlowLog,
     /// The counters that `INFO stats` subtracts.
     pub baseline: Baseline,
@@ -133,7 +133,7 @@ pub fn apply_effect(
         }
         ServerEffect::ResetStatistics => reset_statistics(turn),
         ServerEffect::ForgetDenials => turn.server.users.denials.clear(),
-        ServerEffect::ForgetSlow => turn.server.control.slow_log.clear(),
+        ServerEffect::ResetLog(kind) => turn.server.control.slow_log.clear(kind),
         ServerEffect::Subscribe(kind, names) => {
             turn.pubsub.hold_history(turn.node);
             let subscribers = &mut turn.pubsub.subscribers;
@@ -267,8 +267,8 @@ fn apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {
         Setting::ConnectionsMax(count) => {
             server.admission.connections_max = count.min(server.admission.connections_ceiling());
         }
-        Setting::SlowerThan(threshold_us) => {
-            server.control.slow_log.set_threshold(threshold_us);
+        Setting::LogThreshold(kind, threshold) => {
+            server.control.slow_log.set_threshold(kind, threshold);
             node.machine_mut().set_slow_threshold(server.control.slow_log.threshold());
         }
         Setting::LatencyThreshold(ms) => server.control.slow_log.latency.threshold_ms = ms,
@@ -282,9 +282,6 @@ fn apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {
             LogLevel::Notice => LevelFilter::Info,
             LogLevel::Warning => LevelFilter::Warn,
         }),
-        Setting::SlowLogLength(length) => {
-            server.control.slow_log.length_max = length;
-            server.control.slow_log.shorten();
-        }
+        Setting::LogLength(kind, length) => server.control.slow_log.set_length_max(kind, length),
     }
 }

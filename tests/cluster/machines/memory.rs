@@ -137,6 +137,10 @@ fn config_set_reaches_all_members_and_outlasts_their_restarts() {
         ("maxclients", "78"),
         ("slowlog-log-slower-than", "-1"),
         ("slowlog-max-len", "79"),
+        ("commandlog-request-larger-than", "83"),
+        ("commandlog-reply-larger-than", "-1"),
+        ("commandlog-large-request-max-len", "84"),
+        ("commandlog-large-reply-max-len", "85"),
         ("latency-monitor-threshold", "81"),
         ("tracking-table-max-keys", "82"),
     ];

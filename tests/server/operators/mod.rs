@@ -2,6 +2,7 @@
 
 mod audit;
 mod clients;
+mod command_log;
 mod lifecycle;
 mod limits;
 mod logs;

@@ -3,7 +3,8 @@
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{CLIENT, TYPES};
+use super::CLIENT;
+use super::filter::{Client, FILTERS, Filter, TYPE};
 use crate::command_error::{Checked, CommandError};
 use crate::connection::{ConnectionState, ReplyMode};
 use crate::effects::{After, ServerEffect};
@@ -32,19 +33,28 @@ pub(crate) const KILL: CommandSpec = row("client|kill", -3, Handler::Barrier(kil
         "filter",
         Kind::OneOf(&[
             argument("old-format", Kind::String),
-            many(argument(
-                "new-format",
-                Kind::OneOf(&[
-                    token("ID", "client-id", Kind::Integer),
-                    token("TYPE", "client-type", Kind::OneOf(TYPES)),
-                    token("USER", "username", Kind::String),
-                    token("ADDR", "addr", Kind::String),
-                    token("LADDR", "laddr", Kind::String),
-                    token("SKIPME", "skipme", Kind::String),
-                ]),
-            )),
+            argument("new-format", Kind::Block(FILTERS)),
         ]),
     )]);
+
+/// The arguments of `CLIENT KILL` before cluster version 11.
+pub(crate) const FORMER_KILL: &[Argument] = &[argument(
+    "filter",
+    Kind::OneOf(&[
+        argument("old-format", Kind::String),
+        many(argument(
+            "new-format",
+            Kind::OneOf(&[
+                token("ID", "client-id", Kind::Integer),
+                TYPE,
+                token("USER", "username", Kind::String),
+                token("ADDR", "addr", Kind::String),
+                token("LADDR", "laddr", Kind::String),
+                token("SKIPME", "skipme", Kind::String),
+            ]),
+        )),
+    ]),
+)];
 
 pub(crate) const UNBLOCK: CommandSpec = row("client|unblock", -3, Handler::Barrier(unblock), ADMIN)
     .summary("Ends the wait of a connection that is in a blocking command.")
@@ -89,94 +99,25 @@ pub(crate) const REPLY: CommandSpec = row("client|reply", 3, Handler::Session(re
         Kind::OneOf(&[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")]),
     )]);
 
-/// Returns whether a client type denotes replication links. Peers are not clients in kvorum.
-pub(crate) fn is_of_other_nodes(word: &[u8]) -> bool {
-    ["master", "replica", "slave"].iter().any(|other| is(word, other))
-}
-
-/// The filters of `CLIENT KILL`. A connection must match all of them.
-#[derive(Debug, Default)]
-struct Victims<'a> {
-    id: Option<u64>,
-    address: Option<&'a [u8]>,
-    local_address: Option<&'a [u8]>,
-    /// Connections with subscriptions, or those without.
-    is_subscribed: Option<bool>,
-    /// Connections of this user.
-    user: Option<&'a [u8]>,
-    /// Whether the type matches no connection in kvorum.
-    nobody: bool,
-    /// Whether the requesting connection may match too (`SKIPME no`).
-    takes_own: bool,
-}
-
-impl<'a> Victims<'a> {
-    fn read(args: Arguments<'a>) -> Result<Victims<'a>, CommandError<'a>> {
-        if args.len() == 3 {
-            return Ok(Victims {
-                address: Some(args.get(2)),
-                takes_own: true,
-                ..Victims::default()
-            });
-        }
-        if !args.len().is_multiple_of(2) {
-            return Err(CommandError::Syntax);
-        }
-        let mut victims = Victims::default();
-        for (name, value) in args.pairs_from(2) {
-            if is(name, "ID") {
-                let id = integer(value).ok().and_then(|id| u64::try_from(id).ok());
-                let no_id = CommandError::Words("ERR client-id should be greater than 0");
-                victims.id = Some(id.filter(|id| *id > 0).ok_or(no_id)?);
-            } else if is(name, "TYPE") {
-                match value {
-                    value if is(value, "normal") => victims.is_subscribed = Some(false),
-                    value if is(value, "pubsub") => victims.is_subscribed = Some(true),
-                    value if is_of_other_nodes(value) => victims.nobody = true,
-                    _ => return Err(CommandError::ClientType(value)),
-                }
-            } else if is(name, "USER") {
-                victims.user = Some(value);
-            } else if is(name, "ADDR") {
-                victims.address = Some(value);
-            } else if is(name, "LADDR") {
-                victims.local_address = Some(value);
-            } else if is(name, "SKIPME") && (is(value, "yes") || is(value, "no")) {
-                victims.takes_own = is(value, "no");
-            } else {
-                return Err(CommandError::Syntax);
-            }
-        }
-        Ok(victims)
-    }
-
-    fn take(&self, client: &ClientFacts<'_>, session: &ConnectionState) -> bool {
-        let is = |wanted: Option<&[u8]>, address: &str| {
-            wanted.is_none_or(|wanted| wanted == address.as_bytes())
-        };
-        !self.nobody
-            && self.is_subscribed.is_none_or(|is| is == session.is_subscribed())
-            && self.id.is_none_or(|id| id == client.id)
-            && is(self.user, client.user)
-            && is(self.address, client.address)
-            && is(self.local_address, client.local_address)
-    }
-}
-
-/// `CLIENT KILL address`, or `CLIENT KILL [ID id] [TYPE type] [ADDR address] ... [SKIPME yes|no]`.
+/// `CLIENT KILL address`, or `CLIENT KILL filter value [filter value ...]`.
 fn kill<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let victims = Victims::read(args)?;
-    if let Some(user) = victims.user.filter(|user| !(context.facts.users.has)(user)) {
-        return Err(CommandError::NoUser(user));
-    }
+    let parse_id = |id: &[u8]| {
+        let id = integer(id).ok().filter(|id| *id > 0).map(i64::unsigned_abs);
+        id.ok_or(CommandError::Words("ERR client-id should be greater than 0"))
+    };
+    let filter = match args.len() {
+        3 => Filter::of_address(args.get(2)),
+        _ => Filter::parse(args, &context.facts.users, parse_id)?,
+    };
     let mut ids = Vec::new();
-    (context.facts.other_clients)(&mut |client: ClientFacts<'_>, session: &ConnectionState| {
-        if victims.take(&client, session) {
+    let mut visit = |client: ClientFacts<'_>, session: &ConnectionState| {
+        if filter.matches(&Client::local(&client, session)) {
             ids.push(client.id);
         }
-    });
-    if victims.takes_own && victims.take(&context.facts.client, context.session) {
-        ids.push(context.facts.client.id);
+    };
+    (context.facts.other_clients)(&mut visit);
+    if filter.skips_caller == Some(false) {
+        visit(context.facts.client, context.session);
     }
     match args.len() {
         3 if ids.is_empty() => return Err(CommandError::Words("ERR No such client")),

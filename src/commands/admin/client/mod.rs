@@ -1,15 +1,16 @@
 //! `CLIENT`: the subcommand table, and the subcommands that name and list connections.
 
 pub(crate) mod control;
+mod filter;
 pub(crate) mod tracking;
 
 use std::fmt::Write;
 
+use kvorum_protocol::cluster_version::RELEASE_0_1_5;
 use kvorum_protocol::resp::Arguments;
 
-use super::client::control::{
-    KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNBLOCK, UNPAUSE, is_of_other_nodes,
-};
+use super::client::control::{KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNBLOCK, UNPAUSE};
+use super::client::filter::{Client, FILTERS, Filter};
 use super::client::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirected_to};
 use super::connection::{CONNECTION, connection_name};
 use crate::command_error::{Checked, CommandError};
@@ -19,10 +20,10 @@ use crate::connection::{ConnectionState, Name, check_name};
 use crate::spec::flag::Flag;
 use crate::spec::traits::Role;
 use crate::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help, many,
-    optional, row, token,
+    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, help, many, row, token,
 };
 use crate::stats::facts::{ClientFacts, SocketFacts};
+use crate::words::is;
 
 pub(crate) const CLIENT: About = About {
     role: Role::Client,
@@ -70,14 +71,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .categories(&["@admin", "@slow", "@dangerous", "@connection"])
         .since("2.4.0")
         .complexity("O(N) where N is the number of connections")
-        .arguments(&[
-            optional(token("TYPE", "client-type", Kind::OneOf(TYPES))),
-            optional(token(
-                "ID",
-                "client-id",
-                Kind::Block(&[many(argument("client-id", Kind::Integer))]),
-            )),
-        ]),
+        .arguments(FILTERS),
     KILL,
     PAUSE,
     UNPAUSE,
@@ -89,16 +83,15 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     GETREDIR,
     TRACKINGINFO,
     UNBLOCK,
+    row("client|capa", -3, Handler::Barrier(declare_capabilities), CLIENT)
+        .summary("Declares the client's capabilities, which only the CAPA filter uses.")
+        .flags(&[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::AllowBusy])
+        .since("8.0.0")
+        .arguments(&[many(argument("capability", Kind::String))])
+        .cluster_version(RELEASE_0_1_5),
     row("client|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), CLIENT)
         .summary("Lists the subcommands.")
         .since("5.0.0"),
-];
-
-pub(crate) const TYPES: &[Argument] = &[
-    token("NORMAL", "normal", Kind::PureToken),
-    token("MASTER", "master", Kind::PureToken),
-    token("REPLICA", "replica", Kind::PureToken),
-    token("PUBSUB", "pubsub", Kind::PureToken),
 ];
 
 fn set_name<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
@@ -132,6 +125,13 @@ fn set_info<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
     Ok(())
 }
 
+/// `CLIENT CAPA capability [capability ...]`. Unknown capabilities are ignored, as in Valkey.
+fn declare_capabilities(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    context.session.follows_redirects |= args.from(2).any(|word| is(word, "redirect"));
+    context.reply.simple("OK");
+    Ok(())
+}
+
 fn id(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.unsigned(context.facts.client.id);
     Ok(())
@@ -144,20 +144,26 @@ fn info(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     Ok(())
 }
 
-/// `CLIENT LIST [TYPE normal|master|replica|pubsub] [ID id ...]`.
+/// `CLIENT LIST [filter value ...]`.
 fn list<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let filter = Filter::read(args)?;
+    let parse_id = |id: &[u8]| {
+        str::from_utf8(id).ok().and_then(|id| id.parse().ok()).ok_or(CommandError::ClientId)
+    };
+    let filter = Filter::parse(args, &context.facts.users, parse_id)?;
     let mut text = String::new();
     let mut visit = |client: ClientFacts<'_>, session: &ConnectionState| {
-        if filter.takes(client.id, session.is_subscribed()) {
+        if filter.matches(&Client::local(&client, session)) {
             describe_client(&mut text, &client, session);
         }
     };
-    visit(context.facts.client, context.session);
+    if filter.skips_caller != Some(true) {
+        visit(context.facts.client, context.session);
+    }
     (context.facts.other_clients)(&mut visit);
     // Job queues find their workers by name, whichever node those have reached.
     (context.facts.remote_clients)(&mut |client| {
-        if filter.takes(client.id, client.is_subscribed) {
+        // Job queues poll the unfiltered list, which need not parse the lines.
+        if args.len() == 2 || filter.matches(&Client::remote(&client.line)) {
             text.push_str(&client.line);
         }
     });
@@ -165,67 +171,14 @@ fn list<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'
     Ok(())
 }
 
-/// The filter of `CLIENT LIST`.
-enum Filter {
-    /// All connections.
-    All,
-    /// No connections, because the type does not exist in kvorum.
-    None,
-    /// Connections with subscriptions, or those without.
-    Subscribed(bool),
-    /// Connections with these ids.
-    Ids(Vec<u64>),
-}
-
-impl Filter {
-    fn read(args: Arguments<'_>) -> Result<Filter, CommandError<'_>> {
-        if args.len() == 2 {
-            return Ok(Filter::All);
-        }
-        let kind = args.get(2);
-        if kind.eq_ignore_ascii_case(b"TYPE") && args.len() == 4 {
-            let word = args.get(3);
-            let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            return if is(b"normal") {
-                Ok(Filter::Subscribed(false))
-            } else if is(b"pubsub") {
-                Ok(Filter::Subscribed(true))
-            } else if is_of_other_nodes(word) {
-                Ok(Filter::None)
-            } else {
-                Err(CommandError::ClientType(word))
-            };
-        }
-        if kind.eq_ignore_ascii_case(b"ID") && args.len() > 3 {
-            let ids = args.from(3).map(|id| std::str::from_utf8(id).ok()?.parse().ok());
-            let mut ids = ids.collect::<Option<Vec<_>>>().ok_or(CommandError::ClientId)?;
-            ids.sort_unstable();
-            return Ok(Filter::Ids(ids));
-        }
-        Err(CommandError::Syntax)
-    }
-
-    fn takes(&self, id: u64, is_subscribed: bool) -> bool {
-        match self {
-            Filter::All => true,
-            Filter::Subscribed(is) => *is == is_subscribed,
-            Filter::None => false,
-            Filter::Ids(ids) => ids.binary_search(&id).is_ok(),
-        }
-    }
-}
-
-/// Appends a connection's line of `CLIENT LIST`. Parsers expect exactly the fields of Redis, so
-/// those of buffers that kvorum does not have are 0.
-pub fn describe_client(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionState) {
-    let ClientFacts { id, user, address, local_address, age_s, idle_s, is_blocked, .. } = client;
-    let SocketFacts { descriptor, input_bytes, output_bytes, memory_bytes } = client.socket;
+/// Returns the letters of a connection's `flags` field.
+fn flags_of(client: &ClientFacts<'_>, session: &ConnectionState) -> String {
     let mode = session.tracking().map(|tracking| tracking.mode);
     let flags = [
         ('O', session.is_monitor()),
         ('P', session.is_subscribed()),
         ('x', session.is_in_transaction()),
-        ('b', *is_blocked),
+        ('b', client.is_blocked),
         ('t', mode.is_some()),
         ('B', mode == Some(TrackingMode::Broadcast)),
         ('r', session.is_read_only()),
@@ -234,13 +187,28 @@ pub fn describe_client(text: &mut String, client: &ClientFacts<'_>, session: &Co
     if flags.is_empty() {
         flags.push('N');
     }
+    flags
+}
+
+/// Returns the letters of a connection's `capa` field.
+fn capabilities_of(session: &ConnectionState) -> &'static str {
+    if session.follows_redirects { "r" } else { "" }
+}
+
+/// Appends a connection's line of `CLIENT LIST`. Parsers expect exactly the fields of Redis, so
+/// those of buffers that kvorum does not have are 0, and Valkey's `capa` appears only if set.
+pub fn describe_client(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionState) {
+    let ClientFacts { id, user, address, local_address, age_s, idle_s, .. } = client;
+    let SocketFacts { descriptor, input_bytes, output_bytes, memory_bytes } = client.socket;
+    let (flags, capabilities) = (flags_of(client, session), capabilities_of(session));
+    let capa = if capabilities.is_empty() { "" } else { " capa=" };
     let count = |kind| session.subscriptions(kind).count();
     writeln!(
         text,
         "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \
-         idle={idle_s} flags={flags} db={database} sub={channels} psub={patterns} \
-         ssub={shard_channels} multi={queued} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
-         multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} \
+         idle={idle_s} flags={flags}{capa}{capabilities} db={database} sub={channels} \
+         psub={patterns} ssub={shard_channels} multi={queued} qbuf={input_bytes} qbuf-free=0 \
+         argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} \
          tot-mem={memory_bytes} events={events} cmd={command} user={user} redir={redirect} \
          resp={version} lib-name={library} lib-ver={library_version}",
         name = session.name(),

@@ -70,6 +70,8 @@ impl Databases {
 fn uses_all(row: &CommandSpec) -> bool {
     row.has(Flag::AllKeys)
         || matches!(row.name, "flushall" | "monitor" | "hotkeys" | "slowlog|get" | "changes|keep")
+        // The absent row that earlier cluster versions have for it was permitted.
+        || row.name == "commandlog|get" && row.run.barrier().is_some()
         || row.parent_name() == Some("import")
 }
 

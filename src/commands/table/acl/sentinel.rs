@@ -25,7 +25,8 @@ const EVENTS: [&str; 12] = [
 ];
 
 /// The commands with which a library finds the leader, besides `SENTINEL` and subscriptions.
-const QUERIES: [&str; 9] = [
+const QUERIES: [&str; 10] = [
+    "client|capa",
     "client|getname",
     "client|id",
     "client|setinfo",

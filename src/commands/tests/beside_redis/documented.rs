@@ -19,9 +19,6 @@ const ABSENT: &str = "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrand
     cluster|slot-stats cluster|syncslots cluster|cancelslotmigrations cluster|flushslot \
     cluster|getslotmigrations";
 
-/// The beginnings of the names of the connection and admin commands that are not compared yet.
-const NOT_COMPARED: &str = "client|list client|kill client|capa script|show commandlog";
-
 /// The command that creates the key `k` for each group of commands that work on keys.
 const KEYS: [(&str, &str); 11] = [
     ("string", "SET k 1"),
@@ -142,7 +139,7 @@ fn compare(directory: &str, server: &str) {
     let (theirs, ours) = (Docs(&theirs).commands(), Docs(&ours).commands());
     let is_in = |list: &str, name: &str| list.split(' ').any(|it| name.starts_with(it));
     let (mut failures, mut options) = (Vec::new(), 0);
-    for (name, docs) in theirs.iter().filter(|(name, _)| !is_in(NOT_COMPARED, name)) {
+    for (name, docs) in &theirs {
         let call = |token| [vec![name.replace('|', " ")], docs.words(token)].concat().join(" ");
         let group = KEYS.iter().find(|(group, _)| Some(*group) == docs.text("group"));
         let set_up = group.filter(|_| !REMOTE.contains(&&**name)).map(|(_, set_up)| *set_up);

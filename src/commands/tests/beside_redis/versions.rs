@@ -131,6 +131,14 @@ fn version_10_rejects_the_options_of_redis_8_10_as_it_did() {
 }
 
 #[test]
+fn version_10_describes_and_permits_the_admin_commands_of_valkey_as_it_did() {
+    let docs = |version| alone(version, "COMMAND DOCS client");
+    assert!(!docs(RELEASE_0_1_4).contains("MAXAGE") && docs(RELEASE_0_1_5).contains("MAXAGE"));
+    let may_read_log = |version| check("+@all db=0", "commandlog get 1 slow", version);
+    assert_eq!([RELEASE_0_1_4, RELEASE_0_1_5].map(may_read_log), [Some(true), Some(false)]);
+}
+
+#[test]
 fn collection_commands_have_their_own_rows_from_version_5() {
     assert_eq!(alone(HARDENED, "ACL CAT hash"), "*0\r\n");
     assert!(names(alone(COLLECTIONS, "ACL CAT hash").as_bytes()).contains(&"hset".into()));

@@ -113,6 +113,7 @@ impl RespFrontend {
     ) -> Result<(), Pause> {
         // The command may report or reset the statistics of those before it.
         self.errors.report(&mut turn.server.observers.commands);
+        self.report_large_replies(&mut Vec::new(), &mut turn.server.control.slow_log);
         collect_script_calls(turn.now, turn.node, turn.server, turn.pubsub);
         let [peer, local] = &self.addresses;
         let (descriptor, input_bytes, start) = (self.descriptor, self.input_bytes, out.len());

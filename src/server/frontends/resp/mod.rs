@@ -11,6 +11,7 @@ mod plain;
 mod receivers;
 mod reconnect;
 mod reports;
+mod sizes;
 mod transaction;
 
 use std::collections::VecDeque;
@@ -46,6 +47,7 @@ use pipeline::OpenPipeline;
 use receivers::Receivers;
 use reconnect::Reconnect;
 use reports::Report;
+use sizes::SavedCommands;
 use transaction::OpenExec;
 
 /// How a GET begins.
@@ -79,6 +81,7 @@ pub struct RespFrontend {
     /// before the next flush.
     held: Vec<u8>,
     errors: Errors,
+    saved: SavedCommands,
     /// Bytes of `MULTI`'s `OK` and the following `QUEUED` replies that the last `serve` put in the
     /// outbox.
     queued_bytes: usize,
@@ -157,7 +160,7 @@ impl Protocol for RespFrontend {
                 Ok(Decoded::Command { consumed: length }) => {
                     out.is_last = rest.len() == length;
                     self.input_bytes = rest.len();
-                    let args = args.of(rest);
+                    let (args, start) = (args.of(rest), out.position() + ready_bytes);
                     let done = plain.and_then(|it| self.plain(client, turn, (it, args), hash, out));
                     let done = done.unwrap_or_else(|| {
                         let done = self.command(client, turn, (args, rest), hash, out);
@@ -165,7 +168,17 @@ impl Protocol for RespFrontend {
                         done
                     });
                     match done {
-                        Ok(()) => consumed += length,
+                        Ok(()) => {
+                            consumed += length;
+                            let reply_bytes = self.position(out) - start;
+                            let log = &turn.server.control.slow_log;
+                            if self.replies.len() > owed {
+                                self.save_command(log, args);
+                            }
+                            if log.may_be_large(length.max(reply_bytes)) {
+                                self.note_sizes(turn, args, [length, reply_bytes]);
+                            }
+                        }
                         Err(Pause::Close) => {
                             consumed = input.len();
                             break Pause::Close;
@@ -231,52 +244,16 @@ impl Protocol for RespFrontend {
     fn complete(
         &mut self,
         tag: u32,
-        mut response: &Response<'_>,
+        response: &Response<'_>,
         item: Option<&Item>,
         applied: LogIndex,
         out: &mut Replies<'_>,
     ) {
-        if let Some(reply) = self.receivers.fill_in(tag, response) {
-            let response = Response::Reply { version: applied, reply: &reply };
-            return self.complete(tag, &response, item, applied, out);
+        let start = self.position(out);
+        self.encode_response(tag, response, item, applied, out);
+        if self.has_saved_commands() {
+            self.note_reply(tag, self.position(out) - start);
         }
-        if self.pipeline.as_mut().is_some_and(|it| it.complete(tag, response)) {
-            return self.replies.complete(tag, out, |_, _| {});
-        }
-        let RespFrontend { replies, state, catch_up, errors, .. } = self;
-        catch_up.on_response(response);
-        let ((version, shape), command) = replies.waiting(tag);
-        if may_have_errors(response) {
-            response = error_in_mode(state.mode(), shape, response);
-            errors.note_response(version.unwrap_or(state.version()), command, shape, response);
-        }
-        out.is_last = replies.len() == 1;
-        if let Some(item) = item.filter(|item| out.sends(item.value().len()))
-            && replies.is_oldest(tag)
-            && matches!((version, shape), (Some(_), Shape::Value))
-        {
-            send_bulk(out, item);
-            return replies.complete(tag, out, |_, _| {});
-        }
-        // A bulk string needs no conversion, in either version of RESP.
-        if let Response::Reply { reply: bulk @ [b'$', ..], .. } = response
-            && out.sends(bulk.len())
-            && replies.is_oldest(tag)
-            && matches!((version, shape), (Some(_), Shape::Read | Shape::Written))
-        {
-            out.send_encoded(bulk);
-            return replies.complete(tag, out, |_, _| {});
-        }
-        if matches!(shape, Shape::Watch | Shape::Exec) {
-            return self.complete_transaction(tag, shape, response, out);
-        }
-        let at = self.wait_caps.iter().position(|(waiting, _)| *waiting == tag);
-        let lowered = at.map(|at| capped(response, Some(self.wait_caps.swap_remove(at).1)));
-        replies.complete(tag, out, |(version, shape), out| {
-            if let Some(version) = version {
-                encode(out, version, shape, lowered.as_ref().unwrap_or(response));
-            }
-        });
     }
 
     fn accepts_parts(&self, tag: u32) -> Option<Version> {
@@ -358,6 +335,7 @@ impl RespFrontend {
             wait_caps: Vec::new(),
             held: Vec::new(),
             errors: Errors::default(),
+            saved: SavedCommands::default(),
             queued_bytes: 0,
             catch_up: CatchUp::Idle,
             is_blocked: false,
@@ -614,6 +592,59 @@ impl RespFrontend {
         };
         let outcome = client.execute(turn, tag, request, &options, emit);
         self.replies.settle_command(outcome, (version, shape), command)
+    }
+
+    /// Encodes the response to the request that waits under `tag`.
+    #[inline]
+    fn encode_response(
+        &mut self,
+        tag: u32,
+        mut response: &Response<'_>,
+        item: Option<&Item>,
+        applied: LogIndex,
+        out: &mut Replies<'_>,
+    ) {
+        if let Some(reply) = self.receivers.fill_in(tag, response) {
+            let response = Response::Reply { version: applied, reply: &reply };
+            return self.encode_response(tag, &response, item, applied, out);
+        }
+        if self.pipeline.as_mut().is_some_and(|it| it.complete(tag, response)) {
+            return self.replies.complete(tag, out, |_, _| {});
+        }
+        let RespFrontend { replies, state, catch_up, errors, .. } = self;
+        catch_up.on_response(response);
+        let ((version, shape), command) = replies.waiting(tag);
+        if may_have_errors(response) {
+            response = error_in_mode(state.mode(), shape, response);
+            errors.note_response(version.unwrap_or(state.version()), command, shape, response);
+        }
+        out.is_last = replies.len() == 1;
+        if let Some(item) = item.filter(|item| out.sends(item.value().len()))
+            && replies.is_oldest(tag)
+            && matches!((version, shape), (Some(_), Shape::Value))
+        {
+            send_bulk(out, item);
+            return replies.complete(tag, out, |_, _| {});
+        }
+        // A bulk string needs no conversion, in either version of RESP.
+        if let Response::Reply { reply: bulk @ [b'$', ..], .. } = response
+            && out.sends(bulk.len())
+            && replies.is_oldest(tag)
+            && matches!((version, shape), (Some(_), Shape::Read | Shape::Written))
+        {
+            out.send_encoded(bulk);
+            return replies.complete(tag, out, |_, _| {});
+        }
+        if matches!(shape, Shape::Watch | Shape::Exec) {
+            return self.complete_transaction(tag, shape, response, out);
+        }
+        let at = self.wait_caps.iter().position(|(waiting, _)| *waiting == tag);
+        let lowered = at.map(|at| capped(response, Some(self.wait_caps.swap_remove(at).1)));
+        replies.complete(tag, out, |(version, shape), out| {
+            if let Some(version) = version {
+                encode(out, version, shape, lowered.as_ref().unwrap_or(response));
+            }
+        });
     }
 
     /// Executes `WAIT` or `WAITAOF`. Later commands still execute, but their replies wait.

@@ -101,9 +101,11 @@ impl RespFrontend {
                 }
             };
             assert_eq!(done, Ok(()), "a report has no effect");
-            self.replies.complete(tag, out, |(version, _), out| {
-                out.extend_from_slice(version.map_or(&[], |_| &reply));
+            self.replies.complete(tag, out, |(version, _), out| match version {
+                Some(_) => out.extend_from_slice(&reply),
+                None => reply.clear(),
             });
+            self.note_reply(tag, reply.len());
         }
         if self.replies.is_empty() {
             client.on_all_answered();

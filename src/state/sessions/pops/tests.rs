@@ -110,7 +110,9 @@ fn a_snapshot_has_the_reply_of_its_index() {
 fn the_largest_element_can_be_popped_in_a_session() {
     let mut replica = Replica::new(RELEASE_0_1_5);
     let element = vec![b'x'; ELEMENT_BYTES_MAX];
-    (0..2).for_each(|_| drop(replica.call(None, &[b"RPUSH", b"large", &element])));
+    for _ in 0..2 {
+        replica.call(None, &[b"RPUSH", b"large", &element]);
+    }
     let name = replica.open(1);
     assert_eq!(replica.run(name, "LPOP large 2"), ONE.1);
     assert!(replica.run(next(name), "LPOP large").len() > element.len());
