@@ -4,13 +4,15 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::time::Duration;
 
-use kvorum_client::{Identity, Login, Options, Tls};
-use kvorum_config::Config;
+use kvorum_client::{Cause, Client, Identity, Login, Options, Tls};
+use kvorum_config::{Config, SecretFile};
+use kvorum_machine::polling::ask_all;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -31,8 +33,11 @@ pub(super) const PASSWORD_FILE: &str = "KVORUM_PASSWORD_FILE";
 /// The user for a password that is given without a name.
 pub(super) const USER_DEFAULT: &str = "default";
 
-/// Line ends after a password are ignored, in files and variables alike.
+/// Line ends after a password in a variable are ignored.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
+
+/// How long a server has to reject one form of a password.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bytes that a terminal sends for these keys.
 const CTRL_C: u8 = 3;
@@ -70,7 +75,7 @@ pub(super) struct AccessFlags {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
 
-    /// File that contains the password [env: KVORUM_CLIENT_PASSWORD_FILE]
+    /// File with the password in its first line [env: KVORUM_CLIENT_PASSWORD_FILE]
     ///
     /// Without this flag, the password comes from the first of: the URL, KVORUM_PASSWORD (the
     /// password itself), KVORUM_CLIENT_PASSWORD_FILE and KVORUM_PASSWORD_FILE. The last one also
@@ -111,8 +116,10 @@ fn switch(word: &str) -> Result<Switch, String> {
 pub(super) enum PasswordError {
     #[error("cannot read the password file {0}: {1}")]
     File(PathBuf, io::Error),
-    #[error("{0}: the first line is empty; put the password there")]
+    #[error("{0}: the file contains no password; put it in the first line")]
     Empty(PathBuf),
+    #[error("{0}: the file is not valid UTF-8; save it as UTF-8")]
+    Binary(PathBuf),
     #[error("{0}: the password is longer than {PASSWORD_BYTES_MAX} bytes; use a shorter one")]
     Long(PathBuf),
     #[error(
@@ -126,8 +133,9 @@ pub(super) enum PasswordError {
 
 impl AccessFlags {
     /// Converts the flags to client library options.
-    pub(super) fn options(&self) -> Result<Options, PasswordError> {
-        Ok(Options { tls: self.tls(), login: self.login()?, ..Options::default() })
+    pub(super) fn options(&self, servers: &[String]) -> Result<Options, PasswordError> {
+        let tls = self.tls();
+        Ok(Options { login: self.login(servers, tls.as_ref())?, tls, ..Options::default() })
     }
 
     fn tls(&self) -> Option<Tls> {
@@ -146,7 +154,7 @@ impl AccessFlags {
         (is_on || self.url.has_tls).then_some(Tls { authority, identity, server_name })
     }
 
-    fn login(&self) -> Result<Option<Login>, PasswordError> {
+    fn login(&self, servers: &[String], tls: Option<&Tls>) -> Result<Option<Login>, PasswordError> {
         if let Some(login) = self.login.get() {
             return Ok(login.clone());
         }
@@ -159,20 +167,20 @@ impl AccessFlags {
         let user = flag.or(url_user).or(from_variable.map(|it| it.to_string_lossy().into_owned()));
         let user = user.as_deref();
         let password = match (&self.password_file, url_password) {
-            (Some(file), _) => Some(read_password(file)?),
-            (None, Some(password)) => Some(password),
+            (Some(file), _) => Some(Password::read(file)?),
+            (None, Some(password)) => Some(password.into()),
             (None, None) => match password_from_environment()? {
                 Some(password) => Some(password),
-                None => user.map(ask_for_password).transpose()?,
+                None => user.map(ask_for_password).transpose()?.map(Password::from),
             },
         };
-        let login = password.map(|password| Login::new(user.unwrap_or(USER_DEFAULT), password));
+        let login = password.map(|it| it.login(user.unwrap_or(USER_DEFAULT), servers, tls));
         Ok(self.login.get_or_init(|| login).clone())
     }
 
     /// Passes the TLS settings and credentials to a child process in `KVORUM_*` variables.
-    pub(super) fn hand_on(&self, command: &mut Command) {
-        let Options { tls, login, .. } = self.options().unwrap_or_default();
+    pub(super) fn hand_on(&self, servers: &[String], command: &mut Command) {
+        let Options { tls, login, .. } = self.options(servers).unwrap_or_default();
         command.env("KVORUM_TLS", if tls.is_some() { "true" } else { "false" });
         let Tls { authority, identity, server_name } = tls.unwrap_or_default();
         let (certificate, key) = identity.map(|it| (it.certificate, it.key)).unzip();
@@ -196,11 +204,6 @@ impl AccessFlags {
 /// password from its environment or else the one that its own clients need.
 pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> {
     let has_own = variable(PASSWORD).or_else(|| variable(CLIENT_PASSWORD_FILE)).is_some();
-    let login = match &config.password_file {
-        _ if has_own => AccessFlags::default().login()?,
-        Some(file) => Some(Login::new(USER_DEFAULT, read_password(file)?)),
-        None => None,
-    };
     let Config { tls_cert_file, tls_key_file, tls_ca_cert_file, .. } = config;
     let identity = tls_cert_file.clone().zip(tls_key_file.clone());
     let tls = identity.map(|(certificate, key)| Tls {
@@ -208,15 +211,20 @@ pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> 
         identity: Some(Identity { certificate, key }),
         server_name: None,
     });
+    let login = match &config.password_file {
+        _ if has_own => AccessFlags::default().login(&config.join, tls.as_ref())?,
+        Some(file) => Some(Password::read(file)?.login(USER_DEFAULT, &config.join, tls.as_ref())),
+        None => None,
+    };
     Ok(Options { tls, login, ..Options::default() })
 }
 
-fn password_from_environment() -> Result<Option<String>, PasswordError> {
+fn password_from_environment() -> Result<Option<Password>, PasswordError> {
     if let Some(password) = variable(PASSWORD) {
-        return Ok(Some(password.to_string_lossy().trim_end_matches(LINE_ENDS).to_owned()));
+        return Ok(Some(password.to_string_lossy().trim_end_matches(LINE_ENDS).to_owned().into()));
     }
     let file = variable(CLIENT_PASSWORD_FILE).or_else(|| variable(PASSWORD_FILE));
-    file.map(|file| read_password(Path::new(&file))).transpose()
+    file.map(|file| Password::read(Path::new(&file))).transpose()
 }
 
 fn variable(name: &str) -> Option<OsString> {
@@ -228,17 +236,49 @@ fn given(word: Option<&OsStr>) -> Option<&OsStr> {
     word.filter(|word| !word.is_empty())
 }
 
+/// A password, and the [other forms](SecretFile::fallback_passwords) that its file allows.
+struct Password {
+    text: String,
+    fallbacks: Vec<String>,
+}
+
+impl From<String> for Password {
+    fn from(text: String) -> Password {
+        Password { text, fallbacks: Vec::new() }
+    }
+}
+
+impl Password {
+    fn read(path: &Path) -> Result<Password, PasswordError> {
+        let file = File::open(path).and_then(SecretFile::read);
+        let file = file.map_err(|error| PasswordError::File(path.to_owned(), error))?;
+        let lines = file.lines().ok_or_else(|| PasswordError::Binary(path.to_owned()))?;
+        let text = lines.into_iter().next().ok_or_else(|| PasswordError::Empty(path.to_owned()))?;
+        if text.len() > PASSWORD_BYTES_MAX {
+            return Err(PasswordError::Long(path.to_owned()));
+        }
+        Ok(Password { text, fallbacks: file.fallback_passwords() })
+    }
+
+    /// Returns the first form that none of the servers rejects. Contacts them only if there are
+    /// several forms.
+    fn login(&self, user: &str, servers: &[String], tls: Option<&Tls>) -> Login {
+        let is_accepted = |password: &&String| {
+            let (tls, login) = (tls.cloned(), Some(Login::new(user, *password)));
+            let options = Options { tls, login, timeout: TRIAL_TIMEOUT, ..Options::default() };
+            let results =
+                ask_all(servers.to_vec(), |it| Client::connect([it], options.clone()).err());
+            !results.iter().flat_map(|(_, error)| error).any(|it| *it.cause() == Cause::Denied)
+        };
+        let mut forms = [&self.text].into_iter().chain(&self.fallbacks);
+        let accepted = if self.fallbacks.is_empty() { None } else { forms.find(is_accepted) };
+        Login::new(user, accepted.unwrap_or(&self.text))
+    }
+}
+
 /// Reads a password from the first line of a file.
 pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
-    let mut text = String::new();
-    let bytes_max = (PASSWORD_BYTES_MAX + LINE_ENDS.len()) as u64;
-    let read = File::open(path).and_then(|file| file.take(bytes_max).read_to_string(&mut text));
-    read.map_err(|error| PasswordError::File(path.to_owned(), error))?;
-    match text.lines().next().map(|line| line.trim_end_matches(LINE_ENDS)) {
-        Some(line) if line.len() > PASSWORD_BYTES_MAX => Err(PasswordError::Long(path.to_owned())),
-        Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(PasswordError::Empty(path.to_owned())),
-    }
+    Ok(Password::read(path)?.text)
 }
 
 /// Prompts for a password without echo. Uses `/dev/tty`, because standard input may be a file.

@@ -3,6 +3,7 @@
 //! An error never quotes the input, which may contain a password.
 
 use kvorum_config::LISTEN_DEFAULT;
+use kvorum_protocol::limits::DATABASES;
 
 const SCHEMES: [(&str, bool); 2] = [("redis://", false), ("rediss://", true)];
 
@@ -15,6 +16,7 @@ pub(super) struct UrlSettings {
     pub has_tls: bool,
     pub user: Option<String>,
     pub password: Option<String>,
+    pub database: u8,
 }
 
 impl std::fmt::Debug for UrlSettings {
@@ -36,7 +38,7 @@ pub(super) fn parse_servers(
             Some((rest, has_tls)) => {
                 let (addresses, parsed) = parse_url(rest, has_tls)?;
                 if *settings.get_or_insert_with(|| parsed.clone()) != parsed {
-                    return Err("all URLs must have the same scheme, user and password");
+                    return Err("all URLs must have the same scheme, user, password and database");
                 }
                 addresses
             }
@@ -89,11 +91,15 @@ fn parse_url(url: &str, has_tls: bool) -> Result<(&str, UrlSettings), &'static s
         return Err("a URL cannot have parameters; use flags instead");
     }
     let (addresses, database) = rest.split_once('/').unwrap_or((rest, ""));
-    if !["", "0"].contains(&database) {
-        return Err("only database 0 is supported; use redis-cli for the other databases");
-    }
+    let database = if database.is_empty() { 0 } else { parse_database(database)? };
     let decode = |text: &str| (!text.is_empty()).then(|| percent_decode(text)).transpose();
-    Ok((addresses, UrlSettings { has_tls, user: decode(user)?, password: decode(password)? }))
+    let (user, password) = (decode(user)?, decode(password)?);
+    Ok((addresses, UrlSettings { has_tls, user, password, database }))
+}
+
+pub(super) fn parse_database(number: &str) -> Result<u8, &'static str> {
+    let database = number.parse().ok().filter(|database| *database < DATABASES);
+    database.ok_or("the database must be a number from 0 to 15")
 }
 
 fn percent_decode(text: &str) -> Result<String, &'static str> {
@@ -180,7 +186,7 @@ mod tests {
             let (user, password) = (user.map(String::from), password.map(String::from));
             assert_eq!(
                 parse_servers(url, None).unwrap().1,
-                UrlSettings { has_tls, user, password }
+                UrlSettings { has_tls, user, password, database: 0 }
             );
         }
     }
@@ -188,7 +194,7 @@ mod tests {
     #[test]
     fn invalid_servers_are_rejected() {
         let invalid = "0 70000 a:99999 a:0 a:b a: a,,b 6379:6379 http://a u:p@a a/b unix://a \
-                       redis://a/1 redis://a?db=0 redis://:%zz@a redis://u:p redis://a,rediss://b";
+                       redis://a/16 redis://a?db=0 redis://:%zz@a redis://u:p redis://a,rediss://b";
         for list in invalid.split(' ').chain([""]) {
             assert!(servers(list, None).is_err(), "{list}");
         }

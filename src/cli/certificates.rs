@@ -170,7 +170,8 @@ fn authority(
         return Ok(authority);
     }
     let read = |path: &Path| {
-        fs::read_to_string(path)
+        fs::read(path)
+            .and_then(|bytes| io::read_to_string(kvorum_encoding::utf8(&bytes[..])?))
             .map_err(|source| CertificatesError::File { path: path.to_owned(), source })
     };
     CertificateAuthority::from_pem(&read(&certificate)?, &read(&key)?)

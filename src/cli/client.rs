@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::Error;
 use crate::list::warn_if_pattern;
 use crate::output::{JsonFlag, Stdout, with_bytes};
-use crate::servers::{ClientError, ClientFlags, invalid};
+use crate::servers::{ClientError, KeyFlags, invalid};
 
 /// The limits on the keys that `delete --prefix` sends in one request.
 const DELETE_BATCH_KEYS: usize = 1000;
@@ -25,7 +25,7 @@ const DELETE_BATCH_BYTES: usize = 256 << 10;
 #[derive(Debug, clap::Args)]
 pub(super) struct PingFlags {
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ pub(super) struct GetFlags {
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// Print the key's version before the value, for use with `set --if-version`
     #[arg(long)]
     version: bool,
@@ -44,7 +44,7 @@ pub(super) struct GetFlags {
 #[derive(Debug, clap::Args)]
 pub(super) struct SetFlags {
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// Expire the key after this time, such as 500ms, 10s, 5m, 2h or 7d
     #[arg(long, value_name = "TIME", value_parser = time)]
     ttl: Option<Duration>,
@@ -71,7 +71,7 @@ pub(super) struct DeleteFlags {
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// Treat each KEY as a prefix, and delete all keys that start with it, in batches (not atomic)
     ///
     /// An empty prefix is rejected.
@@ -87,7 +87,7 @@ pub(super) struct IncrFlags {
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// The key
     key: OsString,
     /// The increment
@@ -98,7 +98,7 @@ pub(super) struct IncrFlags {
 #[derive(Debug, clap::Args)]
 pub(super) struct ExpireFlags {
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// The key
     key: OsString,
     /// The TTL: seconds, a duration such as 500ms, 5m, 2h or 7d, or `never` to remove it
@@ -118,7 +118,7 @@ pub(super) struct TtlFlags {
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// The key
     key: OsString,
 }
@@ -186,7 +186,8 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
     }
     if flags.if_locked {
         let command = Command::set_with(key, value, options);
-        let answers = connected.calls().transaction(&[lock_of_command()?], &[command]);
+        let answers =
+            connected.calls().transaction(&[lock_of_command(flags.client.database)?], &[command]);
         let answers = answers.map_err(ClientError::Call)?.ok_or(Error::Locked(None))?;
         if let Some(Value::Error(message)) = answers.first() {
             return Err(ClientError::Call(kvorum_client::Error::failed(message)).into());
@@ -205,7 +206,10 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
 }
 
 /// Returns a check that the enclosing `kvorum lock` still holds its lock.
-fn lock_of_command() -> Result<Check, ClientError> {
+fn lock_of_command(database: u8) -> Result<Check, ClientError> {
+    if let Some(other) = env::var(LOCK_DATABASE).ok().filter(|it| *it != database.to_string()) {
+        return Err(ClientError::LockElsewhere(other));
+    }
     let token = env::var(LOCK_TOKEN).ok().and_then(|token| token.parse().ok());
     match (env::var_os(LOCK_NAME), token) {
         (Some(name), Some(token)) => Ok(Check::created_by(name.as_bytes(), LogIndex(token))),
@@ -253,8 +257,13 @@ pub(super) fn delete(flags: &DeleteFlags) -> Result<(), Error> {
     let keys: Vec<&[u8]> = flags.keys.iter().map(|key| key.as_bytes()).collect();
     // An unset shell variable must not delete everything.
     if flags.prefix && keys.iter().any(|prefix| prefix.is_empty()) {
-        let reason = "the prefix is empty; to delete all keys, run `kvorum cli FLUSHDB`";
-        return Err(Error::Usage(invalid("--prefix", reason)));
+        let flag = match flags.client.database {
+            0 => String::new(),
+            database => format!("-n {database} "),
+        };
+        let reason =
+            format!("the prefix is empty; to delete all keys, run `kvorum cli {flag}FLUSHDB`");
+        return Err(Error::Usage(invalid("--prefix", &reason)));
     }
     let connected = flags.client.connect()?;
     let count = match keys[..] {
@@ -320,6 +329,7 @@ fn delete_batch(client: &Client, keys: &[Vec<u8>]) -> Result<u64, kvorum_client:
 
 /// The environment variables that name the command's lock.
 pub(super) const LOCK_NAME: &str = "KVORUM_LOCK_NAME";
+pub(super) const LOCK_DATABASE: &str = "KVORUM_LOCK_DATABASE";
 pub(super) const LOCK_TOKEN: &str = "KVORUM_LOCK_TOKEN";
 
 #[cfg(test)]

@@ -166,9 +166,9 @@ enum Command {
     ///
     /// Waits for the lock, runs the command in its own process group, and holds the lock until the
     /// command and all its children have exited. A daemon that calls setsid is neither awaited nor
-    /// signalled. The command receives KVORUM_LOCK_NAME, and the fencing token in
-    /// KVORUM_LOCK_TOKEN. It can use the terminal, but a job suspended with Ctrl-Z does not renew
-    /// its lock.
+    /// signalled. The command receives KVORUM_LOCK_NAME, KVORUM_LOCK_DATABASE, and the fencing
+    /// token in KVORUM_LOCK_TOKEN. It can use the terminal, but a job suspended with Ctrl-Z does
+    /// not renew its lock.
     ///
     /// The exit code is the command's, or 128 plus the signal that killed it, but never 0 after a
     /// lost lock. It is 1, with LOCKED and the holder on standard error, if the lock was not free
@@ -265,15 +265,16 @@ enum Command {
     ///
     /// On a terminal, lines are parsed as in redis-cli, with history and completion; HELP lists the
     /// commands. Piped lines use the text protocol, in which a value is the rest of the line,
-    /// unless --redis is given. Each gets one reply line, and the exit code is 1 if a request
-    /// fails.
+    /// unless --redis is given. Each line that is not blank gets one reply line, and the exit code
+    /// is 1 if a request fails. A last line without a newline runs if the input is a file, but not
+    /// from a pipe, whose writer may have crashed.
     ///
     /// The prompt follows the leader for writes, and fails over to another server. A write whose
     /// connection was lost is not retried, and the reply reports its outcome as unknown. In a
     /// sharded store, it follows MOVED, and commands on all keys, such as SCAN, fail.
     ///
     /// It accepts the Redis commands on keys, INFO, PUBLISH, ACL, and the commands of the text
-    /// protocol, whose reply format it uses. Use redis-cli for MULTI, SELECT, SUBSCRIBE and CONFIG.
+    /// protocol, whose reply format it uses. Use redis-cli for MULTI, SUBSCRIBE and CONFIG.
     /// Ctrl-C interrupts a blocking command.
     #[command(after_long_help = examples(&["cli HSET user:1 name Ada"]))]
     Cli(prompt::PromptFlags),
@@ -441,6 +442,7 @@ fn run(cli: Cli) -> Result<(), Error> {
 
 fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result<(), Error> {
     (args.servers, access.url) = servers::resolve(&args.servers, None).map_err(Error::Usage)?;
+    servers::refuse_database(&access.url).map_err(Error::Usage)?;
     if args.servers.iter().any(|server| server.contains('/')) {
         let reason = "the benchmark connects only over TCP; use HOST:PORT, or redis-benchmark -s";
         return Err(Error::Usage(servers::invalid("--servers", reason)));
@@ -454,7 +456,7 @@ fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result
         }
         args.beside = beside;
     }
-    args.access = access.options().map_err(ClientError::from)?;
+    args.access = access.options(&args.servers).map_err(ClientError::from)?;
     if command.is_empty() {
         return Ok(bench::run(&args)?);
     }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::output::{JsonFlag, Listing, warn, with_bytes};
-use crate::servers::{ClientError, ClientFlags};
+use crate::servers::{ClientError, KeyFlags};
 
 /// How many keys `--values` checks for other types, so that it does not read a prefix twice.
 const CHECKED_KEYS_MAX: usize = 1000;
@@ -33,7 +33,7 @@ pub(super) struct ListFlags {
     #[arg(default_value = "", hide_default_value = true)]
     prefix: OsString,
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -44,7 +44,7 @@ pub(super) struct KeysFlags {
     #[arg(default_value = "*")]
     pattern: OsString,
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
 }
 
 pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {

@@ -19,8 +19,8 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::Error;
-use crate::client::{LOCK_NAME, LOCK_TOKEN, time};
-use crate::servers::{ClientError, ClientFlags};
+use crate::client::{LOCK_DATABASE, LOCK_NAME, LOCK_TOKEN, time};
+use crate::servers::{ClientError, KeyFlags};
 use crate::supervisor::{self, GraceFlag, Order, Report, Supervisor};
 
 /// The offset that a shell adds to a signal's number to form the exit code.
@@ -40,7 +40,7 @@ const UPDATES_PER_TTL: u32 = 50;
 #[derive(Debug, clap::Args)]
 pub(super) struct LockFlags {
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// The lock expires if it is not renewed for this long
     ///
     /// If renewals fail, the command gets SIGTERM when 20% of the TTL is left, and SIGKILL at 5%.
@@ -79,7 +79,10 @@ pub(super) fn run(flags: &LockFlags) -> Result<(), Error> {
         options = options.wait(wait);
     }
     let failed = |source| Error::Start { program: flags.command[0].clone(), source };
-    let supervisor = Supervisor::start(&flags.grace, |_| {}).map_err(failed)?;
+    let supervisor = Supervisor::start(&flags.grace, |command| {
+        command.env(LOCK_DATABASE, flags.client.database.to_string());
+    });
+    let supervisor = supervisor.map_err(failed)?;
     let waiting = Arc::new(Mutex::new(Some(client.clone())));
     let terminations = handle_signals(&supervisor, Arc::clone(&waiting)).map_err(failed)?;
     let name = flags.name.as_bytes();

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Deref;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -14,16 +15,18 @@ use kvorum_machine::polling::{PAUSE, ask_all, pause};
 use kvorum_machine::replies::{describe_error, describe_with_remedy};
 
 use crate::access::{AccessFlags, PasswordError};
-use crate::address::{UrlSettings, parse_servers};
+use crate::address::{UrlSettings, parse_database, parse_servers};
 use crate::server_error::ServerError;
 
 /// The same as `--servers`.
 const SERVERS: &str = "KVORUM_SERVERS";
+/// The same as `--database`.
+const DATABASE: &str = "KVORUM_DATABASE";
 
 #[derive(Debug, clap::Args)]
 struct RawClientFlags {
     /// Comma-separated servers; one reachable server is enough. Each is HOST:PORT, HOST, PORT,
-    /// redis[s]://[USER:PASSWORD@]HOST[:PORT], or /PATH or ./PATH of a Unix domain socket
+    /// redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or /PATH or ./PATH of a Unix domain socket
     ///
     /// The credentials and TLS of a URL apply to all servers. Percent-encode special characters,
     /// such as % as %25. Other local users can see a password in an argument.
@@ -53,6 +56,8 @@ pub(super) struct ClientFlags {
     servers: Vec<String>,
     pub timeout_ms: u64,
     access: AccessFlags,
+    /// Always 0, except in [`KeyFlags`].
+    pub database: u8,
 }
 
 impl clap::Args for ClientFlags {
@@ -66,8 +71,8 @@ impl clap::Args for ClientFlags {
     }
 }
 
-impl FromArgMatches for ClientFlags {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
+impl ClientFlags {
+    fn parse(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
         let RawClientFlags { mut servers, port, timeout_ms, mut access } =
             RawClientFlags::from_arg_matches(matches)?;
         let has_flag = matches.value_source("servers") == Some(ValueSource::CommandLine);
@@ -75,11 +80,74 @@ impl FromArgMatches for ClientFlags {
             servers = vec![port.to_string()];
         }
         (servers, access.url) = resolve(&servers, port)?;
-        Ok(ClientFlags { servers, timeout_ms, access })
+        Ok(ClientFlags { servers, timeout_ms, database: access.url.database, access })
+    }
+}
+
+impl FromArgMatches for ClientFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
+        let flags = ClientFlags::parse(matches)?;
+        refuse_database(&flags.access.url).map(|()| flags)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         ClientFlags::from_arg_matches(matches).map(|flags| *self = flags)
+    }
+}
+
+/// Fails if a URL names a database, which would suggest that a command such as `import` uses it.
+pub(super) fn refuse_database(url: &UrlSettings) -> Result<(), clap::Error> {
+    match url.database {
+        0 => Ok(()),
+        _ => Err(invalid("URL", "this command cannot select a database; remove the URL's path")),
+    }
+}
+
+#[derive(Debug, clap::Args)]
+struct RawDatabaseFlag {
+    /// Database, from 0 to 15 [env: KVORUM_DATABASE] [default: the path of the URL, or 0]
+    #[arg(short = 'n', long, value_name = "N", value_parser = parse_database)]
+    database: Option<u8>,
+}
+
+/// The connection flags of a command that works in one database.
+#[derive(Debug)]
+pub(super) struct KeyFlags(ClientFlags);
+
+impl Deref for KeyFlags {
+    type Target = ClientFlags;
+
+    fn deref(&self) -> &ClientFlags {
+        &self.0
+    }
+}
+
+impl clap::Args for KeyFlags {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        ClientFlags::augment_args(RawDatabaseFlag::augment_args(command))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        KeyFlags::augment_args(command)
+    }
+}
+
+impl FromArgMatches for KeyFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<KeyFlags, clap::Error> {
+        let flags = ClientFlags::parse(matches)?;
+        let variable = std::env::var(DATABASE).ok().filter(|it| !it.is_empty());
+        let database = match (RawDatabaseFlag::from_arg_matches(matches)?.database, variable) {
+            (Some(database), _) => database,
+            (None, Some(number)) if flags.database == 0 => {
+                parse_database(&number).map_err(|reason| invalid(DATABASE, reason))?
+            }
+            (None, _) => flags.database,
+        };
+        Ok(KeyFlags(ClientFlags { database, ..flags }))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        KeyFlags::from_arg_matches(matches).map(|flags| *self = flags)
     }
 }
 
@@ -110,6 +178,8 @@ pub(super) enum ClientError {
     Input(io::Error),
     /// The command does not run under `kvorum lock`.
     NoLock,
+    /// The lock of the enclosing `kvorum lock` is in this other database.
+    LockElsewhere(String),
     /// The command acts on one group, but the servers belong to several.
     SeveralGroups,
     /// There is no password.
@@ -127,8 +197,10 @@ impl ClientError {
 
     /// Whether the request is invalid, according to the client or a server.
     pub(super) fn is_wrong_usage(&self) -> bool {
-        matches!(self, ClientError::NoLock | ClientError::Password(_))
-            || matches!(self, ClientError::Call(error) if error.kind() == ErrorKind::WrongUsage
+        matches!(
+            self,
+            ClientError::NoLock | ClientError::LockElsewhere(_) | ClientError::Password(_)
+        ) || matches!(self, ClientError::Call(error) if error.kind() == ErrorKind::WrongUsage
             && *error.cause() != Cause::CommandFailed
             && (error.server().is_none() || *error.cause() == Cause::BadRequest))
     }
@@ -154,6 +226,9 @@ impl fmt::Display for ClientError {
             ClientError::Call(error) => f.write_str(&describe_error(error)),
             ClientError::Input(error) => write!(f, "cannot read standard input: {error}"),
             ClientError::NoLock => f.write_str("--if-locked works only inside `kvorum lock`"),
+            ClientError::LockElsewhere(database) => {
+                write!(f, "--if-locked needs the database of the lock; add --database {database}")
+            }
             ClientError::SeveralGroups => f.write_str(
                 "--servers names several groups of a sharded store, but this command acts on one; \
                  name the servers of one group only",
@@ -190,7 +265,8 @@ impl ClientFlags {
     pub(super) fn client(&self) -> Result<Client, ClientError> {
         let seeds = self.seeds()?;
         let client = client_at(&seeds.servers, &seeds.options);
-        Ok(client.or_else(|error| client_at(&seeds.first_group(error)?, &seeds.options))?)
+        let client = client.or_else(|error| client_at(&seeds.first_group(error)?, &seeds.options));
+        Ok(client?.in_database(self.database))
     }
 
     /// Like `client`, but fails if the servers belong to several groups.
@@ -232,7 +308,7 @@ impl ClientFlags {
     /// Converts the flags to client library options.
     pub(super) fn options(&self) -> Result<Options, ClientError> {
         let timeout = Duration::from_millis(self.timeout_ms);
-        Ok(Options { timeout, ..self.access.options()? })
+        Ok(Options { timeout, ..self.access.options(&self.servers)? })
     }
 
     /// Connects to one server, without checking which cluster it belongs to.
@@ -244,7 +320,11 @@ impl ClientFlags {
     /// Passes the servers, TLS settings and credentials to a child process in `KVORUM_*` variables.
     pub(super) fn hand_on(&self, command: &mut Command) {
         command.env(SERVERS, self.servers().join(","));
-        self.access.hand_on(command);
+        match self.database {
+            0 => command.env_remove(DATABASE),
+            database => command.env(DATABASE, database.to_string()),
+        };
+        self.access.hand_on(&self.servers, command);
     }
 
     /// Requests the STATUS lines of all servers in parallel.

@@ -10,7 +10,7 @@ use kvorum_config::{closest_name, setting_of_redis};
 use crate::Cli;
 use crate::output::JsonFlag;
 use crate::prompt::is_redis_command;
-use crate::servers::ClientFlags;
+use crate::servers::KeyFlags;
 
 /// The output of `kvorum --help`. It fits a terminal of 80 by 24.
 const OVERVIEW: &str = "\
@@ -44,7 +44,8 @@ pub(super) const CONVENTIONS: &str = "\
     value_base64.\n\n\
     The exit code is 0 after success, 1 after a failure, and 2 if the command line, the \
     configuration or the request is invalid. Standard error gives the cause.\n\n\
-    The commands from `get` to `lock` use database 0, and cover all groups of a sharded store. \
+    The commands from `get` to `lock` use the database of --database, and cover all groups of a \
+    sharded store. \
     `member`, `transfer`, `snapshot` and `top` act on the one group that --servers names. Only \
     `status` accepts servers of unrelated clusters.";
 
@@ -72,7 +73,7 @@ fn move_connection_flags(
     root: &Command,
     words: Vec<OsString>,
 ) -> Result<(Vec<OsString>, &Command), clap::Error> {
-    let connection = ClientFlags::augment_args(JsonFlag::augment_args(Command::new("connection")));
+    let connection = KeyFlags::augment_args(JsonFlag::augment_args(Command::new("connection")));
     let (mut command, mut at) = (root, 1);
     let (mut path, mut moved, mut flags) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(word) = words.get(at).filter(|_| command.has_subcommands()) {

@@ -17,7 +17,7 @@ use signal_hook::low_level::emulate_default_handler;
 use crate::Error;
 use crate::list::warn_if_pattern;
 use crate::output::{Listing, warn, with_bytes};
-use crate::servers::{ClientError, ClientFlags};
+use crate::servers::{ClientError, KeyFlags};
 use crate::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
 
 /// A longer value does not fit into a command's environment, and is passed only on standard input.
@@ -26,7 +26,7 @@ const VARIABLE_BYTES_MAX: usize = 100_000;
 #[derive(Debug, clap::Args)]
 pub(super) struct WatchFlags {
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
     /// Start with the changes after this version; 0 starts with all existing keys
     ///
     /// In a sharded store, the watch starts with RESET and all existing keys instead, because a

@@ -1,6 +1,7 @@
 //! The `Client` handle.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -81,6 +82,14 @@ impl Client {
     #[doc(hidden)]
     pub fn one_at_a_time(self) -> Client {
         self.cluster.session.narrow(1);
+        self
+    }
+
+    /// Selects the database of all calls, watches and locks. Must be called before the first of
+    /// them. Pipelines, `get_many` and `set_many` support only database 0.
+    #[doc(hidden)]
+    pub fn in_database(self, database: u8) -> Client {
+        self.cluster.database.store(database, Ordering::Relaxed);
         self
     }
 

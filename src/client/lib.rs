@@ -133,6 +133,8 @@ mod cluster;
 mod collections;
 mod commands;
 mod connection;
+#[doc(hidden)]
+pub mod database;
 mod endpoint;
 mod error;
 mod failure;

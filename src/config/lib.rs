@@ -14,6 +14,7 @@ mod machine;
 mod raw;
 pub mod redis_conf;
 mod relaxed;
+mod secret_file;
 mod settings;
 mod suggest;
 mod supervised;
@@ -34,6 +35,7 @@ pub use kvorum_storage::Fsync;
 pub use machine::MachineSettings;
 pub use raw::{REBUILD_VARIABLE, RawConfig};
 pub use relaxed::Relaxed;
+pub use secret_file::SecretFile;
 #[doc(hidden)]
 pub use settings::READ_LEASE_MAX;
 pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};

@@ -18,13 +18,15 @@ const VARIABLE_PREFIX: &str = "KVORUM_";
 pub const REBUILD_VARIABLE: &str = "KVORUM_REBUILD_ORDER";
 
 /// Variables with the prefix that are not settings of `serve`: the second names the file, the next
-/// two are there under `kvorum lock`, and the client commands read the others.
-const OTHER_VARIABLES: [&str; 9] = [
+/// three are there under `kvorum lock`, and the client commands read the others.
+const OTHER_VARIABLES: [&str; 11] = [
     REBUILD_VARIABLE,
     "KVORUM_CONFIG",
+    "KVORUM_LOCK_DATABASE",
     "KVORUM_LOCK_NAME",
     "KVORUM_LOCK_TOKEN",
     "KVORUM_SERVERS",
+    "KVORUM_DATABASE",
     "KVORUM_USER",
     "KVORUM_PASSWORD",
     "KVORUM_CLIENT_PASSWORD_FILE",

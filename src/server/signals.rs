@@ -49,8 +49,8 @@ pub enum Control {
     Stop,
     /// The cluster secret for new peer connections.
     UseSecret(Secret),
-    /// The new password of the `default` user.
-    UsePassword(Vec<u8>),
+    /// The accepted forms of the new password of the `default` user.
+    UsePassword(Vec<Vec<u8>>),
     /// The new password of the machines.
     UseMachinePassword(String),
     /// The certificates and CAs for new TLS connections.

@@ -109,7 +109,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Fault> {
     match text.len() as u64 {
         0 => Err(Fault::Empty),
         FILE_BYTES_MAX.. => Err(Fault::Long),
-        _ => Ok(text),
+        // The text around the PEM sections may have any encoding.
+        _ => Ok(kvorum_encoding::text(&text).map_or(text, String::into_bytes)),
     }
 }
 

@@ -5,6 +5,7 @@ mod access;
 mod addresses;
 mod bench;
 mod cli;
+mod databases;
 mod demo;
 mod habits;
 mod library;
@@ -13,6 +14,7 @@ mod lock;
 mod login;
 mod pipeline;
 mod prompt;
+mod text_files;
 mod watch;
 
 use kvorum_test_support as support;

@@ -110,7 +110,7 @@ fn every_command_that_reads_or_changes_data_works_at_the_prompt() {
         b"SETEX \"my key\" 100 two words\nGET 'my key'\nINCR n 5\nVERSION nobody\nCAS n 0 x\n\
                   APPEND log 'a b'\nappend log c\nSTRLEN log\nGETRANGE log 0 1\nMGET log n nobody\n\
                   GETDEL log\nGETDEL log\nLEASE INFO 99\nOBJECT ENCODING n\n\
-                  MSET a 1 b 2\nINCRBY a x\nAPPEND 'a\nSELECT 3\n";
+                  MSET a 1 b 2\nINCRBY a x\nAPPEND 'a\nMULTI\n";
     let output = script(server.address(), lines);
     let stdout = String::from_utf8_lossy(&output.stdout);
     let replies: Vec<&str> = stdout.lines().collect();
@@ -138,7 +138,7 @@ fn every_command_that_reads_or_changes_data_works_at_the_prompt() {
     for (error, start) in errors.iter().zip([
         "ERROR BAD_REQUEST value is not an integer",
         "ERROR BAD_REQUEST unbalanced quotes",
-        "ERROR UNKNOWN_COMMAND 'SELECT'",
+        "ERROR UNKNOWN_COMMAND 'MULTI'",
     ]) {
         assert!(error.starts_with(start), "{error}");
     }
@@ -156,7 +156,9 @@ fn a_typed_line_is_parsed_as_by_redis_cli() {
         ("SET lock \"me\" NX", "OK"),
         ("SET lock you NX", "NOT_SET"),
         ("SET lock two words", "ERROR BAD_REQUEST syntax error"),
-        ("SELECT 1", "ERROR UNKNOWN_COMMAND 'SELECT'"),
+        ("MULTI", "ERROR UNKNOWN_COMMAND 'MULTI'"),
+        ("SELECT 1", "[1]"),
+        ("SELECT 0", "OK"),
         ("info", "\nredis_version:"),
         ("help set", "KEEPTTL"),
         ("help transfer", "transfer leadership"),
@@ -205,7 +207,7 @@ fn the_arguments_are_one_command() {
 #[test]
 fn a_script_with_a_request_that_failed_exits_with_1() {
     let server = Server::start(&[]);
-    let output = script(server.address(), b"NONSENSE\nSET k\nQUORUM w=2\n\nPING\n");
+    let output = script(server.address(), b"NONSENSE\nSET k\nQUORUM w=2\n\nGET\nPING\n");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let stdout = String::from_utf8_lossy(&output.stdout);
     let codes = ["UNKNOWN_COMMAND", "BAD_REQUEST", "BAD_REQUEST", "BAD_REQUEST"];

@@ -78,7 +78,7 @@ fn the_largest_elements_are_forwarded_and_survive_snapshots_and_backups() {
     write_largest(cluster.address(through), &value);
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("backup");
-    succeeds(kvorum().args(["backup", "--server", cluster.address(through)]).arg(&backup));
+    succeeds(kvorum().args(["backup", "--servers", cluster.address(through)]).arg(&backup));
     cluster.start_node(absent);
     cluster.wait_until_applied(&[through, absent]);
     assert_has_largest(cluster.address(absent), &value);
@@ -110,8 +110,8 @@ fn the_largest_elements_move_to_another_group_and_through_an_exported_file() {
 
     let (directory, copy) = (tempfile::tempdir().unwrap(), Server::start(&[]));
     let file = directory.path().join("dump.rdb");
-    succeeds(kvorum().args(["export", "--server", owner]).arg(&file));
-    succeeds(kvorum().args(["import", "--server", copy.address()]).arg(&file));
+    succeeds(kvorum().args(["export", "--format", "rdb", "--servers", owner]).arg(&file));
+    succeeds(kvorum().args(["import", "--servers", copy.address()]).arg(&file));
     assert_has_largest(copy.address(), &value);
 }
 

@@ -85,6 +85,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     ]),
     entry("client", -2, Read, false, 2, &[]).with(&[
         entry("caching", 3, Read, false, 2, &[]),
+        entry("capa", -3, Read, false, 11, &[]),
         entry("getname", 2, Read, false, 2, &[]),
         entry("getredir", 2, Read, false, 2, &[]),
         entry("help", 2, Read, false, 2, &[]),
@@ -141,6 +142,12 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("help", 2, Read, false, 2, &[]),
         entry("info", -2, Read, false, 2, &[]),
         entry("list", -2, Read, false, 2, &[]),
+    ]),
+    entry("commandlog", -2, Read, false, 11, &[]).with(&[
+        entry("get", 4, Read, false, 11, &[]),
+        entry("help", 2, Read, false, 11, &[]),
+        entry("len", 3, Read, false, 11, &[]),
+        entry("reset", 3, Read, false, 11, &[]),
     ]),
     entry("config", -2, Read, false, 2, &[]).with(&[
         entry("get", -3, Read, false, 2, &[]),
@@ -453,6 +460,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("help", 2, Read, false, 2, &[]),
         entry("kill", 2, Read, false, 2, &[]),
         entry("load", 3, Write, true, 2, &[]),
+        entry("show", 3, Read, false, 11, &[]),
     ]),
     entry("sdiff", -2, Read, false, 5, &[keys(1, -1, 1)]),
     entry("sdiffcard", -3, Read, false, 11, &[]),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kvorum_client::database;
 use kvorum_client::greeting::Home;
 use kvorum_client::route::{
     End, EndReason, Heard, Kind, NodeIndex, ReadFrom, RetryState, Router, Step, Verdict,
@@ -44,6 +45,8 @@ pub(super) struct Link {
     /// The identity of the first cluster that replied.
     home: Home,
     options: Options,
+    /// The database of all requests.
+    pub(super) database: u8,
     /// The links to the other groups of a sharded store.
     others: Vec<Link>,
     /// The server that has answered last: the next request goes there.
@@ -91,7 +94,8 @@ impl Link {
     /// # Errors
     /// The password is missing, a TLS file is unusable, or the servers belong to several clusters.
     pub(super) fn new(flags: &ClientFlags) -> Result<Link, ClientError> {
-        Ok(Link::to(&flags.servers_of_group()?, flags.options()?)?)
+        let link = Link::to(&flags.servers_of_group()?, flags.options()?)?;
+        Ok(Link { database: flags.database, ..link })
     }
 
     fn to(servers: &[String], options: Options) -> Result<Link, client::Error> {
@@ -100,6 +104,7 @@ impl Link {
             router: Router::new(servers.iter().map(String::as_str), rand::random()),
             home: Home::new(&options)?,
             options,
+            database: 0,
             others: Vec::new(),
             at: None,
             server: client::Link::default(),
@@ -137,6 +142,18 @@ impl Link {
             let [user, password] = [user, password.0].map(String::from_utf8_lossy);
             return self.authenticate(Login::new(user, password));
         }
+        if self.database == 0 {
+            return self.ask_owner(request);
+        }
+        let reply = self.ask_owner(&database::moved(request, self.database, &mut Vec::new()))?;
+        database::converted(request, reply).map_err(|message| Failure {
+            code: ErrorCode::BadRequest.word(),
+            words: message.strip_prefix("ERR ").unwrap_or(&message).to_owned(),
+        })
+    }
+
+    /// Sends a request to the group that owns its keys.
+    fn ask_owner(&mut self, request: &Request<'_>) -> Result<Reply, Failure> {
         let mut result = self.ask_group(request);
         let mut first_slot = None;
         for _ in 0..REDIRECTS_MAX {

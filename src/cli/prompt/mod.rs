@@ -16,17 +16,19 @@ mod table;
 mod words;
 
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write};
+use std::io::{self, BufRead, IsTerminal as _, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 
 use kvorum_client::{Reply, Value};
 use kvorum_protocol::text::{self, Call, Escaped, Line, LineError, Shape};
 use kvorum_protocol::{Command, Limits, Op, Request, Response};
+use rustix::fs::{FileType, fstat};
 use rustyline::error::ReadlineError;
 use serde_json::json;
 
+use crate::address::parse_database;
 use crate::output::{Stdout, counted, note};
-use crate::servers::{ClientError, ClientFlags};
+use crate::servers::{ClientError, KeyFlags};
 use crate::{Error, output};
 use editor::{Entered, LineEditor};
 use link::Link;
@@ -52,7 +54,7 @@ pub(super) struct PromptFlags {
     #[arg(allow_negative_numbers = true)]
     command: Vec<OsString>,
     #[command(flatten)]
-    client: ClientFlags,
+    client: KeyFlags,
 }
 
 pub(super) fn run(flags: &PromptFlags) -> Result<(), Error> {
@@ -122,7 +124,11 @@ impl Prompt {
             println!("{}", style.dim("HELP lists the commands, TAB completes them, Ctrl-D exits"));
         }
         loop {
-            let prompt = format!("{}> ", self.link.address().unwrap_or("not connected"));
+            let address = self.link.address().unwrap_or("not connected");
+            let prompt = match self.link.database {
+                0 => format!("{address}> "),
+                database => format!("{address}[{database}]> "),
+            };
             let line = match editor.read(&prompt, self.link.voters()).map_err(terminal)? {
                 Entered::Line(line) => line,
                 Entered::Nothing => continue,
@@ -151,7 +157,13 @@ impl Prompt {
         if let Err(failure) = self.link.ask(&Request::Ping) {
             return Err(Error::NotConnected(failure.to_string()));
         }
-        let (mut input, mut out) = (io::stdin().lock(), io::stdout().lock());
+        let (stdin, mut out) = (io::stdin().lock(), io::stdout().lock());
+        let is_file = fstat(&stdin).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
+        // Detecting the encoding would delay a short first line that is typed.
+        let mut input: Box<dyn BufRead> = match stdin.is_terminal() {
+            true => Box::new(stdin),
+            false => kvorum_encoding::utf8(stdin).map_err(ClientError::Input)?,
+        };
         let mut raw = Vec::new();
         for number in 1.. {
             raw.clear();
@@ -159,10 +171,15 @@ impl Prompt {
             if limited.read_until(b'\n', &mut raw).map_err(ClientError::Input)? == 0 {
                 break;
             }
+            // Many editors omit the last newline. A line that is too long still fails.
+            if is_file && !raw.ends_with(b"\n") {
+                raw.push(b'\n');
+            }
             let (output, is_last) = match text::parse(&raw, 0, &Limits::MAX) {
+                Ok(_) if raw.trim_ascii().is_empty() => continue,
                 Ok(Some(_)) if has_redis_syntax => (self.execute_redis_line(&raw), false),
-                Ok(Some((line, _))) => (self.execute_text_line(number, &raw, line), false),
-                // The producer may have died in the middle of the value.
+                Ok(Some(_)) => (self.execute_text_line(number, raw.trim_ascii_start()), false),
+                // The producer of a pipe may have died in the middle of the value.
                 Ok(None) => (self.reject("the last line has no newline, so it was not sent"), true),
                 Err(error) => (self.reject(&error.to_string()), true),
             };
@@ -209,23 +226,24 @@ impl Prompt {
         }
     }
 
-    /// Executes the line `raw` in the syntax of the text protocol, which parses it as `line`.
-    fn execute_text_line(
-        &mut self,
-        number: u64,
-        raw: &[u8],
-        line: Result<Line<'_>, LineError<'_>>,
-    ) -> Output {
+    /// Executes a line in the syntax of the text protocol. `raw` includes the line end.
+    fn execute_text_line(&mut self, number: u64, raw: &[u8]) -> Output {
         let quoted = Quoted::read(raw);
-        let line = match &quoted {
-            Some(Ok(quoted)) => quoted.line(),
-            Some(Err(error)) => Err(*error),
-            None => line,
+        let line = match (&quoted, text::parse(raw, 0, &Limits::MAX)) {
+            (Some(Ok(quoted)), _) => quoted.line(),
+            (Some(Err(error)), _) => Err(*error),
+            (None, Ok(Some((line, _)))) => line,
+            (None, _) => return self.reject("the line is not a command; HELP lists the commands"),
         };
+        let trimmed = raw.trim_ascii_end();
         match line {
+            // Trailing blanks count only as part of a value.
+            Err(LineError::Usage(_)) if raw.len() > trimmed.len() + 1 => {
+                return self.execute_text_line(number, &[trimmed, b"\n"].concat());
+            }
             Ok(Line::Request(Request::Write(Command { op: Op::Set { value, .. }, .. }))) => {
                 // A quoted value is unambiguous, and ends in its quote in the raw line.
-                let is_unquoted = raw.trim_ascii_end().ends_with(value.trim_ascii_end());
+                let is_unquoted = trimmed.ends_with(value.trim_ascii_end());
                 if let Some(option) = redis::trailing_set_option(value).filter(|_| is_unquoted) {
                     self.notify(&format!(
                         "kvorum: warning: line {number}: {option} is stored as part of the value; \
@@ -233,7 +251,9 @@ impl Prompt {
                     ));
                 }
             }
-            Err(LineError::UnknownVerb(name)) if table::is_data_command(name) => {
+            Err(LineError::UnknownVerb(name))
+                if table::is_data_command(name) || is(name, "SELECT") =>
+            {
                 let Some(words) = quotes::piped_words(raw) else {
                     return self.reject(quotes::UNBALANCED);
                 };
@@ -263,11 +283,13 @@ impl Prompt {
     }
 
     fn execute_redis(&mut self, words: &[&[u8]]) -> Output {
+        if is(words[0], "SELECT") {
+            return self.select(&words[1..]);
+        }
         let value = match self.call(words) {
             Ok(value) => value,
             Err(line) => return self.reply(line),
         };
-        let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         let returns_old_value = || words.iter().skip(3).any(|option| is(option, "GET"));
         match value {
             value if self.prints_json && !matches!(value, Value::Error(_)) => {
@@ -282,6 +304,18 @@ impl Prompt {
                 table::show(&value, &mut reply);
                 self.reply(reply)
             }
+        }
+    }
+
+    /// Executes `SELECT`. Each request names its database, so the server keeps no state for it.
+    fn select(&mut self, arguments: &[&[u8]]) -> Output {
+        let &[number] = arguments else { return self.reject("usage: SELECT database") };
+        match parse_database(&String::from_utf8_lossy(number)) {
+            Ok(database) => {
+                self.link.database = database;
+                self.reply("OK\n")
+            }
+            Err(reason) => self.reject(reason),
         }
     }
 
@@ -340,6 +374,10 @@ impl Prompt {
         let json = line.strip_prefix("ERROR ").map_or(json!(line), |it| json!({ "error": it }));
         Output::Text(format!("{json}\n"))
     }
+}
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
 }
 
 /// How many bytes of an unknown command's name an error shows.

@@ -12,16 +12,17 @@ use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
 use kvorum_client::Value;
 
-/// The commands without keys that the binary protocol also executes.
-const SERVER_COMMANDS: [&str; 6] = ["command", "echo", "hotkeys", "info", "ping", "publish"];
+/// The commands without keys that the binary protocol, or the prompt itself, also executes.
+const SERVER_COMMANDS: [&str; 7] =
+    ["command", "echo", "hotkeys", "info", "ping", "publish", "select"];
 
 /// Whether this command reads or writes keys.
 pub(super) fn is_data_command(name: &[u8]) -> bool {
     data_commands().any(|(command, _)| name.eq_ignore_ascii_case(command.as_bytes()))
 }
 
-/// Whether the prompt can send this command. `SELECT` and `MULTI`, for example, need the state of a
-/// RESP connection.
+/// Whether the prompt can send this command. `MULTI`, for example, needs the state of a RESP
+/// connection.
 pub(crate) fn is_supported(name: &[u8]) -> bool {
     is_data_command(name)
         || SERVER_COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
@@ -167,7 +168,7 @@ mod tests {
 
     #[test]
     fn commands_with_connection_state_are_not_supported() {
-        for name in ["", "nonsense", "select", "MULTI", "subscribe", "gets"] {
+        for name in ["", "nonsense", "MULTI", "subscribe", "gets"] {
             assert!(!is_supported(name.as_bytes()), "{name}");
         }
         assert!(is_supported(b"append") && is_supported(b"INFO"));

@@ -15,7 +15,7 @@ const fn verb(name: &'static str, arguments: &'static str, meaning: &'static str
     Verb { name, arguments, meaning }
 }
 
-const VERBS: [Verb; 23] = [
+const VERBS: [Verb; 24] = [
     verb("GET", "key", "get the value of a key"),
     verb("SET", "key value [NX|XX] [EX seconds]", "set the value of a key"),
     verb("DELETE", "key", "delete a key"),
@@ -27,6 +27,7 @@ const VERBS: [Verb; 23] = [
     verb("VERSION", "key", "get the version of a key; 0 if absent"),
     verb("CAS", "key version value", "set a value if the version matches"),
     verb("LIST", "prefix [limit=N] [after=key]", "list the keys with a prefix, in order"),
+    verb("SELECT", "database", "use another database, from 0 to 15"),
     verb("WHO_IS_LEADER", "", "get the address of the leader"),
     verb("QUORUM", "w=<n|majority|all> r=<n|majority>", "set the write or read quorum"),
     verb("TRANSFER", "[id]", "transfer leadership"),

@@ -2,7 +2,7 @@
 
 mod store;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::shards::parse_moved;
 use kvorum_protocol::{ErrorCode, LogIndex, MembersLine, Request};
 
+use super::database;
 use super::error::{Cause, Error};
 use super::failure::Failure;
 use super::greeting::Home;
@@ -43,6 +44,8 @@ pub(super) struct Cluster {
     pub(super) store: OnceLock<Store>,
     /// The number of this group in a store's view; 0 outside of one.
     pub(super) number: u32,
+    /// The database of all requests.
+    pub(super) database: AtomicU8,
     /// The highest version in a reply to a routed call.
     reached: AtomicU64,
     state: Mutex<State>,
@@ -104,6 +107,7 @@ impl Cluster {
             routes: true,
             store: OnceLock::new(),
             number: 0,
+            database: AtomicU8::new(0),
             reached: AtomicU64::new(0),
             state: Mutex::new(State { router, pools: Vec::new() }),
         }
@@ -113,7 +117,11 @@ impl Cluster {
     pub(super) fn pinned(&self, number: u32, router: Router, home: Home) -> Cluster {
         let group = Cluster::with_home(router, home, self.options.clone());
         group.session.narrow(self.session.window());
-        Cluster { routes: false, number, ..group }
+        Cluster { routes: false, number, database: self.database().into(), ..group }
+    }
+
+    pub(super) fn database(&self) -> u8 {
+        self.database.load(Ordering::Relaxed)
     }
 
     /// Returns a log index that this group is known to have reached.
@@ -135,7 +143,25 @@ impl Cluster {
     ///
     /// # Errors
     /// The request failed permanently or timed out.
+    #[inline]
     pub(super) fn run(
+        &self,
+        retry: &mut RetryState,
+        head: RequestHead,
+        request: &Request<'_>,
+        now: Instant,
+    ) -> Result<Outcome, Error> {
+        let number @ 1.. = self.database() else { return self.send(retry, head, request, now) };
+        match self.send(retry, head, &database::moved(request, number, &mut Vec::new()), now)? {
+            Outcome::Reply(reply) => match database::converted(request, reply) {
+                Ok(reply) => Ok(Outcome::Reply(reply)),
+                Err(message) => Err(Error::failed(&message)),
+            },
+            Outcome::NewSession => Ok(Outcome::NewSession),
+        }
+    }
+
+    fn send(
         &self,
         retry: &mut RetryState,
         mut head: RequestHead,

@@ -161,19 +161,21 @@ enum Order {
 /// The keys that a watch reports.
 #[derive(Debug)]
 struct WatchedKeys {
+    database: u8,
     prefix: Vec<u8>,
     is_whole_key: bool,
     with_collections: bool,
 }
 
 impl WatchedKeys {
-    fn strings(prefix: &[u8]) -> WatchedKeys {
-        WatchedKeys { prefix: prefix.to_vec(), is_whole_key: false, with_collections: false }
+    fn strings(client: &Client, prefix: &[u8]) -> WatchedKeys {
+        let (database, prefix) = (client.cluster.database(), prefix.to_vec());
+        WatchedKeys { database, prefix, is_whole_key: false, with_collections: false }
     }
 
     fn request(&self, from: Option<LogIndex>) -> kvorum_protocol::Watch<'_> {
         let (prefix, is_whole_key) = (&self.prefix[..], self.is_whole_key);
-        kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from }
+        kvorum_protocol::Watch { database: self.database, prefix, is_whole_key, from }
     }
 }
 
@@ -245,7 +247,7 @@ impl Client {
     /// # Errors
     /// As [`watch`](Client::watch).
     pub fn watch_from(&self, prefix: impl AsRef<[u8]>, from: WatchFrom) -> Result<Watch, Error> {
-        Watch::begin(self, WatchedKeys::strings(prefix.as_ref()), from)
+        Watch::begin(self, WatchedKeys::strings(self, prefix.as_ref()), from)
     }
 
     /// Like `watch_from`, for keys of all types. A collection is reported without its elements, as
@@ -258,7 +260,8 @@ impl Client {
         prefix: impl AsRef<[u8]>,
         from: WatchFrom,
     ) -> Result<Watch, Error> {
-        let keys = WatchedKeys { with_collections: true, ..WatchedKeys::strings(prefix.as_ref()) };
+        let keys =
+            WatchedKeys { with_collections: true, ..WatchedKeys::strings(self, prefix.as_ref()) };
         Watch::begin(self, keys, from)
     }
 
@@ -267,7 +270,7 @@ impl Client {
     /// # Errors
     /// As [`watch`](Client::watch).
     pub fn watch_key(&self, key: impl AsRef<[u8]>, from: WatchFrom) -> Result<Watch, Error> {
-        let keys = WatchedKeys { is_whole_key: true, ..WatchedKeys::strings(key.as_ref()) };
+        let keys = WatchedKeys { is_whole_key: true, ..WatchedKeys::strings(self, key.as_ref()) };
         Watch::begin(self, keys, from)
     }
 }

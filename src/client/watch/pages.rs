@@ -72,7 +72,7 @@ impl Pages {
         target: &WatchedKeys,
         events: &mut VecDeque<WatchEvent>,
     ) -> Result<Page, Error> {
-        let WatchedKeys { ref prefix, is_whole_key, with_collections } = *target;
+        let WatchedKeys { ref prefix, is_whole_key, with_collections, .. } = *target;
         let (wanted, after) = self.rest.last().expect("the listing is not done").clone();
         let mut words = list::Page::command(prefix, after.as_deref(), true);
         if is_whole_key {

@@ -2,12 +2,11 @@
 
 mod dialect;
 mod documents;
-mod encoding;
 mod pair;
 mod part;
 
 pub use dialect::{Dialect, consul_value};
 pub use documents::{Stop, read_documents};
-pub use encoding::utf8;
+pub use kvorum_encoding::utf8;
 pub use pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
 pub use part::{DeferredMetadata, Part};

@@ -223,8 +223,8 @@ pub struct Users {
     awaited: LogIndex,
     /// `--require-login`.
     requires_login: bool,
-    /// The hash of the password in `--password-file`.
-    password: Option<Box<str>>,
+    /// The hashes of the accepted forms of the password in `--password-file`.
+    passwords: Vec<String>,
     /// Recent denials, for `ACL LOG`.
     pub denials: Denials,
     /// The copy for the console, if it is enabled.
@@ -245,17 +245,17 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// Creates a table without users until the state is [loaded](Users::reload). `password` is the
-    /// SHA-256 of this node's password for `default`, and `awaited` is the user change that must be
+    /// Creates a table without users until the state is [loaded](Users::reload). `passwords` are the
+    /// hashes of this node's password for `default`, and `awaited` is the user change that must be
     /// [decided](kvorum_core::Recovery::open_change_of_users) first.
-    pub fn new(requires_login: bool, password: Option<String>, awaited: LogIndex) -> Users {
+    pub fn new(requires_login: bool, passwords: Vec<String>, awaited: LogIndex) -> Users {
         Users {
             accounts: HashMap::new(),
             seen: None,
             generation: 0,
             awaited,
             requires_login,
-            password: password.map(String::into),
+            passwords,
             denials: Denials::default(),
             published: None,
             logins: Logins::default(),
@@ -317,8 +317,8 @@ impl Users {
     }
 
     /// Replaces this node's password for `default`.
-    pub fn set_password(&mut self, sha256: String) {
-        self.password = Some(sha256.into());
+    pub fn set_password(&mut self, forms: &[Vec<u8>]) {
+        self.passwords = forms.iter().map(|form| sha256(form)).collect();
         // Force a reload: anonymous clients may now have to authenticate.
         self.seen = None;
     }
@@ -326,7 +326,7 @@ impl Users {
     /// Returns the password with which `kvorum shard add` logs in as a group at an empty node that
     /// has the same password file. The administrator may not know that password.
     pub fn join_token(&self) -> Option<String> {
-        Some(derived_password(self.password.as_ref()?.as_bytes(), "join"))
+        Some(derived_password(self.passwords.first()?.as_bytes(), "join"))
     }
 
     fn account(&self, name: &[u8]) -> Option<&Rc<Account>> {
@@ -358,7 +358,7 @@ impl Users {
         let is_default = &*account.name == DEFAULT;
         account.user.needs_no_password()
             && !self.requires_login
-            && !(is_default && self.password.is_some())
+            && (!is_default || self.passwords.is_empty())
     }
 
     /// Whether clients are served without authentication.
@@ -372,7 +372,7 @@ impl Users {
             let is_default = &*account.name == DEFAULT;
             self.is_open(account)
                 || account.user.passwords().len() > 0
-                || is_default && self.password.is_some()
+                || is_default && !self.passwords.is_empty()
         };
         self.accounts.values().any(|account| account.user.is_on() && can_authenticate(account))
     }
@@ -467,8 +467,8 @@ impl Users {
         if self.is_open(account) {
             return None;
         }
-        let own = self.password.iter().filter(|_| &*account.name == DEFAULT).cloned();
-        Some(account.user.passwords().map(Into::into).chain(own).collect())
+        let own = self.passwords.iter().filter(|_| &*account.name == DEFAULT);
+        Some(account.user.passwords().chain(own.map(String::as_str)).map(Into::into).collect())
     }
 
     /// Returns a keyed hash of `words`.

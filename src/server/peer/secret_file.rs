@@ -2,16 +2,15 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
+use kvorum_config::SecretFile;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::peer::{SECRET_BYTES_MIN, Secret};
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
-
-/// A larger file is probably the wrong one.
-const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Why a secret cannot be loaded. Displays as one line.
 #[derive(Debug)]
@@ -27,8 +26,7 @@ enum Fault {
     Read(io::Error),
     /// The permissions.
     Exposed(u32),
-    /// Longer than this many bytes.
-    Long(u64),
+    Long,
     Short,
     Empty,
 }
@@ -43,7 +41,9 @@ impl fmt::Display for SecretError {
                 "{path}: the {what} is readable or writable by all users (mode {mode:03o}); run \
                  chmod 600 on the file, or mount it read-only as Kubernetes does with secrets"
             ),
-            Fault::Long(max) => write!(f, "{path}: the {what} is longer than {max} bytes"),
+            Fault::Long => {
+                write!(f, "{path}: the {what} is longer than {PASSWORD_BYTES_MAX} bytes")
+            }
             Fault::Empty => write!(
                 f,
                 "{path}: the file contains no {what}; generate one with `head -c 18 /dev/urandom \
@@ -74,39 +74,54 @@ pub fn read_secret(path: &Path) -> Result<Secret, SecretError> {
 /// # Errors
 /// As `read_secret`.
 pub fn read_secret_bytes(path: &Path, what: &'static str) -> Result<Vec<u8>, SecretError> {
-    let secret = read(path).and_then(|bytes| match bytes.len() {
-        ..SECRET_BYTES_MIN => Err(Fault::Short),
-        _ => Ok(bytes),
-    });
-    secret.map_err(|fault| SecretError { path: path.to_owned(), what, fault })
+    /// A machine reads its secret again and again.
+    static WARNING: Once = Once::new();
+    let error = |fault| SecretError { path: path.to_owned(), what, fault };
+    let file = read(path).map_err(error)?;
+    if file.bytes().len() < SECRET_BYTES_MIN {
+        return Err(error(Fault::Short));
+    }
+    if file.has_hidden_bytes() {
+        WARNING.call_once(|| {
+            log::warn!(
+                "{}: the {what} includes a byte order mark, UTF-16 or Windows line ends, so it \
+                 differs from the same text without them; give every node an exact copy of the file",
+                path.display()
+            );
+        });
+    }
+    Ok(file.bytes().to_vec())
 }
 
-/// Reads a password, without surrounding whitespace.
+/// Reads a password, and returns its [accepted forms](SecretFile::accepted_passwords).
 ///
 /// # Errors
 /// The file is unreadable, accessible to all users, or empty.
-pub fn read_password(path: &Path) -> Result<Vec<u8>, SecretError> {
-    let password = read(path).and_then(|bytes| match bytes.len() {
-        0 => Err(Fault::Empty),
-        1..=PASSWORD_BYTES_MAX => Ok(bytes),
-        _ => Err(Fault::Long(PASSWORD_BYTES_MAX as u64)),
-    });
-    password.map_err(|fault| SecretError { path: path.to_owned(), what: "password", fault })
+pub fn read_password(path: &Path) -> Result<Vec<Vec<u8>>, SecretError> {
+    let error = |fault| SecretError { path: path.to_owned(), what: "password", fault };
+    let file = read(path).map_err(error)?;
+    let passwords = file.accepted_passwords();
+    if passwords.last().ok_or_else(|| error(Fault::Empty))?.len() > PASSWORD_BYTES_MAX {
+        return Err(error(Fault::Long));
+    }
+    if passwords.len() == 1 && file.lines().is_some_and(|lines| lines.len() > 1) {
+        log::warn!(
+            "{}: the password consists of all lines of the file; to use one line, put it first \
+             and start the others with #",
+            path.display()
+        );
+    }
+    Ok(passwords)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Fault> {
+fn read(path: &Path) -> Result<SecretFile, Fault> {
     let file = File::open(path).map_err(Fault::Read)?;
     let mode = file.metadata().map_err(Fault::Read)?.mode() & 0o777;
     let mount = fstatvfs(&file).map_err(|error| Fault::Read(error.into()))?;
     if is_exposed(mode, mount.f_flag.contains(StatVfsMountFlags::RDONLY)) {
         return Err(Fault::Exposed(mode));
     }
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(Fault::Read)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(Fault::Long(FILE_BYTES_MAX));
-    }
-    Ok(bytes.trim_ascii().to_vec())
+    SecretFile::read(file).map_err(Fault::Read)
 }
 
 /// Whether other users can read or replace the secret. A world-readable file is accepted on a
@@ -153,7 +168,7 @@ mod tests {
         write(" \n", 0o600);
         assert!(read_password(&path).unwrap_err().to_string().contains("contains no password"));
         write("two words\n", 0o600);
-        assert_eq!(read_password(&path).unwrap(), b"two words");
+        assert_eq!(read_password(&path).unwrap(), [b"two words"]);
         write("   too short          \n\n", 0o600);
         assert!(read_secret(&path).unwrap_err().to_string().contains("at least 16 bytes"));
     }

@@ -31,7 +31,7 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 
 use crate::admin::StatusResponder;
-use crate::auth::{Access, sha256};
+use crate::auth::Access;
 use crate::request::ServerContext;
 use crate::signals::{Control, ControlReceiver};
 use crate::stats::latencies::Group;
@@ -342,7 +342,7 @@ impl Reactor {
                 (Control::UseSecret(_), None) => {}
                 (Control::UsePassword(password), _) => {
                     log::info!("reloaded the password of the `default` user; new logins need it");
-                    server.users.set_password(sha256(&password));
+                    server.users.set_password(&password);
                 }
                 (Control::UseMachinePassword(password), _) => {
                     let former = server.shards.logins.machine_password.replace(password);

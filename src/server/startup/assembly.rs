@@ -105,7 +105,7 @@ impl Prepared {
             values.audit.get_or_init(|| file.clone());
         }
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
-        let users = Users::new(config.require_login, credentials.password, awaited);
+        let users = Users::new(config.require_login, credentials.passwords, awaited);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = settings.redis;
@@ -193,7 +193,7 @@ fn configure(node: &mut Node, settings: &Settings, credentials: &Credentials) {
         node.state().history.reduce();
     }
     node.machine_mut().set_notices(settings.base.notices);
-    node.machine_mut().set_local_password(credentials.password.is_some());
+    node.machine_mut().set_local_password(!credentials.passwords.is_empty());
     node.machine_mut().time_writes(clock::monotonic);
 }
 
@@ -316,8 +316,8 @@ pub struct Credentials {
     pub cluster_secret: Option<Secret>,
     /// The password with which machines authenticate.
     pub machine_password: Option<String>,
-    /// The hash of the `default` user's password.
-    pub password: Option<String>,
+    /// The hashes of the accepted forms of the `default` user's password.
+    pub passwords: Vec<String>,
     /// The TLS files, to be watched for changes.
     pub certificates: Option<Certificates>,
     /// The current TLS configurations.
@@ -339,7 +339,8 @@ impl Credentials {
         let tls = certificates.as_mut().map(Certificates::load).transpose();
         let tls = tls.map_err(ServeError::Tls)?.unwrap_or_default();
         let password = config.password_file.as_deref().map(read_password).transpose();
-        let password = password.map_err(ServeError::Secret)?.map(|password| sha256(&password));
-        Ok(Credentials { cluster_secret, machine_password, password, certificates, tls })
+        let forms = password.map_err(ServeError::Secret)?.unwrap_or_default();
+        let passwords = forms.iter().map(|form| sha256(form)).collect();
+        Ok(Credentials { cluster_secret, machine_password, passwords, certificates, tls })
     }
 }

@@ -94,10 +94,9 @@ fn health_checks_for_redis_are_answered_and_leave_no_line_in_the_log() {
 
 #[test]
 fn inline_clients_authenticate_and_get_the_replies_of_redis() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("password");
+    let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "a-long-password\n").unwrap();
-    let server = Server::start(&["--password-file", file.to_str().unwrap()]);
+    let server = Server::start(&["--password-file", file.path().to_str().unwrap()]);
     let both = "AUTH default a-long-password\r\n";
     let pipeline = format!("{both}SET k v\r\nEXISTS k\r\n");
     // Each request waits for its reply.

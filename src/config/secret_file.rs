@@ -1,0 +1,125 @@
+//! The contents of a password or secret file, as the server and the client commands read them.
+//!
+//! The password is the first line, in whichever form an editor has saved it. Releases up to 0.1.4
+//! took the whole file on the server, and the unchanged first line in the client commands.
+//! Applications, stored users and older nodes may have those passwords, so they remain valid.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+
+/// A larger file is probably the wrong one.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// The contents of a password or secret file.
+pub struct SecretFile(Vec<u8>);
+
+impl SecretFile {
+    /// Reads a file to its end.
+    ///
+    /// # Errors
+    /// The file is unreadable or too large.
+    pub fn read(file: File) -> io::Result<SecretFile> {
+        let mut bytes = Vec::new();
+        if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+            let message = format!("the file is longer than {FILE_BYTES_MAX} bytes");
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+        }
+        Ok(SecretFile(bytes))
+    }
+
+    /// Returns the bytes without surrounding whitespace. A shared secret is never decoded, because
+    /// all releases must derive the same key from a file.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        self.0.trim_ascii()
+    }
+
+    /// Whether [`bytes`](SecretFile::bytes) include more than an editor shows: a byte order mark,
+    /// UTF-16, or carriage returns between lines.
+    #[must_use]
+    pub fn has_hidden_bytes(&self) -> bool {
+        kvorum_encoding::text(&self.0)
+            .is_some_and(|text| text.trim_ascii().replace('\r', "").as_bytes() != self.bytes())
+    }
+
+    /// Returns the lines that are not blank, without surrounding whitespace; `None` for a binary
+    /// file.
+    #[must_use]
+    pub fn lines(&self) -> Option<Vec<String>> {
+        let text = kvorum_encoding::text(&self.0)?;
+        let lines = text.lines().map(str::trim_ascii).filter(|line| !line.is_empty());
+        Some(lines.map(str::to_owned).collect())
+    }
+
+    /// Returns the passwords that a server accepts: all bytes, and the first line if only comments
+    /// follow it. The first line of a longer password is too easy to guess.
+    #[must_use]
+    pub fn accepted_passwords(&self) -> Vec<Vec<u8>> {
+        let mut passwords = vec![self.bytes().to_vec()];
+        match self.lines().as_deref() {
+            Some([]) => passwords.clear(),
+            Some([first]) => passwords.push(first.clone().into_bytes()),
+            Some([first, rest @ ..]) if !is_comment(first) && rest.iter().all(is_comment) => {
+                passwords.push(first.clone().into_bytes());
+            }
+            _ => {}
+        }
+        passwords.dedup();
+        passwords
+    }
+
+    /// Returns the passwords that a client tries if a server rejects the first of
+    /// [`lines`](SecretFile::lines).
+    #[must_use]
+    pub fn fallback_passwords(&self) -> Vec<String> {
+        let Ok(text) = str::from_utf8(&self.0) else { return Vec::new() };
+        let line = text.lines().next().unwrap_or_default().trim_end_matches('\r');
+        let first = self.lines().unwrap_or_default().into_iter().next();
+        let mut passwords = vec![line.to_owned(), text.trim_ascii().to_owned()];
+        passwords.retain(|password| !password.is_empty() && Some(password) != first.as_ref());
+        passwords.dedup();
+        passwords
+    }
+}
+
+fn is_comment(line: impl AsRef<str>) -> bool {
+    line.as_ref().starts_with('#')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(bytes: impl Into<Vec<u8>>) -> SecretFile {
+        SecretFile(bytes.into())
+    }
+
+    #[test]
+    fn a_password_of_one_line_has_no_other_form() {
+        for password in ["two words", "#hash"] {
+            for end in ["", "\n", "\r\n", "\n\n"] {
+                let file = file(format!("{password}{end}"));
+                assert_eq!(file.accepted_passwords(), [password.as_bytes()]);
+                assert!(file.fallback_passwords().is_empty() && !file.has_hidden_bytes());
+            }
+        }
+    }
+
+    #[test]
+    fn a_part_of_a_longer_password_is_not_accepted() {
+        for bytes in [&b"first\nsecond"[..], b"# comment\nsecret", b"# a\n# b", b"a\n#\xff"] {
+            assert_eq!(file(bytes).accepted_passwords(), [bytes]);
+        }
+        assert!(file("\u{feff} \r\n").accepted_passwords().is_empty());
+    }
+
+    #[test]
+    fn a_secret_keeps_the_bytes_that_an_editor_hides() {
+        for bytes in [&b"\xef\xbb\xbfkey"[..], b"\xff\xfek\0\r\0\n\0", b"one\r\ntwo"] {
+            assert!(file(bytes).has_hidden_bytes() && file(bytes).bytes() == bytes);
+        }
+        for bytes in [&b" one\ntwo \r\n"[..], b"\x80\r\n\x81"] {
+            assert!(!file(bytes).has_hidden_bytes());
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Password files and lists of commands, in the forms that editors save.
+
+use std::fs::{self, File};
+
+use crate::support::process::{Run as _, output_of};
+use crate::support::resp::Resp;
+use crate::support::server::{Server, kvorum};
+
+/// Returns the ways to save these lines.
+fn variants(lines: &[&str]) -> Vec<Vec<u8>> {
+    let windows = format!("\u{feff}{}\r\n", lines.join("\r\n"));
+    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let spaced = format!("\n{} \t\n\n", lines.join(" \n\n"));
+    vec![lines.join("\n").into(), windows.into(), utf16, spaced.into()]
+}
+
+fn private_file(bytes: &[u8]) -> tempfile::NamedTempFile {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, bytes).unwrap();
+    file
+}
+
+#[test]
+fn the_server_the_command_and_an_application_agree_on_a_password() {
+    for bytes in [variants(&["secret"]), variants(&["secret", "# changed in March"])].concat() {
+        let file = private_file(&bytes);
+        let flag = ["--password-file", file.path().to_str().unwrap()];
+        let server = Server::start(&flag);
+        assert_eq!(output_of(kvorum().args(["ping", "-u", server.address()]).args(flag)), "PONG");
+        let reply = Resp::connect(server.address()).ask(&["AUTH", "secret"]);
+        assert_eq!(reply, ["+OK "], "{}", bytes.escape_ascii());
+    }
+}
+
+#[test]
+fn a_password_that_an_earlier_release_took_from_a_file_stays_valid() {
+    let file = private_file("\u{feff}secret \n".as_bytes());
+    let flag = ["--password-file", file.path().to_str().unwrap()];
+    let server = Server::start(&flag);
+    let mut application = Resp::connect(server.address());
+    assert_eq!(application.ask(&["AUTH", "\u{feff}secret"]), ["+OK "]);
+    application.ask(&["ACL", "SETUSER", "old", "on", ">\u{feff}secret ", "+@all"]);
+    let ping = ["ping", "-u", server.address(), "--user", "old"];
+    assert_eq!(output_of(kvorum().args(ping).args(flag)), "PONG");
+}
+
+#[test]
+fn a_file_of_commands_runs_in_every_form() {
+    let server = Server::start(&[]);
+    for bytes in variants(&["DEL n", "INCR n", "INCR n 4", "GET n"]) {
+        for flags in [&[][..], &["--redis"]] {
+            let file = private_file(&bytes);
+            let mut command = kvorum();
+            command.args(["cli", "-u", server.address()]).args(flags);
+            let output = command.stdin(File::open(&file).unwrap()).run();
+            let replies = String::from_utf8_lossy(&output.stdout);
+            assert!(output.status.success(), "{}: {output:?}", bytes.escape_ascii());
+            assert!(replies.ends_with("\nVALUE 1\nVALUE 5\nVALUE 5\n"), "{replies}");
+        }
+    }
+}
