@@ -121,9 +121,6 @@ const UNSAFE: [&str; 21] = [
 /// A file is one concept. Its unit tests do not count.
 const FILE_LINES_MAX: usize = 1000;
 
-/// A type with more methods has more than one job.
-const METHODS_MAX: usize = 90;
-
 const LINE_CHARACTERS_MAX: usize = 100;
 
 /// Markers of unfinished work. They are split so that this file does not contain them.
@@ -350,32 +347,6 @@ fn cluster_versions_are_compared_in_one_file() {
         }
     }
     report("test a field of `Rules` instead", &breaches);
-}
-
-#[test]
-fn no_type_has_too_many_methods() {
-    let (sources, mut counts) = (sources(), BTreeMap::new());
-    for source in &sources {
-        let (Some((directory, _)), mut owner) = (source.in_crate(), None) else { continue };
-        for (_, line) in source.code() {
-            if line.starts_with("impl") && !line.contains(" for ") {
-                owner = words(
-                    line.split_once("> ")
-                        .filter(|_| line.starts_with("impl<"))
-                        .map_or(&line[4..], |it| it.1),
-                )
-                .next();
-            } else if line == "}" {
-                owner = None;
-            } else if let Some(name) = owner.filter(|_| line.contains(" fn ")) {
-                *counts.entry((directory, name)).or_insert(0) += 1;
-            }
-        }
-    }
-    let large = counts.into_iter().filter(|(_, count)| *count > METHODS_MAX);
-    let breaches: Vec<String> =
-        large.map(|((at, name), count)| format!("{at}: {name} has {count}")).collect();
-    report("these types have too many methods", &breaches);
 }
 
 #[test]

@@ -240,11 +240,13 @@ fn given(word: Option<&OsStr>) -> Option<&OsStr> {
 struct Password {
     text: String,
     fallbacks: Vec<String>,
+    /// The number of lines in its file, without the comments after the first.
+    lines: usize,
 }
 
 impl From<String> for Password {
     fn from(text: String) -> Password {
-        Password { text, fallbacks: Vec::new() }
+        Password { text, fallbacks: Vec::new(), lines: 1 }
     }
 }
 
@@ -253,11 +255,12 @@ impl Password {
         let file = File::open(path).and_then(SecretFile::read);
         let file = file.map_err(|error| PasswordError::File(path.to_owned(), error))?;
         let lines = file.lines().ok_or_else(|| PasswordError::Binary(path.to_owned()))?;
-        let text = lines.into_iter().next().ok_or_else(|| PasswordError::Empty(path.to_owned()))?;
+        let text = lines.first().cloned().ok_or_else(|| PasswordError::Empty(path.to_owned()))?;
         if text.len() > PASSWORD_BYTES_MAX {
             return Err(PasswordError::Long(path.to_owned()));
         }
-        Ok(Password { text, fallbacks: file.fallback_passwords() })
+        let lines = 1 + lines[1..].iter().filter(|line| !line.starts_with('#')).count();
+        Ok(Password { text, fallbacks: file.fallback_passwords(), lines })
     }
 
     /// Returns the first form that none of the servers rejects. Contacts them only if there are
@@ -278,7 +281,13 @@ impl Password {
 
 /// Reads a password from the first line of a file.
 pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
-    Ok(Password::read(path)?.text)
+    let Password { text, lines, .. } = Password::read(path)?;
+    if lines > 1 {
+        let path = path.display();
+        let _ =
+            writeln!(io::stderr(), "kvorum: warning: {path}: only the first line is the password");
+    }
+    Ok(text)
 }
 
 /// Prompts for a password without echo. Uses `/dev/tty`, because standard input may be a file.

@@ -16,7 +16,7 @@ pub(super) struct UrlSettings {
     pub has_tls: bool,
     pub user: Option<String>,
     pub password: Option<String>,
-    pub database: u8,
+    pub database: Option<u8>,
 }
 
 impl std::fmt::Debug for UrlSettings {
@@ -32,12 +32,14 @@ pub(super) fn parse_servers(
     list: &str,
     port: Option<u16>,
 ) -> Result<(Vec<String>, UrlSettings), &'static str> {
-    let (mut servers, mut settings) = (Vec::new(), None);
+    let (mut servers, mut settings) = (Vec::new(), None::<UrlSettings>);
     for group in split_before_urls(list) {
         let addresses = match scheme(group) {
             Some((rest, has_tls)) => {
                 let (addresses, parsed) = parse_url(rest, has_tls)?;
-                if *settings.get_or_insert_with(|| parsed.clone()) != parsed {
+                let first = settings.get_or_insert_with(|| parsed.clone());
+                let is_same = first.database.unwrap_or(0) == parsed.database.unwrap_or(0);
+                if !is_same || *first != (UrlSettings { database: first.database, ..parsed }) {
                     return Err("all URLs must have the same scheme, user, password and database");
                 }
                 addresses
@@ -91,7 +93,7 @@ fn parse_url(url: &str, has_tls: bool) -> Result<(&str, UrlSettings), &'static s
         return Err("a URL cannot have parameters; use flags instead");
     }
     let (addresses, database) = rest.split_once('/').unwrap_or((rest, ""));
-    let database = if database.is_empty() { 0 } else { parse_database(database)? };
+    let database = (!database.is_empty()).then(|| parse_database(database)).transpose()?;
     let decode = |text: &str| (!text.is_empty()).then(|| percent_decode(text)).transpose();
     let (user, password) = (decode(user)?, decode(password)?);
     Ok((addresses, UrlSettings { has_tls, user, password, database }))
@@ -186,7 +188,7 @@ mod tests {
             let (user, password) = (user.map(String::from), password.map(String::from));
             assert_eq!(
                 parse_servers(url, None).unwrap().1,
-                UrlSettings { has_tls, user, password, database: 0 }
+                UrlSettings { has_tls, user, password, database: None }
             );
         }
     }

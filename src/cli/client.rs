@@ -7,7 +7,7 @@ use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-use kvorum_client::{Check, Client, Command, SetOptions, SetOutcome, Ttl, Value};
+use kvorum_client::{Check, Client, Command, SetOptions, SetOutcome, Ttl, Value, Versioned};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::shards::{hash_slot, parse_moved};
@@ -152,8 +152,19 @@ pub(super) fn ping(flags: &PingFlags) -> Result<(), Error> {
 }
 
 pub(super) fn get(flags: &GetFlags) -> Result<(), Error> {
-    let found = flags.client.connect()?.calls().get(flags.key.as_bytes());
-    let found = found.map_err(ClientError::Call)?.ok_or(Error::NotFound)?;
+    let (connected, key) = (flags.client.connect()?, flags.key.as_bytes());
+    // Outside database 0, the version needs the permission for a second command.
+    let found = if flags.client.database == 0 || flags.version || flags.json.is_set {
+        connected.calls().get(key)
+    } else {
+        let unversioned = |value: &[u8]| Versioned { version: LogIndex(0), value: value.to_vec() };
+        connected.calls().command(&[b"GET", key]).map(|reply| reply.as_bytes().map(unversioned))
+    };
+    let found = found.map_err(|error| match error.is_wrong_type() {
+        true => ClientError::NotString(error),
+        false => ClientError::Call(error),
+    });
+    let found = found?.ok_or(Error::NotFound)?;
     if flags.json.is_set {
         let fields = [("key", flags.key.as_bytes()), ("value", &found.value)];
         let object = with_bytes(json!({ "version": found.version.0 }), &fields);

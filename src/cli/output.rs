@@ -166,6 +166,7 @@ impl Progress {
     fn print(&self, suffix: &str) {
         let (what, unit, (done, of)) = (self.what, self.unit, self.last);
         let of = of.map_or_else(String::new, |of| format!(" of {of}"));
+        let unit = if (done, &*of, unit) == (1, "", "keys") { "key" } else { unit };
         note(format_args!("{what}: {done}{of} {unit}{suffix}"));
     }
 }

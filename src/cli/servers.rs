@@ -26,7 +26,7 @@ const DATABASE: &str = "KVORUM_DATABASE";
 #[derive(Debug, clap::Args)]
 struct RawClientFlags {
     /// Comma-separated servers; one reachable server is enough. Each is HOST:PORT, HOST, PORT,
-    /// redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or /PATH or ./PATH of a Unix domain socket
+    /// redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB], or /PATH or ./PATH of a Unix domain socket
     ///
     /// The credentials and TLS of a URL apply to all servers. Percent-encode special characters,
     /// such as % as %25. Other local users can see a password in an argument.
@@ -80,7 +80,7 @@ impl ClientFlags {
             servers = vec![port.to_string()];
         }
         (servers, access.url) = resolve(&servers, port)?;
-        Ok(ClientFlags { servers, timeout_ms, database: access.url.database, access })
+        Ok(ClientFlags { servers, timeout_ms, database: 0, access })
     }
 }
 
@@ -98,14 +98,14 @@ impl FromArgMatches for ClientFlags {
 /// Fails if a URL names a database, which would suggest that a command such as `import` uses it.
 pub(super) fn refuse_database(url: &UrlSettings) -> Result<(), clap::Error> {
     match url.database {
-        0 => Ok(()),
+        None | Some(0) => Ok(()),
         _ => Err(invalid("URL", "this command cannot select a database; remove the URL's path")),
     }
 }
 
 #[derive(Debug, clap::Args)]
 struct RawDatabaseFlag {
-    /// Database, from 0 to 15 [env: KVORUM_DATABASE] [default: the path of the URL, or 0]
+    /// Database, from 0 to 15 [default: the path of the URL, or else KVORUM_DATABASE, or 0]
     #[arg(short = 'n', long, value_name = "N", value_parser = parse_database)]
     database: Option<u8>,
 }
@@ -136,12 +136,11 @@ impl FromArgMatches for KeyFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<KeyFlags, clap::Error> {
         let flags = ClientFlags::parse(matches)?;
         let variable = std::env::var(DATABASE).ok().filter(|it| !it.is_empty());
-        let database = match (RawDatabaseFlag::from_arg_matches(matches)?.database, variable) {
+        let named = RawDatabaseFlag::from_arg_matches(matches)?.database;
+        let database = match (named.or(flags.access.url.database), variable) {
             (Some(database), _) => database,
-            (None, Some(number)) if flags.database == 0 => {
-                parse_database(&number).map_err(|reason| invalid(DATABASE, reason))?
-            }
-            (None, _) => flags.database,
+            (None, Some(number)) => parse_database(&number).map_err(|it| invalid(DATABASE, it))?,
+            (None, None) => 0,
         };
         Ok(KeyFlags(ClientFlags { database, ..flags }))
     }
@@ -182,6 +181,8 @@ pub(super) enum ClientError {
     LockElsewhere(String),
     /// The command acts on one group, but the servers belong to several.
     SeveralGroups,
+    /// `get` has found another type than a string.
+    NotString(Error),
     /// There is no password.
     Password(PasswordError),
 }
@@ -199,7 +200,10 @@ impl ClientError {
     pub(super) fn is_wrong_usage(&self) -> bool {
         matches!(
             self,
-            ClientError::NoLock | ClientError::LockElsewhere(_) | ClientError::Password(_)
+            ClientError::NoLock
+                | ClientError::LockElsewhere(_)
+                | ClientError::NotString(_)
+                | ClientError::Password(_)
         ) || matches!(self, ClientError::Call(error) if error.kind() == ErrorKind::WrongUsage
             && *error.cause() != Cause::CommandFailed
             && (error.server().is_none() || *error.cause() == Cause::BadRequest))
@@ -223,7 +227,9 @@ impl std::error::Error for ClientError {}
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ClientError::Call(error) => f.write_str(&describe_error(error)),
+            ClientError::Call(error) | ClientError::NotString(error) => {
+                f.write_str(&describe_error(error))
+            }
             ClientError::Input(error) => write!(f, "cannot read standard input: {error}"),
             ClientError::NoLock => f.write_str("--if-locked works only inside `kvorum lock`"),
             ClientError::LockElsewhere(database) => {

@@ -9,7 +9,35 @@ use kvorum_protocol::resp::Shape;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::Tracking;
 use crate::database_limits::{DatabaseLimits, EvictionPolicy};
-use crate::stats::slow_log::LogKind;
+
+/// One of the logs of `COMMANDLOG`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogKind {
+    /// Commands by their execution time, in microseconds.
+    Slow,
+    /// RESP commands by their size, in bytes.
+    LargeRequest,
+    /// RESP commands by the size of their reply, in bytes.
+    LargeReply,
+}
+
+impl LogKind {
+    /// All logs, in the order of their declaration.
+    pub const ALL: [LogKind; 3] = [LogKind::Slow, LogKind::LargeRequest, LogKind::LargeReply];
+
+    /// Returns the names of the settings for its threshold and for its length.
+    pub(crate) fn settings(self) -> [&'static str; 2] {
+        match self {
+            LogKind::Slow => ["slowlog-log-slower-than", "slowlog-max-len"],
+            LogKind::LargeRequest => {
+                ["commandlog-request-larger-than", "commandlog-large-request-max-len"]
+            }
+            LogKind::LargeReply => {
+                ["commandlog-reply-larger-than", "commandlog-large-reply-max-len"]
+            }
+        }
+    }
+}
 
 /// The name of the replicated setting that selects the keyspace events to publish.
 pub const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";

@@ -96,7 +96,8 @@ pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
 pub use dispatch::{describe_node, dispatch, execute, only_reports};
 pub use dry_run::{DryKeyspace, dry_run_class, run_dry, run_dry_transaction};
 pub use effects::{
-    Action, After, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting, Wait,
+    Action, After, LogKind, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect,
+    Setting, Wait,
 };
 pub use glob::matches;
 pub use pipeline::Pipeline;
@@ -117,7 +118,7 @@ pub use stats::facts::{
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::indexes::IndexFacts;
-pub use stats::slow_log::{LogKind, SlowCommand, SlowLog};
+pub use stats::slow_log::{SlowCommand, SlowLog};
 pub use stats::topology::{MemberFacts, Topology};
 pub use table::acl;
 pub use table::plain::PlainCommand;

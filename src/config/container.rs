@@ -26,8 +26,8 @@ const TIERING_BYTES: u64 = 8 * STEP_BYTES as u64;
 /// The allocator wastes about this fraction of the data, on size classes and partly used pages.
 const WASTE_PART: u64 = 10;
 
-/// A stream of writes holds up to this many copies of a value: in the input, the forwarded
-/// message, the batches of the log and its write buffer.
+/// A stream of writes holds up to this many copies of a value: in the input, the batches of the
+/// log, its write buffer and the watch history, and in memory that is freed but not yet returned.
 const VALUE_COPIES: u64 = 8;
 
 /// Huge pages and the allocator's reserves take some 50 MiB, and more after a burst. With less
@@ -81,7 +81,7 @@ impl Config {
         };
         let headroom = self.headroom(footprint);
         if let Some(headroom) = headroom.filter(|_| raw.get("value_bytes_max").is_none()) {
-            let fitting = headroom / VALUE_COPIES / MIB * MIB;
+            let fitting = headroom / self.value_copies() / MIB * MIB;
             lower(&mut self.limits.value_bytes_max, fitting.max(VALUE_BYTES_ORDINARY as u64));
         }
         // The largest value still has to pass in both directions.
@@ -159,12 +159,20 @@ impl Config {
         }
         self.plan_for(footprint).inspect(|(level, plan)| log::log!(*level, "{plan}"));
         let value_bytes = self.limits.value_bytes_max as u64;
-        if self.headroom(footprint).is_some_and(|it| it < VALUE_COPIES * VALUE_BYTES_MAX as u64) {
+        let copies = self.value_copies();
+        if self.headroom(footprint).is_some_and(|it| it < copies * VALUE_BYTES_MAX as u64) {
             log::info!(
-                "--value-bytes-max is {value_bytes} bytes; a write needs up to {VALUE_COPIES} \
+                "--value-bytes-max is {value_bytes} bytes; a write needs up to {copies} \
                  times its size beyond --memory-max, which limits the default in this container"
             );
         }
+    }
+
+    /// A follower also holds a write that it forwards, and receives it again as an entry.
+    fn value_copies(&self) -> u64 {
+        let has_peers =
+            self.members.is_some() || self.peer_listen.is_some() || !self.join.is_empty();
+        VALUE_COPIES << u8::from(has_peers)
     }
 
     fn plan_for(&self, footprint: Footprint) -> Option<(log::Level, String)> {
@@ -344,6 +352,9 @@ mod tests {
         ] {
             assert_eq!(within(limit_mib, &with_data(data)).limits.value_bytes_max, value_mib << 20);
         }
+        let member = vec!["1=127.0.0.1:1/127.0.0.1:2".into(), "2=127.0.0.1:3/127.0.0.1:4".into()];
+        let flags = ServeFlags { id: Some("1".into()), member, ..with_data("512mb") };
+        assert_eq!(within(Some(1024), &flags).limits.value_bytes_max, 32 << 20);
         let flags = ServeFlags { value_bytes_max: Some("64mb".into()), ..ServeFlags::default() };
         assert_eq!(within(Some(256), &flags).limits.value_bytes_max, 64 << 20);
     }

@@ -83,7 +83,7 @@ fn the_defaults_are_as_documented() {
         busy_poll_us: None,
         heartbeat_ms: 50,
         election_timeout_ms: 300,
-        limits: Limits { key_bytes_max: 65_535, value_bytes_max: 8_388_608 },
+        limits: Limits { key_bytes_max: 65_535, value_bytes_max: 67_108_864 },
         connections_max: 10_000,
         client_output_bytes_max: 1 << 30,
         client_input_bytes_max: 2 << 30,

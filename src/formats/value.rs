@@ -6,6 +6,9 @@ use kvorum_commands::rdb::{self, Item, Version};
 
 use super::FileError;
 
+/// The `XADD` of an entry may be this much larger than the largest value.
+const ENTRY_SLACK_BYTES: usize = 1024;
+
 /// A value in the form in which it is best sent to a server.
 pub enum Value<'r> {
     /// A string.
@@ -48,10 +51,12 @@ impl Size {
                 (name + value, name.max(value))
             }
             // Consecutive entries share their names.
-            Item::Entry(_, fields) => (
-                fields.iter().map(|(_, value)| value.len() + 1).sum(),
-                entry_bytes(fields.iter().copied()),
-            ),
+            Item::Entry(_, fields) => {
+                let longest = fields.iter().map(|(name, value)| name.len().max(value.len())).max();
+                let whole = entry_bytes(fields.iter().copied()).saturating_sub(ENTRY_SLACK_BYTES);
+                let bytes = fields.iter().map(|(_, value)| value.len() + 1).sum();
+                (bytes, whole.max(longest.unwrap_or(0)))
+            }
         };
         self.items += 1;
         self.bytes += bytes as u64;

@@ -75,7 +75,13 @@ const PURGE_DELAY_OPTION: libmimalloc_sys::mi_option_t = 15;
 /// How long freed memory is kept after [`save_memory`]: long enough for the next batch to reuse it.
 const SAVING_PURGE_DELAY_MS: std::ffi::c_long = 10;
 
+/// Such a block is purged at once. Its space seldom fits the next one, so the copies of a few large
+/// values would otherwise fill a container.
+const HUGE_BLOCK_BYTES: usize = 16 << 20;
+
 static IS_SAVING: AtomicBool = AtomicBool::new(false);
+
+static IS_PURGE_DUE: AtomicBool = AtomicBool::new(false);
 
 /// One bit per page in which an allocation has started. Pages 1 TiB apart share a bit.
 static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
@@ -121,14 +127,30 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         // SAFETY: the caller upholds the contract.
-        noted(unsafe { MiMalloc.realloc(block, layout, bytes) }, bytes)
+        let moved = unsafe { MiMalloc.realloc(block, layout, bytes) };
+        note_freed(layout.size());
+        noted(moved, bytes)
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller upholds the contract.
-        unsafe { MiMalloc.dealloc(block, layout) }
+        unsafe { MiMalloc.dealloc(block, layout) };
+        note_freed(layout.size());
     }
+}
+
+#[inline]
+fn note_freed(bytes: usize) {
+    if bytes >= HUGE_BLOCK_BYTES {
+        request_purge();
+    }
+}
+
+#[cold]
+fn request_purge() {
+    IS_PURGE_DUE.store(true, Relaxed);
+    TENDER.get().into_iter().for_each(Thread::unpark);
 }
 
 #[inline]
@@ -267,7 +289,7 @@ fn maintain() {
     let (mut collapser, mut step_at) = (Collapser::new(), start);
     loop {
         thread::park_timeout(step_at.saturating_duration_since(Instant::now()));
-        if purges.is_due(Instant::now(), cpu_time) {
+        if IS_PURGE_DUE.swap(false, Relaxed) | purges.is_due(Instant::now(), cpu_time) {
             release_free_memory();
         }
         if Instant::now() >= step_at {

@@ -3,7 +3,9 @@
 
 use std::collections::VecDeque;
 
+use kvorum_collections::ELEMENT_BYTES_MAX;
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::resp::parse_integer;
 
 use crate::outcome::Applied;
@@ -11,8 +13,11 @@ use crate::outcome::Applied;
 /// The longest reply that counts as short.
 const SHORT_BYTES_MAX: usize = 4096;
 
-/// A longer reply is not kept, because it would displace most others.
-const REPLY_BYTES_MAX: usize = 17 << 20;
+/// A longer reply is not kept. The reply of a pop fits: an element, its key and a score.
+const REPLY_BYTES_MAX: usize = ELEMENT_BYTES_MAX + KEY_BYTES_MAX + 1024;
+
+/// The newest long reply counts with at most this size, or it would displace all others.
+const COUNTED_BYTES_MAX: usize = 17 << 20;
 
 /// Size limit of the cache.
 const ALL_BYTES_MAX: usize = 64 << 20;
@@ -82,9 +87,11 @@ impl Replies {
         }
         let queue = if reply.len() > SHORT_BYTES_MAX { &mut self.long } else { &mut self.short };
         queue.push(index, reply);
-        while self.bytes() > ALL_BYTES_MAX {
+        let newest = self.long.kept.back().map_or(0, |(_, reply)| reply.len());
+        let uncounted = newest.saturating_sub(COUNTED_BYTES_MAX);
+        while self.bytes() - uncounted > ALL_BYTES_MAX {
             let Replies { short, long } = self;
-            let larger = if long.bytes > short.bytes { long } else { short };
+            let larger = if long.bytes - uncounted > short.bytes { long } else { short };
             larger.drop_oldest();
         }
     }
@@ -161,7 +168,7 @@ mod tests {
 
     #[test]
     fn long_replies_do_not_displace_short_ones() {
-        let (mut replies, long) = (Replies::default(), vec![b'a'; REPLY_BYTES_MAX]);
+        let (mut replies, long) = (Replies::default(), vec![b'a'; COUNTED_BYTES_MAX]);
         replies.keep(LogIndex(1), b"$1\r\na\r\n");
         (2..=6).for_each(|index| replies.keep(LogIndex(index), &long));
         let lengths = [1, 3, 4, 6].map(|index| {
@@ -171,5 +178,9 @@ mod tests {
         });
         assert_eq!(lengths, [7, GONE.len(), long.len(), long.len()]);
         assert!(replies.bytes() <= ALL_BYTES_MAX);
+
+        replies.keep(LogIndex(7), &vec![b'a'; REPLY_BYTES_MAX]);
+        replies.keep(LogIndex(8), b"$1\r\na\r\n");
+        assert!(replies.short.get(LogIndex(1)).and(replies.long.get(LogIndex(7))).is_some());
     }
 }

@@ -49,7 +49,8 @@ fn use_database_3(servers: &str) {
     ] {
         assert_eq!(run(servers, &format!("-n 3 {line}")), expected, "{line}");
     }
-    assert!(run(servers, "get -n 3 list").contains("WRONGTYPE"));
+    let wrong_type = run(servers, "get -n 3 list");
+    assert!(wrong_type.starts_with("[2] ") && wrong_type.contains("WRONGTYPE"), "{wrong_type}");
     let version = run(servers, "get -n 3 --version a");
     let version = version.strip_suffix(" one").unwrap();
     assert_eq!(run(servers, &format!("set -n 3 --if-version {version} a two")), "OK");
@@ -67,6 +68,11 @@ fn a_user_of_one_database_can_run_every_command_on_keys() {
     assert!(run(&url, "get a").starts_with("[1] "));
     assert_eq!(run(&format!("{url}/3"), "get a"), "two");
     assert_eq!(text_of(command(&url, "get a").env("KVORUM_DATABASE", "3"), ""), "two");
+    let mut named = command(&format!("redis://{address}/0"), "get a");
+    assert_eq!(text_of(named.env("KVORUM_DATABASE", "3"), ""), "[1] NOT_FOUND");
+    admin.ask(&["ACL", "SETUSER", "reader", "on", ">pw", "~*", "+get", "+@connection"]);
+    let reader = format!("redis://reader:pw@{address}/3");
+    assert_eq!([run(&reader, "get a"), run(&reader, "cli GET a")], ["two", "VALUE two"]);
     assert_eq!(run(&format!("redis://{address}/3"), "get -n 0 a"), "[1] NOT_FOUND");
     for (servers, line, reason) in [
         (address, "get -n 16 a", "from 0 to 15"),

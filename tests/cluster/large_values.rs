@@ -11,6 +11,7 @@ use crate::support::process::succeeds;
 use crate::support::resp::{Resp, ask, bulk, encode_text, numbered};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::Store;
+use crate::support::until;
 
 /// Enough reads to enable zero-copy for a value.
 const READS: usize = 20;
@@ -93,11 +94,26 @@ fn the_largest_elements_are_forwarded_and_survive_snapshots_and_backups() {
 fn the_largest_elements_stay_readable_as_cold_values() {
     let (mut server, value) =
         (Server::start(&["--resident-max", "16mb"]), "x".repeat(VALUE_BYTES_MAX));
-    write_largest(server.address(), &value);
-    assert_eq!(ask(&mut Resp::connect(server.address()), "SAVE"), "+OK");
+    // A write waits until the last value has returned to the disk.
+    let write = |server: &Server, command: &str| {
+        let mut client = Resp::connect(server.address());
+        until("a write succeeds", || (!ask(&mut client, command).starts_with('-')).then_some(()));
+    };
+    write(&server, &format!("SET string {value}"));
+    write(&server, &format!("RPUSH list {value}"));
+    write(&server, "SAVE");
     server.kill();
     server.start_again();
-    assert_has_largest(server.address(), &value);
+    for read in ["GET string", "LINDEX list 0"] {
+        assert!(ask(&mut Resp::connect(server.address()), read).ends_with(&value), "{read}");
+        until("the value returns to the disk", || {
+            let info = ask(&mut Resp::connect(server.address()), "INFO tiering");
+            let resident = info.split_once("resident_bytes:").expect(&info).1;
+            let bytes: u64 = resident.split_whitespace().next()?.parse().ok()?;
+            (bytes < 32 << 20).then_some(())
+        });
+        write(&server, "SET small 1");
+    }
 }
 
 #[test]
@@ -128,5 +144,10 @@ fn a_larger_value_is_refused_by_the_name_of_the_setting_and_the_connection_stays
 
     let mut text = server.text();
     assert!(text.ask(&set).ends_with("1048576 bytes (--value-bytes-max)"));
+    assert_eq!(text.ask("SET k 1"), "OK");
+
+    let limited = Server::start(&["--memory-per-address-max", "2mb"]);
+    let mut text = limited.text();
+    assert!(text.ask(&set).contains("--memory-per-address-max"));
     assert_eq!(text.ask("SET k 1"), "OK");
 }

@@ -339,6 +339,10 @@ mod previous_release {
         let has = |text: &str| bytes.windows(text.len()).any(|it| it == text.as_bytes());
         assert!(has("eventsgKE") && !has("eventsgKEa") && !has("exported-position"));
 
+        client.ask(&["RPUSH", "large", &"x".repeat(17 << 20)]);
+        assert!(String::from_utf8_lossy(&backup("large").stderr).contains("upgrade the command"));
+        client.ask(&["DEL", "large"]);
+
         setup.output("cli XNACK s g FAIL IDS 1 1-0");
         let refused = backup("released");
         let message = String::from_utf8_lossy(&refused.stderr);

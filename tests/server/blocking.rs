@@ -470,8 +470,8 @@ fn a_claiming_consumer_wakes_when_an_entry_becomes_idle_and_writes_nothing_until
     let read = |idle_ms: u32| format!("XREADGROUP GROUP g b CLAIM {idle_ms} BLOCK 0 STREAMS s >");
     let claimed = |reply: String| {
         let rest = reply.strip_prefix("*1 *2 $1 s *1 *4 $3 1-1 *2 $1 f $1 v :").expect(&reply);
-        let numbers = rest.trim_end().split(" :").map(|number| number.parse::<u32>().unwrap());
-        <[u32; 2]>::try_from(Vec::from_iter(numbers)).unwrap()
+        let numbers = rest.trim_end().split(" :").map(|number| number.parse::<u64>().unwrap());
+        <[u64; 2]>::try_from(Vec::from_iter(numbers)).unwrap()
     };
     node.ask("XGROUP CREATE s g $ MKSTREAM");
     let mut consumer = node.block(&read(3_600_000));

@@ -102,3 +102,17 @@ fn node_local_commands_in_a_script_have_fixed_replies_from_cluster_version_11() 
         assert!(ask(&mut Resp::connect(held.address()), &line).contains("not allowed"), "{call}");
     }
 }
+
+#[test]
+fn a_cached_script_can_be_shown() {
+    let server = Server::start(&[]);
+    let mut client = Resp::connect(server.address());
+    let mut ask = |line: &str| crate::support::resp::ask(&mut client, line);
+    let show =
+        format!("SCRIPT SHOW {}", ask("SCRIPT LOAD return(1)").strip_prefix("$40 ").unwrap());
+    assert_eq!([ask(&show), ask(&show.to_uppercase())], ["$9 return(1)"; 2]);
+    ask("SCRIPT FLUSH");
+    assert_eq!([ask(&show), ask("SCRIPT SHOW x")], ["-NOSCRIPT No matching script."; 2]);
+    ask("EVAL return(1) 0");
+    assert_eq!(ask(&show), "$9 return(1)");
+}

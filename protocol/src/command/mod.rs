@@ -320,7 +320,7 @@ impl<'a> Command<'a> {
         self.encoded_len() <= bytes_max || self.is_large_piece()
     }
 
-    /// Whether it is a piece of a move within [its own limit](crate::limits::PIECE_COMMAND_BYTES_MAX).
+    /// Whether it is a piece of a move within [its limit](crate::limits::PIECE_COMMAND_BYTES_MAX).
     #[doc(hidden)]
     #[cold]
     #[must_use]

@@ -192,7 +192,7 @@ impl Decoder {
         Ok(Decoded::Command { consumed })
     }
 
-    /// Gives up an incomplete command, as if it were too large. Returns false if no array has
+    /// Discards an incomplete command, as if it were too large. Returns false if no array has
     /// begun.
     pub fn abandon(&mut self) -> bool {
         self.skips |= self.args_left > 0;

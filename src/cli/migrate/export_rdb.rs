@@ -18,7 +18,8 @@ const WRITE_BYTES: usize = 1 << 20;
 /// The oldest release of Redis or Valkey that must be able to load an export.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
 pub(crate) enum RedisVersion {
-    /// Valkey loads it too. Hash fields lose their TTLs, and JSON documents need a module
+    /// Valkey loads it too. Hash fields lose their TTLs. As the default, it keeps JSON documents,
+    /// which need a module
     #[default]
     #[value(name = "7.0")]
     Redis7_0,
@@ -60,7 +61,11 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
                 let kind = if let Value::Collection(it) = value { Some(it.kind()) } else { None };
                 // A server without the module refuses the whole file.
                 let loss = match (kind, version) {
-                    (Some(Kind::Json), Redis7_0) if flags.skip_unsupported => Some(Loss::Documents),
+                    (Some(Kind::Json), Redis7_0)
+                        if flags.skip_unsupported || flags.redis_version.is_some() =>
+                    {
+                        Some(Loss::Documents)
+                    }
                     (Some(Kind::Bloom), _) if !matches!(version, Redis7_4 | Redis8_8) => {
                         Some(Loss::Filters)
                     }
@@ -71,6 +76,9 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
                 if is_omitted && !flags.skip_unsupported {
                     let (cause, version) = match loss {
                         Some(Loss::Arrays) => ("an array, which needs Redis 8.8", "8.8"),
+                        Some(Loss::Documents) => {
+                            ("a JSON document, which needs a module", "7.4 or valkey-8")
+                        }
                         _ => ("a Bloom filter, which needs Redis Stack or Redis 8", "7.4"),
                     };
                     let what = format!(

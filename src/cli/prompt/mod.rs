@@ -21,7 +21,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use kvorum_client::{Reply, Value};
 use kvorum_protocol::text::{self, Call, Escaped, Line, LineError, Shape};
-use kvorum_protocol::{Command, Limits, Op, Request, Response};
+use kvorum_protocol::{Command, Limits, Op, Read, Request, Response};
 use rustix::fs::{FileType, fstat};
 use rustyline::error::ReadlineError;
 use serde_json::json;
@@ -269,6 +269,10 @@ impl Prompt {
         match line {
             Ok(Line::Quit) => Output::Quit,
             Ok(Line::Help) => Output::Help,
+            // The request for another database would also need the permission for `VERSION`.
+            Ok(Line::Request(Request::Read(Read::Get(key)))) if self.link.database != 0 => {
+                self.execute_redis(&[b"GET", key])
+            }
             Ok(Line::Request(request)) => self.send(&request, Format::Line(Shape::of(&request))),
             Ok(Line::Call(Call::Watch { .. })) => self.reject("to watch keys, run `kvorum watch`"),
             Ok(Line::Call(call)) => {

@@ -119,7 +119,9 @@ mod tests {
     #[test]
     fn every_verb_of_the_help_is_one_and_none_is_missing() {
         let limits = Limits::default();
-        for Verb { name, .. } in VERBS.iter().filter(|verb| verb.name != "INFO") {
+        for Verb { name, .. } in
+            VERBS.iter().filter(|verb| !["INFO", "SELECT"].contains(&verb.name))
+        {
             let line = format!("{name}\n");
             let (parsed, _) = text::parse(line.as_bytes(), 0, &limits).unwrap().unwrap();
             let is_unknown = matches!(parsed, Err(text::LineError::UnknownVerb(_)));

@@ -11,6 +11,10 @@ use super::{GroupKey, Pending, Stream, StreamId};
 use crate::Invalid;
 use crate::tree::Tree;
 
+/// As in Redis, a claim skips the pending IDs whose entries were deleted or trimmed. If it passes
+/// more than this many, it removes them as `XAUTOCLAIM` does, or each claim would pass them again.
+pub const DANGLING_IDS_MAX: usize = 128;
+
 /// A record of the index has the group's serial number, the delivery time and the id.
 pub(super) const RECORD_BYTES: usize = 32;
 
@@ -50,7 +54,7 @@ impl Stream {
         records.map(|record| (number_at(record, 1), id_at(record, 2)))
     }
 
-    /// Drops the index, as an untrusted source demands.
+    /// Removes the index. Fails if there is none.
     pub(super) fn unload_delivery_order(&mut self) -> Result<(), Invalid> {
         self.extras.as_mut().and_then(|it| it.deliveries.take()).ok_or(Invalid::MISSING)?;
         self.summary -= Tag::DeliveryOrder.summary(&[]);

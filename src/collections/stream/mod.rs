@@ -33,8 +33,8 @@
 //! block, and its values. A *value* is the varint `2 * length` and its bytes or, for a canonical
 //! integer of a magnitude below 2^62, the varint `4 * magnitude + 2 * is negative + 1`.
 //!
-//! In the [`Summary`](crate::Summary), each record counts as an element, whose term is the 64-bit XXH3 of its
-//! contents with the tag as the seed.
+//! In the [`Summary`](crate::Summary), each record counts as an element, whose term is the 64-bit
+//! XXH3 of its contents with the tag as the seed.
 
 mod block;
 mod changes;
@@ -50,6 +50,7 @@ use std::ops::RangeInclusive;
 pub use block::{BLOCK_ENTRIES_MAX, Block, ENTRY_BYTES_MAX, Entry, Fields, entry_bytes};
 pub(crate) use changes::Phase;
 pub use changes::StreamEdit;
+pub use deliveries::DANGLING_IDS_MAX;
 pub use groups::{
     Activity, Consumer, ConsumerKey, Group, GroupKey, NAME_BYTES_MAX, Pending, Progress,
 };

@@ -15,6 +15,7 @@ use super::unsupported::CONFIG_REWRITE;
 use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::connection::Mode;
 use crate::database_limits::EvictionPolicy;
+use crate::effects::LogKind;
 use crate::effects::{
     After, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
 };
@@ -27,7 +28,6 @@ use crate::spec::{
     many, row,
 };
 use crate::stats::facts::{Facts, Fsync};
-use crate::stats::slow_log::LogKind;
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("config", -2, Handler::Subcommand, SERVER)

@@ -6,6 +6,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::latency;
 use super::unsupported::MALLOC_STATS;
 use crate::command_error::{Checked, CommandError};
+use crate::effects::LogKind;
 use crate::effects::{After, ServerEffect};
 use crate::keyspace::{Found, Keyspace};
 use crate::spec::flag::Flag;
@@ -14,7 +15,6 @@ use crate::spec::{
     ABOUT, About, Argument, CommandContext, CommandSpec, Handler, KEY, Kind, argument, help,
     optional, row, token, word,
 };
-use crate::stats::slow_log::LogKind;
 use crate::words::{integer, is};
 
 const FAMILY: About = About { categories: &["@slow"], group: "server", ..ABOUT };

@@ -6,10 +6,11 @@ use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::connection::CommandNumber;
+use crate::effects::LogKind;
 use crate::spec::flag::Flag;
 use crate::spec::traits::{Role, Targets};
 use crate::spec::{CommandSpec, Handler, Secrets, StateHandler};
-use crate::stats::slow_log::{LogKind, SlowCommand, SlowLog};
+use crate::stats::slow_log::{SlowCommand, SlowLog};
 use crate::table::spelled::Spelled;
 use crate::table::{NUMBERED, NUMBERS, resolve};
 use crate::words::is;

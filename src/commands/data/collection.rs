@@ -1,10 +1,8 @@
 //! The steps that the commands of all collections have in common.
 
 use kvorum_collections::{
-    Array, Collection, CollectionRef, ELEMENT_BYTES_MAX, Hash, Kind, List, Set, SortedSet,
+    Array, Collection, CollectionRef, ElementLimits, Hash, Kind, List, Set, SortedSet,
 };
-use kvorum_protocol::cluster_version::Rules;
-use kvorum_protocol::limits::RECORD_BYTES_MAX;
 use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
 
@@ -118,27 +116,6 @@ pub(crate) fn store(
         notify(keys, kind, event, key);
     }
     len
-}
-
-/// The limits of the parts of a collection under a cluster version.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ElementLimits {
-    /// A field name, a field value, a member or a list element.
-    pub element: usize,
-    /// A field name with its value, or a stream entry.
-    pub record: usize,
-}
-
-impl ElementLimits {
-    /// The limits before cluster version 11.
-    const OLD: ElementLimits = ElementLimits { element: 16 << 20, record: 32 << 20 };
-
-    pub(crate) const NEWEST: ElementLimits =
-        ElementLimits { element: ELEMENT_BYTES_MAX, record: RECORD_BYTES_MAX };
-
-    pub(crate) fn of(cluster_version: u16) -> ElementLimits {
-        if Rules::of(cluster_version).has_large_elements { Self::NEWEST } else { Self::OLD }
-    }
 }
 
 /// Rejects elements that are too long to be stored.

@@ -1,5 +1,6 @@
 //! Reads the elements of a hash, set, sorted set, list or array one at a time.
 
+use kvorum_collections::ElementLimits;
 use kvorum_collections::{Element, FIELD_DEADLINE_MAX, Field, Kind};
 
 use super::containers::{Container, Intset, Listpack, Ziplist, Zipmap};
@@ -7,7 +8,6 @@ use super::reader::{Reader, parse};
 use super::template::Templates;
 use super::types::Encoding;
 use super::{Error, Result, array, check_limit, ensure};
-use crate::data::collection::ElementLimits;
 
 /// The kinds of nodes in [`Encoding::Quicklist2`].
 const PLAIN_NODE: u64 = 1;

@@ -17,12 +17,12 @@
 
 use std::borrow::Cow;
 
+use kvorum_collections::ElementLimits;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::{PIECE_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::cursor::Cursor;
 use super::{Error, Result, check_limit, ensure, lzf};
-use crate::data::collection::ElementLimits;
 
 /// Counts and bounds the work of decoding, which compression makes independent of the input's size.
 pub struct Budget {

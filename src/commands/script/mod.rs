@@ -1,6 +1,6 @@
 //! Executes the commands that a script calls, and enforces the restrictions on them.
 
-mod stand_ins;
+mod stubs;
 pub(crate) mod subscribers;
 pub(crate) mod trace;
 
@@ -262,11 +262,10 @@ fn run_on_state<'a>(
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
     let state = row.run.state().filter(|_| row.is_for_scripts());
-    let state =
-        state.or_else(|| stand_ins::of(row, reply.cluster_version).map(StateHandler::Answer));
+    let state = state.or_else(|| stubs::of(row, reply.cluster_version).map(StateHandler::Answer));
     let state =
         state.ok_or(CommandError::Words("ERR This Redis command is not allowed from script"))?;
-    if waits_for_stream(row, args) {
+    if !row.hides_keys(args, reply.cluster_version) && waits_for_stream(row, args) {
         let text =
             format!("ERR {} command is not allowed with BLOCK option from scripts", row.name);
         reply.error(text.as_bytes());

@@ -112,6 +112,8 @@ pub struct Facts<'a> {
     pub forwarded_writes: Option<usize>,
     /// The host of the client port.
     pub bind: &'a str,
+    /// The path of the server's program.
+    pub executable: &'a str,
     /// The settings that only `CONFIG SET` changes.
     pub settings: &'a LocalSettings,
     /// The log level.

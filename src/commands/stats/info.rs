@@ -112,8 +112,7 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "multiplexing_api:epoll\r\nio_threads_active:0\r\n")?;
     // There is no build of Redis, and no `redis.conf`.
     write!(text, "redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nconfig_file:\r\n")?;
-    let executable = std::env::current_exe().unwrap_or_default();
-    write!(text, "executable:{}\r\n", executable.to_string_lossy().escape_debug())?;
+    write!(text, "executable:{}\r\n", facts.executable.escape_debug())?;
     write!(text, "process_id:{}\r\n", server.process_id)?;
     write!(text, "run_id:{}\r\n", server.run_id)?;
     write!(text, "tcp_port:{}\r\n", server.tcp_port)?;

@@ -5,6 +5,7 @@ use std::ops::Index;
 use std::time::Duration;
 
 use super::latency::LatencyMonitor;
+use crate::effects::LogKind;
 
 /// The hard limit on the entries of a log, regardless of its setting.
 pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
@@ -19,35 +20,6 @@ const LARGE_BYTES_DEFAULT: u64 = 1 << 20;
 /// The arguments of a log entry: redacted, and shortened as in Redis.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowCommand(pub(crate) Vec<Vec<u8>>);
-
-/// One of the logs of `COMMANDLOG`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogKind {
-    /// Commands by their execution time, in microseconds.
-    Slow,
-    /// RESP commands by their size, in bytes.
-    LargeRequest,
-    /// RESP commands by the size of their reply, in bytes.
-    LargeReply,
-}
-
-impl LogKind {
-    /// All logs, in the order of their declaration.
-    pub const ALL: [LogKind; 3] = [LogKind::Slow, LogKind::LargeRequest, LogKind::LargeReply];
-
-    /// Returns the names of the settings for its threshold and for its length.
-    pub(crate) fn settings(self) -> [&'static str; 2] {
-        match self {
-            LogKind::Slow => ["slowlog-log-slower-than", "slowlog-max-len"],
-            LogKind::LargeRequest => {
-                ["commandlog-request-larger-than", "commandlog-large-request-max-len"]
-            }
-            LogKind::LargeReply => {
-                ["commandlog-reply-larger-than", "commandlog-large-reply-max-len"]
-            }
-        }
-    }
-}
 
 /// One entry of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]

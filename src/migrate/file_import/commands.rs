@@ -3,6 +3,7 @@
 
 use kvorum_commands::Observed;
 use kvorum_protocol::Limits;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::Args;
 
@@ -19,7 +20,7 @@ pub(super) type AddTo<'a> = &'a mut dyn FnMut(u8, &[&[u8]]);
 /// Like [`convert_plain`], but also handles the commands of a slot migration.
 pub(super) fn convert(
     write: &Write<'_>,
-    limits: Limits,
+    target: (Limits, Rules),
     screen: &mut Screen,
     add: AddTo<'_>,
 ) -> Result<(), Error> {
@@ -35,7 +36,7 @@ pub(super) fn convert(
         }
         [name, verb, ..]
             if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
-        _ => convert_plain(write, limits, screen, &mut |words| add(database, words))?,
+        _ => convert_plain(write, target, screen, &mut |words| add(database, words))?,
     }
     Ok(())
 }
@@ -47,7 +48,7 @@ pub(super) fn convert(
 /// `RESTORE` payload.
 fn convert_plain(
     write: &Write<'_>,
-    limits: Limits,
+    (limits, rules): (Limits, Rules),
     screen: &mut Screen,
     add: Add<'_>,
 ) -> Result<(), Error> {
@@ -81,7 +82,7 @@ fn convert_plain(
         )));
     }
     let mut checked = Ok(());
-    let translated = translate(write.words, bytes_max, &mut |words| {
+    let translated = translate(write.words, bytes_max, rules, &mut |words| {
         if checked.is_ok() {
             checked = screen.check(words).map(|()| add(words));
         }

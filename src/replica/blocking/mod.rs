@@ -5,7 +5,7 @@
 //! keys has an element. Waiters are not replicated. The node's view of the keys only decides when
 //! to submit: the log decides which client gets an element, so no element is delivered twice.
 //! `XREADGROUP` is a pop whose elements are the entries that its group has not delivered. With
-//! `CLAIM`, it is also in a second queue, whose alarm rings when a pending entry becomes idle.
+//! `CLAIM`, it is also in a second queue, whose timer expires when a pending entry becomes idle.
 //!
 //! `XREAD` shares the queues, but it is a [read](#reads). It starts as `CatchingUp`, runs on the
 //! applied state, and needs no confirmation of its timeout.
@@ -471,7 +471,7 @@ impl<C: Credentials> Waiters<C> {
             }
         }
         if !is_suspended(node) {
-            self.queues.set_alarms(now.monotonic, |source| source.time_to_claim(node));
+            self.queues.set_timers(now.monotonic, |source| source.time_to_claim(node));
         }
     }
 

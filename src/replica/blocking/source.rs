@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvorum_collections::stream::DANGLING_IDS_MAX;
 use kvorum_collections::stream::{Stream, StreamId};
 use kvorum_collections::{CollectionRef, Kind};
 
@@ -101,7 +102,10 @@ impl Source {
         if !stream.orders_deliveries() {
             return Some(Duration::ZERO);
         }
-        let (time, _) = stream.by_delivery(group).find(|(_, id)| stream.entry(*id).is_some())?;
+        // A claim that passes too many IDs without an entry removes them.
+        let mut pending = stream.by_delivery(group).enumerate();
+        let (_, (time, _)) =
+            pending.find(|(at, (_, id))| *at == DANGLING_IDS_MAX || stream.entry(*id).is_some())?;
         // A released entry has the time 0, and any claim gets it.
         let idle_at = if time == 0 { 0 } else { time.saturating_add(*idle_min_ms) };
         let now = node.store().time().max(node.state().read_time);

@@ -245,9 +245,9 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// Creates a table without users until the state is [loaded](Users::reload). `passwords` are the
-    /// hashes of this node's password for `default`, and `awaited` is the user change that must be
-    /// [decided](kvorum_core::Recovery::open_change_of_users) first.
+    /// Creates a table without users until the state is [loaded](Users::reload). `passwords` are
+    /// the hashes of this node's password for `default`, and `awaited` is the user change that must
+    /// be [decided](kvorum_core::Recovery::open_change_of_users) first.
     pub fn new(requires_login: bool, passwords: Vec<String>, awaited: LogIndex) -> Users {
         Users {
             accounts: HashMap::new(),

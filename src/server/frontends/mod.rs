@@ -34,6 +34,10 @@ use memcached::{MemcachedFrontend, MemcachedPort};
 use resp::RespFrontend;
 use text::TextFrontend;
 
+const NO_INPUT_MEMORY: &str = "the memory limit for incomplete requests is reached; nothing was \
+    applied; retry later, raise --memory-per-user-max or --memory-per-address-max, or give the \
+    container more memory above --memory-max";
+
 /// Capacity that the shared buffer for key lists retains.
 const KEPT_LIST_BYTES: usize = 1 << 20;
 

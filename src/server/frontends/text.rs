@@ -33,7 +33,7 @@ pub struct TextFrontend {
     has_begun: bool,
     /// Whether the connection has a watch.
     watches: bool,
-    /// Whether the rest of the current line is discarded, because its value is too long.
+    /// Whether the rest of the current line is discarded, because it is too long.
     discards: bool,
     /// The mode of RESP on this port, while all lines have been [greetings](is_greeting).
     resp_mode: Option<Mode>,
@@ -78,6 +78,17 @@ impl Protocol for TextFrontend {
         let message = "request too large for an unauthenticated client; reconnect and send \
                        AUTH user password first";
         self.encode_fatal(&Response::Error { code: ErrorCode::LoginRequired, message }, out);
+    }
+
+    fn abandon_request(&mut self, input: &[u8], out: &mut Vec<u8>) -> bool {
+        // Complete lines in the input are waiting for their turn.
+        if memchr::memchr(b'\n', input).is_some() {
+            return false;
+        }
+        let error = Response::Error { code: ErrorCode::Busy, message: super::NO_INPUT_MEMORY };
+        self.replies.reply(out, |out| text::encode(out, Shape::Done, &error));
+        (self.scanned, self.discards, self.resp_mode) = (0, true, None);
+        true
     }
 
     fn encode_watch_event(&self, _: u32, event: &Response<'_>, out: &mut Vec<u8>) -> bool {

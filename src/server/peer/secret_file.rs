@@ -85,7 +85,7 @@ pub fn read_secret_bytes(path: &Path, what: &'static str) -> Result<Vec<u8>, Sec
         WARNING.call_once(|| {
             log::warn!(
                 "{}: the {what} includes a byte order mark, UTF-16 or Windows line ends, so it \
-                 differs from the same text without them; give every node an exact copy of the file",
+                 differs from the same text without them; copy the same file to every node",
                 path.display()
             );
         });

@@ -1,5 +1,7 @@
 //! Collects the node's status on demand, for STATUS, INFO, HELLO, ROLE and CLIENT LIST.
 
+use std::sync::LazyLock;
+
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
 use kvorum_commands::{
     ClientFacts, ConnectionState, Facts, IndexFacts, LogLevel, Mode, ResourceFacts, SocketFacts,
@@ -22,6 +24,9 @@ use crate::request::{Baseline, ClientState, Turn};
 use crate::stats::process::ProcessUse;
 use crate::stats::tiering::TieringStats;
 use kvorum_config::{self as config, Relaxed};
+
+static EXECUTABLE: LazyLock<String> =
+    LazyLock::new(|| std::env::current_exe().unwrap_or_default().to_string_lossy().into_owned());
 
 /// Calls `visit` with the current status. `login` is whether the command's password is correct.
 /// Process statistics cost two file reads, so they are included only if `wants_process`.
@@ -100,6 +105,7 @@ pub fn with_facts<R>(
             client_output_max: turn.server.buffers.output_max,
             forwarded_writes: forwards.then(|| turn.node.forwarded_writes()),
             bind: listen.rsplit_once(':').map_or(listen, |(host, _)| host),
+            executable: &EXECUTABLE,
             settings: &turn.server.control.settings,
             log_level: log_level(),
             notices: turn.node.machine().notices(),

@@ -344,7 +344,7 @@ fn count(piece: Piece<'_>, time: LogTimeMs, options: ExportOptions) -> usize {
     elements.count() + exported_parts(piece).count()
 }
 
-/// Returns the parts of a stream that are data, and not the note of an index.
+/// Returns the parts of a stream that are data, and not the marker of an index.
 fn exported_parts(piece: Piece<'_>) -> impl Iterator<Item = Part<'_>> {
     piece.stream_parts().filter(|part| !matches!(part, Part::DeliveryOrder))
 }

@@ -12,6 +12,7 @@
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
 //! all slots and no lease belongs to a slot.
 
+use kvorum_collections::ElementLimits;
 use kvorum_collections::Piece;
 use kvorum_collections::stream::Part;
 use kvorum_commands::changes::EXPORT_RECORD;
@@ -128,6 +129,11 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
     let parts = || item.piece().into_iter().flat_map(Piece::stream_parts);
     match item.fields.form.kind() {
         _ if needs_slots => rules.has_shards,
+        Some(kind)
+            if item.piece().is_some_and(|it| !ElementLimits::of(version).allow(kind, it)) =>
+        {
+            false
+        }
         Some(kvorum_collections::Kind::Stream) if parts().any(is_newer) => {
             rules.has_redis_8_10_options
         }

@@ -101,7 +101,9 @@ fn check_array(args: &[Vec<u8>]) {
             assert_eq!(consumed, bytes.len());
             assert!(read.of(&bytes).from(0).eq(args.iter().map(Vec::as_slice)));
         }
-        Err(ProtocolError::RequestTooLarge { .. }) => assert!(args.iter().any(|arg| arg.len() > 160)),
+        Err(ProtocolError::RequestTooLarge { .. }) => {
+            assert!(args.iter().any(|arg| arg.len() > 160));
+        }
         Ok(other) => panic!("{other:?}"),
         Err(other) => panic!("{other:?}"),
     }

@@ -8,6 +8,7 @@ mod export;
 mod following;
 mod impostor;
 mod indexes;
+mod large;
 mod newer;
 mod read_only;
 mod recover;

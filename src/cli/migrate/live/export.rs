@@ -70,7 +70,7 @@ fn describe(status: &ExportStatus) -> String {
         Phase::Copying => format!("copying: {keys}"),
         Phase::CatchingUp => format!("catching up: {numbers}"),
         Phase::InSync => format!("in sync: {numbers}; stop kvorum's writers to switch"),
-        Phase::SafeToSwitch => format!("safe to switch: {numbers}; kvorum takes no writes"),
+        Phase::SafeToSwitch => format!("safe to switch: {numbers}; kvorum has had no recent write"),
         _ => "connecting; do not switch".to_owned(),
     }
 }

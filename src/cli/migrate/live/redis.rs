@@ -226,7 +226,9 @@ impl Printer {
             }
             Phase::CatchingUp => format!("catching up: {numbers}"),
             Phase::InSync => format!("in sync: {numbers}; ready for kvorum import --switch"),
-            Phase::SafeToSwitch => format!("safe to switch: {numbers}; the source takes no writes"),
+            Phase::SafeToSwitch => {
+                format!("safe to switch: {numbers}; the source has had no recent write")
+            }
         };
         // The import continues if standard error is closed.
         note(format_args!("import: {line}"));

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_collections::stream::{Entry, GroupKey, Pending, Progress, Stream, StreamId};
+use kvorum_collections::stream::{
+    DANGLING_IDS_MAX, Entry, GroupKey, Pending, Progress, Stream, StreamId,
+};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::allowance::Allowance;
@@ -25,6 +27,8 @@ struct Delivery<'a> {
     ids: Vec<StreamId>,
     /// The claimed entries, as they were before.
     claimed: Vec<Pending>,
+    /// The pending IDs without an entry that the claim removes.
+    removed: Vec<StreamId>,
     /// Whether this is the stream's first `CLAIM`, from which on it orders its deliveries.
     starts_order: bool,
 }
@@ -33,6 +37,7 @@ impl Delivery<'_> {
     fn changes_stream(&self) -> bool {
         !self.ids.is_empty()
             || !self.claimed.is_empty()
+            || !self.removed.is_empty()
             || self.starts_order
             || self.attempt.is_due()
     }
@@ -47,6 +52,9 @@ impl Delivery<'_> {
         let (consumer, is_new) = self.attempt.apply(stream, is_active);
         if let Some(progress) = self.progress {
             stream.put_group(read.group.unwrap_or_default().0, progress);
+        }
+        for &id in &self.removed {
+            stream.remove_pending(consumer.group, id);
         }
         for &Pending { id, deliveries, .. } in &self.claimed {
             let deliveries = deliveries.saturating_add(1);
@@ -117,6 +125,9 @@ fn put_with_history(reply: &mut Reply<'_>, entry: Entry<'_>, idle_ms: u64, count
     Ok(())
 }
 
+/// A claim ends after this many pending IDs without an entry. The next one continues.
+const REMOVED_PER_CLAIM_MAX: usize = 100_000;
+
 /// The limits that the claims of all keys share.
 struct Limits {
     allowance: Allowance,
@@ -124,17 +135,24 @@ struct Limits {
 }
 
 /// Returns up to `count` pending entries of `groups` that were last delivered by a time, the oldest
-/// first. As in Redis, one whose entry was removed from `stream` stays pending.
+/// first. Adds to `dangling` the IDs that it passes, whose entries were removed from `stream`.
 fn idle_entries<'k>(
     (stream, groups, group): (&'k Stream, &Stream, GroupKey),
     (latest_ms, count): (u64, usize),
     Limits { allowance, budget }: &mut Limits,
+    dangling: &mut Vec<StreamId>,
     reply: &mut Reply<'_>,
 ) -> Checked<Vec<(Pending, Entry<'k>)>> {
     let mut idle = Vec::new();
     for (_, id) in groups.by_delivery(group).take_while(|(time, _)| *time <= latest_ms) {
         budget.spend(reply, 2, 0)?;
-        let Some(entry) = stream.entry(id) else { continue };
+        let Some(entry) = stream.entry(id) else {
+            dangling.push(id);
+            if dangling.len() == REMOVED_PER_CLAIM_MAX {
+                break;
+            }
+            continue;
+        };
         if idle.len() == count || !allowance.take(id, Some(entry)) {
             break;
         }
@@ -177,12 +195,17 @@ fn plan<'a>(
         }
         let groups = copy.as_deref().unwrap_or(stream);
         let attempt = Attempt::new(groups, group.key, consumer, now_ms)?;
+        let mut removed = Vec::new();
         // A released entry has the delivery time 0, so it is always idle.
         let claimed = idle_min_ms.map(|idle_min_ms| {
             let wanted = (now_ms.saturating_sub(idle_min_ms), read.count);
-            idle_entries((stream, groups, group.key), wanted, &mut limits, reply)
+            idle_entries((stream, groups, group.key), wanted, &mut limits, &mut removed, reply)
         });
         let claimed = claimed.transpose()?;
+        if removed.len() <= DANGLING_IDS_MAX {
+            removed.clear();
+        }
+        charge(reply, removed.len() * SEARCH_VISITS, 0)?;
         let count = read.count - claimed.as_ref().map_or(0, Vec::len);
         let is_allowed = |&(id, entry): &(_, _)| limits.allowance.take(id, entry);
         let mut progress = None;
@@ -212,7 +235,7 @@ fn plan<'a>(
         }
         let ids = listing.listed.iter().filter_map(|(_, entry)| Some(entry.as_ref()?.id)).collect();
         let claimed = listing.claimed.iter().flatten().map(|(pending, _)| *pending).collect();
-        deliveries.push(Delivery { key, attempt, progress, ids, claimed, starts_order });
+        deliveries.push(Delivery { key, attempt, progress, ids, claimed, removed, starts_order });
         if history.is_some() || listing.len() > 0 {
             listings.push(listing);
         }

@@ -1,5 +1,6 @@
 //! The commands that add entries, read them by range, and set the metadata.
 
+use kvorum_collections::ElementLimits;
 use kvorum_collections::stream::{Metadata, Stream, StreamId, entry_bytes};
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_5, STREAMS};
@@ -11,7 +12,6 @@ use super::trim::Options;
 use super::{NO_SUCH_KEY, collect, find, notify, put_entries, put_id, update};
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
-use crate::data::collection::ElementLimits;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::words::{integer, is};
 

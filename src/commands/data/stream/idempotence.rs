@@ -60,7 +60,7 @@ impl<'a> Idempotent<'a> {
         self.name.map_or_else(|| hash(fields).to_le_bytes().to_vec().into(), Cow::Borrowed)
     }
 
-    /// Returns the entry that an `XADD` repeats. An explicit id is the verdict of another server,
+    /// Returns the entry that an `XADD` repeats. An explicit id was assigned by another server,
     /// whose IDs may have expired at another time.
     pub(super) fn repeated(
         self,

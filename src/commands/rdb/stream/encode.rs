@@ -4,8 +4,8 @@
 //! differ for every consumer that polls, so keeping it would lock Redis 7.0 out of most streams.
 //!
 //! Only a stream that uses idempotent IDs, or has entries that `XNACK` released, gets the layout of
-//! Redis 8.8. An older dialect drops the IDs. There, a consumer with an empty name owns the released
-//! entries, which any claim still finds idle.
+//! Redis 8.8. An older dialect drops the IDs. There, a consumer with an empty name owns the
+//! released entries, which any claim still finds idle.
 
 use kvorum_collections::stream::{Activity, Consumer, Group, Idempotence, Stream, StreamId};
 

@@ -19,6 +19,15 @@ const ABSENT: &str = "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrand
     cluster|slot-stats cluster|syncslots cluster|cancelslotmigrations cluster|flushslot \
     cluster|getslotmigrations";
 
+/// The calls that work as in Redis, although `COMMAND DOCS` omits their synonym or their option.
+const UNDOCUMENTED: [&str; 5] = [
+    "client kill TYPE PRIMARY",
+    "client kill TYPE SLAVE",
+    "replicaof NO ONE",
+    "slaveof NO ONE",
+    "script debug NO",
+];
+
 /// The command that creates the key `k` for each group of commands that work on keys.
 const KEYS: [(&str, &str); 11] = [
     ("string", "SET k 1"),
@@ -167,10 +176,10 @@ fn compare(directory: &str, server: &str) {
                     is_documented
                         && error.is_some() == error_of(|it| other.ask(it), set_up, &call).is_some()
                 }
-                (None, None) => true,
                 // Only a cluster port has the subcommands of CLUSTER.
                 (Some(error), None) if name.starts_with("cluster|") => error.contains("CLUSTER"),
-                (Some(_), None) => is_documented,
+                (None, None) if UNDOCUMENTED.contains(&&*call) => true,
+                (_, None) => is_documented,
             };
             if !is_right {
                 failures.push(format!("{token} in {call}: {error:?}"));

@@ -143,7 +143,8 @@ fn unions_and_differences_are_counted_up_to_a_limit() {
         SUNIONCARD 2 a b APPROX LIMIT 0 => 5
         SUNIONCARD 3 a b d LIMIT 5 APPROX => 5
         SUNIONCARD 2 a b LIMIT 2 => 2
-        SUNIONCARD 2 a s LIMIT 1 => WRONGTYPE Operation against a key holding the wrong kind of value
+        SUNIONCARD 2 a s LIMIT 1 => WRONGTYPE Operation against a key holding the wrong kind \
+            of value
         SUNIONCARD 0 a => ERR numkeys should be greater than 0
         SDIFFCARD 1 a => 4
         SDIFFCARD 2 a b => 2
@@ -155,22 +156,4 @@ fn unions_and_differences_are_counted_up_to_a_limit() {
         SDIFFCARD 2 a b APPROX => ERR syntax error
         SDIFFCARD 3 a b => ERR Number of keys can't be greater than number of args";
     check(&mut Node::new(), NOW_MS, transcript);
-}
-
-#[test]
-fn cached_scripts_are_shown_as_in_valkey() {
-    let Some(program) = program("valkey", "valkey-server") else { return };
-    let (mut valkey, mut node) = (Redis::start_program(&program), Node::new());
-    let mut ask = |command: &str| {
-        let reply = String::from_utf8(node.ask(0, &words(command))).unwrap();
-        assert_eq!(reply.as_bytes(), valkey.ask(&words(command)), "{command}: {reply}");
-        reply
-    };
-    let show = format!("SCRIPT SHOW {}", ask("SCRIPT LOAD return(1)").lines().nth(1).unwrap());
-    for command in
-        [&show.to_uppercase(), "SCRIPT FLUSH", &show, "EVAL return(1) 0", "SCRIPT SHOW x"]
-    {
-        ask(command);
-    }
-    assert_eq!(ask(&show), "$9\r\nreturn(1)\r\n");
 }

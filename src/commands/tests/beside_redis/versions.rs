@@ -125,6 +125,12 @@ fn version_10_rejects_the_options_of_redis_8_10_as_it_did() {
     let call = "XREAD MAXCOUNT 1 STREAMS s 0";
     assert!(in_script(RELEASE_0_1_4, Some(&user), call).starts_with("-ERR syntax error"));
     assert!(in_script(RELEASE_0_1_5, Some(&user), call).starts_with("-ERR The user"));
+    for blocking in
+        ["XREAD MAXCOUNT 1 BLOCK 0 STREAMS s 0", "XREADGROUP GROUP g c BLOCK 1 CLAIM 1 STREAMS s >"]
+    {
+        assert!(in_script(RELEASE_0_1_4, None, blocking).starts_with("-ERR syntax error"));
+        assert!(in_script(RELEASE_0_1_5, None, blocking).contains("with BLOCK option"));
+    }
     let keys = format!("COMMAND GETKEYS {call}");
     assert!(alone(RELEASE_0_1_4, &keys).starts_with("-ERR Invalid number"));
     assert_eq!(alone(RELEASE_0_1_5, &keys), "*1\r\n$1\r\ns\r\n");
@@ -207,7 +213,9 @@ fn scripts_get_no_statistics_of_the_node() {
         assert_eq!(replies, ["*0\r\n", "%0\r\n", ":0\r\n"]);
     }
     assert!(in_script(COLLECTIONS, None, "DEBUG x").ends_with("and not the others\r\n"));
-    for call in ["LOLWUT", "INFO", "CLUSTER RESET", "SHUTDOWN"] {
+    assert!(in_script(RELEASE_0_1_4, None, "INFO").contains("not allowed from script"));
+    assert!(!in_script(NEWEST, None, "INFO").contains("used_memory"));
+    for call in ["LOLWUT", "CLUSTER RESET", "SHUTDOWN"] {
         assert!(in_script(NEWEST, None, call).contains("not allowed from script"), "{call}");
     }
 }

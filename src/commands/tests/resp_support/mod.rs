@@ -117,6 +117,7 @@ pub fn facts() -> Facts<'static> {
         script_steps_max: kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT,
         forwarded_writes: None,
         bind: "10.0.0.1",
+        executable: "/usr/bin/kvorum",
         settings: &SETTINGS,
         log_level: LogLevel::Notice,
         subscription_room_bytes: 1 << 20,

@@ -15,6 +15,10 @@ const IDLE_MIN: Duration = Duration::from_secs(2);
 /// A source that does not report its offset within this time counts as disconnected.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The stream of an idle source grows by less than this between two measurements: by `PING`, and by
+/// the announcements of Sentinels.
+const IDLE_BYTES_MAX: u64 = 4 << 10;
+
 /// The state of an import, in ascending order. That of a cluster is the lowest of its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
@@ -156,10 +160,12 @@ impl Probe {
         let is_silent = || self.grown_after.is_none_or(|at| at.elapsed() >= STALE_AFTER);
         let phase = if !self.is_primary && info.as_ref().map_or_else(is_silent, Info::is_stale) {
             Phase::Stale
-        } else if committed >= previous.unwrap_or(offset) {
-            Phase::SafeToSwitch
-        } else {
+        } else if committed < previous.unwrap_or(offset) {
             Phase::CatchingUp
+        } else if offset.saturating_sub(committed) > IDLE_BYTES_MAX {
+            Phase::InSync
+        } else {
+            Phase::SafeToSwitch
         };
         Ok((phase, offset.saturating_sub(committed)))
     }

@@ -17,6 +17,9 @@ const PIECE_BYTES: u64 = 128 << 10;
 /// The most elements in a piece.
 const PIECE_ELEMENTS_MAX: u64 = 512;
 
+/// A source may return more fields than it was asked for, so a larger value has a step of its own.
+const FIELD_BYTES_MAX: usize = 1 << 20;
+
 /// Two TTLs may differ by this much. A copy of a relative TTL cannot be exact.
 const TTL_TOLERANCE_MS: u64 = 1000;
 
@@ -66,6 +69,8 @@ enum Step {
     /// The source's page at this cursor, and the same elements in the target. With equal lengths,
     /// the target can have no others.
     Scan(String),
+    /// The value of the last of these fields, which are large, and the step after them.
+    LargeFields(Words, Option<Box<Step>>),
     /// The TTLs of the fields of a page, and the next cursor.
     FieldTtls(Words, Option<String>),
     /// The values of an array from this index on, and its cursor.
@@ -105,6 +110,9 @@ impl Comparison {
 
     /// Returns the expected size of the next step's requests and replies.
     pub(super) fn step_bytes(&self) -> u64 {
+        if matches!(self.step, Step::LargeFields(..)) {
+            return self.size;
+        }
         let piece = (self.size / self.length.max(1)).saturating_mul(self.piece()).min(self.size);
         3 * self.key.len() as u64
             + if self.length == 0 && self.kind != Kind::Opaque { 0 } else { piece }
@@ -130,8 +138,14 @@ impl Comparison {
             Step::Scan(_) => {
                 let is_hash = self.kind == Kind::Hash;
                 let page = source.first().and_then(|reply| elements(reply).get(1));
-                let names = page.map_or(&[][..], elements).iter().step_by(1 + usize::from(is_hash));
-                let names: Vec<_> = names.filter_map(Value::as_bytes).collect();
+                let items = page.map_or(&[][..], elements).chunks(1 + usize::from(is_hash));
+                let is_small = |item: &&[Value]| {
+                    item.get(1)
+                        .and_then(Value::as_bytes)
+                        .is_none_or(|it| it.len() <= FIELD_BYTES_MAX)
+                };
+                let names: Vec<_> =
+                    items.filter(is_small).filter_map(|it| it[0].as_bytes()).collect();
                 let name = if is_hash { "HMGET" } else { "SMISMEMBER" };
                 (!names.is_empty()).then(|| self.command(name, &names)).into_iter().collect()
             }
@@ -180,6 +194,7 @@ impl Comparison {
                 let name = if kind == Kind::Hash { "HSCAN" } else { "SSCAN" };
                 self.command(name, &[cursor.as_bytes(), b"COUNT", count])
             }
+            (Step::LargeFields(fields, _), _) => self.command("HGET", &[&fields[fields.len() - 1]]),
             (Step::FieldTtls(fields, _), _) => {
                 let count = fields.len().to_string();
                 [self.command("HPEXPIRETIME", &[b"FIELDS", count.as_bytes()]), fields.clone()]
@@ -250,6 +265,11 @@ impl Comparison {
                 Ok(Some(first + self.piece()).filter(|next| *next < self.length).map(Step::Range))
             }
             Step::Scan(_) => self.compare_pages(theirs, ours),
+            Step::LargeFields(mut fields, next) => match fields.pop() {
+                Some(name) if theirs != ours => Err(format!("field {} differs", quoted(&name))),
+                _ if fields.is_empty() => Ok(next.map(|next| *next)),
+                _ => Ok(Some(Step::LargeFields(fields, next))),
+            },
             Step::FieldTtls(fields, cursor) => {
                 let time = |reply, at| elements(reply).get(at).and_then(Value::as_integer);
                 for (at, name) in fields.iter().enumerate() {
@@ -351,16 +371,18 @@ impl Comparison {
                 None => Ok(cursor.map(Step::Scan)),
             };
         }
-        let mut pairs = page.chunks_exact(2);
+        let is_large = |pair: &&[Vec<u8>]| pair[1].len() > FIELD_BYTES_MAX;
+        let large: Words = page.chunks_exact(2).filter(is_large).map(|it| it[0].clone()).collect();
+        let mut pairs = page.chunks_exact(2).filter(|pair| !is_large(pair));
         if let Some(pair) = pairs.find(|it| ours.next().and_then(Value::as_bytes) != Some(&it[1])) {
             return Err(format!("field {} differs", quoted(&pair[0])));
         }
         let fields: Words = page.into_iter().step_by(2).collect();
-        Ok(if fields.is_empty() {
-            cursor.map(Step::Scan)
-        } else {
-            Some(Step::FieldTtls(fields, cursor))
-        })
+        let next = match fields.is_empty() {
+            true => cursor.map(Step::Scan),
+            false => Some(Step::FieldTtls(fields, cursor)),
+        };
+        Ok(if large.is_empty() { next } else { Some(Step::LargeFields(large, next.map(Box::new))) })
     }
 }
 

@@ -87,7 +87,7 @@ struct Queue {
     /// Until when its elements are left for the clients of other nodes.
     deferred_until: Option<Instant>,
     /// When a pending entry becomes idle enough for its waiters.
-    alarm: Option<Instant>,
+    timer: Option<Instant>,
 }
 
 /// The waiters that other members have for a [`Source`].
@@ -119,10 +119,10 @@ pub struct Queues<T> {
     /// Requests that have ended without an element, and are not answered yet.
     ended: Vec<(T, End)>,
     rivals: HashMap<Source, Rivals>,
-    /// The queues that are checked again at the end of a deferral, or at their alarm.
+    /// The queues that are checked again at the end of a deferral, or at their timer.
     deferred: BTreeSet<(Instant, Name)>,
-    /// The queues of claims that have nothing now, and need an alarm.
-    need_alarm: Vec<Name>,
+    /// The queues of claims that have nothing now, and need a timer.
+    need_timer: Vec<Name>,
     /// The queues that have gained or lost a waiter, possibly repeated.
     changed: Vec<Name>,
     arrivals: u64,
@@ -143,7 +143,7 @@ impl<T> Default for Queues<T> {
             ended: Vec::new(),
             rivals: HashMap::new(),
             deferred: BTreeSet::new(),
-            need_alarm: Vec::new(),
+            need_timer: Vec::new(),
             changed: Vec::new(),
             arrivals: 0,
             bytes: 0,
@@ -306,10 +306,10 @@ impl<T> Queues<T> {
 
     // Work for the caller
 
-    /// Whether [`next_ready`](Queues::next_ready) or [`set_alarms`](Queues::set_alarms) has a
+    /// Whether [`next_ready`](Queues::next_ready) or [`set_timers`](Queues::set_timers) has a
     /// queue to check.
     pub fn has_ready(&self) -> bool {
-        !self.ready.is_empty() || !self.need_alarm.is_empty()
+        !self.ready.is_empty() || !self.need_timer.is_empty()
     }
 
     /// Returns the oldest waiter for which there is an element, and the state to run it in.
@@ -341,7 +341,7 @@ impl<T> Queues<T> {
             };
             if unclaimed == 0 {
                 queue.deferred_until = None;
-                self.need_alarm.extend(name.target.is_timed().then_some(name));
+                self.need_timer.extend(name.target.is_timed().then_some(name));
                 continue;
             }
             if let Some(rivals) = rivals.filter(|_| unclaimed <= ahead) {
@@ -362,20 +362,20 @@ impl<T> Queues<T> {
 
     /// Schedules the next check of the claims that have found nothing. `time_to_claim` returns when
     /// a source will have an idle entry.
-    pub fn set_alarms(
+    pub fn set_timers(
         &mut self,
         now: Instant,
         time_to_claim: impl Fn(&Source) -> Option<Duration>,
     ) {
-        for name in self.need_alarm.drain(..) {
+        for name in self.need_timer.drain(..) {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             let wait = time_to_claim(&name);
-            let alarm =
+            let timer =
                 wait.map(|it| now.after(if it.is_zero() { CLAIM_RETRY_INTERVAL } else { it }));
-            if let Some(old) = std::mem::replace(&mut queue.alarm, alarm) {
+            if let Some(old) = std::mem::replace(&mut queue.timer, timer) {
                 self.deferred.remove(&(old, Rc::clone(&name)));
             }
-            self.deferred.extend(alarm.map(|alarm| (alarm, name)));
+            self.deferred.extend(timer.map(|timer| (timer, name)));
         }
     }
 
@@ -478,7 +478,7 @@ impl<T> Queues<T> {
             queue.in_flight.remove(&waiter.arrival);
             queue.waiting.insert(waiter.arrival, slot);
             if name.target.is_timed() {
-                self.need_alarm.push(Rc::clone(name));
+                self.need_timer.push(Rc::clone(name));
             } else {
                 queue.mark_ready(name, &mut self.ready);
             }
@@ -515,8 +515,8 @@ impl<T> Queues<T> {
             }
             self.changed.push(Rc::clone(name));
             if queue.waiting.is_empty() && queue.in_flight.is_empty() {
-                if let Some(alarm) = queue.alarm {
-                    self.deferred.remove(&(alarm, Rc::clone(name)));
+                if let Some(timer) = queue.timer {
+                    self.deferred.remove(&(timer, Rc::clone(name)));
                 }
                 self.queues.remove(name);
                 let of_key = self.by_key.get_mut(&name.key).expect("it lists every queue");
@@ -529,7 +529,7 @@ impl<T> Queues<T> {
         if self.waiters.is_empty() {
             self.ready.clear();
             self.deferred.clear();
-            self.need_alarm.clear();
+            self.need_timer.clear();
         }
         waiter.request
     }
@@ -560,7 +560,7 @@ impl<T> Queues<T> {
                 && supply(name) > queue.in_flight.len()
                 && !self.ready.iter().any(|(_, ready)| ready == name)
                 && !self.deferred.iter().any(|(_, deferred)| deferred == name)
-                && !self.need_alarm.contains(name)
+                && !self.need_timer.contains(name)
         })
     }
 }

@@ -146,7 +146,7 @@ fn an_element_is_left_for_an_older_client_of_another_node_but_not_for_long() {
 }
 
 #[test]
-fn a_claim_has_one_alarm_and_is_not_repeated_at_once() {
+fn a_claim_has_one_timer_and_is_not_repeated_at_once() {
     let (mut queues, now) = (Letters::default(), Instant(0));
     let source = Source { target: Target::Idle([].into(), 1), ..list("s") };
     let slot = queues.add('a', 1, TICKET, Instant::NEVER, 100);
@@ -154,7 +154,7 @@ fn a_claim_has_one_alarm_and_is_not_repeated_at_once() {
     for wait in [1, 2].map(Duration::from_secs) {
         queues.note_change(0, b"s");
         assert_eq!(queues.next_ready(now, |_| 0), None);
-        queues.set_alarms(now, |_| Some(wait));
+        queues.set_timers(now, |_| Some(wait));
         assert_eq!(queues.deferral_deadline(), now.after(wait));
     }
     queues.end_deferrals(queues.deferral_deadline());
@@ -164,6 +164,6 @@ fn a_claim_has_one_alarm_and_is_not_repeated_at_once() {
     // The leader's clock is behind, so the claim has found nothing.
     queues.resume(slot);
     assert_eq!(queues.next_ready(now, |_| 1), None);
-    queues.set_alarms(now, |_| Some(Duration::ZERO));
+    queues.set_timers(now, |_| Some(Duration::ZERO));
     assert_eq!(queues.deferral_deadline(), now.after(CLAIM_RETRY_INTERVAL));
 }

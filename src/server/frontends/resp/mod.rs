@@ -55,10 +55,6 @@ const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
 
 const UNAUTHENTICATED: &[u8] = b"-ERR Protocol error: unauthenticated bulk length\r\n";
 
-const NO_INPUT_MEMORY: &str = "-ERR the memory limit for incomplete requests is reached; nothing \
-    was applied; retry when others have ended, or raise a memory limit that applies: \
-    --memory-per-user-max, --memory-per-address-max, or the container's beyond --memory-max\r\n";
-
 /// The RESP state of a connection.
 #[derive(Debug)]
 pub struct RespFrontend {
@@ -201,7 +197,7 @@ impl Protocol for RespFrontend {
                     turn.count_refusal(ErrorCode::TooLarge);
                     let message = format!(
                         "-ERR {error} (--value-bytes-max); nothing was applied; send smaller \
-                         requests\r\n"
+                         values, or fewer in one command\r\n"
                     );
                     self.refuse_discarded(rest, &message, out);
                 }
@@ -271,7 +267,7 @@ impl Protocol for RespFrontend {
     fn abandon_request(&mut self, input: &[u8], out: &mut Vec<u8>) -> bool {
         let is_abandoned = self.decoder.abandon();
         if is_abandoned {
-            self.refuse_discarded(input, NO_INPUT_MEMORY, out);
+            self.refuse_discarded(input, &format!("-ERR {}\r\n", super::NO_INPUT_MEMORY), out);
         }
         is_abandoned
     }
@@ -672,8 +668,7 @@ impl RespFrontend {
     }
 }
 
-/// Lowers the count in the reply of `WAIT`. A port that lists no replicas reports none unasked,
-/// but a client that asks for copies still learns that they exist.
+/// Limits the count in the reply of `WAIT` to the requested one, on a port that lists no replicas.
 fn capped<'r>(response: &Response<'r>, cap: Option<usize>) -> Response<'r> {
     match (*response, cap) {
         (Response::Copies(copies), Some(cap)) => {

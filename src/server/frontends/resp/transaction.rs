@@ -79,7 +79,7 @@ impl OpenExec {
 impl RespFrontend {
     /// Sets the limits for the next command of an open transaction.
     pub(super) fn limit_transaction(&mut self, client: &ClientState, turn: &Turn<'_>) {
-        // A transaction may always be as large as one request. Only a quota can exclude large values.
+        // A transaction may be as large as one request, unless a quota excludes large values.
         let limits = turn.server.limits();
         let shared = turn.server.buffers.transaction_bytes_max(self.counted_queue_bytes);
         let own = client.memory_left().unwrap_or(usize::MAX);

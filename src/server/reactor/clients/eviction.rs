@@ -62,13 +62,17 @@ impl Clients {
     fn evict(
         &mut self,
         now: Instant,
-        Unread { bytes, connection: id, .. }: Unread,
+        Unread { bytes, connection: id, stalled_since }: Unread,
         verb: &str,
         replica: &mut Replica,
     ) {
         let Some(connection) = self.connections.enqueue(id) else { return };
+        let cause = match stalled_since {
+            Some(_) => "is not reading its replies",
+            None => "is not reading its replies as fast as they are produced",
+        };
         let message = format!(
-            "closed: the client is not reading its replies: {bytes} bytes are buffered for it, \
+            "closed: the client {cause}: {bytes} bytes are buffered for it, \
              and the total for all clients {verb} {} (--client-output-max)",
             self.server.buffers.output_max
         );

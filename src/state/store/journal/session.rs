@@ -222,7 +222,9 @@ impl Session {
         let change =
             |content| Change { expires_at: *expires_at, ..Change::new(content, name.0, &name.1) };
         let mut chunk = Vec::new();
-        let has_more = changes.next(PAGE_BYTES, &mut chunk) && changes.next(1, &mut chunk);
+        // One more step often finds the end, but two huge elements would not fit in a reply.
+        let has_more = changes.next(PAGE_BYTES, &mut chunk)
+            && (chunk.len() > 4 * PAGE_BYTES || changes.next(1, &mut chunk));
         Change { bytes: &chunk, ..change(Content::Chunk) }.encode(page);
         if has_more {
             return false;

@@ -110,8 +110,10 @@ impl TierState {
             }
             sweep.pages_left = sweep.pages_left.map(|left| left - 1);
             pages.step(|LoadedPage { page, bytes, age_bytes, is_used }| {
-                let is_hot = (*is_used && !sweep.is_forced() || *age_bytes < new_bytes)
-                    && !settings.spills_everything;
+                // The newest page never ages, so a huge one would keep the memory above its limit.
+                let is_new = *age_bytes < new_bytes && *bytes <= NEW_PAGE_BYTES;
+                let is_hot =
+                    (*is_used && !sweep.is_forced() || is_new) && !settings.spills_everything;
                 let is_pinned = pinned.contains(&Arc::as_ptr(page));
                 sweep.hot_bytes += if is_hot { *bytes } else { 0 };
                 sweep.freed_bytes += if is_hot || is_pinned { 0 } else { *bytes };

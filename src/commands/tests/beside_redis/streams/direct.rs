@@ -1,7 +1,9 @@
 //! What a comparison with Redis cannot show: time, events, versions and limits.
 
-use kvorum_collections::stream::{ENTRY_BYTES_MAX, NAME_BYTES_MAX};
+use kvorum_collections::ElementLimits;
+use kvorum_collections::stream::NAME_BYTES_MAX;
 use kvorum_commands::keyspace::Keyspace;
+use kvorum_protocol::cluster_version::RELEASE_0_1_4;
 
 use super::shown;
 use crate::node::Node;
@@ -90,10 +92,13 @@ fn permissions_find_the_keys_after_options_that_look_like_the_keyword() {
 #[test]
 fn a_command_over_a_limit_changes_nothing() {
     let mut node = Node::new();
-    node.ask(0, &with_long("XADD s 1 f #", ENTRY_BYTES_MAX - 9));
+    // One argument cannot reach the limit of an entry under the newest version.
+    node.model.cluster_version = RELEASE_0_1_4;
+    let entry_bytes_max = ElementLimits::of(RELEASE_0_1_4).record;
+    node.ask(0, &with_long("XADD s 1 f #", entry_bytes_max - 9));
     ask(&mut node, 0, "XGROUP CREATE s g 0");
     for (command, len, error) in [
-        ("XADD s 2 f #", ENTRY_BYTES_MAX - 8, "stream entry"),
+        ("XADD s 2 f #", entry_bytes_max - 8, "stream entry"),
         ("XGROUP CREATE s # 0", NAME_BYTES_MAX + 1, "group or consumer name"),
         ("XGROUP CREATECONSUMER s g #", NAME_BYTES_MAX + 1, "group or consumer name"),
         ("XREADGROUP GROUP g # STREAMS s >", NAME_BYTES_MAX + 1, "group or consumer name"),
@@ -121,5 +126,22 @@ fn lookups_in_groups_are_bounded() {
     for command in ["XTRIM s MAXLEN 0 DELREF", "XADD s DELREF MAXLEN 0 * f v", &delete] {
         assert!(ask(&mut node, 0, command).contains("over the limit of 16777216 elements"));
         assert!(!has_changed(&node));
+    }
+}
+
+#[test]
+fn a_claim_removes_trimmed_pending_ids_only_if_there_are_many() {
+    for (trimmed, pending) in [(128, 129), (129, 1)] {
+        let mut node = Node::new();
+        (1..=trimmed + 1).for_each(|id| drop(ask(&mut node, 0, &format!("XADD s {id} f v"))));
+        for command in
+            ["XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >", "XTRIM s MAXLEN 1"]
+        {
+            ask(&mut node, 0, command);
+        }
+        let claimed = ask(&mut node, 10, "XREADGROUP GROUP g b CLAIM 5 STREAMS s >");
+        assert!(claimed.contains(&format!("'{}-0'", trimmed + 1)), "{claimed}");
+        let summary = ask(&mut node, 10, "XPENDING s g");
+        assert!(summary.starts_with(&format!("[{pending} ")), "{summary}");
     }
 }

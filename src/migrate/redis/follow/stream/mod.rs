@@ -16,9 +16,10 @@ use std::sync::Arc;
 
 use kvorum_commands::first_key;
 use kvorum_protocol::Limits;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, TRANSACTION_CALLS_MAX};
-use kvorum_protocol::resp::{Args, Decoded, Decoder, parse_integer};
+use kvorum_protocol::resp::{Args, Decoded, Decoder, ProtocolError, parse_integer};
 
 use super::Context;
 use super::ledger::{Ledger, State};
@@ -61,6 +62,7 @@ pub(super) struct Applier<'a, 'c> {
     progress: &'a Progress,
     /// The most bytes of commands in one request.
     bytes_max: usize,
+    rules: Rules,
     batch: Batch,
     args: Args,
     ttls: Ttls<'a>,
@@ -97,6 +99,7 @@ impl<'a, 'c> Applier<'a, 'c> {
             shard,
             ledger,
             bytes_max: target.request_bytes_max(),
+            rules: Rules::of(target.cluster_version()),
             target,
             progress,
             batch: Batch::default(),
@@ -146,7 +149,21 @@ impl<'a, 'c> Applier<'a, 'c> {
     ) -> Result<usize, Error> {
         let mut rest = input;
         loop {
-            let decoded = decoder.decode(rest, &Limits::MAX, args).map_err(|error| {
+            let decoded = match decoder.decode(rest, &Limits::MAX, args) {
+                // Redis accepts larger commands than kvorum does, and most of them can be split.
+                Err(ProtocolError::RequestTooLarge { .. }) => {
+                    *decoder = Decoder::default();
+                    match split_command(rest) {
+                        Ok(Some((words, consumed))) => {
+                            self.command(&words).map(|()| Ok(Decoded::Skip { consumed }))?
+                        }
+                        Ok(None) => return Ok(input.len() - rest.len()),
+                        Err(error) => Err(error),
+                    }
+                }
+                decoded => decoded,
+            };
+            let decoded = decoded.map_err(|error| {
                 let (shard, at) = (self.shard, self.offset.bytes);
                 Error::fatal(format!("cannot read the stream of {shard} at offset {at}: {error}"))
             })?;
@@ -221,7 +238,7 @@ impl<'a, 'c> Applier<'a, 'c> {
 
     fn replay(&mut self, command: &[&[u8]]) -> Result<(), Error> {
         let mut pushed = Ok(());
-        translate(command, self.bytes_max, &mut |words| {
+        translate(command, self.bytes_max, self.rules, &mut |words| {
             if pushed.is_ok() {
                 pushed = match self.screen.check(words) {
                     Ok(()) => self.database().and_then(|database| self.push(database, words)),
@@ -391,4 +408,29 @@ impl<'a, 'c> Applier<'a, 'c> {
 
 fn integer<T: TryFrom<i64>>(word: &[u8]) -> Option<T> {
     parse_integer(word)?.try_into().ok()
+}
+
+/// The arguments of a command, and its length.
+type Split<'a> = (Vec<&'a [u8]>, usize);
+
+/// Parses the command at the start of `input` without a limit. Returns `None` if it is incomplete.
+fn split_command(input: &[u8]) -> Result<Option<Split<'_>>, ProtocolError> {
+    let mut rest = input;
+    let header = |rest: &mut &[u8]| {
+        let Some(end) = rest.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
+        let number = rest.get(1..end).and_then(|digits| integer::<usize>(digits.trim_ascii_end()));
+        *rest = &rest[end + 1..];
+        number.map(Some).ok_or(ProtocolError::BulkLength)
+    };
+    let Some(count) = header(&mut rest)? else { return Ok(None) };
+    let mut words = Vec::new();
+    for _ in 0..count {
+        let Some(length) = header(&mut rest)? else { return Ok(None) };
+        let Some((word, after)) = rest.split_at_checked(length.saturating_add(2)) else {
+            return Ok(None);
+        };
+        words.push(&word[..length]);
+        rest = after;
+    }
+    Ok(Some((words, input.len() - rest.len())))
 }
