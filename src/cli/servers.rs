@@ -191,7 +191,7 @@ impl ClientError {
     /// Returns the message, followed by the next step after a common failure.
     pub(super) fn with_remedy(&self) -> String {
         match self {
-            ClientError::Call(error) => describe_with_remedy(error),
+            ClientError::Call(error) | ClientError::NotString(error) => describe_with_remedy(error),
             error => error.to_string(),
         }
     }

@@ -215,6 +215,7 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
         client,
         settings: &Default::default(),
         bind: "",
+        executable: "",
         forwarded_writes: None,
         remote_clients: &|_| {},
         subscribers: &|_, _| 0,

@@ -130,7 +130,10 @@ fn memory_is_limited_per_user() {
     greedy.send(b"AUTH ada secret\n");
     assert_eq!(greedy.line().as_deref(), Some("OK"));
     greedy.send(b"SET k ");
-    let part = [b'x'; 100_000];
-    until("it is closed", || (!greedy.send_if_possible(&part)).then_some(()));
+    greedy.send(&vec![b'x'; 4_000_000]);
+    let refusal = greedy.line().unwrap();
+    assert!(refusal.contains("--memory-per-user-max"), "{refusal}");
+    greedy.send(b"rest\nPING\n");
+    assert_eq!(greedy.line().as_deref(), Some("PONG"));
     assert_eq!(log_in(&server, "ada").unwrap().ask(&["STRLEN", "k"]), [":4000000 "]);
 }
