@@ -223,8 +223,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write to its archive{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
-            The node's log gives the cause. Check that the disk of --archive-dir is mounted and has free space. Until
-            then, new writes cannot be restored from this node's archive.
+            kvorum status gives the cause. Check the bucket of --archive-dir, or that its disk is mounted and has free
+            space. Until then, new writes cannot be restored from this node's archive.
 
       - alert: KvorumArchiveLags
         expr: kvorum_archive_lag_seconds > 60 and kvorum_archive_failing == 0
@@ -233,8 +233,8 @@ groups:
         annotations:
           summary: "The archive of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
-            The disk of --archive-dir hangs or is slower than the write load, or the node is still copying its first
-            snapshot. If the lag keeps growing, the archive will have a gap.
+            The disk or bucket of --archive-dir hangs or is slower than the write load, or the node is still copying its
+            first snapshot. If the lag keeps growing, the archive will have a gap.
 
       - alert: KvorumArchiveGap
         expr: increase(kvorum_archive_gaps_total[1h]) > 0

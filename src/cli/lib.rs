@@ -13,6 +13,7 @@ mod certificates;
 mod client;
 mod confirmation;
 mod demo;
+mod downloads;
 mod error;
 mod list;
 mod lock;
@@ -318,14 +319,25 @@ enum Command {
     /// also take snapshots automatically as their logs grow.
     #[command(after_long_help = examples(&["snapshot verify monday.backup"]))]
     Snapshot(snapshot::SnapshotFlags),
-    /// Back up a running cluster to a file
+    /// Back up a running cluster to a file, a bucket or a pipe
     ///
     /// Downloads a point-in-time snapshot, which includes every write acknowledged so far, from the
     /// first server that responds. FILE appears only after it is complete and verified. The backup
     /// of a sharded store has one snapshot of each group.
-    #[command(after_long_help = examples(&["backup monday.backup"]))]
+    ///
+    /// With -, the summary goes to standard error, and only the exit code 0 shows that the output
+    /// is complete.
+    #[command(after_long_help = examples(&[
+        "backup monday.backup",
+        "backup s3://backups/monday.backup",
+        "backup - | age -r RECIPIENT >monday.backup.age",
+    ]))]
     Backup(backup::BackupFlags),
-    #[command(after_long_help = examples(&["restore monday.backup --data restored"]))]
+    #[command(after_long_help = examples(&[
+        "restore monday.backup --data restored",
+        "restore s3://backups/kvorum --config kvorum.toml",
+        "restore s3://backups/kvorum --dry-run",
+    ]))]
     Restore(restore::RestoreFlags),
     #[command(after_long_help = examples(&["recover monday.backup --key 'user:*' --dry-run"]))]
     Recover(migrate::RecoverFlags),

@@ -8,7 +8,7 @@ use crate::Error;
 use crate::backup::take_snapshot;
 use crate::output::{JsonFlag, warn};
 use crate::servers::ClientFlags;
-use crate::snapshot_file::{print_summary, verify_file};
+use crate::snapshot_file::{print_summary, verify_source};
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -30,14 +30,14 @@ enum SnapshotCommand {
     Verify {
         #[command(flatten)]
         json: JsonFlag,
-        /// The snapshot or backup
+        /// The snapshot or backup: a file, s3://BUCKET/KEY, or - for standard input
         file: PathBuf,
     },
 }
 
 pub(super) fn run(flags: &SnapshotFlags) -> Result<(), Error> {
     match &flags.command {
-        Some(SnapshotCommand::Verify { json, file }) => print_summary(&verify_file(file)?, json),
+        Some(SnapshotCommand::Verify { json, file }) => print_summary(&verify_source(file)?, json),
         None => take(&flags.client, &flags.json),
     }
 }

@@ -1,5 +1,7 @@
 //! The checks of settings that are valid alone, but conflict with each other.
 
+use kvorum_bucket::Address;
+
 use crate::error::{ConfigError, Conflict};
 use crate::{Config, LISTEN_DEFAULT, RawConfig, TlsMode, given, value};
 
@@ -24,6 +26,12 @@ impl Config {
         self.check_tls(raw)?;
         if self.audit_reads && self.audit_log_file.is_none() {
             return Err(Conflict::AuditReadsWithoutFile.at(raw.origin(&["audit_reads"])));
+        }
+        if raw.get("archive_interval").is_some()
+            && !self.archive_dir.as_deref().is_some_and(Address::is_one)
+        {
+            let conflict = Conflict::NoEffectWithout { required: "archive_dir s3://BUCKET" };
+            return Err(conflict.at(raw.origin(&["archive_interval"])));
         }
         for (key, required) in
             [("unix_socket_mode", "unix_socket"), ("archive_retention", "archive_dir")]

@@ -78,6 +78,10 @@ pub struct SettingFlags {
     )]
     pub resident_max: Option<String>,
 
+    /// Least time between uploads of the log to a bucket, from 100ms to 10m [default: 3s]
+    #[arg(long, value_name = "TIME", help_heading = "Consistency and durability")]
+    pub archive_interval: Option<String>,
+
     /// With --resident-max, let snapshots refer to the cold values instead of copying them; a
     /// damaged value then needs a peer or a backup [default: auto, with three or more voters]
     #[arg(long, value_name = "auto|true|false", help_heading = "Memory and keys")]
@@ -187,7 +191,7 @@ impl SettingFlags {
             memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
             consul_exact_timers resident_max spill_everything database_limits read_lease_ms
-            incremental_snapshots
+            incremental_snapshots archive_interval
         };
         base.into_iter().chain(own).collect()
     }
@@ -358,9 +362,9 @@ pub struct ServeFlags {
     #[arg(long, value_name = "SIZE", help_heading = "Consistency and durability")]
     pub snapshot_log_bytes_min: Option<String>,
 
-    /// Directory that receives copies of the snapshots and the log, for point-in-time recovery
-    /// [default: none]
-    #[arg(long, value_name = "DIR", help_heading = "Consistency and durability")]
+    /// Directory or s3://BUCKET/PREFIX that receives copies of the snapshots and the log, for
+    /// point-in-time recovery [default: none]
+    #[arg(long, value_name = "DIR|URL", help_heading = "Consistency and durability")]
     pub archive_dir: Option<String>,
 
     /// How far back the archive reaches, such as 12h or 30d [default: 7d]

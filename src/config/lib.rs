@@ -386,7 +386,7 @@ impl Config {
             snapshot_log_bytes_min: given(raw, "snapshot_log_bytes_min", |word| {
                 value::size(word, LOG_BYTES_BETWEEN_SNAPSHOTS_MAX)
             })?,
-            archive_dir: given(raw, "archive_dir", value::directory)?,
+            archive_dir: given(raw, "archive_dir", value::archive)?,
             archive_retention: given(raw, "archive_retention", value::retention)?
                 .unwrap_or(ARCHIVE_RETENTION_DEFAULT),
             log_format: given(raw, "log_format", value::log_format)?.unwrap_or_default(),

@@ -21,6 +21,9 @@ const READ_LEASE_MIN: Duration = Duration::from_millis(30);
 #[doc(hidden)]
 pub const READ_LEASE_MAX: Duration = Duration::from_secs(2);
 
+/// With the time of an order and of an upload, a write reaches the bucket within five seconds.
+const ARCHIVE_INTERVAL_DEFAULT: Duration = Duration::from_secs(3);
+
 /// All settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -46,6 +49,8 @@ pub struct Settings {
     pub resident_max: Option<usize>,
     /// Whether snapshots refer to the cold values, unless the number of voters decides.
     pub incremental_snapshots: Option<bool>,
+    /// The least time between uploads of the log to a bucket.
+    pub archive_interval: Duration,
     #[doc(hidden)]
     pub database_limits: DatabaseLimits,
     /// The policy for which [`Config::evict`] stands.
@@ -252,6 +257,8 @@ impl Settings {
         };
         Ok(Settings {
             incremental_snapshots: incremental_snapshots_of(raw)?,
+            archive_interval: given(raw, "archive_interval", value::archive_interval)?
+                .unwrap_or(ARCHIVE_INTERVAL_DEFAULT),
             read_lease: given(raw, "read_lease_ms", lease)?.flatten(),
             database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
             exact_policy: given(raw, "evict", value::evict)?.unwrap_or_default(),
@@ -305,6 +312,7 @@ impl From<Config> for Settings {
             reduces_history: false,
             resident_max: None,
             incremental_snapshots: None,
+            archive_interval: ARCHIVE_INTERVAL_DEFAULT,
             database_limits: DatabaseLimits::default(),
             exact_policy: EvictionPolicy::None,
             spills_everything: false,

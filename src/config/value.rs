@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvorum_bucket::Address;
 use kvorum_commands::EvictionPolicy;
 use kvorum_protocol::cluster_version::{NEWEST, OLDEST, RELEASES, is_supported};
 use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
@@ -184,6 +185,19 @@ pub(super) fn read_quorum(word: &str) -> Result<Quorum, String> {
 
 pub(super) fn directory(word: &str) -> Result<PathBuf, String> {
     if word.is_empty() { Err("a directory".into()) } else { Ok(word.into()) }
+}
+
+pub(super) fn archive(word: &str) -> Result<PathBuf, String> {
+    let path = directory(word)?;
+    if Address::parse(&path)?.is_none() && word.contains("://") {
+        return Err("a directory or s3://BUCKET/PREFIX; name a server in AWS_ENDPOINT_URL".into());
+    }
+    Ok(path)
+}
+
+pub(super) fn archive_interval(word: &str) -> Result<Duration, String> {
+    let ms = duration_ms(word).filter(|ms| (100..=600_000).contains(ms));
+    ms.map(Duration::from_millis).ok_or_else(|| "a duration from 100ms to 10m, such as 3s".into())
 }
 
 pub(super) fn file(word: &str) -> Result<PathBuf, String> {

@@ -41,6 +41,7 @@ pub enum Condition {
     AwaitingVoters,
     NoInodes,
     LimitsOutdated,
+    ArchiveGrowing,
 }
 
 /// The requests for keys that a member serves. Each level includes the ones before it.
@@ -76,7 +77,7 @@ pub struct Row {
 
 impl Condition {
     /// All conditions, in the order of their bits. Members exchange the bits, so append new ones.
-    pub const ALL: [Condition; 26] = [
+    pub const ALL: [Condition; 27] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
         Condition::ValueDiskFull,
@@ -103,6 +104,7 @@ impl Condition {
         Condition::AwaitingVoters,
         Condition::NoInodes,
         Condition::LimitsOutdated,
+        Condition::ArchiveGrowing,
     ];
 
     /// Returns the condition's row of the table.
@@ -140,14 +142,23 @@ impl Condition {
             Condition::ArchiveFailing => Row {
                 name: "archive_failing",
                 problem: "archiving fails, so new writes cannot be restored from the archive",
-                remedy: "check that the disk of --archive-dir is mounted and has free space",
+                remedy: "see the cause in `kvorum status`; check the bucket of --archive-dir, or that \
+                         its disk is mounted and has free space",
                 is_fit: true,
                 serves: Serves::Everything,
             },
             Condition::ArchiveStalled => Row {
                 name: "archive_stalled",
                 problem: "the archive lags by over a minute",
-                remedy: "check that the disk of --archive-dir responds and keeps up",
+                remedy: "check that the disk or bucket of --archive-dir responds and keeps up, and \
+                         that all members have the same bucket",
+                is_fit: true,
+                serves: Serves::Everything,
+            },
+            Condition::ArchiveGrowing => Row {
+                name: "archive_growing",
+                problem: "archiving continues, but the expired objects cannot be deleted",
+                remedy: "allow s3:DeleteObject, or raise --archive-retention to the period of the lock",
                 is_fit: true,
                 serves: Serves::Everything,
             },
@@ -398,7 +409,7 @@ mod tests {
             archive_failing archive_stalled indexes_large memory_full floor_full index_paused \
             disk_limit disk_too_small secret_differs settings_differ no_leader no_data behind \
             outdated not_formed leaving commit_stalled replication_paused forwarding_stalled \
-            awaiting_voters no_inodes limits_outdated";
+            awaiting_voters no_inodes limits_outdated archive_growing";
         let names = Vec::from_iter(names.split(' '));
         for (bit, condition) in Condition::ALL.into_iter().enumerate() {
             let set = Conditions::parse(&format!("of_a_later_release,{}", names[bit]));

@@ -393,6 +393,12 @@ impl Recovery {
         self.term
     }
 
+    /// Returns the hash of the state after the last applied entry.
+    #[must_use]
+    pub fn state_hash(&self) -> u64 {
+        self.state.hash()
+    }
+
     /// How many keys there are.
     #[must_use]
     pub fn keys(&self) -> usize {

@@ -41,12 +41,16 @@ mod verifier;
 #[cfg(feature = "signing")]
 pub use ca::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 pub use certificate::{Concern, Role, Validity, user_of};
-pub use config::{ClientFiles, Identity, ServerFiles, health_check_config, trust_own_certificate};
+pub use config::{
+    ClientFiles, Identity, ServerFiles, health_check_config, root_certificates,
+    trust_own_certificate,
+};
 pub use failure::{Failure, NO_TLS};
 pub use files::{FileError, FileStamp, stamps};
 pub use handshakes::Handshakes;
 pub use members::MemberConfigs;
 pub use session::{SESSION_BYTES, Session, UNSENT_BYTES_MAX};
 pub use stream::Stream;
+pub use trust::provider;
 
 pub use rustls::{ClientConfig, ServerConfig};

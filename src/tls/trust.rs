@@ -216,6 +216,7 @@ pub(super) fn is_signed(
 
 /// Returns the `ring` crypto provider, which needs only a C compiler to build.
 #[expect(deprecated, reason = "ring's lack of post-quantum algorithms is accepted")]
-pub(super) fn provider() -> Arc<CryptoProvider> {
+#[must_use]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

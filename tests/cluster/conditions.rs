@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kvorum::core::conditions::{Condition, Conditions, Serves};
 
+use crate::support::bucket::{Bucket, Fault};
 use crate::support::client::Raw;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::disk::{self, SmallDisk};
@@ -42,6 +43,7 @@ rows! {
     ValueDiskStalled => value_disk_stalled,
     ArchiveFailing => archive_failing,
     ArchiveStalled => archive_stalled,
+    ArchiveGrowing => archive_growing,
     IndexesLarge => indexes_large,
     MemoryFull => memory_full,
     FloorFull => floor_full,
@@ -76,7 +78,11 @@ struct Ward {
 impl Ward {
     /// Configures the nodes. `own` are further flags of node 1, and `others` those of the rest.
     fn prepare(own: &[&str], others: &[&str]) -> Ward {
-        let mut places = Vec::from_iter((0..3).map(|_| Place::free()));
+        Ward::prepare_at(Place::free, own, others)
+    }
+
+    fn prepare_at(place: impl Fn() -> Place, own: &[&str], others: &[&str]) -> Ward {
+        let mut places = Vec::from_iter((0..3).map(|_| place()));
         let mut ports = Vec::new();
         for (place, flags) in places.iter_mut().zip([own, others, others]) {
             ports.push(["http", "memcached", "consul", "etcd"].map(|port| {
@@ -159,6 +165,8 @@ impl Ward {
         let warning = match condition {
             Condition::NoLeader => "no leader".to_owned(),
             Condition::SettingsDiffer => row.remedy.to_owned(),
+            // The error takes the place of the remedy.
+            Condition::ArchiveFailing | Condition::ArchiveGrowing => format!("{}: ", row.problem),
             _ => text_of(condition),
         };
         assert!(String::from_utf8_lossy(&status.stderr).contains(&warning), "{status:?}");
@@ -486,6 +494,21 @@ fn archive_stalled(condition: Condition) {
     }
     ward.check(condition);
     drop(frozen);
+    ward.check_end(condition);
+}
+
+fn archive_growing(condition: Condition) {
+    let bucket = Bucket::in_memory();
+    bucket.set_faults(|it| it.is_deletion().then_some(Fault::Error(403, "AccessDenied")));
+    let flags =
+        ["--archive-dir=s3://backups", "--archive-interval=100ms", "--archive-retention=2s"];
+    let ward = Ward::prepare_at(|| bucket.place(), &flags, &flags).start();
+    poll(Duration::from_millis(50), "objects expire", || {
+        ask(&mut ward.resp(1), "INCR count");
+        ward.conditions().has(condition).then_some(())
+    });
+    ward.check(condition);
+    bucket.heal();
     ward.check_end(condition);
 }
 

@@ -1,6 +1,7 @@
 //! Multi-node tests: client and operator behaviour, membership and fault tolerance.
 
 mod blocking;
+mod bucket;
 mod clients;
 mod conditions;
 mod details;

@@ -13,6 +13,7 @@
 )]
 
 pub mod browser;
+pub mod bucket;
 pub mod certificates;
 pub mod client;
 pub mod cluster;

@@ -25,6 +25,8 @@ pub struct Machines {
     pub flags: Vec<String>,
     /// Further variables of the client commands.
     pub environment: Vec<(String, String)>,
+    /// Further variables of the next start of any machine.
+    pub own_environment: Vec<(String, String)>,
     /// The program of the next start of any machine, if it is another release.
     pub binary: Option<PathBuf>,
     founders: usize,
@@ -41,12 +43,13 @@ impl Machines {
         let secret = directory.path().join("secret");
         fs::write(&secret, "the secret of the machines").unwrap();
         fs::set_permissions(secret, Permissions::from_mode(0o600)).unwrap();
-        let (processes, environment) = Default::default();
+        let (processes, environment, own_environment) = Default::default();
         let first_ports = std::array::from_fn(|_| free_ranges());
         let (flags, host) = (words(flags), |_| "127.0.0.1".to_owned());
         Machines {
             flags,
             environment,
+            own_environment,
             binary: None,
             founders,
             processes,
@@ -118,6 +121,7 @@ impl Machines {
     pub fn launch(&mut self, id: usize, more: &str) {
         assert!(self.processes[id - 1].is_none(), "machine {id} is stopped");
         let mut program = self.binary.as_deref().map_or_else(kvorum, kvorum_at);
+        program.envs(self.own_environment.clone());
         self.processes[id - 1] = Some(Process::start(program.args(self.arguments(id, more))));
     }
 

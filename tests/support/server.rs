@@ -32,7 +32,7 @@ pub fn kvorum() -> Command {
 pub fn kvorum_at(binary: &Path) -> Command {
     let mut command = Command::new(binary);
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("KVORUM_") {
+        if ["KVORUM_", "AWS_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
             command.env_remove(name);
         }
     }

@@ -53,33 +53,46 @@ pub(crate) fn hold(flags: &ClientFlags) -> Result<(Groups, Map), Error> {
 fn download(
     flags: &ClientFlags,
     client: &Client,
-    Map { store, groups, .. }: &Map,
+    map: &Map,
     file: &mut PartialFile,
     what: &'static str,
 ) -> Result<(), BackupError> {
-    let open_at =
-        |group: &Group| first_of_group(flags, *store, group, |it, _| Source::new(it, flags));
-    // Holding the slots does not hold the members, which may all move to other machines.
-    let open = |group: &Group| {
-        open_at(group).or_else(|error| {
-            let map = client.shard_map().ok().flatten().unwrap_or_default();
-            map.group(group.number)
-                .filter(|it| it.members != group.members)
-                .map_or(Err(error), open_at)
-        })
-    };
-    // All groups take their snapshots at once, so that these are close in time.
-    let sources: Vec<_> = thread::scope(|scope| {
-        let taking: Vec<_> = groups.iter().map(|group| scope.spawn(move || open(group))).collect();
-        taking.into_iter().map(|it| it.join().expect("a panic aborts the process")).collect()
-    });
-    let sources = sources.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let (sources, groups) = (open_all(flags, client, map)?, &map.groups);
     let mut table: Vec<_> = groups.iter().map(|group| (group.number, 0)).collect();
     file.write(&encode_table(&table))?;
     for ((group, source), (_, bytes)) in groups.iter().zip(sources).zip(&mut table) {
-        *bytes = source.append_to(file, what, || open(group))?;
+        *bytes = source.append_to(file, what, || open(flags, client, map.store, group))?;
     }
     file.overwrite_start(&encode_table(&table))
+}
+
+/// Makes all groups take their snapshots at once, so that these are close in time.
+pub(super) fn open_all(
+    flags: &ClientFlags,
+    client: &Client,
+    map: &Map,
+) -> Result<Vec<Source>, BackupError> {
+    thread::scope(|scope| {
+        let start = |group| scope.spawn(move || open(flags, client, map.store, group));
+        let taking = Vec::from_iter(map.groups.iter().map(start));
+        taking.into_iter().map(|it| it.join().expect("a panic aborts the process")).collect()
+    })
+}
+
+/// Takes a snapshot at one member of a group.
+pub(super) fn open(
+    flags: &ClientFlags,
+    client: &Client,
+    store: u64,
+    group: &Group,
+) -> Result<Source, BackupError> {
+    let open_at =
+        |group: &Group| first_of_group(flags, store, group, |it, _| Source::new(it, flags));
+    // Holding the slots does not hold the members, which may all move to other machines.
+    open_at(group).or_else(|error| {
+        let map = client.shard_map().ok().flatten().unwrap_or_default();
+        map.group(group.number).filter(|it| it.members != group.members).map_or(Err(error), open_at)
+    })
 }
 
 /// Like [`first_of_servers`], for the members of a group in a store. `begin` also gets the member's

@@ -2,13 +2,13 @@
 
 pub(super) mod groups;
 pub(super) mod partial;
+mod stream;
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use kvorum_client::{Connection, Reply, RequestId};
 use kvorum_machine::polling::pause;
 use kvorum_protocol::binary::RequestHead;
@@ -21,10 +21,11 @@ use kvorum_storage::snapshot::Verified;
 
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
+use crate::downloads::{STANDARD, address_of, is_prefix};
 use crate::output::{JsonFlag, Progress, note};
 use crate::server_error::ServerError;
 use crate::servers::{ClientError, ClientFlags};
-use crate::snapshot_file::{print_summary, verify_file};
+use crate::snapshot_file::{print_summary, summaries, verify_file};
 use crate::status::{RESTORE_ADVICE, has_lost_quorum};
 
 /// The timeout for taking a snapshot. It is long because a node gives priority to its clients.
@@ -42,17 +43,8 @@ pub(super) struct BackupFlags {
     json: JsonFlag,
     #[command(flatten)]
     client: ClientFlags,
-    /// The backup file, which must not exist
-    #[arg(value_parser = PathBufValueParser::new().try_map(named))]
+    /// The backup file or s3://BUCKET/KEY, which must not exist; - for standard output
     file: PathBuf,
-}
-
-/// Rejects `-`, because `kvorum backup - >FILE` would not write the backup to FILE.
-fn named(file: PathBuf) -> Result<PathBuf, &'static str> {
-    match file.as_os_str() == "-" {
-        true => Err("a backup cannot be written to standard output; give a file name"),
-        false => Ok(file),
-    }
 }
 
 /// The reason that a backup failed.
@@ -69,6 +61,10 @@ pub(super) enum BackupError {
         path: PathBuf,
         source: io::Error,
     },
+    #[error("{0}")]
+    Bucket(#[from] kvorum_bucket::Error),
+    #[error("cannot write the backup to standard output: {0}; the output is incomplete")]
+    Output(io::Error),
     #[error("{0}")]
     Clusters(ClientError),
     /// The user lacks a permission: the server's message and the remedy.
@@ -109,6 +105,20 @@ impl From<BackupError> for Error {
 }
 
 pub(super) fn run(flags: &BackupFlags) -> Result<(), Error> {
+    if let Some(address) = address_of(&flags.file)? {
+        if is_prefix(&flags.file, &address) {
+            return Err(Error::Refused(format!(
+                "{address}/ is a prefix; add a name for the backup"
+            )));
+        }
+        return print_summary(&stream::upload(&flags.client, &address)?, &flags.json);
+    }
+    if flags.file.as_os_str() == STANDARD {
+        for (text, object) in summaries(&stream::print(&flags.client)?) {
+            note(if flags.json.is_set { object.to_string() } else { text });
+        }
+        return Ok(());
+    }
     refuse_existing(&flags.file)?;
     let mut file = PartialFile::create(&flags.file)?;
     let snapshots = fetch(&flags.client, &mut file, "backup")?;
@@ -122,12 +132,7 @@ pub(super) fn fetch(
     file: &mut PartialFile,
     what: &'static str,
 ) -> Result<Vec<Verified>, Error> {
-    flags.servers_of_group().map_err(BackupError::Clusters)?;
-    let source = first_of_flags(flags, |mut connection| {
-        let is_whole = groups::map_of_groups(&mut connection, flags)?.is_none();
-        is_whole.then(|| Source::new(connection, flags)).transpose()
-    })?;
-    if let Some(source) = source {
+    if let Some(source) = Source::of_only_group(flags)? {
         // The client knows the other members even if its only server is removed.
         let client = flags.client().ok().inspect(|client| _ = client.members());
         let reopen = || {
@@ -231,6 +236,30 @@ impl Source {
     fn new(mut connection: Connection, flags: &ClientFlags) -> Result<Source, ServerError> {
         let index = take_snapshot(&mut connection)?;
         Ok(Source { connection, index, timeout: Duration::from_millis(flags.timeout_ms) })
+    }
+
+    /// Takes a snapshot at one of the servers, unless their store has several groups.
+    fn of_only_group(flags: &ClientFlags) -> Result<Option<Source>, BackupError> {
+        flags.servers_of_group().map_err(BackupError::Clusters)?;
+        first_of_flags(flags, |mut connection| {
+            let is_whole = groups::map_of_groups(&mut connection, flags)?.is_none();
+            is_whole.then(|| Source::new(connection, flags)).transpose()
+        })
+    }
+
+    /// Returns the length of the snapshot.
+    fn bytes(&mut self) -> Result<u64, BackupError> {
+        // A read at the offset 0 would count as the start of a transfer.
+        let read = SnapshotRead { index: self.index, offset: 1, bytes_max: 1 };
+        let (server, deadline) =
+            (self.connection.address().to_owned(), Instant::now() + self.timeout);
+        let reply =
+            self.connection.call(RequestHead::default(), &Request::SnapshotRead(read), deadline);
+        match reply.map_err(ServerError::from).and_then(|reply| part(reply, self.index)) {
+            Ok(Some((total, _))) => Ok(total),
+            Ok(None) => Err(BackupError::Replaced { server }),
+            Err(what) => Err(BackupError::Lost { server, what }),
+        }
     }
 
     /// Appends the snapshot to a file, and returns its length. If a newer snapshot replaces it or

@@ -16,6 +16,7 @@ use super::{STANDARD, refuse_url};
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
 use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
+use crate::downloads::Downloads;
 use crate::migrate::live::export::{self as following, FollowFlags};
 use crate::migrate::live::{self, remote::RemoteFlags};
 use crate::output::{Progress, warn};
@@ -275,9 +276,9 @@ impl Snapshot {
     fn of_backup(path: &Path) -> Result<Snapshot, Error> {
         let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let now = LogTimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
-        let file = FileOfDisk::find(path)?;
+        let file = FileOfDisk::open(path, &Downloads::temporary())?;
         // A damaged file produces no output.
-        let groups = verify_backup(&file.disk, &file.name)?;
+        let groups = verify_backup(&*file.disk, &file.name)?;
         if let [Verified { map: Some(map), .. }] = &groups[..]
             && map.is_split()
         {
@@ -296,7 +297,7 @@ impl Snapshot {
     ) -> Result<(), Error> {
         let Snapshot { file, groups, mut fetched, .. } = self;
         for (at, Verified { section, map, .. }) in groups.iter().enumerate() {
-            let reader = Reader::open_section(&file.disk, &file.name, section)?;
+            let reader = Reader::open_section(&*file.disk, &file.name, section)?;
             visit(reader, map.as_ref(), &mut || drop(fetched.take_if(|_| at + 1 == groups.len())))?;
         }
         Ok(())

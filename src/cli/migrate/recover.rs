@@ -4,7 +4,6 @@
 //! A first pass checks the keys and finds the missing ones, and a second one writes.
 
 use std::collections::BTreeSet;
-use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -35,8 +34,9 @@ use kvorum_storage::wal;
 use super::import_redis::kept;
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use crate::Error;
+use crate::downloads::{Downloads, names_archive};
 use crate::output::{Listing, Progress, Stdout, counted, warn};
-use crate::restore::{History, PointFlags, RestoreError, Spill, Stopped, map_of};
+use crate::restore::{Goal, History, PointFlags, RestoreError, Spill, Stopped, map_of};
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::open_catalog;
@@ -64,8 +64,9 @@ pub(crate) struct RecoverFlags {
     #[command(flatten)]
     client: ClientFlags,
     /// A backup file, the data directory of a stopped node or machine, or those of several groups.
-    /// With --to-time or --to-version: one or more archives or data directories
-    #[arg(value_name = "FILE|DIR", required = true)]
+    /// With a point: one or more archives or data directories. A backup or an archive may be
+    /// s3://BUCKET/KEY, and a backup - for standard input
+    #[arg(value_name = "FILE|DIR|URL", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
     at: PointFlags,
@@ -191,12 +192,11 @@ impl Source {
             }
         };
         kvorum_crash::install(false);
-        // /tmp is often in memory.
-        let directory = env::var_os("TMPDIR").unwrap_or("/var/tmp".into()).into();
-        let spill = Spill { resident_max: flags.resident_max, directory };
-        match (flags.at.point(), &flags.sources[..]) {
-            (Some(point), sources) => {
-                let (history, first) = History::open(sources, point, flags.at.cluster, spill)?;
+        let spill = Spill { resident_max: flags.resident_max, directory: Downloads::temporary().0 };
+        flags.at.check(flags.at.goal())?;
+        match (flags.at.goal(), &flags.sources[..]) {
+            (Some(goal), sources) => {
+                let (history, first) = History::open(sources, goal, flags.at.cluster, spill)?;
                 let map = map_of(&first.remains);
                 if history.clusters.len() == 1 {
                     warn_if_partial(map);
@@ -204,8 +204,13 @@ impl Source {
                 }
                 for group in map.iter().flat_map(|map| &map.groups) {
                     if history.clusters.iter().all(|it| it.0 != group.cluster) {
+                        let at = if let Goal::At(point) = goal {
+                            format!(" at {point}")
+                        } else {
+                            String::new()
+                        };
                         warn(format_args!(
-                            "skipped group {}, whose log at {point} is not in the sources; if it \
+                            "skipped group {}, whose log{at} is not in the sources; if it \
                              has had a write since, add the archive of one of its members",
                             group.number
                         ));
@@ -232,18 +237,18 @@ impl Source {
                 warn_if_partial(map_of(&stopped.remains));
                 Ok(Source::Point(Box::new(stopped.remains)))
             }
-            (None, [path]) if path.is_dir() => {
+            (None, [path]) if path.is_dir() || names_archive(path)? => {
                 if let Err(DiskError::Locked { directory }) = FileDisk::open_stopped(path)
                     && wal::owner(&FileDisk::open_read_only(path)).is_some()
                 {
                     return Err(RestoreError::Running(directory).into());
                 }
-                let available = open_catalog(&flags.sources)?.coverage();
+                let available = open_catalog(&flags.sources, spill.downloads())?.coverage();
                 Err(ArchiveError::NotCovered { point: None, available }.into())
             }
             (None, [path]) => {
-                let file = FileOfDisk::find(path)?;
-                let groups = verify_backup(&file.disk, &file.name)?;
+                let file = FileOfDisk::open(path, &spill.downloads())?;
+                let groups = verify_backup(&*file.disk, &file.name)?;
                 if let [only] = &groups[..] {
                     warn_if_partial(only.map.as_ref());
                 }
@@ -280,7 +285,7 @@ impl Source {
         match self {
             Source::Backup(file, groups) => {
                 for Verified { section, map, .. } in groups.iter() {
-                    let reader = Reader::open_section(&file.disk, &file.name, section)?;
+                    let reader = Reader::open_section(&*file.disk, &file.name, section)?;
                     let (head, map) = (reader.head(), map.as_ref());
                     let mut values = Values::new(head, map, now, &selects, &mut all, &mut *visit);
                     each_item(reader, |item| values.item(item))?;
@@ -290,7 +295,7 @@ impl Source {
             Source::Point(remains) => walk(remains)?,
             Source::Groups(history) => {
                 for cluster in &history.clusters {
-                    walk(&mut history.read(history.point, *cluster)?.remains)?;
+                    walk(&mut history.read(*cluster)?.remains)?;
                 }
             }
             Source::Members { paths, spill, is_first } => {

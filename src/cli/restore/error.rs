@@ -119,9 +119,9 @@ impl fmt::Display for RestoreError {
                  stopped node",
                 path.display()
             ),
-            RestoreError::Sources => {
-                f.write_str("several sources need --to-time or --to-version; or give only one")
-            }
+            RestoreError::Sources => f.write_str(
+                "several sources need --to-time, --to-version or --latest; or give only one",
+            ),
             RestoreError::Groups { path, groups, missing: Some(missing) } => write!(
                 f,
                 "--group: {} has no group {missing}; choose one of the groups {}",

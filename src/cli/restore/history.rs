@@ -4,14 +4,22 @@ use std::path::PathBuf;
 
 use kvorum_core::SalvagedState;
 use kvorum_protocol::shards::{Group, Map};
-use kvorum_protocol::{ClusterId, LogIndex};
+use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs};
 use kvorum_state::store::HashSecret;
-use kvorum_storage::archive::{ArchiveError, Catalog, Point, Rebuilt, Rfc3339};
+use kvorum_storage::archive::{ArchiveError, Catalog, Point, Range, Rebuilt, Rfc3339};
 
-use super::{Spill, load_threads, placeholder_members};
+use super::{Spill, latest, load_threads, placeholder_members};
 use crate::Error;
-use crate::output::Progress;
+use crate::output::{Progress, warn};
 use crate::wal::{open_catalog, warn_of_ignored};
+
+/// The state that the user asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Goal {
+    At(Point),
+    /// The last point of each group.
+    Latest,
+}
 
 /// The state at a point in a cluster's history. Its member list is a placeholder.
 pub(crate) struct Archived {
@@ -19,14 +27,22 @@ pub(crate) struct Archived {
     pub remains: SalvagedState,
     /// The highest version in the sources.
     pub highest: LogIndex,
+    /// The last version at which the state hash equals that of the archiving node, or 0.
+    pub confirmed: LogIndex,
+    /// Whether a file was damaged, or a state hash has differed.
+    pub has_faults: bool,
 }
 
 /// The archives of one store.
 pub(crate) struct History {
     catalog: Catalog,
     spill: Spill,
-    pub point: Point,
-    /// The clusters whose logs contain the point, or only the one that was requested.
+    goal: Goal,
+    /// The time after which the latest state omits all writes, so that the groups fit each other.
+    cut: Option<LogTimeMs>,
+    /// Whether the latest state lacks writes that follow a gap.
+    pub has_gap: bool,
+    /// The clusters whose logs contain the goal, or only the one that was requested.
     pub clusters: Vec<ClusterId>,
 }
 
@@ -38,20 +54,34 @@ pub(crate) fn map_of(remains: &SalvagedState) -> Option<&Map> {
 impl Archived {
     pub(super) fn read(
         catalog: &Catalog,
+        range: &Range,
         point: Point,
-        cluster: Option<ClusterId>,
         spill: &Spill,
     ) -> Result<Archived, Error> {
-        let range = catalog.select(point, cluster)?;
         let mut progress = Progress::new("replaying the log", "MiB");
         let mut report = |bytes: u64| progress.at(bytes >> 20, None);
         let secret = HashSecret(rand::random());
         let members = placeholder_members();
-        let Rebuilt { remains, avoided } =
+        let Rebuilt { remains, avoided, confirmed, diverged } =
             range.rebuild(point, members, secret, load_threads(), spill.start()?, &mut report)?;
         progress.end();
         warn_of_ignored(&avoided);
-        Ok(Archived { cluster: range.cluster, remains, highest: catalog.highest() })
+        if let Some(version) = diverged {
+            warn(format_args!(
+                "warning: at version {version} of cluster {:016x}, the state hash differs from \
+                 that of the node that has archived it; use the release of that node, and report \
+                 this as a bug",
+                range.cluster.0
+            ));
+        }
+        let has_faults = diverged.is_some() || !avoided.is_empty();
+        Ok(Archived {
+            cluster: range.cluster,
+            remains,
+            highest: catalog.highest(),
+            confirmed,
+            has_faults,
+        })
     }
 }
 
@@ -60,51 +90,132 @@ impl History {
     /// shows that they are groups of one store.
     pub fn open(
         sources: &[PathBuf],
-        point: Point,
+        goal: Goal,
         cluster: Option<ClusterId>,
         spill: Spill,
     ) -> Result<(History, Archived), Error> {
-        let catalog = open_catalog(sources)?;
-        let candidates = match catalog.select(point, cluster) {
+        let catalog = open_catalog(sources, spill.downloads())?;
+        let mut history =
+            History { catalog, spill, goal, cut: None, has_gap: false, clusters: Vec::new() };
+        let first = match goal {
+            Goal::At(point) => history.choose_at(point, cluster)?,
+            Goal::Latest => history.choose_latest(cluster)?,
+        };
+        Ok((history, first))
+    }
+
+    fn choose_at(&mut self, point: Point, cluster: Option<ClusterId>) -> Result<Archived, Error> {
+        let candidates = match self.catalog.select(point, cluster) {
             Err(ArchiveError::Ambiguous { point: Point::Time(_), candidates }) => candidates,
             range => Vec::from_iter(range?.coverage()),
         };
-        let clusters: Vec<ClusterId> = candidates.iter().map(|it| it.cluster).collect();
-        let first = Archived::read(&catalog, point, Some(clusters[0]), &spill)?;
+        self.clusters = candidates.iter().map(|it| it.cluster).collect();
+        let first = self.read(self.clusters[0])?;
         let groups = map_of(&first.remains).map_or(&[][..], |map| &map.groups);
-        if !clusters[1..].iter().all(|id| groups.iter().any(|it| it.cluster == id.0)) {
+        if !self.clusters[1..].iter().all(|id| groups.iter().any(|it| it.cluster == id.0)) {
             return Err(ArchiveError::Ambiguous { point, candidates }.into());
         }
-        Ok((History { catalog, spill, point, clusters }, first))
+        Ok(first)
     }
 
-    pub fn read(&self, point: Point, cluster: ClusterId) -> Result<Archived, Error> {
-        Archived::read(&self.catalog, point, Some(cluster), &self.spill)
-    }
-
-    /// Returns the point in a group's own log. An archive that ends earlier may be that of an idle
-    /// group, or of a member that has moved away, so the operator must accept it.
-    pub(super) fn point_of(&self, group: &Group, allows_idle: bool) -> Result<Point, Error> {
-        let (point, number, cluster) = (self.point, group.number, ClusterId(group.cluster));
-        let Point::Time(time) = point else {
-            let message = "--to-version: each group has its own versions; use --to-time";
-            return Err(Error::Refused(message.to_owned()));
+    /// Chooses the store with the newest write, unless another one may be meant.
+    fn choose_latest(&mut self, cluster: Option<ClusterId>) -> Result<Archived, Error> {
+        let newest = latest::newest(&self.catalog, cluster)?.cluster;
+        let first = self.read(newest)?;
+        let map = map_of(&first.remains).cloned().unwrap_or_default();
+        let others = map.groups.iter().map(|it| ClusterId(it.cluster)).filter(|it| *it != newest);
+        let store = Vec::from_iter([newest].into_iter().chain(others));
+        let chosen = Vec::from_iter(
+            store.iter().filter_map(|it| latest::newest(&self.catalog, Some(*it)).ok()),
+        );
+        // A group that has left the store is known only by its own map.
+        let has_left = |range: &Range| {
+            let point = Point::Version(range.end().0);
+            !map.removed.is_empty()
+                && !store.contains(&range.cluster)
+                && Archived::read(&self.catalog, range, point, &self.spill)
+                    .is_ok_and(|it| map_of(&it.remains).is_some_and(|it| it.store == map.store))
         };
-        if self.catalog.select(point, Some(cluster)).is_ok() {
-            return Ok(point);
+        self.has_gap = latest::check_choice(&self.catalog, &chosen, cluster.is_some(), has_left)?;
+        self.clusters = if cluster.is_some() {
+            vec![newest]
+        } else {
+            Vec::from_iter(chosen.iter().map(|it| it.cluster))
+        };
+        if chosen.len() == store.len() {
+            let read = |range: &_, point| Archived::read(&self.catalog, range, point, &self.spill);
+            self.cut = latest::find_cut(&chosen, read)?;
         }
-        let newest = self.catalog.ranges.iter().rfind(|range| range.cluster == cluster);
-        let end = newest.and_then(|range| Some(range.coverage()?.last));
-        let other_remedy = match end.filter(|end| end.1 < time) {
-            Some((index, _)) if allows_idle => return Ok(Point::Version(index)),
-            Some((_, end)) => {
-                format!(", or --allow-idle if it had no write after {}", Rfc3339(end))
+        if self.cut.is_none() {
+            return Ok(first);
+        }
+        drop(first);
+        self.read(newest)
+    }
+
+    /// Returns the state of one of the [`clusters`](History::clusters).
+    pub fn read(&self, cluster: ClusterId) -> Result<Archived, Error> {
+        let (range, point) = match self.goal {
+            Goal::At(point) => (self.catalog.select(point, Some(cluster))?, point),
+            Goal::Latest => {
+                let range = latest::newest(&self.catalog, Some(cluster))?;
+                (range, latest::point_in(range, self.cut))
             }
-            None => String::new(),
         };
-        Err(Error::Refused(format!(
-            "the sources do not have the log of group {number} at {point}; add the archives of the \
-             other machines{other_remedy}"
-        )))
+        Archived::read(&self.catalog, range, point, &self.spill)
+    }
+
+    /// Returns the state of a group of the store.
+    pub(super) fn read_group(&self, group: &Group, allows_idle: bool) -> Result<Archived, Error> {
+        let (range, point) = self.locate(group, allows_idle)?;
+        Archived::read(&self.catalog, range, point, &self.spill)
+    }
+
+    /// Finds the goal in a group's own log. An archive that ends before a time may be that of an
+    /// idle group, or of a member that has moved away, so the operator must accept it.
+    pub(super) fn locate(
+        &self,
+        group: &Group,
+        allows_idle: bool,
+    ) -> Result<(&Range, Point), Error> {
+        let (number, cluster) = (group.number, ClusterId(group.cluster));
+        let missing = |at: &str, other_remedy: &str| {
+            Error::Refused(format!(
+                "the sources do not have the log of group {number}{at}; add the archives of the \
+                 other machines{other_remedy}"
+            ))
+        };
+        let (point, time) = match self.goal {
+            Goal::At(point @ Point::Time(time)) => (point, time),
+            Goal::At(Point::Version(_)) => {
+                let message = "--to-version: each group has its own versions; use --to-time";
+                return Err(Error::Refused(message.to_owned()));
+            }
+            Goal::Latest => {
+                let range =
+                    latest::newest(&self.catalog, Some(cluster)).map_err(|_| missing("", ""))?;
+                return Ok((range, latest::point_in(range, self.cut)));
+            }
+        };
+        match self.catalog.select(point, Some(cluster)) {
+            Ok(range) => return Ok((range, point)),
+            Err(error @ ArchiveError::Ambiguous { .. }) => return Err(error.into()),
+            Err(_) => {}
+        }
+        // A later range of the same timeline follows a gap, in which the group was not idle.
+        let own = self.catalog.ranges.iter().filter(|range| range.cluster == cluster);
+        let earlier = own.clone().rfind(|range| range.end().1 < time);
+        let is_last = |range: &&Range| {
+            own.clone().all(|it| it.timeline() != range.timeline() || it.end() <= range.end())
+        };
+        let at = format!(" at {point}");
+        match earlier.filter(is_last).filter(|range| range.coverage().is_some()) {
+            Some(range) if allows_idle => Ok((range, Point::Version(range.end().0))),
+            Some(range) => {
+                let end = Rfc3339(range.end().1);
+                Err(missing(&at, &format!(", or --allow-idle if it had no write after {end}")))
+            }
+            None => Err(missing(&at, "")),
+        }
     }
 }

@@ -10,15 +10,15 @@ use kvorum_machine::directory::{self, OWN_DIRECTORY, is_subdirectory};
 use kvorum_machine::serve::VOTERS_DEFAULT;
 use kvorum_placement::{address_in_range, overlap};
 use kvorum_protocol::shards::{Group, Map, ROOT};
-use kvorum_protocol::{ClusterId, Member, MemberList};
-use kvorum_storage::archive::is_archive;
+use kvorum_protocol::{Member, MemberList};
+use kvorum_storage::archive::{Rfc3339, is_archive};
 use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 
 use super::stopped::Stopped;
 use super::target::{Target, refuse_used};
 use super::{
-    Archived, History, NewNode, Origin, RestoreError, RestoreFlags, map_of, print_start,
-    restore_snapshot, restore_state,
+    Archived, Goal, History, NewNode, Origin, RestoreError, RestoreFlags, map_of,
+    print_need_for_same_end, print_start, restore_snapshot, restore_state,
 };
 use crate::Error;
 use crate::output::{Stdout, warn};
@@ -44,7 +44,11 @@ enum Body<'a> {
     State(Box<SalvagedState>),
 }
 
-pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> {
+pub(super) fn run(
+    flags: &RestoreFlags,
+    machine: &NewNode,
+    goal: Option<Goal>,
+) -> Result<(), Error> {
     let (data, count) = (&machine.data, machine.groups.unwrap_or(1));
     check(flags, machine, count)?;
     // After a failure, this target is dropped last, and so guards the removal of the members.
@@ -60,22 +64,29 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
         };
         targets.push(target);
         let (path, index, cluster) = (node.data.display(), origin.index, cluster.0);
-        lines.push(format!("restored {path}: index={index} cluster={cluster:016x} group={group}"));
+        let time = goal.map(|_| format!(" time={}", Rfc3339(origin.end.time))).unwrap_or_default();
+        lines.push(format!(
+            "restored {path}: index={index} cluster={cluster:016x} group={group}{time}"
+        ));
         Ok::<(), Error>(())
     };
 
     kvorum_crash::install(false);
     let sources;
-    let root = if let Some(point) = flags.at.point() {
+    let root = if let Some(goal) = goal {
         let (history, first) =
-            History::open(&flags.sources, point, flags.at.cluster, machine.spill())?;
+            History::open(&flags.sources, goal, flags.at.cluster, machine.spill())?;
         sources = Sources { history: Some(history), ..Sources::default() };
         match map_of(&first.remains).filter(|map| map.own != ROOT) {
-            Some(map) => sources.read(flags, machine, map.group(ROOT).ok_or(mismatch(map.own))?)?,
+            Some(map) => {
+                let root = map.group(ROOT).ok_or(mismatch(map.own))?.clone();
+                drop(first);
+                sources.read(flags, machine, &root)?
+            }
             None => Contents::of_archived(first, flags.version_margin)?,
         }
     } else {
-        sources = Sources::of_copies(flags)?;
+        sources = Sources::of_copies(flags, machine)?;
         sources.read(flags, machine, &Group { number: ROOT, ..Group::default() })?
     };
     let map = root.map.clone().unwrap_or_default();
@@ -135,6 +146,7 @@ fn print_next_steps(
             Stdout,
             "first restore all machines from the same sources, each with its own --id"
         )?;
+        print_need_for_same_end(flags)?;
     }
     print_start(flags, machine)
 }
@@ -179,7 +191,7 @@ fn mismatch(group: u32) -> Error {
 
 impl Sources {
     /// Finds the copies of the groups, and verifies the backups.
-    fn of_copies(flags: &RestoreFlags) -> Result<Sources, Error> {
+    fn of_copies(flags: &RestoreFlags, machine: &NewNode) -> Result<Sources, Error> {
         let mut sources = Sources::default();
         for path in &flags.sources {
             if is_archive(path) {
@@ -188,10 +200,10 @@ impl Sources {
                 sources.stopped.extend(directory::members(path));
                 continue;
             }
-            let file = FileOfDisk::find(path)?;
-            for verified in verify_backup(&file.disk, &file.name)? {
+            let file = FileOfDisk::open(path, &machine.spill().downloads())?;
+            for verified in verify_backup(&*file.disk, &file.name)? {
                 let group = verified.map.as_ref().map_or(ROOT, |map| map.own);
-                sources.snapshots.push((group, FileOfDisk::find(path)?, verified));
+                sources.snapshots.push((group, file.clone(), verified));
             }
         }
         let group = flags.group.unwrap_or(ROOT);
@@ -208,7 +220,7 @@ impl Sources {
     fn check(&self, flags: &RestoreFlags, group: &Group) -> Result<(), Error> {
         let number = group.number;
         match &self.history {
-            Some(history) => history.point_of(group, flags.allow_idle).map(drop),
+            Some(history) => history.locate(group, flags.allow_idle).map(drop),
             None if self.stopped.iter().any(|it| it.0 == number) => Ok(()),
             None if self.snapshots.iter().any(|it| it.0 == number) => Ok(()),
             None => Err(Error::Refused(format!(
@@ -228,11 +240,10 @@ impl Sources {
         self.check(flags, group)?;
         let (number, margin) = (group.number, flags.version_margin);
         if let Some(history) = &self.history {
-            let point = history.point_of(group, flags.allow_idle)?;
-            return Contents::of_archived(history.read(point, ClusterId(group.cluster))?, margin);
+            return Contents::of_archived(history.read_group(group, flags.allow_idle)?, margin);
         }
         let snapshots = self.snapshots.iter().filter(|it| it.0 == number).map(|(_, file, it)| {
-            let reader = Box::new(Reader::open_section(&file.disk, &file.name, &it.section)?);
+            let reader = Box::new(Reader::open_section(&*file.disk, &file.name, &it.section)?);
             let origin = Origin::new(reader.cluster(), reader.head(), margin)?;
             Ok::<_, Error>(Contents { origin, map: it.map.clone(), body: Body::Snapshot(reader) })
         });

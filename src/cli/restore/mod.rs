@@ -1,8 +1,10 @@
 //! `kvorum restore`: creates a data directory for a new cluster from a backup, from a stopped
 //! node's directory, or from a point in an archive.
 
+mod dry_run;
 mod error;
 mod history;
+mod latest;
 mod machine;
 mod node;
 mod spill;
@@ -14,6 +16,7 @@ use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use kvorum_bucket::Address;
 use kvorum_config::{LISTEN_DEFAULT, parse_resident_max};
 use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_machine::directory;
@@ -24,6 +27,7 @@ use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
 use kvorum_storage::snapshot::{self, Reader, Section};
 
 use crate::Error;
+use crate::downloads::{STANDARD, names_archive};
 use crate::output::Stdout;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::{TIME_HELP, open_catalog, parse_time};
@@ -32,9 +36,11 @@ use target::Target;
 use write::{Origin, Restored, restore_snapshot, restore_state};
 
 pub(super) use error::RestoreError;
-pub(super) use history::{Archived, History, map_of};
+pub(super) use history::{Archived, Goal, History, map_of};
 pub(super) use spill::Spill;
 pub(super) use stopped::Stopped;
+
+const SAME_POINT: &str = "to the same point";
 
 /// Create a data directory for a new cluster from a backup or an archive
 ///
@@ -42,22 +48,31 @@ pub(super) use stopped::Stopped;
 /// several nodes, restore each from the same file or to the same point, with its own --id and the
 /// same --member list.
 ///
-/// With --to-time or --to-version, restores the state at that point of an archive (`kvorum serve
-/// --archive-dir`). `kvorum wal find` prints the point before a command.
+/// With --to-time, --to-version or --latest, restores the state at that point of an archive (`kvorum
+/// serve --archive-dir`). `kvorum wal find` prints the point before a command. For an archive in a
+/// bucket, --latest is the default.
 ///
 /// With the settings of a machine, restores its members of all groups, and the machines form the
 /// store when they start. Otherwise the groups of a sharded store are restored one by one, and
 /// rejoined with `kvorum shard add`.
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
-    /// A backup file, or a stopped node's data directory, which is not modified and is restored up
-    /// to the first damage. With --to-time or --to-version: one or more archives or data
-    /// directories, whose nodes may be running. A machine also takes the directories of several
-    /// stopped machines and a backup, and restores the newest copy of each group
-    #[arg(value_name = "FILE|DIR", required = true)]
+    /// A backup file, - for one on standard input, or a stopped node's data directory, which is not
+    /// modified and is restored up to the first damage. With a point: one or more archives or data
+    /// directories, whose nodes may be running. A backup or an archive may be s3://BUCKET/KEY. A
+    /// machine also takes the directories of several stopped machines and a backup, and restores
+    /// the newest copy of each group
+    #[arg(value_name = "FILE|DIR|URL", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
     at: PointFlags,
+    /// Restore into memory, compare the state hash with the one in the archive, and print the point
+    /// that was reached; for an archive, the latest by default
+    ///
+    /// The exit code is 1 if a needed file is damaged, or the hash differs. Temporary files go to
+    /// $TMPDIR, or else /var/tmp.
+    #[arg(long)]
+    dry_run: bool,
     /// With --to-time on a machine: accept groups whose archives end earlier, because they had no
     /// later write
     #[arg(long, requires = "to_time")]
@@ -79,7 +94,7 @@ pub(super) struct RestoreFlags {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The data directory to create; it must be empty or not exist
-    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = ["config", "dry_run"])]
     data: Option<PathBuf>,
     /// The node's id [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
@@ -123,15 +138,56 @@ pub(super) struct PointFlags {
     /// Restore the state after the write with this version; `kvorum wal find` prints it
     #[arg(long, value_name = "N", group = "point")]
     to_version: Option<u64>,
+    /// Restore the last state that the archive has
+    #[arg(long, group = "point")]
+    latest: bool,
     /// The cluster whose history to restore, if several in the archive contain the point
-    #[arg(long, value_name = "ID", value_parser = cluster_id, requires = "point")]
+    #[arg(long, value_name = "ID", value_parser = cluster_id)]
     pub cluster: Option<ClusterId>,
 }
 
 impl PointFlags {
-    pub(crate) fn point(&self) -> Option<Point> {
+    /// Returns the goal that the flags name.
+    pub(crate) fn goal(&self) -> Option<Goal> {
         let version = self.to_version.map(|version| Point::Version(LogIndex(version)));
-        self.to_time.map(Point::Time).or(version)
+        self.to_time
+            .map(Point::Time)
+            .or(version)
+            .map(Goal::At)
+            .or(self.latest.then_some(Goal::Latest))
+    }
+
+    /// Fails if `--cluster` has no effect, because the sources are not read as archives.
+    pub(crate) fn check(&self, goal: Option<Goal>) -> Result<(), Error> {
+        match self.cluster.is_some() && goal.is_none() {
+            true => {
+                Err(Error::Refused("--cluster needs --to-time, --to-version or --latest".into()))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Each group has its own versions.
+    fn is_in_one_group(&self) -> bool {
+        self.to_version.is_some()
+    }
+}
+
+impl RestoreFlags {
+    /// Returns the goal, if the sources are read as archives. A node's archive in a directory may
+    /// be one of several, and outdated, so its end is no default for a real restore.
+    fn goal(&self) -> Result<Option<Goal>, Error> {
+        let mut goal = self.at.goal();
+        for source in self.sources.iter().filter(|it| self.dry_run || Address::is_one(it)) {
+            if goal.is_none() && names_archive(source)? {
+                goal = Some(Goal::Latest);
+            }
+        }
+        if goal.is_some() && (self.skip_damaged_values || !self.skipped.is_empty()) {
+            let message = "--skip-entry and --skip-damaged-values need a data directory";
+            return Err(Error::Refused(message.to_owned()));
+        }
+        self.at.check(goal).map(|()| goal)
     }
 }
 
@@ -149,31 +205,63 @@ fn learner(text: &str) -> Result<Member, String> {
 }
 
 pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
-    let node = NewNode::of(flags)?;
-    match (flags.at.point(), &flags.sources[..]) {
+    if flags.dry_run {
+        return dry_run::run(flags);
+    }
+    let (node, goal) = (NewNode::of(flags)?, flags.goal()?);
+    match (goal, &flags.sources[..]) {
         (None, [source]) if is_archive(source) => {
-            let available = open_catalog(&flags.sources)?.coverage();
+            let available = open_catalog(&flags.sources, node.spill().downloads())?.coverage();
             Err(ArchiveError::NotCovered { point: None, available }.into())
         }
-        _ if node.groups.or(node.voters).is_some() => machine::run(flags, &node),
-        (Some(point), _) => from_point(flags, &node, point),
+        _ if node.groups.or(node.voters).is_some() => machine::run(flags, &node, goal),
+        (Some(goal), _) => from_archive(flags, &node, goal),
         (None, [source]) if source.is_dir() => from_stopped(flags, &node, source),
         (None, [source]) => from_backup(flags, &node, source),
         (None, _) => Err(RestoreError::Sources.into()),
     }
 }
 
-fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), Error> {
+fn from_archive(flags: &RestoreFlags, node: &NewNode, goal: Goal) -> Result<(), Error> {
     let target = Target::lock(&node.data)?;
     kvorum_crash::install(false);
-    let mut archived =
-        Archived::read(&open_catalog(&flags.sources)?, point, flags.at.cluster, &node.spill())?;
+    let mut archived = match goal {
+        Goal::At(point) => {
+            let catalog = open_catalog(&flags.sources, node.spill().downloads())?;
+            Archived::read(
+                &catalog,
+                catalog.select(point, flags.at.cluster)?,
+                point,
+                &node.spill(),
+            )?
+        }
+        Goal::Latest => latest_of_group(flags, node)?,
+    };
     let (end, keys) = (archived.remains.head.end, archived.remains.state.store.keys());
     let (version, time) = (end.index, Rfc3339(end.time));
     writeln!(Stdout, "recovered: version={version} time={time} keys={keys}")?;
     let origin = Origin::of_archived(&archived, flags.version_margin)?;
     let restored = restore_state(node, &target, &origin, &mut archived.remains)?;
-    finish(flags, node, target, &origin, restored)
+    finish(flags, node, (target, SAME_POINT), &origin, restored)
+}
+
+/// Returns the latest state of a cluster, or of the chosen group of a store.
+fn latest_of_group(flags: &RestoreFlags, node: &NewNode) -> Result<Archived, Error> {
+    let (history, first) =
+        History::open(&flags.sources, Goal::Latest, flags.at.cluster, node.spill())?;
+    let map = map_of(&first.remains).cloned().unwrap_or_default();
+    match flags.group.and_then(|number| map.group(number)) {
+        Some(group) if group.number != map.own => {
+            drop(first);
+            history.read_group(group, false)
+        }
+        None if history.clusters.len() > 1 => Err(Error::Refused(format!(
+            "the archive is that of a store with the groups {}; restore all with the new machine's \
+             --config or --groups, or one of them with --group N",
+            list(map.groups.iter().map(|group| group.number))
+        ))),
+        _ => Ok(first),
+    }
 }
 
 fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
@@ -194,20 +282,23 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;
     let restored = restore_state(node, &target, &origin, &mut stopped.remains)?;
-    finish(flags, node, target, &origin, restored)
+    finish(flags, node, (target, "from the same directory"), &origin, restored)
 }
 
 fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
-    let file = FileOfDisk::find(source)?;
-    let section = select(snapshot::sections(&file.disk, &file.name)?, flags.group, source)?;
-    let reader = Reader::open_section(&file.disk, &file.name, &section)?;
+    // A download goes to the file system of the target.
+    let is_file = source != Path::new(STANDARD) && !Address::is_one(source);
+    let early_target = (!is_file).then(|| Target::lock(&node.data)).transpose()?;
+    let file = FileOfDisk::open(source, &node.spill().downloads())?;
+    let section = select(snapshot::sections(&*file.disk, &file.name)?, flags.group, source)?;
+    let reader = Reader::open_section(&*file.disk, &file.name, &section)?;
     if !flags.skipped.is_empty() {
         return Err(RestoreError::NoLog(source.to_owned()).into());
     }
-    let target = Target::lock(&node.data)?;
+    let target = early_target.map_or_else(|| Target::lock(&node.data), Ok)?;
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
     let restored = restore_snapshot(node, &target, &origin, reader)?;
-    finish(flags, node, target, &origin, restored)
+    finish(flags, node, (target, "from the same file"), &origin, restored)
 }
 
 /// Returns the member list of a state that belongs to no cluster yet.
@@ -220,11 +311,12 @@ fn load_threads() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Keeps the directory of a single node, and prints the next steps.
+/// Keeps the directory of a single node, and prints the next steps. The other members must be
+/// restored `likewise`.
 fn finish(
     flags: &RestoreFlags,
     node: &NewNode,
-    target: Target,
+    (target, likewise): (Target, &str),
     origin: &Origin,
     (cluster, map): Restored,
 ) -> Result<(), Error> {
@@ -238,17 +330,25 @@ fn finish(
     writeln!(Stdout, "new versions and fencing tokens are higher than {}", origin.end.index)?;
     print_start(flags, node)?;
     if node.members.members().len() > 1 {
-        let source = match flags.at.point() {
-            Some(_) => "to the same point",
-            None if flags.sources[0].is_dir() => "from the same directory",
-            None => "from the same file",
-        };
-        writeln!(Stdout, "restore the other members {source}, each with its own --id")?;
-        if flags.at.point().is_some() {
+        writeln!(Stdout, "restore the other members {likewise}, each with its own --id")?;
+        if likewise == SAME_POINT {
             writeln!(Stdout, "restore all members before you start any of them")?;
+            print_need_for_same_end(flags)?;
         }
     }
     map.map_or(Ok(()), |map| print_steps(&map))
+}
+
+/// An archive that still grows gives each member another state.
+fn print_need_for_same_end(flags: &RestoreFlags) -> Result<(), Error> {
+    let is_latest = flags.at.goal().is_none_or(|goal| goal == Goal::Latest);
+    if is_latest && flags.sources.iter().any(|it| flags.at.latest || Address::is_one(it)) {
+        writeln!(
+            Stdout,
+            "all must print the same cluster IDs; if the old store runs, use --to-time"
+        )?;
+    }
+    Ok(())
 }
 
 fn print_start(flags: &RestoreFlags, node: &NewNode) -> Result<(), Error> {

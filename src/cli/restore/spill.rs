@@ -11,6 +11,7 @@ use kvorum_state::store::tier::Tiering;
 use kvorum_values::{Damage, Host, SegmentFile, Sizes, ValueFiles, Volume};
 
 use crate::Error;
+use crate::downloads::Downloads;
 use crate::output::warn;
 
 /// The memory limit of a state, and the place of the values that exceed it.
@@ -21,6 +22,11 @@ pub(crate) struct Spill {
 }
 
 impl Spill {
+    /// Returns the same directory, for downloads.
+    pub fn downloads(&self) -> Downloads {
+        Downloads(self.directory.clone())
+    }
+
     /// Starts the value files of one state, if there is a limit.
     pub(super) fn start(&self) -> Result<Option<Tiering>, Error> {
         let Some(resident_max) = self.resident_max else { return Ok(None) };

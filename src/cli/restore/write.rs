@@ -51,7 +51,7 @@ impl Origin {
 
     /// Like `new`, but the new log also starts above all versions in the archive.
     pub fn of_archived(archived: &Archived, margin: u64) -> Result<Origin, RestoreError> {
-        let Archived { cluster, remains, highest } = archived;
+        let Archived { cluster, remains, highest, .. } = archived;
         let distance = version_distance(remains.head.end.index, *highest, margin);
         // Any margin up to half of the remaining versions gives a distance that fits.
         let max = RESTORED_INDEX_MAX.saturating_sub(highest.0) / 2;

@@ -12,6 +12,7 @@ use kvorum_protocol::shards::{
 use kvorum_storage::snapshot::{Reader, Verified, items, verify_backup};
 
 use crate::Error;
+use crate::downloads::Downloads;
 use crate::snapshot_file::FileOfDisk;
 
 /// A piece is sent once it has this size.
@@ -30,8 +31,8 @@ fn slots_of(snapshot: &Verified) -> SlotSet {
 impl Backup {
     /// Verifies a backup of a store, or of its root before it was sharded.
     pub(super) fn open(path: &Path, store: &Map) -> Result<Backup, Error> {
-        let file = FileOfDisk::find(path)?;
-        let snapshots = verify_backup(&file.disk, &file.name)?;
+        let file = FileOfDisk::open(path, &Downloads::temporary())?;
+        let snapshots = verify_backup(&*file.disk, &file.name)?;
         let is_own = |snapshot: &Verified| match &snapshot.map {
             Some(map) => restores_between(map.store, store.store).is_some(),
             None => store.group(ROOT).is_some_and(|it| it.cluster == snapshot.summary.cluster.0),
@@ -104,7 +105,7 @@ impl Backup {
             if wanted.is_empty() {
                 continue;
             }
-            let mut reader = Reader::open_section(disk, name, &snapshot.section)?;
+            let mut reader = Reader::open_section(&**disk, name, &snapshot.section)?;
             let metadata = reader.head().metadata;
             let number_of =
                 |at| if at < DATABASES { metadata.database_at(at).unwrap_or(at) } else { at };

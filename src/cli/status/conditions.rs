@@ -1,6 +1,7 @@
 //! The warnings of `kvorum status` about the settings and the conditions of one group's members.
 
 use kvorum_core::conditions::{Condition, Conditions};
+use percent_encoding::percent_decode_str;
 
 use super::{Row, has_no_leader};
 
@@ -24,7 +25,21 @@ pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
             _ => !of(row).has(Condition::NoLeader) && of_machines.has(*condition),
         };
         let conditions = of(row).iter().filter(|it| !is_covered(it));
-        lines.extend(conditions.map(|it| format!("{}: {it}", row.server)));
+        let cause = row.field("archive_error").map(|it| percent_decode_str(it).decode_utf8_lossy());
+        let of_cause = [Condition::ArchiveFailing, Condition::ArchiveGrowing];
+        let of_cause = of_cause.into_iter().find(|it| cause.is_some() && of(row).has(*it));
+        lines.extend(
+            conditions.filter(|it| Some(*it) != of_cause).map(|it| format!("{}: {it}", row.server)),
+        );
+        lines.extend(of_cause.zip(cause).map(|(condition, cause)| {
+            let cause = cause.replace(char::is_control, " ");
+            format!(
+                "{}: {}: {}: {cause}",
+                row.server,
+                condition.row().name,
+                condition.row().problem
+            )
+        }));
     }
     lines
 }

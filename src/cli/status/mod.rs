@@ -17,6 +17,7 @@ use kvorum_machine::shard::store::{addresses, status_of, suspension_of};
 use kvorum_machine::text::size;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{LogIndex, MembersLine, NodeId, Request};
+use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
 use crate::Error;
@@ -42,7 +43,7 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      its data directory";
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 18] = [
+const SHOWN: [&str; 19] = [
     "group",
     "id",
     "role",
@@ -54,6 +55,7 @@ const SHOWN: [&str; 18] = [
     "slots",
     "relaxed",
     "archive",
+    "archive_lag_ms",
     "applied",
     "limit",
     "disk_free",
@@ -447,7 +449,10 @@ fn json(rows: &[Row]) -> String {
         };
         match &row.answer {
             Answer::Status(line) => {
-                pairs(line).into_iter().for_each(|(name, value)| insert(name, value));
+                pairs(line).into_iter().for_each(|(name, value)| match name {
+                    "archive_error" => insert(name, &percent_decode_str(value).decode_utf8_lossy()),
+                    _ => insert(name, value),
+                });
             }
             Answer::Silent { reason, id, .. } => {
                 if let Some(id) = id {

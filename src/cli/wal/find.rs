@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 
 use super::{TIME_HELP, line_of, open_catalog, parse_time};
 use crate::Error;
+use crate::downloads::Downloads;
 use crate::output::{JsonFlag, warn};
 
 /// The most keys printed per command.
@@ -44,7 +45,7 @@ const OTHER_ACTIONS: [&str; 9] = [
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FindFlags {
-    /// An archive, a member's directory in an archive, or a data directory
+    /// An archive, which may be s3://BUCKET/PREFIX, one of its directories, or a data directory
     #[arg(value_name = "DIR", required = true)]
     sources: Vec<PathBuf>,
     /// Only this command, such as FLUSHALL or "ACL DELUSER"; repeatable
@@ -285,7 +286,7 @@ impl Search<'_> {
 }
 
 pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
-    let catalog = open_catalog(&flags.sources)?;
+    let catalog = open_catalog(&flags.sources, Downloads::temporary())?;
     let mut search = Search {
         flags,
         coverage: catalog.coverage(),
@@ -295,12 +296,18 @@ pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
     };
     // A damaged file hides the rest of its range, but not the other ranges.
     let mut damage = None;
-    for range in &catalog.ranges {
+    for range in
+        catalog.ranges.iter().filter(|it| flags.since.is_none_or(|since| since <= it.end().1))
+    {
         let mut printed = Ok(ControlFlow::Continue(()));
-        let read = range.read_since(flags.since.unwrap_or_default(), &mut |batch| {
-            printed = search.batch(range.cluster, batch);
-            *printed.as_ref().unwrap_or(&ControlFlow::Break(()))
-        });
+        let read = range.read_since(
+            flags.since.unwrap_or_default(),
+            flags.until.map(Point::Time),
+            &mut |batch| {
+                printed = search.batch(range.cluster, batch);
+                *printed.as_ref().unwrap_or(&ControlFlow::Break(()))
+            },
+        );
         _ = printed.map_err(Error::of_listing)?;
         damage = damage.or(read.err());
     }

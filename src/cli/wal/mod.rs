@@ -3,16 +3,20 @@
 mod find;
 
 use std::io::{self, Write};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use jiff::Timestamp;
+use kvorum_bucket::Address;
 use kvorum_machine::directory::members;
 use kvorum_protocol::LogTimeMs;
 use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
-use kvorum_storage::wal::{Summary, Tail, WalError, dump, outline, verify};
+use kvorum_storage::wal::{Summary, Tail, WalError, dump, outline, print_batch, verify};
 use serde_json::{Value, json};
 
 use crate::Error;
+use crate::downloads::{Downloads, address_of};
 use crate::machine::for_members;
 use crate::output::{JsonFlag, Listing, Stdout, number_or_string, warn};
 
@@ -36,7 +40,7 @@ pub(super) enum WalCommand {
     Ranges {
         #[command(flatten)]
         json: JsonFlag,
-        /// An archive, a member's directory in an archive, or a data directory
+        /// An archive, which may be s3://BUCKET/PREFIX, one of its directories, or a data directory
         #[arg(value_name = "DIR", required = true)]
         sources: Vec<PathBuf>,
     },
@@ -49,7 +53,7 @@ pub(super) enum WalCommand {
         brief: bool,
         #[command(flatten)]
         json: JsonFlag,
-        /// The data directory of a node
+        /// The data directory of a node, or an archive, which has only batches
         directory: PathBuf,
     },
     /// Verify the checksums and print a summary
@@ -68,7 +72,14 @@ pub(super) enum WalCommand {
 pub(super) fn run(command: &WalCommand) -> Result<(), Error> {
     match command {
         WalCommand::Find(flags) => find::run(flags),
-        WalCommand::Ranges { json, sources } => print_ranges(&open_catalog(sources)?, json),
+        WalCommand::Ranges { json, sources } => {
+            print_ranges(&open_catalog(sources, Downloads::temporary())?, json)
+        }
+        WalCommand::Dump { brief, json, directory }
+            if Address::is_one(directory) || is_archive(directory) =>
+        {
+            dump_archive(directory, *brief, json)
+        }
         WalCommand::Dump { brief, json, directory } => {
             if let Some(other) = members(directory).values().nth(1) {
                 warn(format_args!(
@@ -83,7 +94,9 @@ pub(super) fn run(command: &WalCommand) -> Result<(), Error> {
             // Print the records before the damage ahead of the error.
             printed.and(out.flush())
         }
-        WalCommand::Verify { json, directory } if is_archive(directory) => {
+        WalCommand::Verify { json, directory }
+            if Address::is_one(directory) || is_archive(directory) =>
+        {
             verify_archive(directory, json)
         }
         WalCommand::Verify { json, directory } => for_members(directory, |member| {
@@ -113,11 +126,21 @@ fn print_log(
 }
 
 /// Reads the headers in archives and data directories, and warns about unreadable files.
-pub(super) fn open_catalog(sources: &[PathBuf]) -> Result<Catalog, Error> {
-    let sources = Vec::from_iter(sources.iter().flat_map(|path| members(path).into_values()));
-    let catalog = Catalog::open(&sources)?;
+pub(super) fn open_catalog(sources: &[PathBuf], downloads: Downloads) -> Result<Catalog, Error> {
+    let catalog = list(sources, downloads)?;
     warn_of_ignored(&catalog.unreadable);
     Ok(catalog)
+}
+
+fn list(sources: &[PathBuf], downloads: Downloads) -> Result<Catalog, Error> {
+    let (mut paths, mut addresses) = (Vec::new(), Vec::new());
+    for source in sources {
+        match address_of(source)? {
+            Some(address) => addresses.push(address),
+            None => paths.extend(members(source).into_values()),
+        }
+    }
+    Ok(Catalog::open_with(&paths, &addresses, &(Arc::new(downloads) as _))?)
 }
 
 /// Prints errors that do not end the command.
@@ -126,21 +149,39 @@ pub(super) fn warn_of_ignored(errors: &[ArchiveError]) {
 }
 
 fn print_ranges(catalog: &Catalog, json: &JsonFlag) -> Result<(), Error> {
-    for Coverage { cluster, first, last } in catalog.coverage() {
-        let fields = vec![
+    for Coverage { cluster, timeline, first, last } in catalog.coverage() {
+        let mut fields = vec![
             ("cluster", json!(format!("{:016x}", cluster.0))),
             ("first_version", json!(first.0.0)),
             ("last_version", json!(last.0.0)),
             ("first_time", json!(Rfc3339(first.1).to_string())),
             ("last_time", json!(Rfc3339(last.1).to_string())),
         ];
+        fields.extend(timeline.map(|timeline| ("directory", json!(timeline.to_string()))));
         writeln!(Stdout, "{}", line_of(json, fields))?;
     }
     Ok(())
 }
 
+fn dump_archive(archive: &Path, is_brief: bool, json: &JsonFlag) -> Result<(), Error> {
+    let catalog = open_catalog(&[archive.to_owned()], Downloads::temporary())?;
+    let mut listing = Listing::new();
+    let mut lines = JsonLines { out: &mut listing.0, line: Vec::new(), summary: Value::Null };
+    let out: &mut dyn Write = if json.is_set { &mut lines } else { lines.out };
+    let mut printed = Ok(());
+    let read = catalog.ranges.iter().try_for_each(|range| {
+        printed = writeln!(out, "range cluster={:016x}", range.cluster.0);
+        range.read_since(LogTimeMs(0), None, &mut |batch| {
+            printed = print_batch(batch, is_brief, out);
+            if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })
+    });
+    printed.map_err(Error::of_listing)?;
+    listing.flush().and(read.map_err(Error::from))
+}
+
 fn verify_archive(directory: &Path, json: &JsonFlag) -> Result<(), Error> {
-    let catalog = Catalog::open(&[directory.to_owned()])?;
+    let catalog = list(&[directory.to_owned()], Downloads::temporary())?;
     print_ranges(&catalog, json)?;
     let mut errors = catalog.verify();
     let Some(last) = errors.pop() else { return Ok(()) };

@@ -42,7 +42,9 @@ const PROBATION: Duration = Duration::from_secs(10 * 60);
 fn delay(condition: Condition, config: &RaftConfig) -> Duration {
     use Condition::*;
     match condition {
-        LogDiskFull | ValueDiskFull | ArchiveFailing | ArchiveStalled => Duration::ZERO,
+        LogDiskFull | ValueDiskFull | ArchiveFailing | ArchiveStalled | ArchiveGrowing => {
+            Duration::ZERO
+        }
         DiskTooSmall | NoInodes | SettingsDiffer | Leaving | LimitsOutdated => Duration::ZERO,
         // A store at its limit would otherwise log a line for each deletion.
         LogDiskStalled | MemoryFull | FloorFull | DiskLimit | IndexesLarge | IndexPaused => {

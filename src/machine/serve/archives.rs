@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
+use kvorum_bucket::Address;
 use kvorum_config::Config;
 use kvorum_core::rebuild::generation;
 use kvorum_placement::Placement;
@@ -25,9 +26,11 @@ pub(super) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Returns `None` for a machine without an archive.
+    /// Returns `None` for a machine without an archive, or with a bucket, where no member has a
+    /// directory of its own.
     pub fn new(config: &Config) -> Option<Sweeper> {
-        let (archive, retention) = (config.archive_dir.clone()?, config.archive_retention);
+        let archive = config.archive_dir.clone().filter(|it| !Address::is_one(it))?;
+        let retention = config.archive_retention;
         let thread =
             OnDemand::new(ThreadOptions::named("kvorum-archive"), move |(seeds, placement)| {
                 // The members report an archive that cannot be read.

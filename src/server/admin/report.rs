@@ -190,7 +190,7 @@ impl Report {
                 connections: statistics.connections.get(),
                 operations: Kind::ALL.map(|(kind, name)| (name, statistics.counts(kind))),
             }),
-            archive: turn.group.archive,
+            archive: turn.group.archive.clone(),
             shards: state.store.slots.record().map(|_| node.shard_status()),
             suspension: node.suspension(),
         }

@@ -62,6 +62,7 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         "members": members,
         "behind": report.node.committed.0.saturating_sub(report.node.applied.0),
         "sync_time": report.sync_time.map(|it| it.as_secs_f64()),
+        "archive_lag": report.archive.as_ref().map(|it| it.lag.as_secs_f64()),
         "round_trip": report.round_trip.map(|it| it.as_secs_f64()),
         "keys": report.stats.keys,
         "connections": report.stats.connected_clients,

@@ -88,7 +88,8 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     let report = &status.report;
     for condition in report.conditions.iter() {
         let (problem, remedy) = describe(condition, report.suspension);
-        warn(capitalized(problem), &(capitalized(remedy) + "."));
+        let cause = report.archive.as_ref().and_then(|archive| archive.cause_of(condition));
+        warn(capitalized(problem), &(capitalized(cause.unwrap_or(remedy)) + "."));
     }
     for row in report.lasting_delays.iter().map(|it| it.row()) {
         warn(format!("Writes wait: {}", row.cause), &(capitalized(row.remedy) + "."));

@@ -31,6 +31,10 @@ impl Log for Logger {
     }
 
     fn log(&self, record: &Record<'_>) {
+        // The HTTP client logs signed URLs, which contain a session token.
+        if record.target().starts_with("ureq") {
+            return;
+        }
         let (level, target) = (record.level(), public_target(record.target()));
         let renamed = Record::builder().level(level).target(&target).args(*record.args()).build();
         if filter().is_some_and(|filter| filter.matches(&renamed)) {

@@ -81,14 +81,17 @@ fn set_causes(now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
     let conflicts = discovery::find_conflicts(clients.turn(now, group).directory());
     clients.server.discovery.conflicts = conflicts;
     let archive = group.archive_status();
+    let is_failing = archive.is_some_and(|it| it.progress.failure.is_some());
+    let is_stalled = !is_failing && archive.is_some_and(|it| it.is_lagging);
+    let is_growing = archive.is_some_and(|it| it.progress.retention_failure.is_some());
     let node = &mut group.replica.node;
-    let is_failing = archive.is_some_and(|it| it.progress.is_failing);
     let voters = node.raft().voters();
     let strangers = group.peers.iter().flat_map(|peers| peers.with_other_secret());
     let remaining = voters.len() - strangers.filter(|id| voters.contains(id)).count();
     let causes = [
         (Condition::ArchiveFailing, is_failing),
-        (Condition::ArchiveStalled, !is_failing && archive.is_some_and(|it| it.is_lagging())),
+        (Condition::ArchiveStalled, is_stalled),
+        (Condition::ArchiveGrowing, is_growing),
         (Condition::SecretDiffers, remaining < voters.len() && remaining <= voters.len() / 2),
         (Condition::SettingsDiffer, conflicts.memcached || conflicts.consul),
     ];

@@ -8,6 +8,7 @@ use kvorum_core::conditions::Condition;
 use kvorum_core::limits::Gauge;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response, shards};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::facts::{with_cluster, with_facts};
 use crate::discovery::{Addresses, client_address};
@@ -126,7 +127,11 @@ fn line(turn: &Turn<'_>) -> String {
     line.extend(turn.server.discovery.own.etcd.iter().flat_map(|address| [" etcd=", address]));
     if let Some(archive) = &turn.group.archive {
         line += &format!(" archive={} archived={}", archive.word(), archive.index);
-        line += &format!(" archive_gaps={}", archive.progress.gaps);
+        let (gaps, lag_ms) = (archive.progress.gaps, archive.lag.as_millis());
+        line += &format!(" archive_gaps={gaps} archive_lag_ms={lag_ms}");
+        if let Some(error) = archive.error() {
+            line += &format!(" archive_error={}", utf8_percent_encode(error, NON_ALPHANUMERIC));
+        }
     }
     if turn.node.state().store.slots.record().is_some() {
         line += &shard_fields(&turn.node.shard_status());

@@ -34,6 +34,7 @@ use crate::reactor::{GroupParts, Parts, Reactor, has_formed};
 use crate::request::ServerContext;
 use crate::shards::machine_password;
 use crate::signals::{CertificateCheck, ControlReceiver, ControlSender, Loaded};
+use crate::workers::archive::ArchiveSettings;
 use kvorum_config::{Config, Settings, TlsMode};
 
 /// An open connection loses no messages, so resending can wait.
@@ -95,7 +96,12 @@ impl Prepared {
         );
         let (identity, retention) = (*data.writer.identity(), config.archive_retention);
         let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };
-        let archive = config.archive_dir.clone().map(|path| (path, archive));
+        let interval = settings.archive_interval;
+        let archive = config.archive_dir.clone().map(|path| ArchiveSettings {
+            path,
+            config: archive,
+            interval,
+        });
         if archive.is_none() {
             crate::workers::archive_location::warn_if_abandoned(&*disk);
         }

@@ -7,40 +7,62 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kvorum_bucket::Address;
+use kvorum_core::conditions::Condition;
 use kvorum_protocol::LogIndex;
 use kvorum_storage::archive::{
-    ArchiveConfig, ArchiveError, Archiver, Feed, Located, Order, Progress, directory_name,
+    ArchiveConfig, ArchiveError, Archiver, BucketConfig, Feed, Located, Order, Progress,
+    directory_name,
 };
 use kvorum_storage::disk::{Disk, FileDisk};
 
 use super::archive_location::Location;
 use crate::threads;
 
-/// The archive counts as lagging when a committed entry has waited this long.
-const LAG_MAX: Duration = Duration::from_secs(60);
+/// The place of a node's archive, and its settings.
+pub struct ArchiveSettings {
+    /// A directory, or the address of a bucket.
+    pub path: PathBuf,
+    /// The settings of both kinds.
+    pub config: ArchiveConfig,
+    /// The least time between uploads to a bucket.
+    pub interval: Duration,
+}
 
 /// The state of the archive, for monitoring.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ArchiveStatus {
     /// The last entry that can be restored.
     pub index: LogIndex,
     /// The age of the oldest committed entry that cannot be restored yet.
     pub lag: Duration,
+    /// Whether the lag is far above normal.
+    pub is_lagging: bool,
     /// The archiver's last report.
     pub progress: Progress,
 }
 
 impl ArchiveStatus {
-    /// Whether the lag is far above normal.
+    /// Returns the error that keeps the archive from growing, or else from shrinking.
     #[must_use]
-    pub fn is_lagging(&self) -> bool {
-        self.lag >= LAG_MAX
+    pub fn error(&self) -> Option<&str> {
+        self.cause_of(Condition::ArchiveFailing).or(self.cause_of(Condition::ArchiveGrowing))
+    }
+
+    /// Returns the error behind a condition of the archive.
+    #[must_use]
+    pub fn cause_of(&self, condition: Condition) -> Option<&str> {
+        match condition {
+            Condition::ArchiveFailing => self.progress.failure.as_deref(),
+            Condition::ArchiveGrowing => self.progress.retention_failure.as_deref(),
+            _ => None,
+        }
     }
 
     /// Returns the value of the `archive` field of STATUS.
     #[must_use]
     pub fn word(&self) -> &'static str {
-        match (self.progress.is_failing, self.is_lagging()) {
+        match (self.progress.failure.is_some(), self.is_lagging) {
             (true, _) => "failing",
             (false, true) => "lagging",
             (false, false) => "ok",
@@ -91,17 +113,18 @@ impl Shared {
 }
 
 impl ArchiveThread {
-    /// Starts the thread that archives the data directory `local` to `archive`.
+    /// Starts the thread that archives the data directory `local`.
     ///
     /// # Errors
     /// The thread cannot be started.
     pub fn start(
-        archive: PathBuf,
-        config: ArchiveConfig,
+        ArchiveSettings { path, config, interval }: ArchiveSettings,
         local: Arc<dyn Disk>,
     ) -> io::Result<ArchiveThread> {
+        let address = Address::parse(&path)
+            .map_err(|it| io::Error::other(format!("--archive-dir: expected {it}")))?;
         let mut location =
-            Location::new(&archive, directory_name(&config.identity), Arc::clone(&local));
+            Location::new(&path, directory_name(&config.identity), Arc::clone(&local));
         let (directory, earlier_gaps) = (location.directory(), location.gaps());
         if earlier_gaps > 0 {
             log::warn!(
@@ -110,7 +133,13 @@ impl ArchiveThread {
             );
         }
         let open = move || Ok(Arc::new(FileDisk::open(&directory, false)?) as Arc<dyn Disk>);
-        let mut archiver = Archiver::new(config, local, Box::new(open));
+        let mut archiver = match address {
+            Some(address) => {
+                let bucket = BucketConfig { address, interval, timeline: location.timeline() };
+                Archiver::to_bucket(config, local, bucket)
+            }
+            None => Archiver::new(config, local, Box::new(open)),
+        };
         let shared = Arc::new(Shared::default());
         shared.lock().progress.gaps = earlier_gaps;
         let handle = ArchiveThread(Arc::clone(&shared));
@@ -134,14 +163,14 @@ impl ArchiveThread {
     /// Replaces the thread's order, and returns its progress.
     pub fn submit(&self, order: Order) -> Progress {
         self.0.update(|mailbox| (mailbox.order, mailbox.is_idle) = (Some(order), false));
-        self.0.lock().progress
+        self.0.lock().progress.clone()
     }
 
     /// Waits until the thread is idle or `is_done`, at most for `timeout`. Returns its progress.
     pub fn wait(&self, timeout: Duration, is_done: impl Fn(&Progress) -> bool) -> Progress {
         let is_busy = |mailbox: &mut Mailbox| !mailbox.is_idle && !is_done(&mailbox.progress);
         let waited = self.0.changed.wait_timeout_while(self.0.lock(), timeout, is_busy);
-        waited.unwrap_or_else(PoisonError::into_inner).0.progress
+        waited.unwrap_or_else(PoisonError::into_inner).0.progress.clone()
     }
 }
 
@@ -184,7 +213,7 @@ impl Feed for Link<'_> {
 
     fn report(&mut self, progress: &Progress) {
         let gaps = self.earlier_gaps.saturating_add(progress.gaps);
-        self.location.set_gaps(gaps);
-        self.shared.update(|mailbox| mailbox.progress = Progress { gaps, ..*progress });
+        self.location.record(gaps, progress.timeline);
+        self.shared.update(|mailbox| mailbox.progress = Progress { gaps, ..progress.clone() });
     }
 }

@@ -1,6 +1,6 @@
 //! Recognizes a node's directory in the archive. A mount point outlives its mount and device
 //! numbers change, so a random token identifies the directory. The archive's `FORMAT.md` has the
-//! rules.
+//! rules. For a bucket, the token is the ID of the group's timeline.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use kvorum_bucket::Address;
 use kvorum_storage::archive::{ArchiveError, Located};
 use kvorum_storage::disk::{Disk, FileDisk, sync_directory};
 
@@ -52,7 +53,8 @@ impl Location {
     /// Reads the record in the data directory `local`. Does not access the archive.
     #[must_use]
     pub fn new(archive: &Path, name: String, local: Arc<dyn Disk>) -> Location {
-        let archive = std::path::absolute(archive).unwrap_or_else(|_| archive.to_owned());
+        let absolute = std::path::absolute(archive).ok().filter(|_| !Address::is_one(archive));
+        let archive = absolute.unwrap_or_else(|| archive.to_owned());
         let saved = match local.read(STATE_NAME) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             // A damaged record matches no directory, so the operator must accept one.
@@ -82,9 +84,20 @@ impl Location {
         self.state.gaps
     }
 
-    /// Records the number of gaps.
-    pub fn set_gaps(&mut self, gaps: u64) {
+    /// Returns the timeline that was recorded for this bucket.
+    #[must_use]
+    pub fn timeline(&self) -> Option<u64> {
+        Some(self.state.token)
+            .filter(|token| *token != 0 && Path::new(&self.state.path) == self.archive)
+    }
+
+    /// Records the number of gaps, and the timeline in a bucket.
+    pub fn record(&mut self, gaps: u64, timeline: Option<u64>) {
         self.state.gaps = gaps;
+        if let Some(token) = timeline.filter(|_| timeline != self.timeline()) {
+            let path = self.archive.to_string_lossy().into_owned();
+            self.state = State { path, token, is_separate: false, gaps };
+        }
         // A full data disk must not stop the archive. The next call tries again.
         let _ = self.save();
     }
@@ -94,6 +107,9 @@ impl Location {
     /// # Errors
     /// The archive's disk is absent, or has been replaced.
     pub fn locate(&mut self) -> Result<Located, ArchiveError> {
+        if Address::is_one(&self.archive) {
+            return Ok(Located::Same);
+        }
         let located = if self.saved.is_none() { Located::First } else { Located::Other };
         let archive = self.archive.clone();
         let path = archive.to_string_lossy().into_owned();

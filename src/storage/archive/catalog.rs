@@ -5,13 +5,16 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvorum_bucket::Address;
 use kvorum_core::LogEnd;
 use kvorum_protocol::{Batch, ClusterId, LogIndex, MemberList, Op, Term};
 
+use super::bucket::{self, Buckets};
 use super::error::ArchiveError;
 use super::inventory::{Base, Inventory, is_directory_name};
+use super::part::{BaseFile, Part, Place, Prefetch};
 use super::point::{Coverage, Point, Span};
-use super::range::{Part, Range};
+use super::range::Range;
 use super::segment::segment_sequence;
 use crate::disk::{Disk, FileDisk};
 use crate::snapshot::{self, Reader, snapshot_name};
@@ -43,18 +46,32 @@ impl Catalog {
     /// # Errors
     /// A directory cannot be listed, or is none of these.
     pub fn open(paths: &[PathBuf]) -> Result<Catalog, ArchiveError> {
-        let mut found = Found::default();
-        for path in paths {
-            let disk = FileDisk::open_read_only(path);
-            let names = disk.list().map_err(ArchiveError::io("list", &disk, ""))?;
-            let members = names.iter().filter(|name| is_directory_name(name));
-            let before = found.count();
-            for path in members.map(|name| path.join(name)).chain([path.clone()]) {
-                found.add(Arc::new(FileDisk::open_read_only(&path)));
+        Ok(Found::in_directories(paths)?.into_catalog())
+    }
+
+    /// Like [`open`](Catalog::open), and also lists archives in buckets, or single timelines there.
+    ///
+    /// # Errors
+    /// As `open`.
+    pub fn open_with(
+        paths: &[PathBuf],
+        addresses: &[Address],
+        buckets: &Arc<dyn Buckets>,
+    ) -> Result<Catalog, ArchiveError> {
+        let mut found = Found::in_directories(paths)?;
+        for address in addresses {
+            let listing = bucket::find(buckets, address)?;
+            if listing.segments.is_empty() && listing.bases.is_empty() {
+                return Err(ArchiveError::Empty(address.to_string().into()));
             }
-            if found.count() == before {
-                return Err(ArchiveError::Empty(path.clone()));
-            }
+            found.parts.extend(listing.segments.into_iter().map(|(object, span)| Part {
+                cluster: object.timeline().cluster,
+                span,
+                place: Place::Remote(object),
+            }));
+            found
+                .bases
+                .extend(listing.bases.into_iter().map(|(it, base)| (BaseFile::Remote(it), base)));
         }
         Ok(found.into_catalog())
     }
@@ -121,12 +138,15 @@ impl Catalog {
     pub fn verify(self) -> Vec<ArchiveError> {
         let mut errors = self.unreadable;
         for range in &self.ranges {
-            for (disk, base) in &range.bases {
-                let verified = snapshot::verify(&**disk, &snapshot_name(base.info.index), None);
-                errors.extend(verified.err().map(ArchiveError::from));
+            for (file, base) in &range.bases {
+                let name = snapshot_name(base.info.index);
+                errors.extend(
+                    file.open(true).and_then(|it| Ok(snapshot::verify(&*it, &name, None)?)).err(),
+                );
             }
-            for part in &range.parts {
-                errors.extend(part.read(&mut |_| ControlFlow::Continue(())).err());
+            let mut prefetch = Prefetch::new(&range.parts, None);
+            for at in 0..range.parts.len() {
+                errors.extend(prefetch.read(at, &mut |_, _| ControlFlow::Continue(())).err());
             }
         }
         errors
@@ -137,12 +157,29 @@ impl Catalog {
 #[derive(Default)]
 struct Found {
     parts: Vec<Part>,
-    bases: Vec<(Arc<dyn Disk>, Base)>,
+    bases: Vec<(BaseFile, Base)>,
     uncommitted: Vec<(ClusterId, Batch)>,
     unreadable: Vec<ArchiveError>,
 }
 
 impl Found {
+    fn in_directories(paths: &[PathBuf]) -> Result<Found, ArchiveError> {
+        let mut found = Found::default();
+        for path in paths {
+            let disk = FileDisk::open_read_only(path);
+            let names = disk.list().map_err(ArchiveError::io("list", &disk, ""))?;
+            let members = names.iter().filter(|name| is_directory_name(name));
+            let before = found.count();
+            for path in members.map(|name| path.join(name)).chain([path.clone()]) {
+                found.add(Arc::new(FileDisk::open_read_only(&path)));
+            }
+            if found.count() == before {
+                return Err(ArchiveError::Empty(path.clone()));
+            }
+        }
+        Ok(found)
+    }
+
     fn count(&self) -> usize {
         self.parts.len() + self.bases.len() + self.uncommitted.len() + self.unreadable.len()
     }
@@ -162,12 +199,11 @@ impl Found {
             self.add_log(&disk, &owner, bases.last());
         }
         self.parts.extend(segments.into_iter().map(|segment| Part {
-            disk: Arc::clone(&disk),
             cluster: segment.cluster,
             span: segment.span,
-            segment: Some(segment),
+            place: Place::Segment(Arc::clone(&disk), segment),
         }));
-        self.bases.extend(bases.into_iter().map(|base| (Arc::clone(&disk), base)));
+        self.bases.extend(bases.into_iter().map(|base| (BaseFile::Local(Arc::clone(&disk)), base)));
     }
 
     /// Adds the write-ahead log of a data directory, whose newest snapshot is `newest`.
@@ -198,7 +234,7 @@ impl Found {
         }
         self.unreadable.extend(rest.damage.map(ArchiveError::from));
         let part =
-            |span| Part { disk: Arc::clone(disk), cluster: owner.cluster, span, segment: None };
+            |span| Part { cluster: owner.cluster, span, place: Place::Log(Arc::clone(disk)) };
         self.parts.extend(spans.into_iter().map(part));
     }
 }

@@ -6,16 +6,19 @@ use std::sync::Arc;
 use kvorum_core::LogEnd;
 use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs};
 
+use super::destination::{Anchor, BaseCopy, Destination, Permits};
 use super::error::ArchiveError;
+use super::feed::{Order, Progress};
 use super::inventory::{Base, Inventory, sequences};
-use super::point::{Span, age};
+use super::local::Local;
+use super::point::{Checkpoint, Span, age};
 use super::segment::{SEGMENT_TMP_NAME, Segment, SegmentWriter, segment_name};
 use crate::disk::Disk;
-use crate::snapshot;
+use crate::snapshot::{self, Incoming, SnapshotInfo, snapshot_name};
 
 /// The directory and its files. After a write error it must be dropped and opened again.
-pub(super) struct Directory {
-    pub disk: Arc<dyn Disk>,
+struct Directory {
+    disk: Arc<dyn Disk>,
     cluster: ClusterId,
     files: Inventory,
     /// The last segment, while batches are appended to it.
@@ -24,17 +27,124 @@ pub(super) struct Directory {
     run: Option<(LogEnd, LogEnd)>,
 }
 
-/// The newest base of the current run, and the work of restoring from it.
-pub(super) struct Anchor {
-    pub end: LogEnd,
-    pub base_bytes: u64,
-    /// The size of the segments after the base.
-    pub log_bytes: u64,
+/// Opens the node's directory in the archive.
+pub type Opener = Box<dyn FnMut() -> Result<Arc<dyn Disk>, ArchiveError> + Send>;
+
+/// The directory as the archiver's destination.
+pub(super) struct OwnDirectory {
+    open: Opener,
+    cluster: ClusterId,
+    /// A segment is closed at this size.
+    segment_bytes: u64,
+    /// `None` at first, and after an error.
+    directory: Option<Directory>,
+    has_reported_damage: bool,
+}
+
+impl OwnDirectory {
+    pub fn new(open: Opener, cluster: ClusterId, segment_bytes: u64) -> OwnDirectory {
+        OwnDirectory { open, cluster, segment_bytes, directory: None, has_reported_damage: false }
+    }
+
+    fn prepared(&mut self) -> &mut Directory {
+        self.directory.as_mut().expect("the destination is prepared")
+    }
+}
+
+impl Destination for OwnDirectory {
+    fn prepare(
+        &mut self,
+        _: &Order,
+        _: &mut Local,
+        keep_from: LogTimeMs,
+    ) -> Result<Permits, ArchiveError> {
+        if self.directory.is_none() {
+            let directory = Directory::open((self.open)()?, self.cluster, keep_from)?;
+            let damage = directory.files.unreadable.first();
+            if let Some(damage) = damage.filter(|_| !self.has_reported_damage) {
+                log::warn!("{damage}; `kvorum wal ranges` shows what can still be restored");
+            }
+            (self.has_reported_damage, self.directory) = (damage.is_some(), Some(directory));
+        }
+        self.prepared().check_exists()?;
+        self.prepared().prune(keep_from)?;
+        Ok(Permits { log: true, bases: true, ..Permits::default() })
+    }
+
+    fn close(&mut self) {
+        self.directory = None;
+    }
+
+    /// The copy holds the directory's lock.
+    fn reopens_during_copy(&self) -> bool {
+        false
+    }
+
+    fn end(&self) -> Option<LogEnd> {
+        self.directory.as_ref()?.run.map(|(_, end)| end)
+    }
+
+    fn describe(&self, progress: &mut Progress) {
+        let Some(directory) = &self.directory else { return };
+        progress.bytes = directory.bytes();
+        if let Some(end) = self.end().filter(|_| directory.has_base()) {
+            progress.restorable = end;
+        }
+    }
+
+    fn restart(&mut self, start: LogEnd) {
+        let directory = self.prepared();
+        (directory.writer, directory.run) = (None, Some((start, start)));
+    }
+
+    fn append(
+        &mut self,
+        batches: &[Batch],
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<(), ArchiveError> {
+        let segment_bytes = self.segment_bytes;
+        self.prepared().append(batches, checkpoint, segment_bytes)
+    }
+
+    fn anchor(&self) -> Option<Anchor> {
+        self.directory.as_ref()?.anchor()
+    }
+
+    fn is_newer_base(&self, end: &LogEnd) -> bool {
+        self.directory.as_ref().is_some_and(|directory| directory.is_newer_base(end))
+    }
+
+    fn create_base(&mut self, base: &Base) -> Result<Box<dyn BaseCopy>, ArchiveError> {
+        let disk = Arc::clone(&self.prepared().disk);
+        if disk.free_bytes().is_ok_and(|free| free < base.info.bytes) {
+            let (name, full) = (snapshot_name(base.info.index), ErrorKind::StorageFull.into());
+            return Err(ArchiveError::io("write", &*disk, &name)(full));
+        }
+        Ok(Box::new((Incoming::create(disk, base.info.index)?, base.cluster)))
+    }
+
+    fn add_base(&mut self, base: Base) {
+        let directory = self.prepared();
+        let path = directory.disk.path(&snapshot_name(base.info.index));
+        directory
+            .add_base(Base { info: SnapshotInfo { path, keys_bytes: None, ..base.info }, ..base });
+    }
+}
+
+/// The copy is read back and verified, as a follower's is.
+impl BaseCopy for (Incoming, ClusterId) {
+    fn write(&mut self, bytes: &[u8], _: &mut dyn FnMut()) -> Result<(), ArchiveError> {
+        Ok(self.0.write(self.0.offset(), bytes)?)
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), ArchiveError> {
+        Ok(self.0.finish(Some(self.1)).map(drop)?)
+    }
 }
 
 impl Directory {
     /// Removes the leftovers of a crash, applies the retention period, and makes the rest durable.
-    pub fn open(
+    fn open(
         disk: Arc<dyn Disk>,
         cluster: ClusterId,
         keep_from: LogTimeMs,
@@ -67,41 +177,38 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Returns the first error among the files that are ignored because they cannot be read.
-    pub fn damage(&self) -> Option<&ArchiveError> {
-        self.files.unreadable.first()
-    }
-
-    /// Returns the position that the next batch must follow.
-    pub fn end(&self) -> Option<LogEnd> {
-        self.run.map(|(_, end)| end)
-    }
-
     /// Returns the total size of the bases and the batches.
-    pub fn bytes(&self) -> u64 {
+    fn bytes(&self) -> u64 {
         let bases = self.files.bases.iter().map(|base| base.info.bytes);
         bases.chain(self.files.segments.iter().map(|segment| segment.bytes)).sum()
     }
 
-    /// Starts a new run after `start`.
-    pub fn restart(&mut self, start: LogEnd) {
-        (self.writer, self.run) = (None, Some((start, start)));
-    }
-
-    /// Durably appends batches that follow [`end`](Directory::end), at least one. Starts a new
-    /// segment if the last one has reached `segment_bytes`.
-    pub fn append(&mut self, batches: &[Batch], segment_bytes: u64) -> Result<(), ArchiveError> {
+    /// Durably appends batches that follow the run, at least one. Starts a new segment if the last
+    /// one has reached `segment_bytes`.
+    fn append(
+        &mut self,
+        batches: &[Batch],
+        checkpoint: Option<Checkpoint>,
+        segment_bytes: u64,
+    ) -> Result<(), ArchiveError> {
         let (_, end) = self.run.as_mut().expect("the batches follow its end");
         let (disk, files) = (&*self.disk, &mut self.files);
         let writer = match self.writer.take().filter(|open| open.segment.bytes < segment_bytes) {
             Some(mut writer) => {
-                writer.append(disk, batches)?;
+                writer.append(disk, batches, checkpoint)?;
                 files.segments.pop();
                 writer
             }
             None => {
                 files.last_sequence += 1;
-                SegmentWriter::create(disk, files.last_sequence, self.cluster, *end, batches)?
+                SegmentWriter::create(
+                    disk,
+                    files.last_sequence,
+                    self.cluster,
+                    *end,
+                    batches,
+                    checkpoint,
+                )?
             }
         };
         *end = writer.segment.span.end;
@@ -111,12 +218,12 @@ impl Directory {
     }
 
     /// Fails if the open segment was removed.
-    pub fn check_exists(&self) -> Result<(), ArchiveError> {
+    fn check_exists(&self) -> Result<(), ArchiveError> {
         self.writer.iter().try_for_each(|writer| writer.check_exists(&*self.disk))
     }
 
     /// Records a durable base. Closes the segment, so that it can expire with the previous base.
-    pub fn add_base(&mut self, base: Base) {
+    fn add_base(&mut self, base: Base) {
         self.files.bases.retain(|other| other.info.index != base.info.index);
         self.files.bases.push(base);
         self.files.bases.sort_by_key(|base| age(&base.end));
@@ -124,13 +231,13 @@ impl Directory {
     }
 
     /// Whether a snapshot that ends at `end` would be a newer base for the current run.
-    pub fn is_newer_base(&self, end: &LogEnd) -> bool {
+    fn is_newer_base(&self, end: &LogEnd) -> bool {
         self.run.is_some_and(|(start, _)| age(end) >= age(&start))
             && self.files.bases.last().is_none_or(|base| age(end) > age(&base.end))
     }
 
     /// Whether the end of the current run can be restored. A base can be ahead of the log.
-    pub fn has_base(&self) -> bool {
+    fn has_base(&self) -> bool {
         self.run.is_some_and(|(start, end)| {
             let is_within = |base: &Base| (age(&start)..=age(&end)).contains(&age(&base.end));
             start.index == LogIndex(0) || self.files.bases.iter().any(is_within)
@@ -138,7 +245,7 @@ impl Directory {
     }
 
     /// Returns `None` if no base is as new as the start of the current run.
-    pub fn anchor(&self) -> Option<Anchor> {
+    fn anchor(&self) -> Option<Anchor> {
         let (start, run_end) = self.run?;
         let (end, base_bytes) = match self.files.bases.last() {
             Some(base) if age(&base.end) >= age(&start) => (base.end, base.info.bytes),
@@ -157,7 +264,7 @@ impl Directory {
 
     /// Removes the files that only points before `keep_from` need: those older than the newest base
     /// that is not after `keep_from`.
-    pub fn prune(&mut self, keep_from: LogTimeMs) -> Result<(), ArchiveError> {
+    fn prune(&mut self, keep_from: LogTimeMs) -> Result<(), ArchiveError> {
         let (disk, Inventory { bases, segments, last_sequence, .. }) =
             (&*self.disk, &mut self.files);
         let Some(kept) = bases.iter().rposition(|base| base.end.time <= keep_from) else {

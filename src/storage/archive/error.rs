@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kvorum_bucket::Address;
 use kvorum_core::ReplayError;
 
 use super::point::{Coverage, Point};
@@ -28,6 +29,8 @@ pub enum ArchiveError {
         /// The OS error.
         source: io::Error,
     },
+    /// A request to a bucket failed.
+    Bucket(kvorum_bucket::Error),
     /// The archive's disk is not mounted, or is not the one that the node has used.
     Absent {
         /// The `--archive-dir`.
@@ -107,6 +110,7 @@ impl fmt::Display for ArchiveError {
             ArchiveError::Io { action, path, source } => {
                 write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
             }
+            ArchiveError::Bucket(error) => error.fmt(f),
             ArchiveError::Absent { archive, accept } => write!(
                 f,
                 "this node's archive is not in {}; mount its disk, or accept the directory as it \
@@ -121,6 +125,9 @@ impl fmt::Display for ArchiveError {
             ArchiveError::Snapshot(error) => error.fmt(f),
             ArchiveError::Wal(error) => f.write_str(&error.finding()),
             ArchiveError::Replay(error) => write!(f, "a batch is invalid: {error}"),
+            ArchiveError::Empty(path) if Address::is_one(path) => {
+                write!(f, "{} has no backup and no archive; check the address", path.display())
+            }
             ArchiveError::Empty(path) => write!(
                 f,
                 "{} has no archive and no log; give a node's --archive-dir or its data directory",
@@ -129,14 +136,16 @@ impl fmt::Display for ArchiveError {
             ArchiveError::NotCovered { point, available } => {
                 match point {
                     Some(point) => write!(f, "cannot restore to {point}: no range contains it")?,
-                    None => f.write_str("restoring an archive needs --to-time or --to-version")?,
+                    None => f.write_str(
+                        "restoring an archive needs --to-time, --to-version or --latest",
+                    )?,
                 }
                 write!(f, "; available: {}", Ranges(available))
             }
             ArchiveError::Ambiguous { point, candidates } => write!(
                 f,
                 "cannot restore to {point}: several histories contain it: {}; choose one with \
-                 --cluster, or give only the directories of its members",
+                 --cluster, or give only its directories",
                 Ranges(candidates)
             ),
             ArchiveError::Interrupted { point, cause, intact } => write!(
@@ -150,7 +159,7 @@ impl fmt::Display for ArchiveError {
 }
 
 /// Displays the newest ranges of a list.
-struct Ranges<'a>(&'a [Coverage]);
+pub struct Ranges<'a>(pub &'a [Coverage]);
 
 impl fmt::Display for Ranges<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -169,7 +178,19 @@ impl std::error::Error for ArchiveError {}
 
 impl From<SnapshotError> for ArchiveError {
     fn from(error: SnapshotError) -> ArchiveError {
-        ArchiveError::Snapshot(error)
+        match error {
+            SnapshotError::Io { action, path, source } => match source.downcast() {
+                Ok(error) => ArchiveError::Bucket(error),
+                Err(source) => ArchiveError::Snapshot(SnapshotError::Io { action, path, source }),
+            },
+            error => ArchiveError::Snapshot(error),
+        }
+    }
+}
+
+impl From<kvorum_bucket::Error> for ArchiveError {
+    fn from(error: kvorum_bucket::Error) -> ArchiveError {
+        ArchiveError::Bucket(error)
     }
 }
 

@@ -3,8 +3,9 @@
 //!
 //! # Usage
 //! A node runs an [`Archiver`] on its own thread, which copies from the node's data directory to
-//! the node's directory in the archive. A [`Catalog`] lists the [`Range`]s of history in archives
-//! and data directories, reads their entries, and rebuilds the state at a [`Point`].
+//! its directory in the archive, or to a bucket. A [`Catalog`] lists the [`Range`]s of history in
+//! archives and data directories, reads their entries, and rebuilds the state at a
+//! [`Point`].
 //!
 //! # Guarantees
 //! - The archive holds only committed entries.
@@ -14,19 +15,27 @@
 //!   damaged file in between is an error, unless another member has a copy.
 
 mod archiver;
+mod bucket;
 mod catalog;
+mod destination;
 mod directory;
 mod error;
+mod feed;
 mod inventory;
+mod local;
+mod part;
 mod point;
 mod range;
 mod rebuild;
 mod segment;
 
-pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver, Feed, Located, Opener, Order, Progress};
+pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver};
+pub use bucket::{BucketConfig, Buckets};
 pub use catalog::{Catalog, is_archive};
-pub use error::ArchiveError;
+pub use directory::Opener;
+pub use error::{ArchiveError, Ranges};
+pub use feed::{Feed, Located, Order, Progress, Role};
 pub use inventory::{directory_name, owner_of_directory};
-pub use point::{Coverage, Point, Rfc3339};
+pub use point::{Coverage, Point, Rfc3339, Timeline};
 pub use range::Range;
 pub use rebuild::Rebuilt;

@@ -52,6 +52,8 @@ impl fmt::Display for Rfc3339 {
 pub struct Coverage {
     /// The cluster whose history this is.
     pub cluster: ClusterId,
+    /// The timeline, if the history is in a bucket.
+    pub timeline: Option<Timeline>,
     /// The first version and its time.
     pub first: (LogIndex, LogTimeMs),
     /// The last version and its time.
@@ -71,14 +73,40 @@ impl Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Coverage { cluster, first, last } = self;
+        let Coverage { cluster, timeline, first, last } = self;
         let (from, to) = (Rfc3339(first.1), Rfc3339(last.1));
         write!(
             f,
             "versions {} to {} ({from} to {to}) of cluster {:016x}",
             first.0, last.0, cluster.0
-        )
+        )?;
+        timeline.map_or(Ok(()), |timeline| write!(f, " in the directory {timeline}"))
     }
+}
+
+/// One history of a cluster in a bucket, which displays as the name of its directory. Stores with
+/// the same member list have the same cluster ID, and so do copies of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timeline {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// A random number.
+    pub id: u64,
+}
+
+impl fmt::Display for Timeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{:016x}", self.cluster.0, self.id)
+    }
+}
+
+/// A node's state hash after a batch. A restore compares its own with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The last entry of the batch.
+    pub index: LogIndex,
+    /// The hash.
+    pub state_hash: u64,
 }
 
 /// Consecutive batches, at least one.

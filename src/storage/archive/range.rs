@@ -1,70 +1,28 @@
 //! An unbroken part of one cluster's history, put together from the files of several members.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use kvorum_core::LogEnd;
 use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs};
 
 use super::error::ArchiveError;
 use super::inventory::Base;
-use super::point::{Coverage, Span, continues};
-use super::segment::{Segment, segment_name};
-use crate::disk::Disk;
-use crate::wal;
-
-/// Consecutive committed batches in one directory.
-pub(super) struct Part {
-    pub disk: Arc<dyn Disk>,
-    pub cluster: ClusterId,
-    pub span: Span,
-    /// `None` if the batches are in a data directory's write-ahead log.
-    pub segment: Option<Segment>,
-}
-
-impl Part {
-    /// Passes at least the part's batches to `visit`, until it breaks.
-    pub fn read(
-        &self,
-        visit: &mut dyn FnMut(&Batch) -> ControlFlow<()>,
-    ) -> Result<(), ArchiveError> {
-        if let Some(segment) = &self.segment {
-            return segment.read(&*self.disk, visit);
-        }
-        let mut visit_own = |_: &LogEnd, batch: &Batch| {
-            visit(batch)?;
-            match batch.header().last_index() < self.span.end.index {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
-            }
-        };
-        let Some(rest) = wal::read_committed(&*self.disk, &mut visit_own) else { return Ok(()) };
-        // The part includes this tail if the node is the only voter.
-        match rest.uncommitted.iter().try_for_each(|(start, batch)| visit_own(start, batch)) {
-            ControlFlow::Break(()) => Ok(()),
-            ControlFlow::Continue(()) => rest.damage.map_or(Ok(()), |damage| Err(damage.into())),
-        }
-    }
-
-    /// Returns the error for a part that has no batch after `end`, although its span does.
-    fn mismatch(&self, end: &LogEnd) -> ArchiveError {
-        let name = self.segment.map(|segment| segment_name(segment.sequence));
-        let path = self.disk.path(&name.unwrap_or_default());
-        let fault = format!("it does not continue the history after version {}", end.index);
-        ArchiveError::Damaged { path, offset: 0, fault }
-    }
-}
+use super::part::{BaseFile, Part, Prefetch};
+use super::point::{Coverage, Point, Span, Timeline, continues};
+use super::segment::Visit;
 
 /// An unbroken part of one cluster's history.
 pub struct Range {
     /// The cluster.
     pub cluster: ClusterId,
+    /// The timeline, if some of the history is in a bucket.
+    timeline: Option<Timeline>,
     /// For a base without any batches, `start` and `end` are equal.
     pub(super) span: Span,
     /// Sorted by their starts. They may overlap.
     pub(super) parts: Vec<Part>,
     /// The bases within the span, oldest first.
-    pub(super) bases: Vec<(Arc<dyn Disk>, Base)>,
+    pub(super) bases: Vec<(BaseFile, Base)>,
 }
 
 impl Range {
@@ -72,36 +30,59 @@ impl Range {
     ///
     /// A cluster that is created again with the same members has the same ID, and uses the same
     /// indexes. Its log times tell the two histories apart, and reading checks the checksum chain.
-    pub(super) fn join(mut parts: Vec<Part>, mut bases: Vec<(Arc<dyn Disk>, Base)>) -> Vec<Range> {
+    pub(super) fn join(mut parts: Vec<Part>, mut bases: Vec<(BaseFile, Base)>) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
         // The initial member list alone has no time, and is no history.
         parts.retain(|part| part.span.first_time > LogTimeMs(0));
         parts.sort_by_key(|part| part.span.start.index);
         for part in parts {
-            let (cluster, span) = (part.cluster, part.span);
-            match ranges.iter_mut().find(|range| range.cluster == cluster && range.meets(&span)) {
+            let (cluster, timeline, span) = (part.cluster, part.timeline(), part.span);
+            match ranges
+                .iter_mut()
+                .find(|range| range.is_of(cluster, timeline) && range.meets(&span))
+            {
                 Some(range) => {
+                    range.timeline = range.timeline.or(timeline);
                     if span.end.index > range.span.end.index {
                         range.span.end = span.end;
                     }
                     range.parts.push(part);
                 }
-                None => ranges.push(Range { cluster, span, parts: vec![part], bases: Vec::new() }),
+                None => ranges.push(Range {
+                    cluster,
+                    timeline,
+                    span,
+                    parts: vec![part],
+                    bases: Vec::new(),
+                }),
             }
         }
         bases.sort_by_key(|(_, base)| base.end.index);
-        for (disk, base) in bases {
-            if !ranges.iter().any(|range| range.contains(&base)) {
+        for (file, base) in bases {
+            let (cluster, timeline) = (base.cluster, file.timeline());
+            let contains = |range: &Range| range.is_of(cluster, timeline) && range.contains(&base);
+            if !ranges.iter().any(contains) {
                 let span = Span { start: base.end, first_time: base.end.time, end: base.end };
-                let cluster = base.cluster;
-                ranges.push(Range { cluster, span, parts: Vec::new(), bases: Vec::new() });
+                ranges.push(Range {
+                    cluster,
+                    timeline,
+                    span,
+                    parts: Vec::new(),
+                    bases: Vec::new(),
+                });
             }
-            for range in ranges.iter_mut().filter(|range| range.contains(&base)) {
-                range.bases.push((Arc::clone(&disk), base.clone()));
+            for range in ranges.iter_mut().filter(|range| contains(range)) {
+                range.bases.push((file.clone(), base.clone()));
             }
         }
         ranges.sort_by_key(|range| (range.span.first_time, range.span.start.index));
         ranges
+    }
+
+    /// Two timelines may overlap in indexes and times, and still differ.
+    fn is_of(&self, cluster: ClusterId, timeline: Option<Timeline>) -> bool {
+        self.cluster == cluster
+            && self.timeline.zip(timeline).is_none_or(|(own, other)| own == other)
     }
 
     /// Whether batches that do not start before this range continue or overlap it.
@@ -117,7 +98,7 @@ impl Range {
         let (Span { start, first_time, end }, at) = (self.span, base.end);
         let is_within = (start.index.next()..=end.index).contains(&at.index)
             && (first_time..=end.time).contains(&at.time);
-        base.cluster == self.cluster && (at == start || is_within)
+        at == start || is_within
     }
 
     /// Whether the range starts with the cluster's first entry, and so needs no base.
@@ -132,22 +113,57 @@ impl Range {
             true => (LogIndex(1), self.span.first_time),
             false => self.bases.first().map(|(_, base)| (base.end.index, base.end.time))?,
         };
-        let last = (self.span.end.index, self.span.end.time);
-        Some(Coverage { cluster: self.cluster, first, last })
+        let last = self.end();
+        Some(Coverage { cluster: self.cluster, timeline: self.timeline, first, last })
     }
 
-    /// Passes the batches to `visit` in order, until it breaks. May omit those before `since`.
+    /// Returns its timeline, if some of the history is in a bucket.
+    #[must_use]
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.timeline
+    }
+
+    /// Returns the position before its first batch, and the time of that batch.
+    #[must_use]
+    pub fn start(&self) -> (LogIndex, LogTimeMs) {
+        (self.span.start.index, self.span.first_time)
+    }
+
+    /// Returns its last version and time, even if it has no base.
+    #[must_use]
+    pub fn end(&self) -> (LogIndex, LogTimeMs) {
+        (self.span.end.index, self.span.end.time)
+    }
+
+    /// Whether this history has the last batch of another range, and therefore all its writes.
+    #[must_use]
+    pub fn includes_end_of(&self, other: &Range) -> bool {
+        let (end, mut is_found) = (other.span.end, false);
+        let mut compare = |batch: &Batch| {
+            is_found = LogEnd::of(batch.header()) == end;
+            let is_before = batch.header().last_index() < end.index;
+            if is_before { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        self.cluster == other.cluster
+            && (self.span.start.index..=self.span.end.index).contains(&end.index)
+            && self.read_since(end.time, Some(Point::Version(end.index)), &mut compare).is_ok()
+            && is_found
+    }
+
+    /// Passes the batches to `visit` in order, until it breaks. May omit those before `since`, and
+    /// `visit` is expected to break after `until`.
     ///
     /// # Errors
     /// A file is damaged, and no other file has its batches.
     pub fn read_since(
         &self,
         since: LogTimeMs,
+        until: Option<Point>,
         visit: &mut dyn FnMut(&Batch) -> ControlFlow<()>,
     ) -> Result<(), ArchiveError> {
         let starts = self.parts.iter().map(|part| part.span.start);
         let start = starts.take_while(|start| start.time < since).last();
-        self.read(start.unwrap_or(self.span.start), &mut Vec::new(), visit)
+        self.read(start.unwrap_or(self.span.start), until, &mut Vec::new(), &mut |it, _| visit(it))
     }
 
     /// Passes the batches after `end` to `visit` in order, until it breaks. Adds to `avoided` the
@@ -155,16 +171,22 @@ impl Range {
     pub(super) fn read(
         &self,
         mut end: LogEnd,
+        until: Option<Point>,
         avoided: &mut Vec<ArchiveError>,
-        visit: &mut dyn FnMut(&Batch) -> ControlFlow<()>,
+        visit: Visit<'_>,
     ) -> Result<(), ArchiveError> {
-        let mut errors = Vec::new();
-        for part in &self.parts {
+        let (mut errors, mut prefetch) = (Vec::new(), Prefetch::new(&self.parts, until));
+        for (at, part) in self.parts.iter().enumerate() {
             if part.span.end.index <= end.index || part.span.start.index > end.index {
                 continue;
             }
+            // No batch of this part is wanted, so it need not be downloaded.
+            if until.is_some_and(|point| !point.includes(end.index.next(), part.span.first_time)) {
+                avoided.append(&mut errors);
+                return Ok(());
+            }
             let mut flow = ControlFlow::Continue(());
-            let result = part.read(&mut |batch| {
+            let result = prefetch.read(at, &mut |batch, checkpoint| {
                 if batch.header().last_index() <= end.index {
                     return ControlFlow::Continue(());
                 }
@@ -172,7 +194,7 @@ impl Range {
                     return ControlFlow::Break(());
                 }
                 end = LogEnd::of(batch.header());
-                flow = visit(batch);
+                flow = visit(batch, checkpoint);
                 flow
             });
             if flow.is_break() {

@@ -6,10 +6,10 @@ use kvorum_core::state::store::HashSecret;
 use kvorum_core::state::store::tier::Tiering;
 use kvorum_core::{LogEnd, Recovery, SalvagedState, SessionBounds};
 use kvorum_protocol::batch::MemoryLimit;
-use kvorum_protocol::{Batch, BatchBuilder, Lsn, MemberList};
+use kvorum_protocol::{Batch, BatchBuilder, LogIndex, Lsn, MemberList};
 
 use super::error::ArchiveError;
-use super::point::{Coverage, Point};
+use super::point::{Checkpoint, Coverage, Point};
 use super::range::Range;
 use crate::snapshot::{self, LoadOptions};
 
@@ -19,6 +19,10 @@ pub struct Rebuilt {
     pub remains: SalvagedState,
     /// The errors of damaged files that other files have replaced.
     pub avoided: Vec<ArchiveError>,
+    /// The last version at which the state hash equals that of the archiving node, or 0.
+    pub confirmed: LogIndex,
+    /// The first version at which it differs.
+    pub diverged: Option<LogIndex>,
 }
 
 impl Range {
@@ -44,7 +48,12 @@ impl Range {
         let interrupted = |cause, end: LogEnd| {
             let intact = Coverage { last: (end.index, end.time), ..coverage };
             let intact = Some(intact).filter(|intact| intact.first.0 <= intact.last.0);
-            ArchiveError::Interrupted { point, cause: Box::new(cause), intact }
+            match cause {
+                ArchiveError::Bucket(_) | ArchiveError::Io { action: "write" | "create", .. } => {
+                    cause
+                }
+                _ => ArchiveError::Interrupted { point, cause: Box::new(cause), intact },
+            }
         };
         let mut avoided = Vec::new();
         let Some((mut end, mut recovery)) =
@@ -57,25 +66,31 @@ impl Range {
         let (start, mut bytes, mut refusal) = (end, 0, None);
         // A time is reached only at the first later batch, or at the end of the range.
         let is_reached = |end: &LogEnd| point == Point::Version(end.index);
-        let mut replay = |batch: &Batch| {
+        let (mut confirmed, mut diverged) = (start.index, None);
+        let mut replay = |batch: &Batch, checkpoint: Option<Checkpoint>| {
             let Some(batch) = part_up_to(point, batch) else { return ControlFlow::Break(()) };
             refusal = recovery.batch(Lsn(1), batch.header(), batch.bytes()).err();
             if refusal.is_some() {
                 return ControlFlow::Break(());
             }
             end = LogEnd::of(batch.header());
+            match checkpoint.filter(|it| it.index == end.index) {
+                Some(it) if it.state_hash == recovery.state_hash() => confirmed = it.index,
+                Some(it) => diverged = diverged.or(Some(it.index)),
+                None => {}
+            }
             bytes += batch.bytes().len() as u64;
             progress(bytes);
             if is_reached(&end) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         if !is_reached(&start) {
-            let result = self.read(start, &mut avoided, &mut replay);
+            let result = self.read(start, Some(point), &mut avoided, &mut replay);
             result.map_err(|cause| interrupted(cause, end))?;
         }
         if let Some(error) = refusal {
             return Err(interrupted(ArchiveError::Replay(error), end));
         }
-        Ok(Rebuilt { remains: recovery.into_remains(members), avoided })
+        Ok(Rebuilt { remains: recovery.into_remains(members), avoided, confirmed, diverged })
     }
 
     /// Loads the newest intact base that is not after `point`. Adds the errors of newer ones to
@@ -89,15 +104,18 @@ impl Range {
         errors: &mut Vec<ArchiveError>,
     ) -> Option<(LogEnd, Recovery)> {
         let bases = self.bases.iter().rev();
-        for (disk, base) in bases.filter(|(_, base)| point.includes(base.end.index, base.end.time))
+        for (file, base) in bases.filter(|(_, base)| point.includes(base.end.index, base.end.time))
         {
             let (cluster, bounds) = (Some(self.cluster), SessionBounds::default());
             let options = LoadOptions { tiering: tiering.clone(), ..LoadOptions::default() };
-            match snapshot::load_with(
-                &**disk, &base.info, cluster, threads, secret, bounds, options,
-            ) {
+            let loaded = file.open(false).and_then(|disk| {
+                Ok(snapshot::load_with(
+                    &*disk, &base.info, cluster, threads, secret, bounds, options,
+                )?)
+            });
+            match loaded {
                 Ok((head, state)) => return Some((head.end, Recovery::from_snapshot(head, state))),
-                Err(error) => errors.push(error.into()),
+                Err(error) => errors.push(error),
             }
         }
         self.is_complete().then(|| (LogEnd::default(), Recovery::new(secret).with_tiering(tiering)))

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use kvorum_core::LogEnd;
 use kvorum_core::snapshot::u64_at;
@@ -9,7 +10,7 @@ use kvorum_core::state::store::VERSION_END;
 use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs, Term};
 
 use super::error::ArchiveError;
-use super::point::{Span, continues};
+use super::point::{Checkpoint, Span, continues};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"KVORUMAR");
@@ -18,11 +19,17 @@ const FORMAT_VERSION: u64 = 1;
 /// The header's fields, without its checksum.
 const FIELDS: usize = 13;
 
+/// The first field of the checkpoint, which follows the header's checksum.
+const CHECKPOINT: usize = FIELDS + 1;
+
 /// A read that races with the writer's update of the header may see a mix of both versions.
 const HEADER_READS_MAX: usize = 3;
 
 /// The name of a segment before its first batches are durable.
 pub(super) const SEGMENT_TMP_NAME: &str = "log.tmp";
+
+/// Receives a batch, and the checkpoint after it if there is one.
+pub(super) type Visit<'a> = &'a mut dyn FnMut(&Batch, Option<Checkpoint>) -> ControlFlow<()>;
 
 /// A segment, as its name and header describe it.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +39,8 @@ pub(super) struct Segment {
     /// The size of its durable batches.
     pub bytes: u64,
     pub span: Span,
+    /// The writer's state hash after one of the batches.
+    pub checkpoint: Option<Checkpoint>,
 }
 
 pub(super) fn segment_name(sequence: u64) -> String {
@@ -73,8 +82,35 @@ impl Segment {
             block.extend_from_slice(&field.to_le_bytes());
         }
         block.extend_from_slice(&crc32fast::hash(block.as_slice()).to_le_bytes());
+        if let Some(Checkpoint { index, state_hash }) = self.checkpoint {
+            block.pad_to(8);
+            let fields = [index.0.to_le_bytes(), state_hash.to_le_bytes()].concat();
+            block.extend_from_slice(&fields);
+            block.extend_from_slice(&crc32fast::hash(&fields).to_le_bytes());
+        }
         block.pad_to(BLOCK_BYTES);
         block
+    }
+
+    /// Returns a whole segment with `batches`, which follow `start`. There must be at least one.
+    pub fn of_batches(
+        cluster: ClusterId,
+        start: LogEnd,
+        batches: &[Batch],
+        checkpoint: Option<Checkpoint>,
+    ) -> (Span, Vec<u8>) {
+        let mut span = Span::of(start, batches[0].header());
+        batches.iter().for_each(|batch| span.extend(batch.header()));
+        let bytes = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
+        let header = Segment { sequence: 0, cluster, bytes, span, checkpoint }.encode();
+        let parts = [header.as_slice()].into_iter().chain(batches.iter().map(|it| &it.bytes()[..]));
+        (span, Vec::from_iter(parts).concat())
+    }
+
+    /// Reads the header at the start of a segment's contents.
+    pub fn of_contents(path: &Path, contents: &[u8]) -> Result<Segment, ArchiveError> {
+        let damaged = |fault| ArchiveError::Damaged { path: path.to_owned(), offset: 0, fault };
+        Segment::decode(0, contents).map_err(damaged)
     }
 
     fn decode(sequence: u64, block: &[u8]) -> Result<Segment, String> {
@@ -96,24 +132,30 @@ impl Segment {
         match position(5).zip(position(9)) {
             Some((start, end)) if start.index < end.index && field(3) <= u64::from(u32::MAX) => {
                 let span = Span { start, first_time: LogTimeMs(field(4)), end };
-                Ok(Segment { sequence, cluster: ClusterId(field(2)), bytes: field(3), span })
+                let crc = crc32fast::hash(&block[8 * CHECKPOINT..][..16]);
+                let checkpoint = (field(CHECKPOINT + 2) == u64::from(crc)).then(|| Checkpoint {
+                    index: LogIndex(field(CHECKPOINT)),
+                    state_hash: field(CHECKPOINT + 1),
+                });
+                Ok(Segment {
+                    sequence,
+                    cluster: ClusterId(field(2)),
+                    bytes: field(3),
+                    span,
+                    checkpoint,
+                })
             }
             _ => Err("the header's fields contradict each other".into()),
         }
     }
 
-    /// Passes each batch to `visit` until it breaks, and checks that the batches match the header.
-    pub fn read(
-        &self,
-        disk: &dyn Disk,
-        visit: &mut dyn FnMut(&Batch) -> ControlFlow<()>,
-    ) -> Result<(), ArchiveError> {
-        let name = segment_name(self.sequence);
-        let contents = disk.read(&name).map_err(ArchiveError::io("read", disk, &name))?;
+    /// Passes each batch in the file's `contents` to `visit` until it breaks, and checks that the
+    /// batches match the header.
+    pub fn read(&self, path: &Path, contents: &[u8], visit: Visit<'_>) -> Result<(), ArchiveError> {
         let (mut offset, mut end) = (BLOCK_BYTES, self.span.start);
         while end != self.span.end {
             let damaged =
-                |fault: String| ArchiveError::Damaged { path: disk.path(&name), offset, fault };
+                |fault: String| ArchiveError::Damaged { path: path.to_owned(), offset, fault };
             let rest = contents.get(offset..).unwrap_or_default();
             // A batch starts with its checksum and its length.
             let length = rest.get(..8).map(|head| (u64_at(head, 0) >> 32) as usize);
@@ -124,7 +166,8 @@ impl Segment {
             if !continues(&end, header) || header.last_index() > self.span.end.index {
                 return Err(damaged(format!("the batch does not follow index {}", end.index)));
             }
-            if visit(&batch).is_break() {
+            let checkpoint = self.checkpoint.filter(|it| it.index == header.last_index());
+            if visit(&batch, checkpoint).is_break() {
                 break;
             }
             (offset, end) = (offset + bytes.len(), LogEnd::of(header));
@@ -155,11 +198,12 @@ impl SegmentWriter {
         cluster: ClusterId,
         start: LogEnd,
         batches: &[Batch],
+        checkpoint: Option<Checkpoint>,
     ) -> Result<SegmentWriter, ArchiveError> {
         let failed = |action| ArchiveError::io(action, disk, SEGMENT_TMP_NAME);
         let file = disk.create_zeroed(SEGMENT_TMP_NAME, 0).map_err(failed("create"))?;
         let span = Span::of(start, batches[0].header());
-        let segment = Segment { sequence, cluster, bytes: 0, span };
+        let segment = Segment { sequence, cluster, bytes: 0, span, checkpoint };
         let mut writer = SegmentWriter { file, segment, tail: AlignedBuffer::new() };
         writer.write(batches).map_err(failed("write"))?;
         disk.rename(SEGMENT_TMP_NAME, &segment_name(sequence)).map_err(failed("rename"))?;
@@ -168,8 +212,14 @@ impl SegmentWriter {
     }
 
     /// Durably appends batches that continue the segment.
-    pub fn append(&mut self, disk: &dyn Disk, batches: &[Batch]) -> Result<(), ArchiveError> {
+    pub fn append(
+        &mut self,
+        disk: &dyn Disk,
+        batches: &[Batch],
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<(), ArchiveError> {
         let name = segment_name(self.segment.sequence);
+        self.segment.checkpoint = checkpoint.or(self.segment.checkpoint);
         self.write(batches).map_err(ArchiveError::io("write", disk, &name))?;
         self.check_exists(disk)
     }

@@ -48,7 +48,7 @@ impl Contents {
         // processes are kept out: the files are made with mode 0600 in a directory of mode 0700,
         // and every kvorum process takes the directory's exclusive lock before it writes there
         // (`FileDisk::open`); `FileDisk::open_stopped`, the only other constructor whose disk maps,
-        // does so under a shared lock. Within this process, the only
+        // does so under a shared lock; a `SingleFile` has no name. Within this process, the only
         // writers are `DiskFile`s; the log reads a segment before it opens it for writing, and
         // drops the contents first (`settle` in `wal::recovery`); a snapshot is never written once
         // it has the name under which it is read, and `shrink` skips a mapped file. An

@@ -16,6 +16,7 @@ mod fallbacks;
 mod file;
 mod map;
 mod shrink;
+mod single;
 mod throttle;
 
 use std::io;
@@ -27,6 +28,7 @@ pub use clones::{may_have_clones, shared_bytes};
 pub use fallbacks::{is_locking_unsupported, sync_directory};
 pub use file::{DiskError, FileDisk};
 pub use map::Contents;
+pub use single::SingleFile;
 pub(crate) use throttle::PIECE_BYTES;
 pub use throttle::Throttle;
 

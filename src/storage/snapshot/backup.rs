@@ -1,7 +1,9 @@
 //! Backup files. The backup of one group is its snapshot. That of several groups is a table,
-//! followed by one snapshot for each group; `FORMAT.md` specifies it.
+//! followed by one snapshot for each group. In a stream, each snapshot has a table of its own.
+//! `FORMAT.md` specifies both.
 
 use std::ops::Range;
+use std::path::Path;
 
 use kvorum_core::etcd::{KeyCounter, Totals};
 use kvorum_core::state::consul::is_registered;
@@ -74,14 +76,14 @@ fn table_bytes(groups: usize) -> usize {
     (TABLE_HEADER_BYTES + groups * ROW_BYTES).next_multiple_of(BLOCK_BYTES)
 }
 
-/// Decodes the table at the start of a file of `file_bytes`.
-fn decode_table(start: &[u8], file_bytes: u64) -> Result<Vec<Section>, &'static str> {
+/// Decodes the table at `offset` of a file of `file_bytes`.
+fn decode_table(start: &[u8], offset: u64, file_bytes: u64) -> Result<Vec<Section>, &'static str> {
     let word = |at: usize| Some(u32::from_le_bytes(*start.get(at..)?.first_chunk()?));
     let count = word(8).map(|count| count as usize).filter(|it| (1..=GROUPS_MAX).contains(it));
     let table = count.and_then(|count| start.get(..table_bytes(count)));
     let table = table.filter(|table| word(4) == Some(crc32fast::hash(&table[8..])));
     let (count, table) = count.zip(table).ok_or("the table of groups is corrupt")?;
-    let (mut sections, mut end) = (Vec::new(), table.len() as u64);
+    let (mut sections, mut end) = (Vec::new(), offset + table.len() as u64);
     for row in table[TABLE_HEADER_BYTES..].chunks_exact(ROW_BYTES).take(count) {
         let group = u32::from_le_bytes(*row.first_chunk().expect("a row has 12 bytes"));
         let bytes = u64::from_le_bytes(*row.last_chunk().expect("a row has 12 bytes"));
@@ -91,11 +93,7 @@ fn decode_table(start: &[u8], file_bytes: u64) -> Result<Vec<Section>, &'static 
         sections.push(Section { group: Some(group), extent: end..end.saturating_add(bytes) });
         end = end.saturating_add(bytes);
     }
-    match end.cmp(&file_bytes) {
-        std::cmp::Ordering::Less => Err("unexpected data follows the last group"),
-        std::cmp::Ordering::Equal => Ok(sections),
-        std::cmp::Ordering::Greater => Err("the file is truncated"),
-    }
+    if end <= file_bytes { Ok(sections) } else { Err("the file is truncated") }
 }
 
 /// Locates the snapshots in a backup, and reads none of them. There is at least one.
@@ -103,19 +101,37 @@ fn decode_table(start: &[u8], file_bytes: u64) -> Result<Vec<Section>, &'static 
 /// # Errors
 /// The file is unreadable, or its table is corrupt.
 pub fn sections(disk: &dyn Disk, name: &str) -> Result<Vec<Section>, SnapshotError> {
+    map_sections(disk, name, Ok)
+}
+
+/// Passes each section to `visit`, before it reads anything after that section.
+fn map_sections<T>(
+    disk: &dyn Disk,
+    name: &str,
+    mut visit: impl FnMut(Section) -> Result<T, SnapshotError>,
+) -> Result<Vec<T>, SnapshotError> {
     let io = |source| io_error(disk, "read", name, source);
+    let invalid = |fault| SnapshotError::Table { path: disk.path(name), fault };
     let file = super::open(disk, name)?;
-    let (file_bytes, mut start) = (file.bytes().map_err(io)?, AlignedBuffer::new());
-    start.extend_zeros(table_bytes(GROUPS_MAX));
-    let found = file.read_at(0, start.as_mut_slice()).map_err(io)?;
-    start.truncate(found);
-    if !start.as_slice().starts_with(&GROUPS_MAGIC) {
-        let has_digest = file_bytes % BLOCK_BYTES as u64 == DIGEST_BYTES;
-        let end = if has_digest { file_bytes - DIGEST_BYTES } else { file_bytes };
-        return Ok(vec![Section { group: None, extent: 0..end }]);
+    let (file_bytes, mut offset, mut results) = (file.bytes().map_err(io)?, 0, Vec::new());
+    while offset < file_bytes || offset == 0 {
+        let mut start = AlignedBuffer::new();
+        start.extend_zeros(table_bytes(GROUPS_MAX));
+        let found = file.read_at(offset, start.as_mut_slice()).map_err(io)?;
+        start.truncate(found);
+        if !start.as_slice().starts_with(&GROUPS_MAGIC) && offset == 0 {
+            let has_digest = file_bytes % BLOCK_BYTES as u64 == DIGEST_BYTES;
+            let end = if has_digest { file_bytes - DIGEST_BYTES } else { file_bytes };
+            return Ok(vec![visit(Section { group: None, extent: 0..end })?]);
+        } else if !start.as_slice().starts_with(&GROUPS_MAGIC) || results.len() >= GROUPS_MAX {
+            return Err(invalid("unexpected data follows the last group"));
+        }
+        for section in decode_table(start.as_slice(), offset, file_bytes).map_err(invalid)? {
+            offset = section.extent.end;
+            results.push(visit(section)?);
+        }
     }
-    decode_table(start.as_slice(), file_bytes)
-        .map_err(|fault| SnapshotError::Table { path: disk.path(name), fault })
+    Ok(results)
 }
 
 /// Verifies every byte of a backup, and that its groups together own each slot exactly once.
@@ -123,14 +139,18 @@ pub fn sections(disk: &dyn Disk, name: &str) -> Result<Vec<Section>, SnapshotErr
 /// # Errors
 /// The first fault in the file.
 pub fn verify_backup(disk: &dyn Disk, name: &str) -> Result<Vec<Verified>, SnapshotError> {
-    let sections = sections(disk, name)?.into_iter();
-    let groups = sections.map(|section| verify_section(disk, name, section));
-    let groups = groups.collect::<Result<Vec<_>, _>>()?;
+    let groups = map_sections(disk, name, |section| verify_section(disk, name, section))?;
+    check_ownership(&disk.path(name), &groups).map(|()| groups)
+}
+
+/// Checks that the groups of a backup together own each slot exactly once.
+///
+/// # Errors
+/// A group is missing, or does not fit the others.
+pub fn check_ownership(path: &Path, groups: &[Verified]) -> Result<(), SnapshotError> {
     let maps = groups.iter().filter_map(|it| Some((it.section.group?, it.map.as_ref())));
-    match first_mismatch(&maps.collect::<Vec<_>>()) {
-        Some(group) => Err(SnapshotError::Ownership { path: disk.path(name), group }),
-        None => Ok(groups),
-    }
+    let mismatch = first_mismatch(&maps.collect::<Vec<_>>());
+    mismatch.map_or(Ok(()), |group| Err(SnapshotError::Ownership { path: path.to_owned(), group }))
 }
 
 fn verify_section(
@@ -205,9 +225,12 @@ fn owners(map: &Map) -> Vec<(u32, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use kvorum_protocol::shards::Group;
 
     use super::*;
+    use crate::disk::SingleFile;
 
     /// Returns the map of one of three groups after moves of slots to groups.
     fn map(own: u32, moves: &[(&str, u32)]) -> Map {
@@ -252,14 +275,17 @@ mod tests {
     #[test]
     fn a_table_is_checked_against_its_checksum_and_the_file() {
         let table = encode_table(&[(1, 8192), (4, 4096)]);
-        let sections = decode_table(&table, 16_384).unwrap();
+        let sections = decode_table(&table, 0, 16_384).unwrap();
         assert_eq!(sections[1], Section { group: Some(4), extent: 12_288..16_384 });
-        assert!(decode_table(&table, 12_288).is_err() && decode_table(&table, 16_385).is_err());
+        assert!(decode_table(&table, 0, 12_288).is_err());
+        let longer = io::Cursor::new([&table[..], &[0; 12_289]].concat());
+        let error = super::sections(&SingleFile::of_stream("-".into(), 16_385, longer), "");
+        assert!(error.unwrap_err().to_string().contains("unexpected data follows"));
         for at in (4..40).chain([4095]) {
             let mut damaged = table.clone();
             damaged[at] ^= 0x10;
-            assert!(decode_table(&damaged, 16_384).is_err(), "{at}");
-            assert!(decode_table(&table[..at], 16_384).is_err(), "{at}");
+            assert!(decode_table(&damaged, 0, 16_384).is_err(), "{at}");
+            assert!(decode_table(&table[..at], 0, 16_384).is_err(), "{at}");
         }
     }
 }

@@ -38,7 +38,9 @@ use std::path::PathBuf;
 
 use kvorum_protocol::{ClusterId, LogIndex};
 
-pub use backup::{GROUPS_MAGIC, Section, Verified, encode_table, sections, verify_backup};
+pub use backup::{
+    GROUPS_MAGIC, Section, Verified, check_ownership, encode_table, sections, verify_backup,
+};
 pub use copy::copy;
 pub use error::SnapshotError;
 pub use export::{Export, Line, items};

@@ -166,6 +166,12 @@ impl<'a> Reader<'a> {
         self.sums
     }
 
+    /// Returns the chunk that was read last, as it is in the file.
+    #[must_use]
+    pub fn chunk_bytes(&self) -> &[u8] {
+        self.buffer.as_slice()
+    }
+
     /// How many bytes were read.
     #[must_use]
     pub fn offset(&self) -> u64 {

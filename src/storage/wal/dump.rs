@@ -11,7 +11,7 @@ use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::membership::{MemberList, Role};
 use kvorum_protocol::shards::{Envelope, Message as _, Step};
 use kvorum_protocol::text::Escaped;
-use kvorum_protocol::{BatchHeader, Command, LogIndex, Lsn, NodeId, Op, Term, batch};
+use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, Lsn, NodeId, Op, Term, batch};
 
 use super::error::{Fault, WalError};
 use super::identity::IDENTITY_NAME;
@@ -269,6 +269,33 @@ fn is_gap(batch: &[u8]) -> bool {
     batch.len() == batch::BATCH_HEADER_BYTES
 }
 
+/// Prints a batch of an archive as [`dump`] or, if it `is_brief`, as [`outline`] does.
+///
+/// # Errors
+/// Those of `out`.
+pub fn print_batch(batch: &Batch, is_brief: bool, out: &mut dyn Write) -> io::Result<()> {
+    print_batch_line(out, batch.header(), batch.bytes())?;
+    writeln!(out)?;
+    if is_brief { Ok(()) } else { print_entries(out, batch.header(), batch.bytes()) }
+}
+
+fn print_batch_line(out: &mut dyn Write, header: &BatchHeader, bytes: &[u8]) -> io::Result<()> {
+    let BatchHeader { first_index, term, log_time, crc, prev_crc, .. } = header;
+    write!(
+        out,
+        "{} term={term} index={first_index}..{} time={log_time} bytes={} prev={prev_crc:08x} \
+         crc={crc:08x}",
+        if is_gap(bytes) { "GAP" } else { "BATCH" },
+        header.last_index(),
+        bytes.len()
+    )
+}
+
+fn print_entries(out: &mut dyn Write, header: &BatchHeader, bytes: &[u8]) -> io::Result<()> {
+    let mut entries = batch::entries(header.first_index, bytes);
+    entries.try_for_each(|(index, command)| print_entry(out, index, &command))
+}
+
 /// Prints a record. `last_index` is the end of the log before it.
 fn print(
     out: &mut dyn Write,
@@ -280,21 +307,9 @@ fn print(
     write!(out, "lsn={lsn} offset={} ", found.offset)?;
     match &found.record {
         RecordView::Batch { header, bytes } => {
-            let BatchHeader { first_index, term, log_time, crc, prev_crc, .. } = header;
-            writeln!(
-                out,
-                "{} term={term} index={first_index}..{} time={log_time} bytes={} \
-                 prev={prev_crc:08x} crc={crc:08x} commit={commit}",
-                if is_gap(bytes) { "GAP" } else { "BATCH" },
-                header.last_index(),
-                bytes.len()
-            )?;
-            if entries {
-                for (index, command) in batch::entries(*first_index, bytes) {
-                    print_entry(out, index, &command)?;
-                }
-            }
-            Ok(())
+            print_batch_line(out, header, bytes)?;
+            writeln!(out, " commit={commit}")?;
+            if entries { print_entries(out, header, bytes) } else { Ok(()) }
         }
         RecordView::TermVote { term, voted_for } => {
             writeln!(out, "TERM term={term} vote={} commit={commit}", Vote(*voted_for))

@@ -39,7 +39,7 @@ mod state;
 mod writer;
 mod zeros;
 
-pub use dump::{Summary, Tail, catalog_names, dump, outline, verify};
+pub use dump::{Summary, Tail, catalog_names, dump, outline, print_batch, verify};
 pub use error::{Fault, RecordDefect, WalError};
 pub use fetch::Fetcher;
 pub use guard::guard;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WantsClientCert};
 use rustls::crypto::ring::Ticketer;
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
@@ -198,11 +198,24 @@ impl Identity {
 
 /// The CAs that SSL_CERT_FILE names, as with OpenSSL, or else those of the system.
 fn system_cas() -> Result<Trust, FileError> {
-    if let Some(path) = std::env::var_os("SSL_CERT_FILE") {
-        return Trust::load(Path::new(&path));
+    match std::env::var_os("SSL_CERT_FILE") {
+        Some(path) => Trust::load(Path::new(&path)),
+        None => Trust::load_public(system_ca_file()),
     }
+}
+
+fn system_ca_file() -> &'static Path {
     let places = SYSTEM_CA_FILES.map(Path::new);
-    Trust::load_public(places.into_iter().find(|path| path.exists()).unwrap_or(places[0]))
+    places.into_iter().find(|path| path.exists()).unwrap_or(places[0])
+}
+
+/// Reads the CAs in a file, or else those of the system, for another TLS client.
+///
+/// # Errors
+/// The file is unreadable or invalid.
+pub fn root_certificates(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    let named = file.map(Path::to_owned).or(std::env::var_os("SSL_CERT_FILE").map(Into::into));
+    files::certificates(named.as_deref().unwrap_or(system_ca_file()))
 }
 
 impl Identity {

@@ -88,16 +88,16 @@ fn the_log_is_archived_while_a_base_does_not_fit_and_is_reported_only_with_it() 
     node.write(1);
     archive.set_space(Some(12_000));
     node.archive(&mut archiver);
-    let progress = node.progress;
+    let progress = &node.progress;
     assert_eq!(
-        (progress.is_failing, progress.copied.0, progress.restorable.index.0),
+        (progress.failure.is_some(), progress.copied.0, progress.restorable.index.0),
         (true, 22, 0)
     );
     assert_eq!(ranges(&[&archive]), []);
     archive.set_space(None);
     node.now_ms += 60_000;
     node.archive(&mut archiver);
-    assert_eq!((node.progress.is_failing, node.progress.restorable.index.0), (false, 22));
+    assert_eq!((node.progress.failure.is_some(), node.progress.restorable.index.0), (false, 22));
     assert_eq!(ranges(&[&archive]), [(20, 22)]);
 }
 

@@ -142,7 +142,7 @@ fn commands_are_found_by_name_key_and_time_without_their_values() {
 
     let restore = ["restore", text(&archive), "--data", text(&new)];
     for (flags, code, expected) in [
-        (&[][..], 1, "needs --to-time or --to-version; available: versions 1 to "),
+        (&[][..], 1, "needs --to-time, --to-version or --latest; available: versions 1 to "),
         (&["--to-version", "1000"], 1, "no range contains it; available: versions 1 to "),
         (&["--to-time", "2001-01-01T00:00:00Z"], 1, "no range contains it"),
         (&["--to-time", "2001-01-01 12:00"], 2, "expected RFC 3339"),

@@ -168,11 +168,12 @@ impl Feed for Node {
             durable: self.end_of(self.batches.len()).index,
             terms: headers.map(|header| (header.first_index, header.term)).collect(),
             now_ms: self.now_ms,
+            ..Order::default()
         }
     }
 
     fn report(&mut self, progress: &Progress) {
-        self.progress = *progress;
+        self.progress = progress.clone();
     }
 }
 

@@ -281,7 +281,6 @@ fn a_backup_is_complete_or_absent() {
     assert_eq!(fs::read(&backup).unwrap(), b"mine");
     let backup = lines.path("no/such/directory");
     refuses(&["backup", "--servers", address, text(&backup)], 1, "check the path");
-    refuses(&["backup", "--servers", address, "-"], 2, "cannot be written to standard output");
     let backup = lines.path("other");
     let unreachable = Place::free().client;
     refuses(
@@ -449,7 +448,11 @@ fn an_import_names_the_line_that_is_wrong() {
     let longer = long.replace(&"v".repeat(2000), &"v".repeat(9 << 20));
     fs::write(&file, format!("{good}\n{good}\n{longer}\n{good}\n")).unwrap();
     refuses(&import, 1, &format!("wrong.json:3: {address}: TOO_LARGE"));
-    refuses(&import, 1, "limit of 1048588; 2 pairs are stored; it is safe to import again");
+    refuses(
+        &import,
+        1,
+        "1048588 (--value-bytes-max); 2 pairs are stored; it is safe to import again",
+    );
     fs::write(&file, "").unwrap();
     let Output { status, stdout, stderr } = run(&import);
     assert!(status.success() && stdout == b"imported 0 pairs\n");
@@ -499,7 +502,7 @@ fn an_import_accepts_common_json_layouts_and_encodings() {
     let good = "{\"key\":\"k\",\"value\":\"v\"}";
     for (form, expected) in [
         (b"key,value\nk,v\n".to_vec(), "people.json:1: the input seems to be CSV"),
-        (b"\x1f\x8b\x08\0".to_vec(), "gunzip"),
+        (b"\x1f\x8b\x08\0".to_vec(), "unexpected end of file; copy or save it again"),
         (b"{\"greeting\":\"hello\"}\n".to_vec(), "jq 'to_entries'"),
         (b"{\"key\":\"k\",\"value\":\"\xe4\"}\n".to_vec(), "not UTF-8"),
         (

@@ -1,6 +1,8 @@
 //! Every metric's name, type, help text and source. The table in `docs/metrics.md` is generated
 //! from this output.
 
+use std::time::Duration;
+
 use kvorum_core::conditions::Condition;
 use kvorum_core::delays::Delay;
 
@@ -49,8 +51,8 @@ impl Source<'_> {
     }
 
     /// Yields the archive's status, on a node that has one.
-    fn archive(&self) -> impl Iterator<Item = ArchiveStatus> {
-        self.report().filter_map(|report| report.archive)
+    fn archive(&self) -> impl Iterator<Item = &ArchiveStatus> {
+        self.report().filter_map(|report| report.archive.as_ref())
     }
 }
 
@@ -512,7 +514,7 @@ const DISK: [Metric; 19] = [
     }),
 ];
 
-const ARCHIVE: [Metric; 6] = [
+const ARCHIVE: [Metric; 7] = [
     gauge(
         "kvorum_archive_index",
         "Index of the last entry that can be restored from the archive. Like all archive metrics, \
@@ -524,14 +526,28 @@ const ARCHIVE: [Metric; 6] = [
         "Age of the oldest committed entry that cannot be restored from the archive yet.",
         |source, out| source.archive().for_each(|archive| out.one(archive.lag.as_secs_f64())),
     ),
-    gauge("kvorum_archive_bytes", "Size of this node's files in the archive.", |source, out| {
-        source.archive().for_each(|archive| out.one(archive.progress.bytes));
-    }),
+    gauge(
+        "kvorum_archive_timestamp_seconds",
+        "Log time of the last entry that can be restored from the archive, or 0.",
+        |source, out| {
+            let time = |it: &ArchiveStatus| Duration::from_millis(it.progress.restorable.time.0);
+            source.archive().for_each(|archive| out.one(time(archive).as_secs_f64()));
+        },
+    ),
+    gauge(
+        "kvorum_archive_bytes",
+        "Size of this node's files in the archive. The leader reports that of a bucket.",
+        |source, out| {
+            source.archive().for_each(|archive| out.one(archive.progress.bytes));
+        },
+    ),
     gauge(
         "kvorum_archive_failing",
         "Whether the last attempt to archive the log or a snapshot failed.",
         |source, out| {
-            source.archive().for_each(|archive| out.one(u8::from(archive.progress.is_failing)));
+            source
+                .archive()
+                .for_each(|archive| out.one(u8::from(archive.progress.failure.is_some())));
         },
     ),
     counter("kvorum_archive_failures_total", "Attempts to archive that failed.", |source, out| {

@@ -97,6 +97,9 @@ function showNode(status) {
       limit ? `${limit.max ? Math.floor((100 * limit.used) / limit.max) : 100}\u202f%` : "–",
     ),
     figure(`Connections (max ${count(node.connections_max)})`, count(node.connections)),
+    ...(typeof node.archive_lag === "number"
+      ? [figure("Newest restorable point", node.archive_lag ? `${Math.ceil(node.archive_lag)}\u202fs ago` : "Now")]
+      : []),
     ...(node.tiering ? tieringFigures(node.tiering, value) : []),
   );
 

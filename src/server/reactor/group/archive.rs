@@ -1,19 +1,26 @@
 //! Sends the state of the log to the archive thread twice a second, and tracks the archive's lag.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_core::{Instant, Node, Now};
-use kvorum_storage::archive::{ArchiveConfig, Order, Progress};
+use kvorum_protocol::LogIndex;
+use kvorum_storage::archive::{Order, Progress, Role};
 use kvorum_storage::disk::Disk;
 
 use crate::clock;
-use crate::workers::archive::{ArchiveStatus, ArchiveThread};
+use crate::workers::archive::{ArchiveSettings, ArchiveStatus, ArchiveThread};
 
 /// The time between orders. Each order with new entries costs two syncs of the archive disk.
 const ORDER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The archive counts as lagging when a committed entry has waited this long, or for two uploads.
+const LAG_MAX: Duration = Duration::from_secs(60);
+
+/// A node that was the leader this recently uploads the rest of its log when it stops. Its successor
+/// may be stopping too.
+const HANDOVER_MAX: Duration = Duration::from_secs(5);
 
 /// The longest that a shutdown waits for the archive.
 const FINISH_MAX: Duration = Duration::from_secs(1);
@@ -24,19 +31,21 @@ pub struct ArchiveDriver {
     order_at: Instant,
     /// Since when the archive has lacked committed entries.
     behind_since: Option<Instant>,
+    lag_max: Duration,
+    role: Role,
+    led_at: Option<Instant>,
 }
 
 impl ArchiveDriver {
-    /// Starts archiving the data directory `local` to `archive`.
-    pub fn start(
-        archive: PathBuf,
-        config: ArchiveConfig,
-        local: Arc<dyn Disk>,
-    ) -> io::Result<ArchiveDriver> {
+    /// Starts archiving the data directory `local`.
+    pub fn start(settings: ArchiveSettings, local: Arc<dyn Disk>) -> io::Result<ArchiveDriver> {
         Ok(ArchiveDriver {
-            thread: ArchiveThread::start(archive, config, local)?,
+            lag_max: LAG_MAX.max(2 * settings.interval),
+            thread: ArchiveThread::start(settings, local)?,
             order_at: Instant::default(),
             behind_since: None,
+            role: Role::Follower,
+            led_at: None,
         })
     }
 
@@ -45,11 +54,20 @@ impl ArchiveDriver {
         self.order_at
     }
 
-    /// Sends an order, and returns the archive's status.
+    /// Sends an order, and returns the archive's status. `snapshot` is the node's newest one.
     #[cold]
-    pub fn step(&mut self, now: &Now, node: &Node) -> ArchiveStatus {
+    pub fn step(&mut self, now: &Now, node: &Node, snapshot: LogIndex) -> ArchiveStatus {
         self.order_at = now.monotonic.after(ORDER_INTERVAL);
-        let order = order(now, node);
+        let raft = node.raft();
+        self.role = if raft.is_leader() && raft.log().committed_end().term == raft.term() {
+            self.led_at = Some(now.monotonic);
+            Role::Leader
+        } else if self.role != Role::Follower && (raft.is_leader() || node.leader().is_none()) {
+            Role::FormerLeader
+        } else {
+            Role::Follower
+        };
+        let order = Order { snapshot, role: self.role, ..order(now, node) };
         let last = order.last();
         let progress = self.thread.submit(order);
         let restorable = progress.restorable;
@@ -57,19 +75,29 @@ impl ArchiveDriver {
         self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now.monotonic));
         // The first bound is tight after an idle period, and the second under constant load.
         let behind_for = self.behind_since.map_or(Duration::ZERO, |at| now.monotonic.since(at));
-        let age = Duration::from_millis(now.wall_ms.saturating_sub(restorable.time.0));
-        ArchiveStatus { index: restorable.index, lag: behind_for.min(age), progress }
+        let since = |ms| Duration::from_millis(now.wall_ms.saturating_sub(ms));
+        // A follower knows the lag only as of its last look at the bucket.
+        let unseen = progress.seen_at_ms.map_or(Duration::ZERO, since);
+        let lag = behind_for.min(since(restorable.time.0)).saturating_sub(unseen);
+        ArchiveStatus { index: restorable.index, lag, is_lagging: lag >= self.lag_max, progress }
     }
 
     /// Archives the rest of the log, unless that fails or takes until `deadline`.
     pub fn finish(&self, node: &Node, deadline: Instant) {
         let now = clock::now();
-        let order = order(&now, node);
+        let has_led = self.led_at.is_some_and(|at| now.monotonic.since(at) < HANDOVER_MAX);
+        let role = match self.role {
+            Role::Leader if node.raft().is_leader() => Role::Leader,
+            Role::Follower if !has_led && !node.raft().is_leader() => Role::Follower,
+            _ => Role::FormerLeader,
+        };
+        let order = Order { role, is_final: true, ..order(&now, node) };
         let last = order.last();
         self.thread.submit(order);
         let is_done = |progress: &Progress| progress.restorable.index >= last;
         let progress = self.thread.wait(deadline.since(now.monotonic).min(FINISH_MAX), is_done);
-        if !is_done(&progress) {
+        // A follower leaves a bucket to its leader.
+        if !is_done(&progress) && progress.seen_at_ms.is_none() {
             log::warn!(
                 "stopping: the archive lacks entries up to version {last}; the next start \
                  archives them"
@@ -79,11 +107,14 @@ impl ArchiveDriver {
 }
 
 fn order(now: &Now, node: &Node) -> Order {
+    let committed = node.raft().log().committed_end();
     Order {
         floor: node.raft().log().floor(),
-        committed: node.raft().log().committed_end(),
+        committed,
+        state_hash: (node.applied() == committed.index).then(|| node.state().hash()),
         durable: node.raft().log().synced(),
         terms: node.raft().log().committed_terms(),
         now_ms: now.wall_ms,
+        ..Order::default()
     }
 }

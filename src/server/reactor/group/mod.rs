@@ -5,7 +5,6 @@ mod defragmenter;
 mod snapshots;
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +19,6 @@ use kvorum_replica::barrier_read;
 use kvorum_replica::budget::Volumes;
 use kvorum_replica::snapshots::{Snapshots, SnapshotsConfig};
 use kvorum_state::store::tier::Tier;
-use kvorum_storage::archive::ArchiveConfig;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::wal::{LogBudget, Writer};
 use kvorum_storage::{GROUP_BYTES_MAX, LogQueue, LogTail};
@@ -35,7 +33,7 @@ use crate::disks::Disks;
 use crate::peer::{Peers, PeersConfig};
 use crate::pubsub::PubSub;
 use crate::request::{GroupContext, ServerContext, Turn};
-use crate::workers::archive::ArchiveStatus;
+use crate::workers::archive::{ArchiveSettings, ArchiveStatus};
 use crate::workers::wal::{Fetched, LogReader, LogThread};
 use crate::workers::watchdog::{Activity, Watchdog};
 use kvorum_config::Fsync;
@@ -66,8 +64,8 @@ pub struct GroupParts {
     pub disk: Arc<dyn Disk>,
     /// The figures of the file systems.
     pub disks: Disks,
-    /// The archive's directory and settings; `None` without `--archive-dir`.
-    pub archive: Option<(PathBuf, ArchiveConfig)>,
+    /// The archive's place and settings; `None` without `--archive-dir`.
+    pub archive: Option<ArchiveSettings>,
 }
 
 /// The replica of one Raft group, with its threads and peer connections.
@@ -114,7 +112,7 @@ impl RaftGroup {
         let log = LogThread::start(writer, fsync, window_max, waker())?;
         let queue = LogQueue::new(&node, GROUP_BYTES_MAX);
         let scheduler = Snapshots::new(snapshots, &clock::now());
-        let start_archive = |(path, config)| ArchiveDriver::start(path, config, Arc::clone(&disk));
+        let start_archive = |settings| ArchiveDriver::start(settings, Arc::clone(&disk));
         let archive = archive.map(start_archive).transpose()?;
         let snapshots = SnapshotDriver::start(context.cluster_id, disk, poller.waker())?;
         let start_reader = |peers: &PeersConfig| LogReader::start(Arc::clone(&peers.disk), waker());
@@ -153,8 +151,8 @@ impl RaftGroup {
     }
 
     /// Returns the status of the archive; `None` without `--archive-dir`.
-    pub fn archive_status(&self) -> Option<ArchiveStatus> {
-        self.context.archive
+    pub fn archive_status(&self) -> Option<&ArchiveStatus> {
+        self.context.archive.as_ref()
     }
 
     /// Whether the next turn has work without an event.
@@ -288,10 +286,11 @@ impl RaftGroup {
             if let Some((data, budget)) = self.context.disk.zip(disk.get()) {
                 archive.thread.set_budget(data.device, budget.archive);
             }
-            let progress = self.context.archive.insert(archive.step(now, node)).progress;
+            let newest = snapshots.facts();
+            let progress =
+                &self.context.archive.insert(archive.step(now, node, newest.index)).progress;
             // On a full data disk, new writes matter more than a gap in the archive.
             snapshots.note_archived(Some(progress.copied).filter(|_| !is_disk_full));
-            let newest = snapshots.facts();
             let is_needed = progress.wants_snapshot_after.is_some_and(|it| newest.index <= it);
             if is_needed && !newest.in_progress {
                 snapshots.save();

@@ -1,0 +1,163 @@
+//! Finds the latest state of a store, in archives that may hold several stores.
+
+use std::ops::ControlFlow;
+
+use kvorum_core::rebuild::VERSION_MARGIN;
+use kvorum_core::shards::{Holdings, Scope, reconcile};
+use kvorum_protocol::{Batch, ClusterId, LogTimeMs, Op};
+use kvorum_storage::archive::{Catalog, Point, Range, Ranges, Rfc3339};
+
+use super::{Archived, map_of};
+use crate::Error;
+use crate::output::warn;
+
+/// The times before the last write at which the groups are tried, if their ends do not fit.
+const CUTS_MS: [u64; 5] = [1000, 2000, 4000, 8000, 16_000];
+
+/// Groups whose archives end further apart are compared without a search for moves in their logs.
+const SPREAD_MS_MAX: u64 = 10 * 60_000;
+
+/// Returns the restorable range with the newest write, among those of `cluster` if it is given.
+pub(super) fn newest(catalog: &Catalog, cluster: Option<ClusterId>) -> Result<&Range, Error> {
+    let ranges =
+        catalog.ranges.iter().filter(|it| cluster.is_none_or(|cluster| cluster == it.cluster));
+    let restorable = ranges.filter(|range| range.coverage().is_some());
+    restorable.max_by_key(|range| (range.end().1, range.end().0)).ok_or_else(|| {
+        let (which, available) =
+            (if cluster.is_some() { " of this cluster" } else { "" }, catalog.coverage());
+        let message = format!(
+            "no point{which} can be restored; a new archive needs its first snapshot, and \
+             --cluster an ID from `kvorum wal ranges`; available: {}",
+            Ranges(&available)
+        );
+        Error::Command(message.into())
+    })
+}
+
+/// Returns the last point of a range that is not after the `cut`, or else its first one.
+pub(super) fn point_in(range: &Range, cut: Option<LogTimeMs>) -> Point {
+    let coverage = range.coverage().expect("the range is restorable");
+    match cut.filter(|cut| *cut < coverage.last.1) {
+        Some(cut) => Point::Time(cut.max(coverage.first.1)),
+        None => Point::Version(coverage.last.0),
+    }
+}
+
+/// Fails unless each other history is an earlier part of the `chosen` ones, or a group that
+/// `has_left` their store. If a cluster `is_named`, only its store's clusters count. Returns
+/// whether later writes exist that cannot be restored.
+///
+/// The newest write alone must not decide: after the loss of all machines, it is often that of an
+/// empty store that has started in their place.
+pub(super) fn check_choice(
+    catalog: &Catalog,
+    chosen: &[&Range],
+    is_named: bool,
+    has_left: impl Fn(&Range) -> bool,
+) -> Result<bool, Error> {
+    let is_chosen = |range: &Range| chosen.iter().any(|it| std::ptr::eq(*it, range));
+    let is_of_store = |range: &Range| chosen.iter().any(|it| it.cluster == range.cluster);
+    let (mut rivals, mut has_predecessor, mut has_gap) = (Vec::new(), false, false);
+    for range in catalog.ranges.iter().filter(|it| !is_chosen(it) && (!is_named || is_of_store(it)))
+    {
+        match range.coverage() {
+            Some(_) if chosen.iter().any(|it| succeeds(it, range)) => {
+                has_predecessor |= !is_of_store(range)
+            }
+            Some(_) if has_left(range) || chosen.iter().any(|it| it.includes_end_of(range)) => {}
+            Some(coverage) => rivals.push(coverage),
+            None if chosen.iter().any(|it| succeeds(range, it)) => {
+                has_gap = true;
+                warn(format_args!(
+                    "warning: cluster {:016x} has later writes, up to {}, which cannot be restored \
+                     because they follow a gap and have no snapshot",
+                    range.cluster.0,
+                    Rfc3339(range.end().1)
+                ));
+            }
+            None => {}
+        }
+    }
+    let own = chosen[0].cluster.0;
+    if !rivals.is_empty() {
+        rivals.extend(chosen[0].coverage());
+        return Err(Error::Refused(format!(
+            "the sources have the histories of several stores: {}; choose one with --cluster, or \
+             append its directory to the address; delete the directories that you no longer need",
+            Ranges(&rivals)
+        )));
+    }
+    if has_predecessor {
+        warn(format_args!(
+            "note: using cluster {own:016x}, which was restored after the last write of the \
+             earlier stores in the archive; --cluster selects one of those"
+        ));
+    }
+    Ok(has_gap)
+}
+
+/// Whether a range continues an earlier one: after a gap, or as a cluster restored from it.
+fn succeeds(later: &Range, earlier: &Range) -> bool {
+    let ((start, start_time), (end, end_time)) = (later.start(), earlier.end());
+    let distance = if later.cluster == earlier.cluster { 0 } else { VERSION_MARGIN / 2 };
+    end_time <= start_time && end.0 + distance <= start.0
+}
+
+/// Returns the time at which to stop all groups if their ends would lose slots.
+///
+/// Each group uploads at its own moments. So the archive of a move's source may show that it has
+/// dropped the keys, while that of the target ends before they have arrived.
+pub(super) fn find_cut(
+    groups: &[&Range],
+    read: impl Fn(&Range, Point) -> Result<Archived, Error>,
+) -> Result<Option<LogTimeMs>, Error> {
+    let ends = groups.iter().map(|range| range.end().1.0);
+    let (first, last) = (ends.clone().min().unwrap_or(0), ends.max().unwrap_or(0));
+    let cuts = CUTS_MS.map(|ms| LogTimeMs(last.saturating_sub(ms)));
+    let since = LogTimeMs(first.saturating_sub(CUTS_MS[CUTS_MS.len() - 1]));
+    if groups.len() == 1 || last - first < SPREAD_MS_MAX && !has_move_since(groups, since)? {
+        return Ok(None);
+    }
+    for cut in [None].into_iter().chain(cuts.map(Some)) {
+        let mut holdings = Vec::new();
+        for range in groups {
+            let Archived { remains, .. } = read(range, point_in(range, cut))?;
+            let copies = remains.state.store.slots.extension().copies.clone();
+            holdings.extend(map_of(&remains).map(|map| Holdings { map: map.clone(), copies }));
+        }
+        if reconcile(&holdings, Scope::Restored).lost.is_empty() {
+            if let Some(time) = cut.map(Rfc3339) {
+                warn(format_args!(
+                    "note: slots were moving at the end, so all groups stop at {time}"
+                ));
+            }
+            return Ok(cut);
+        }
+    }
+    // Going back further would discard more writes than the operator expects.
+    let message = format!(
+        "slots have moved after the end of a group's archive, so their keys would be lost; restore \
+         all groups to an earlier point, such as --to-time {}",
+        Rfc3339(LogTimeMs(first))
+    );
+    Err(Error::Command(message.into()))
+}
+
+/// Whether any group has logged a step of a move since this time.
+fn has_move_since(groups: &[&Range], since: LogTimeMs) -> Result<bool, Error> {
+    let is_step = |batch: &Batch| {
+        let mut names = batch.entries().filter_map(|(_, command)| match command.op {
+            Op::Call(call) => call.iter().next(),
+            _ => None,
+        });
+        batch.header().log_time >= since && names.any(|name| name.eq_ignore_ascii_case(b"SHARD"))
+    };
+    let mut has_step = false;
+    for range in groups.iter().filter(|range| range.end().1 >= since) {
+        range.read_since(since, None, &mut |batch| {
+            has_step = has_step || is_step(batch);
+            if has_step { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+    }
+    Ok(has_step)
+}

@@ -1,0 +1,348 @@
+//! A bucket as the archiver's destination. The leader uploads. The other members only list, to
+//! learn which entries they need not keep.
+
+use std::time::Duration;
+
+use kvorum_bucket::{Address, Bucket, ErrorKind, Retries, Upload};
+use kvorum_core::LogEnd;
+use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs, Term};
+
+use super::maintenance::Maintenance;
+use super::names::{SegmentName, base_name};
+use super::search::{Relation, Tip, other_tips};
+use crate::archive::destination::{Anchor, BaseCopy, Destination, Permits};
+use crate::archive::error::ArchiveError;
+use crate::archive::feed::{Order, Progress, Role};
+use crate::archive::inventory::Base;
+use crate::archive::local::Local;
+use crate::archive::point::{Checkpoint, Timeline};
+use crate::archive::segment::Segment;
+
+/// While there are writes, each member lists the newest segment this often. The leader thereby
+/// notices another writer, or that the objects are gone.
+const REFRESH_MS: u64 = 30_000;
+
+/// It also lists the newest base this often, which a lifecycle rule may have deleted.
+const BASE_REFRESH_MS: u64 = 10 * 60_000;
+
+/// A follower expects the last write in the bucket after the interval and this time.
+const UPLOAD_MS: u64 = 1500;
+
+/// A leader whose log is shorter than a timeline lists again after this time.
+const AHEAD_PAUSE_MS: u64 = 1000;
+
+/// Such a leader has a successor, and will soon step down, or else the timeline is that of a copy
+/// of the store. After this time, it is the latter.
+const AHEAD_MS_MAX: u64 = 15_000;
+
+/// The archiver retries by itself, and reports the error meanwhile.
+const RETRIES: Retries = Retries { patience: Duration::ZERO, report: |_| {} };
+
+/// The settings of an archive in a bucket.
+pub struct BucketConfig {
+    /// The bucket and the prefix.
+    pub address: Address,
+    /// The least time between uploads of the log.
+    pub interval: Duration,
+    /// The last value of [`Progress::timeline`], also from before a restart.
+    pub timeline: Option<u64>,
+}
+
+/// A group's timeline in a bucket, as one member sees it.
+pub(in crate::archive) struct SharedBucket {
+    archive: Address,
+    interval_ms: u64,
+    retention_ms: u64,
+    /// `None` until its settings are usable.
+    bucket: Option<Bucket>,
+    /// The timeline that is known or remembered to be the group's, or else an unused one.
+    tip: Tip,
+    /// The order of the last listing.
+    listed: Option<Listed>,
+    base_listed_at: Option<u64>,
+    /// Since when a timeline has been ahead of this writer's log.
+    ahead_since: Option<u64>,
+    /// The last entry, and since when it has been the last.
+    quiet: (LogIndex, u64),
+    /// The start of the last upload, and the entry that it has to reach.
+    upload: Option<(u64, LogIndex)>,
+    /// Whether the group has had restorable objects, so that a new timeline leaves a gap.
+    has_history: bool,
+    /// Only a leader has it.
+    maintenance: Option<Maintenance>,
+}
+
+#[derive(Clone, Copy)]
+struct Listed {
+    at_ms: u64,
+    /// The term, if the node was a writer.
+    term: Option<Term>,
+}
+
+impl SharedBucket {
+    pub fn new(config: BucketConfig, cluster: ClusterId, retention_ms: u64) -> SharedBucket {
+        let timeline = Timeline { cluster, id: config.timeline.unwrap_or_else(rand::random) };
+        SharedBucket {
+            tip: Tip::empty(&config.address, timeline),
+            has_history: config.timeline.is_some(),
+            archive: config.address,
+            interval_ms: u64::try_from(config.interval.as_millis()).unwrap_or(u64::MAX),
+            retention_ms,
+            bucket: None,
+            listed: None,
+            base_listed_at: None,
+            ahead_since: None,
+            quiet: (LogIndex(0), 0),
+            upload: None,
+            maintenance: None,
+        }
+    }
+
+    fn bucket(&self) -> &Bucket {
+        self.bucket.as_ref().expect("the destination is prepared")
+    }
+
+    fn end_index(&self) -> LogIndex {
+        self.tip.end().map_or(LogIndex(0), |end| end.index)
+    }
+
+    /// Whether a writer uploads now: once per interval, up to the entry that was the last then.
+    fn is_upload_due(&self, order: &Order) -> bool {
+        let Some((at_ms, goal)) = self.upload else { return true };
+        order.is_final || self.end_index() < goal || order.has_passed(self.interval_ms, Some(at_ms))
+    }
+
+    /// An idle group makes no requests.
+    fn is_listing_due(&self, order: &Order, term: Option<Term>) -> bool {
+        let Some(listed) = self.listed else { return true };
+        let has_passed = |ms| order.has_passed(ms, Some(listed.at_ms));
+        if term.is_some() {
+            let is_working = self.end_index() < order.last() && self.is_upload_due(order)
+                || self.maintenance.as_ref().is_some_and(|it| it.is_due(order));
+            return term != listed.term
+                || self.ahead_since.is_some() && has_passed(AHEAD_PAUSE_MS)
+                || is_working && has_passed(REFRESH_MS);
+        }
+        let uploaded_at = self.quiet.1 + self.interval_ms + UPLOAD_MS;
+        self.tip.restorable().is_none_or(|end| end.index < order.last())
+            && (has_passed(REFRESH_MS.max(self.interval_ms))
+                || (listed.at_ms..=order.now_ms).contains(&uploaded_at) && listed.at_ms != uploaded_at
+                // The compaction of the log waits for the archive.
+                || order.snapshot > self.end_index() && has_passed(self.interval_ms))
+    }
+
+    /// Lists the tip of the group's timeline. Returns whether it is the same timeline as before.
+    fn refresh(
+        &mut self,
+        order: &Order,
+        local: &mut Local,
+        term: Option<Term>,
+    ) -> Result<bool, ArchiveError> {
+        let (bucket, before) = (self.bucket().clone(), self.tip.end());
+        let is_continuing =
+            self.listed.is_some_and(|it| it.term == term) && self.ahead_since.is_none();
+        let is_trusted = is_continuing && !order.has_passed(BASE_REFRESH_MS, self.base_listed_at);
+        self.has_history |= self.tip.has_history();
+        let mut tip = self.tip.clone();
+        tip.read(&bucket, order.floor, is_trusted)?;
+        let is_unchanged = is_continuing && before.is_some() && tip.end() == before;
+        let mut relation = match term {
+            Some(_) if is_unchanged => Relation::Own,
+            _ => tip.relation(order, local)?,
+        };
+        // A timeline that does not grow may have been left for another one.
+        let is_complete = tip.end().is_some_and(|end| end.index >= order.last());
+        let is_live = is_continuing && is_unchanged == term.is_some();
+        if relation != Relation::Own || !(is_live || is_complete) {
+            for other in other_tips(&bucket, &self.archive, tip.timeline, order.floor)? {
+                let its = other.relation(order, local)?;
+                self.has_history |= its == Relation::Unknown && other.has_history();
+                let rank = |relation, tip: &Tip| (relation, tip.end().map(|end| end.index));
+                if its >= Relation::Ahead && rank(its, &other) > rank(relation, &tip) {
+                    (relation, tip) = (its, other);
+                }
+            }
+        }
+        self.listed = Some(Listed { at_ms: order.now_ms, term });
+        self.base_listed_at = self.base_listed_at.filter(|_| is_trusted).or(Some(order.now_ms));
+        Ok(self.adopt(tip, relation, order))
+    }
+
+    /// Continues with a timeline, or with a new one if it is foreign.
+    fn adopt(&mut self, tip: Tip, mut relation: Relation, order: &Order) -> bool {
+        let former = self.tip.timeline;
+        let is_waiting = relation == Relation::Ahead && order.role != Role::Follower;
+        self.ahead_since = is_waiting.then(|| self.ahead_since.unwrap_or(order.now_ms));
+        if is_waiting
+            && order.role == Role::Leader
+            && order.has_passed(AHEAD_MS_MAX, self.ahead_since)
+        {
+            (relation, self.ahead_since) = (Relation::Foreign, None);
+        }
+        match relation {
+            Relation::Foreign => {
+                if tip.timeline == former && order.role == Role::Leader {
+                    log::warn!(
+                        "{} has writes that this store lacks, from a copy of it or from before a \
+                         rollback; archiving continues in a new directory",
+                        tip.directory
+                    );
+                }
+                self.tip = Tip::empty(&self.archive, Timeline { id: rand::random(), ..former });
+            }
+            // The node remembers only a timeline that it has recognized.
+            Relation::Ahead if tip.timeline != former => {}
+            Relation::Own | Relation::Ahead | Relation::Unknown => self.tip = tip,
+        }
+        self.tip.timeline == former
+    }
+}
+
+impl Destination for SharedBucket {
+    fn prepare(
+        &mut self,
+        order: &Order,
+        local: &mut Local,
+        keep_from: LogTimeMs,
+    ) -> Result<Permits, ArchiveError> {
+        if self.bucket.is_none() {
+            self.bucket = Some(Bucket::open(&self.archive, RETRIES)?);
+        }
+        if order.last() == LogIndex(0) {
+            return Ok(Permits::default());
+        }
+        if self.quiet.0 != order.last() {
+            self.quiet = (order.last(), order.now_ms);
+        }
+        let term = (order.role != Role::Follower).then_some(order.committed.term);
+        let is_same = !self.is_listing_due(order, term) || self.refresh(order, local, term)?;
+        // Only a leader starts a timeline.
+        let writes = self.ahead_since.is_none()
+            && (order.role == Role::Leader || term.is_some() && self.tip.run.is_some());
+        let leads = writes && order.role == Role::Leader;
+        self.maintenance.take_if(|_| !leads || !is_same || self.tip.run.is_none());
+        let is_due = writes && self.is_upload_due(order);
+        let has_news = self.end_index() < order.last();
+        if is_due && has_news && self.upload.is_none_or(|(_, goal)| self.end_index() >= goal) {
+            self.upload = Some((order.now_ms, order.last()));
+        }
+        let bucket = self.bucket().clone();
+        if leads && self.maintenance.is_none() {
+            if self.tip.base.is_some() || self.tip.run.is_some_and(|(start, _)| start.0 > 0) {
+                // A former leader may have died during an upload. The permissions are optional.
+                let _ = bucket.abort_uploads(&self.tip.directory);
+            }
+            self.maintenance = Some(Maintenance::new(&self.tip, self.retention_ms));
+        }
+        if let Some(maintenance) =
+            self.maintenance.as_mut().filter(|it| it.is_due(order) && !order.is_final)
+        {
+            maintenance.step(&bucket, &self.tip, order, keep_from)?;
+        }
+        let has_more =
+            !order.is_final && self.maintenance.as_ref().is_some_and(|it| it.is_due(order));
+        Ok(Permits { log: is_due, bases: leads && is_same, has_more, is_late: self.has_history })
+    }
+
+    fn close(&mut self) {
+        self.listed = None;
+    }
+
+    fn reopens_during_copy(&self) -> bool {
+        true
+    }
+
+    fn end(&self) -> Option<LogEnd> {
+        self.tip.end()
+    }
+
+    fn describe(&self, progress: &mut Progress) {
+        let is_same = progress.timeline == Some(self.tip.timeline.id);
+        if self.tip.has_history() {
+            progress.timeline = Some(self.tip.timeline.id);
+        }
+        let is_lost = !is_same || progress.restorable.index >= self.end_index();
+        let earlier = if is_lost { LogEnd::default() } else { progress.restorable };
+        progress.restorable = self.tip.restorable().unwrap_or(earlier);
+        progress.seen_at_ms = self.listed.filter(|it| it.term.is_none()).map(|it| it.at_ms);
+        progress.bytes = self.maintenance.as_ref().map_or(0, Maintenance::bytes);
+        progress.retention_failure = self.maintenance.as_ref().and_then(|it| it.failure.clone());
+    }
+
+    fn restart(&mut self, start: LogEnd) {
+        self.tip.run = Some((start.index, start));
+    }
+
+    fn append(
+        &mut self,
+        batches: &[Batch],
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<(), ArchiveError> {
+        let (run, start) = self.tip.run.expect("the batches follow its end");
+        let (span, bytes) =
+            Segment::of_batches(self.tip.timeline.cluster, start, batches, checkpoint);
+        let name = SegmentName { span, run };
+        unless_exists(self.bucket().put(&self.tip.directory.join(&name.encode()), &bytes))?;
+        if (start.index, self.tip.base.is_none()) == (run, true) {
+            log::info!("archiving to {}", self.tip.directory);
+        }
+        self.tip.run = Some((run, span.end));
+        if let Some(maintenance) = &mut self.maintenance {
+            maintenance.add_segment(&self.tip, &name, bytes.len() as u64);
+        }
+        Ok(())
+    }
+
+    fn anchor(&self) -> Option<Anchor> {
+        let ((start, run_end), maintenance) = self.tip.run.zip(self.maintenance.as_ref())?;
+        let (end, base_bytes) = match self.tip.base_of_run() {
+            Some(base) => (base.end, base.info.bytes),
+            // A run from the first entry starts with the empty state, and is as old as that entry.
+            None if start == LogIndex(0) => (
+                LogEnd {
+                    time: maintenance.first_time.unwrap_or(run_end.time),
+                    ..LogEnd::default()
+                },
+                0,
+            ),
+            None => return None,
+        };
+        Some(Anchor { end, base_bytes, log_bytes: maintenance.log_bytes })
+    }
+
+    fn is_newer_base(&self, end: &LogEnd) -> bool {
+        self.tip.run.is_some_and(|(start, _)| end.index >= start)
+            && self.tip.base.as_ref().is_none_or(|base| end.index > base.end.index)
+    }
+
+    fn create_base(&mut self, base: &Base) -> Result<Box<dyn BaseCopy>, ArchiveError> {
+        let address = self.tip.directory.join(&base_name(&base.end));
+        let mut upload = unless_exists(self.bucket().upload(&address))?;
+        upload.iter_mut().for_each(|upload| upload.expect(base.info.bytes));
+        Ok(Box::new(upload))
+    }
+
+    fn add_base(&mut self, base: Base) {
+        self.maintenance.iter_mut().for_each(|maintenance| maintenance.add_base(&base));
+        self.tip.base = Some(base);
+    }
+}
+
+/// `None` stands for a base that a former leader has uploaded.
+impl BaseCopy for Option<Upload> {
+    fn write(&mut self, bytes: &[u8], between: &mut dyn FnMut()) -> Result<(), ArchiveError> {
+        Ok(self.iter_mut().try_for_each(|upload| upload.write(bytes, between))?)
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), ArchiveError> {
+        (*self).map_or(Ok(()), |upload| unless_exists(upload.finish()).map(drop))
+    }
+}
+
+/// A name determines the contents, so an object that exists is as good as a new one.
+fn unless_exists<T>(result: Result<T, kvorum_bucket::Error>) -> Result<Option<T>, ArchiveError> {
+    match result {
+        Err(error) if error.kind == ErrorKind::Exists => Ok(None),
+        result => Ok(Some(result?)),
+    }
+}
