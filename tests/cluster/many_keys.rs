@@ -23,7 +23,8 @@ fn read_between_slices(address: &str) -> Vec<String> {
 /// The entries are longer than the first segments of a log, at the leader and at the learner.
 #[test]
 fn a_write_of_a_million_keys_does_not_block_other_clients() {
-    let cluster = Cluster::start_with(1, 1, &["--quorum-timeout-ms", "60000"]);
+    let cluster =
+        Cluster::start_with(1, 1, &["--quorum-timeout-ms=60000", "--value-bytes-max=8mb"]);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("user:{number:022}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     let pairs = |value| keys.iter().flat_map(|key| [*key, value]).collect::<Vec<_>>();

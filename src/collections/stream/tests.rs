@@ -271,8 +271,15 @@ fn a_stream_behaves_like_its_model_and_like_its_snapshot() {
 
 #[test]
 fn a_damaged_piece_is_rejected_or_gives_a_sound_stream() {
-    let (mut stream, mut rejected) = (Stream::default(), 0);
-    change(3, 12, &mut stream, &mut Model::default());
+    // Any bytes are valid in a value, so the piece must consist mostly of its structure.
+    let streams = (1..100).filter_map(|seed| {
+        let (mut stream, mut model) = (Stream::default(), Model::default());
+        change(seed, 12, &mut stream, &mut model);
+        let has_pending = model.groups.values().any(|group| !group.pending.is_empty());
+        (has_pending && !model.entries.is_empty() && !model.producers.is_empty()).then_some(stream)
+    });
+    let stream = streams.min_by_key(|stream| pieces(stream, usize::MAX)[0].len()).unwrap();
+    let mut rejected = 0;
     let [piece] = &pieces(&stream, usize::MAX)[..] else { panic!("one piece was asked for") };
     for (at, byte) in (0..piece.len()).flat_map(|at| [0, 1, 3, 0x80, 0xff].map(|byte| (at, byte))) {
         let mut damaged = piece.clone();
@@ -291,7 +298,7 @@ fn a_damaged_piece_is_rejected_or_gives_a_sound_stream() {
             assert_eq!(read(&load(&pieces(&stream, 100)).unwrap()), model);
         }
     }
-    assert!(rejected > piece.len());
+    assert!(rejected > piece.len(), "{rejected} of {} bytes", piece.len());
 }
 
 #[test]

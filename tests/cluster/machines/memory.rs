@@ -37,9 +37,9 @@ fn connect<const N: usize>(machines: &Machines, groups: [u16; N]) -> [Resp; N] {
 
 #[test]
 fn one_group_may_take_the_whole_limit_until_eviction_gives_each_its_share() {
-    let machines = Machines::start(1, "--groups 2 --memory-max 16mb --client-output-max 64mb");
+    let machines = Machines::start(1, "--groups 2 --memory-max 16mb --client-output-max 256mb");
     let [first, second] = &mut connect(&machines, [1, 2]);
-    assert!(ask(second, "CONFIG GET client-output-max").contains("33554432"));
+    assert!(ask(second, "CONFIG GET client-output-max").contains("134217728"));
     write(first, 280);
     assert!(used(first) > LIMIT / 10 * 9);
     until("the machine is full", || {

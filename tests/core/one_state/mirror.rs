@@ -34,14 +34,19 @@ fn keys_of(state: &State, database: u8) -> Keys {
     keys
 }
 
+/// Also has the keys that have expired, because an event will report their expiry or eviction.
+fn listed(state: &State, database: u8) -> Keys {
+    let due = state.store.expiry().due_items(state.store.time());
+    let due = due.filter(|it| it.is_string() && it.database() == state.metadata.db_index(database));
+    let due = due.map(|item| (item.key().to_vec(), (item.version(), Vec::new())));
+    due.chain(keys_of(state, database)).collect()
+}
+
 impl Mirror {
     /// Lists everything, at `applied`.
     pub fn of(state: &State, applied: LogIndex) -> Mirror {
         let position = state.history.position(applied, applied).expect("the end is there");
-        Mirror {
-            databases: (0..DATABASES).map(|number| keys_of(state, number)).collect(),
-            position,
-        }
+        Mirror { databases: (0..DATABASES).map(|number| listed(state, number)).collect(), position }
     }
 
     /// Reads all available changes, and returns their number.
@@ -77,7 +82,7 @@ impl Mirror {
             }
         }
         for database in replaced {
-            databases[usize::from(database)] = keys_of(state, database);
+            databases[usize::from(database)] = listed(state, database);
         }
         count
     }
