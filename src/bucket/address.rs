@@ -20,8 +20,9 @@ impl Address {
     /// Whether a command-line argument or a setting is meant as an address.
     #[must_use]
     pub fn is_one(path: &Path) -> bool {
-        let start = path.as_os_str().as_encoded_bytes().get(..SCHEME.len());
-        start.is_some_and(|start| start.eq_ignore_ascii_case(SCHEME.as_bytes()))
+        // With one slash, it is a typing error rather than a directory.
+        let start = path.as_os_str().as_encoded_bytes().get(..SCHEME.len() - 1);
+        start.is_some_and(|start| start.eq_ignore_ascii_case(b"s3:/"))
     }
 
     /// Parses `s3://BUCKET[/KEY]`. Returns `None` for an ordinary path.
@@ -32,7 +33,8 @@ impl Address {
         if !Address::is_one(path) {
             return Ok(None);
         }
-        let rest = &path.to_str().ok_or("an s3:// address in UTF-8")?[SCHEME.len()..];
+        let rest = &path.to_str().ok_or("an s3:// address in UTF-8")?[SCHEME.len() - 1..];
+        let rest = rest.strip_prefix('/').ok_or("s3://BUCKET/PREFIX, with two slashes")?;
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
         if !bucket.starts_with(|it: char| it.is_ascii_alphanumeric())
@@ -91,6 +93,7 @@ mod tests {
     #[test]
     fn an_address_has_a_bucket_and_a_plain_key() {
         assert_eq!(parse("s3/archive"), Ok(None));
+        assert!(parse("s3:/b/archive").is_err());
         assert_eq!(parse("S3://my.bucket/"), Ok(Some("s3://my.bucket/x".into())));
         assert_eq!(parse("s3://b/a b/ä/"), Ok(Some("s3://b/a b/ä/x".into())));
         for wrong in ["", "/a", "key:secret@b/a", "host:9000/b", "b//a", "b/../a", "b/a?region=x"] {

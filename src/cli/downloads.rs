@@ -83,6 +83,18 @@ impl Downloads {
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
         let mut file =
             file.and_then(|it| fs::remove_file(path).map(|()| it)).map_err(failed("create"))?;
+        let free = rustix::fs::fstatvfs(&file)
+            .map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        if let Some(total) = total.filter(|total| *total > free) {
+            let message = format!(
+                "it has {} MiB, but {} has only {} MiB free",
+                total.div_ceil(1 << 20),
+                self.0.display(),
+                free >> 20
+            );
+            let source = io::Error::new(io::ErrorKind::StorageFull, message);
+            return Err(ArchiveError::Io { action: "download", path: label.to_owned(), source });
+        }
         let (mut progress, mut buffer, mut bytes) =
             (Progress::new("reading", "MiB"), vec![0; BUFFER_BYTES], 0);
         loop {

@@ -38,6 +38,8 @@ pub(crate) struct History {
     catalog: Catalog,
     spill: Spill,
     goal: Goal,
+    /// The ID of the store, if it is sharded.
+    store: u64,
     /// The time after which the latest state omits all writes, so that the groups fit each other.
     cut: Option<LogTimeMs>,
     /// Whether the latest state lacks writes that follow a gap.
@@ -95,12 +97,20 @@ impl History {
         spill: Spill,
     ) -> Result<(History, Archived), Error> {
         let catalog = open_catalog(sources, spill.downloads())?;
-        let mut history =
-            History { catalog, spill, goal, cut: None, has_gap: false, clusters: Vec::new() };
+        let mut history = History {
+            catalog,
+            spill,
+            goal,
+            store: 0,
+            cut: None,
+            has_gap: false,
+            clusters: Vec::new(),
+        };
         let first = match goal {
             Goal::At(point) => history.choose_at(point, cluster)?,
             Goal::Latest => history.choose_latest(cluster)?,
         };
+        history.store = map_of(&first.remains).map_or(0, |map| map.store);
         Ok((history, first))
     }
 
@@ -125,6 +135,9 @@ impl History {
         let map = map_of(&first.remains).cloned().unwrap_or_default();
         let others = map.groups.iter().map(|it| ClusterId(it.cluster)).filter(|it| *it != newest);
         let store = Vec::from_iter([newest].into_iter().chain(others));
+        if cluster.is_some() {
+            self.omit_other_stores(&store[1..], map.store);
+        }
         let chosen = Vec::from_iter(
             store.iter().filter_map(|it| latest::newest(&self.catalog, Some(*it)).ok()),
         );
@@ -153,6 +166,24 @@ impl History {
         self.read(newest)
     }
 
+    /// Omits the histories that have the cluster ID of one of these groups, but belong to another
+    /// store. Stores with the same member list have the same ID in group 1.
+    fn omit_other_stores(&mut self, groups: &[ClusterId], store: u64) {
+        let History { catalog, spill, .. } = &*self;
+        let is_foreign = |range: &Range| {
+            let has_same_id =
+                |it: &Range| it.cluster == range.cluster && it.timeline() != range.timeline();
+            let point = Point::Version(range.end().0);
+            groups.contains(&range.cluster)
+                && range.coverage().is_some()
+                && catalog.ranges.iter().any(has_same_id)
+                && Archived::read(catalog, range, point, spill)
+                    .is_ok_and(|it| map_of(&it.remains).is_none_or(|map| map.store != store))
+        };
+        let mut foreign = Vec::from_iter(catalog.ranges.iter().map(is_foreign)).into_iter();
+        self.catalog.ranges.retain(|_| foreign.next() == Some(false));
+    }
+
     /// Returns the state of one of the [`clusters`](History::clusters).
     pub fn read(&self, cluster: ClusterId) -> Result<Archived, Error> {
         let (range, point) = match self.goal {
@@ -168,7 +199,15 @@ impl History {
     /// Returns the state of a group of the store.
     pub(super) fn read_group(&self, group: &Group, allows_idle: bool) -> Result<Archived, Error> {
         let (range, point) = self.locate(group, allows_idle)?;
-        Archived::read(&self.catalog, range, point, &self.spill)
+        let archived = Archived::read(&self.catalog, range, point, &self.spill)?;
+        // A group that was still joining has no map.
+        if map_of(&archived.remains).is_some_and(|map| map.store != self.store) {
+            return Err(Error::Refused(format!(
+                "the sources have group {} of another store; give those of one store",
+                group.number
+            )));
+        }
+        Ok(archived)
     }
 
     /// Finds the goal in a group's own log. An archive that ends before a time may be that of an
@@ -182,7 +221,7 @@ impl History {
         let missing = |at: &str, other_remedy: &str| {
             Error::Refused(format!(
                 "the sources do not have the log of group {number}{at}; add the archives of the \
-                 other machines{other_remedy}"
+                 other machines, or that group's directory in the bucket{other_remedy}"
             ))
         };
         let (point, time) = match self.goal {

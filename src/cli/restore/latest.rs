@@ -57,7 +57,11 @@ pub(super) fn check_choice(
 ) -> Result<bool, Error> {
     let is_chosen = |range: &Range| chosen.iter().any(|it| std::ptr::eq(*it, range));
     let is_of_store = |range: &Range| chosen.iter().any(|it| it.cluster == range.cluster);
-    let (mut rivals, mut has_predecessor, mut has_gap) = (Vec::new(), false, false);
+    let is_later = |range: &Range| match chosen.iter().find(|it| it.cluster == range.cluster) {
+        Some(own) => range.end().1 > own.end().1,
+        None => chosen.iter().all(|it| range.end().1 > it.end().1),
+    };
+    let (mut has_rival, mut has_predecessor, mut has_gap) = (false, false, false);
     for range in catalog.ranges.iter().filter(|it| !is_chosen(it) && (!is_named || is_of_store(it)))
     {
         match range.coverage() {
@@ -65,8 +69,8 @@ pub(super) fn check_choice(
                 has_predecessor |= !is_of_store(range)
             }
             Some(_) if has_left(range) || chosen.iter().any(|it| it.includes_end_of(range)) => {}
-            Some(coverage) => rivals.push(coverage),
-            None if chosen.iter().any(|it| succeeds(range, it)) => {
+            Some(_) => has_rival = true,
+            None if is_later(range) => {
                 has_gap = true;
                 warn(format_args!(
                     "warning: cluster {:016x} has later writes, up to {}, which cannot be restored \
@@ -79,13 +83,13 @@ pub(super) fn check_choice(
         }
     }
     let own = chosen[0].cluster.0;
-    if !rivals.is_empty() {
-        rivals.extend(chosen[0].coverage());
-        return Err(Error::Refused(format!(
-            "the sources have the histories of several stores: {}; choose one with --cluster, or \
-             append its directory to the address; delete the directories that you no longer need",
-            Ranges(&rivals)
-        )));
+    if has_rival {
+        let remedy = match is_named {
+            true => "have this cluster ID; give the directory of each group, or another group's ID",
+            false => "are in the sources; choose one with --cluster, or give its directories",
+        };
+        let message = format!("several stores {remedy}; `kvorum wal ranges` lists them");
+        return Err(Error::Refused(message));
     }
     if has_predecessor {
         warn(format_args!(

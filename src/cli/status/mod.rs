@@ -404,7 +404,8 @@ fn table(rows: &[Row], columns_max: Option<usize>) -> String {
     let longest = longest.map_or(&[][..], |(_, pairs)| pairs);
     let mut names: Vec<&str> = Vec::new();
     for (name, _) in longest.iter().chain(parsed.iter().flat_map(|(_, pairs)| pairs)) {
-        if !names.contains(name) {
+        // The warnings below the table have that error.
+        if !names.contains(name) && *name != "archive_error" {
             names.push(name);
         }
     }

@@ -183,6 +183,11 @@ fn dump_archive(archive: &Path, is_brief: bool, json: &JsonFlag) -> Result<(), E
 fn verify_archive(directory: &Path, json: &JsonFlag) -> Result<(), Error> {
     let catalog = list(&[directory.to_owned()], Downloads::temporary())?;
     print_ranges(&catalog, json)?;
+    if Address::is_one(directory) && catalog.coverage().is_empty() {
+        let message =
+            "no point can be restored, because the log has no snapshot; see `kvorum status`";
+        return Err(Error::Command(format!("{}: {message}", directory.display()).into()));
+    }
     let mut errors = catalog.verify();
     let Some(last) = errors.pop() else { return Ok(()) };
     errors.iter().for_each(warn);

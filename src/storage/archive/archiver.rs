@@ -258,6 +258,10 @@ impl Archiver {
         let permits =
             *self.permits.insert(self.destination.prepare(order, &mut self.local, keep_from)?);
         self.is_late |= permits.is_late;
+        self.progress.gaps += u64::from(permits.has_new_gap);
+        if permits.has_new_gap || self.destination.end().is_none() {
+            self.progress.restorable = LogEnd::default();
+        }
         // Another member may have continued the archive.
         let is_unchanged = before.is_none_or(|_| before == self.destination.end());
         self.is_cut_off &= (permits.log || permits.bases) && is_unchanged;

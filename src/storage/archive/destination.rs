@@ -64,6 +64,8 @@ pub(super) struct Permits {
     pub has_more: bool,
     /// Whether an empty archive has lost or replaces earlier history.
     pub is_late: bool,
+    /// Whether history has been lost since the last answer.
+    pub has_new_gap: bool,
 }
 
 /// The newest base of the run, and the work of restoring from it.

@@ -159,6 +159,25 @@ fn an_emptied_bucket_gets_a_new_base_and_counts_as_a_gap() {
 }
 
 #[test]
+fn objects_that_are_deleted_under_a_writing_leader_are_replaced() {
+    let bucket = Bucket::in_memory();
+    let cluster = start(&bucket, 1, &[]);
+    write_until(&cluster, "there are segments", || bucket.keys("log-").len() >= 4);
+    await_archive(&cluster);
+    bucket.with_objects(|objects| objects.clear());
+    write_until(&cluster, "it continues", || !bucket.keys("log-").is_empty());
+    assert_has(&error_of(&mut bucket.command(&format!("wal verify {ARCHIVE}"))), "no point");
+    bucket.set_faults(|it| {
+        it.path.contains("snapshot-").then_some(Fault::Delay(Duration::from_secs(2)))
+    });
+    write_until(&cluster, "it notices", || cluster.node(1).status_number("archive_gaps") == 1);
+    let archived = cluster.node(1).status_number("archived");
+    assert!(archived == 0 || !bucket.keys("snapshot-").is_empty(), "{archived}");
+    await_archive(&cluster);
+    assert_eq!(run(&restored(&bucket, ARCHIVE, &[]), "GET count"), run(&cluster, "GET count"));
+}
+
+#[test]
 fn two_stores_in_one_prefix_keep_their_objects_and_must_be_told_apart() {
     let bucket = Bucket::in_memory();
     let first = start(&bucket, 1, &[]);

@@ -17,6 +17,20 @@ use crate::support::{SetOnDrop, until};
 /// With the default settings, an acknowledged write is in the bucket after this time.
 const PROMISE: Duration = Duration::from_secs(5);
 
+/// Returns the number of keys in all groups of a dry run.
+fn keys(output: &Output) -> usize {
+    let lines = String::from_utf8_lossy(&output.stdout);
+    let counts = lines.split(' ').filter_map(|word| word.strip_prefix("keys="));
+    counts.map(|count| count.parse::<usize>().unwrap()).sum()
+}
+
+/// Returns the cluster ID of group 2.
+fn second_cluster(bucket: &Bucket) -> String {
+    let lines = verified(bucket);
+    let line = lines.lines().find(|line| line.ends_with("group=2")).unwrap();
+    line.split("cluster=").nth(1).unwrap()[..16].to_owned()
+}
+
 fn leader_of(machines: &Machines, group: u16) -> usize {
     let leads = |id: &usize| {
         Text::connect(&machines.address(*id, group)).ask("STATUS").contains(" role=leader ")
@@ -110,18 +124,11 @@ fn keys_that_have_moved_to_a_group_with_a_failing_archive_are_not_lost_silently(
     let client = machines.client();
     (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
     let check = || bucket.command(&format!("restore {ARCHIVE} --dry-run")).run();
-    let keys = |output: &Output| {
-        let lines = String::from_utf8_lossy(&output.stdout).into_owned();
-        let counts = lines.split(' ').filter_map(|word| word.strip_prefix("keys="));
-        counts.map(|count| count.parse::<usize>().unwrap()).sum::<usize>()
-    };
     let await_check = |what, is_done: &dyn Fn(&Output) -> bool| {
         poll(Duration::from_millis(200), what, || Some(check()).filter(is_done))
     };
     await_check("all keys are archived", &|output| keys(output) == 40);
-    let lines = verified(&bucket);
-    let second = lines.lines().find(|line| line.ends_with("group=2")).unwrap();
-    let cluster = second.split("cluster=").nth(1).unwrap()[..16].to_owned();
+    let cluster = second_cluster(&bucket);
     bucket.set_faults(move |it| {
         (it.method == "PUT" && it.path.contains(&cluster))
             .then_some(Fault::Error(403, "AccessDenied"))
@@ -135,6 +142,33 @@ fn keys_that_have_moved_to_a_group_with_a_failing_archive_are_not_lost_silently(
         !output.status.success()
     });
     assert!(has(&refusal, "such as --to-time"), "{refusal:?}");
+}
+
+#[test]
+fn a_store_is_told_apart_from_the_empty_one_that_has_started_in_its_place() {
+    let bucket = Bucket::in_memory();
+    let mut machines = Machines::prepare(3, &format!("--groups=2 --archive-dir={ARCHIVE}"));
+    machines.own_environment = bucket.environment();
+    let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}"));
+    (1..=3).for_each(|id| machines.launch(id, ""));
+    machines.settle();
+    let client = machines.client();
+    (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
+    let is_whole = |output: &Output| keys(output) == 40;
+    poll(Duration::from_millis(200), "it is archived", || Some(check("").run()).filter(is_whole));
+    let cluster = second_cluster(&bucket);
+    (1..=3).for_each(|id| machines.kill(id));
+    (1..=3).for_each(|id| fs::remove_dir_all(machines.data(id)).unwrap());
+
+    let bases = bucket.keys("snapshot-").len();
+    (1..=3).for_each(|id| machines.launch(id, ""));
+    machines.settle();
+    until("it is archived too", || (bucket.keys("snapshot-").len() >= bases + 2).then_some(()));
+    assert_has(&error_of(&mut check("")), "choose one with --cluster");
+    assert!(is_whole(&check(&format!("--cluster {cluster}")).run()));
+    (1..=3).for_each(|id| machines.process(id).kill());
+    let logs = [1, 2, 3].map(|id| machines.take(id).output().stderr).concat();
+    assert_has(&String::from_utf8_lossy(&logs), "the backup of an earlier store");
 }
 
 #[test]

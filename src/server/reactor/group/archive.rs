@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_bucket::Address;
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::LogIndex;
 use kvorum_storage::archive::{Order, Progress, Role};
@@ -32,6 +33,7 @@ pub struct ArchiveDriver {
     /// Since when the archive has lacked committed entries.
     behind_since: Option<Instant>,
     lag_max: Duration,
+    is_shared: bool,
     role: Role,
     led_at: Option<Instant>,
 }
@@ -41,6 +43,7 @@ impl ArchiveDriver {
     pub fn start(settings: ArchiveSettings, local: Arc<dyn Disk>) -> io::Result<ArchiveDriver> {
         Ok(ArchiveDriver {
             lag_max: LAG_MAX.max(2 * settings.interval),
+            is_shared: Address::is_one(&settings.path),
             thread: ArchiveThread::start(settings, local)?,
             order_at: Instant::default(),
             behind_since: None,
@@ -97,7 +100,7 @@ impl ArchiveDriver {
         let is_done = |progress: &Progress| progress.restorable.index >= last;
         let progress = self.thread.wait(deadline.since(now.monotonic).min(FINISH_MAX), is_done);
         // A follower leaves a bucket to its leader.
-        if !is_done(&progress) && progress.seen_at_ms.is_none() {
+        if !is_done(&progress) && (!self.is_shared || role != Role::Follower) {
             log::warn!(
                 "stopping: the archive lacks entries up to version {last}; the next start \
                  archives them"

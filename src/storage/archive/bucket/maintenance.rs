@@ -28,8 +28,6 @@ pub(super) struct Maintenance {
     base_bytes: u64,
     /// The work of replaying the measured segments after the newest base, in bytes.
     pub log_bytes: u64,
-    /// The first log time of the measured segments.
-    pub first_time: Option<LogTimeMs>,
     /// The time from which there may be objects to delete.
     prune_at_ms: u64,
     /// The first object of the last deletion.
@@ -45,7 +43,6 @@ impl Maintenance {
             segment_bytes: 0,
             base_bytes: 0,
             log_bytes: 0,
-            first_time: None,
             prune_at_ms: if tip.base.is_some() { 0 } else { u64::MAX },
             deleted: None,
             failure: None,
@@ -61,7 +58,6 @@ impl Maintenance {
         if tip.base.as_ref().is_none_or(|base| base.end.index <= segment.span.start.index) {
             self.log_bytes += bytes.max(SEGMENT_BYTES_MIN);
         }
-        self.first_time = self.first_time.into_iter().chain([segment.span.first_time]).min();
     }
 
     pub fn add_base(&mut self, base: &Base) {

@@ -42,20 +42,13 @@ impl Tip {
         Tip { timeline, directory: archive.join(&timeline.to_string()), run: None, base: None }
     }
 
-    /// Lists the newest segment, and the newest base unless the known one is `trusted` and suffices.
-    pub fn read(
-        &mut self,
-        bucket: &Bucket,
-        floor: LogIndex,
-        is_trusted: bool,
-    ) -> Result<(), ArchiveError> {
+    /// Lists the newest segment and the newest base.
+    pub fn read(&mut self, bucket: &Bucket, floor: LogIndex) -> Result<(), ArchiveError> {
         let segment =
             newest(bucket, &self.directory, SEGMENTS, |it| SegmentName::decode(&it.name))?;
         self.run = segment.map(|it| (it.run, it.span.end));
-        if !is_trusted || !self.has_base() {
-            let decode = |it: &_| base_of(it, &self.directory, self.timeline.cluster);
-            self.base = newest(bucket, &self.directory, BASES, decode)?;
-        }
+        let decode = |it: &_| base_of(it, &self.directory, self.timeline.cluster);
+        self.base = newest(bucket, &self.directory, BASES, decode)?;
         // After a gap, a run is only a base until the next write.
         if let Some(Base { end, .. }) = self.base
             && self.end().is_none_or(|log| log.index < end.index.min(floor))
@@ -74,19 +67,16 @@ impl Tip {
         self.base.as_ref().filter(|base| self.run.is_some_and(|(start, _)| start <= base.end.index))
     }
 
-    fn has_base(&self) -> bool {
-        self.run.is_some_and(|(start, _)| start == LogIndex(0)) || self.base_of_run().is_some()
-    }
-
-    /// Returns the last batch that can be restored, if it belongs to the run.
+    /// Returns the last batch that can be restored, if it belongs to the run. Even a run from the
+    /// first entry gets a base, because one listing then shows that its objects still exist.
     pub fn restorable(&self) -> Option<LogEnd> {
-        let ends = self.end().into_iter().chain(self.base_of_run().map(|base| base.end));
-        ends.max_by_key(|end| end.index).filter(|_| self.has_base())
+        let base = self.base_of_run()?.end;
+        Some(self.end().filter(|end| end.index > base.index).unwrap_or(base))
     }
 
     /// Whether any write can be restored.
     pub fn has_history(&self) -> bool {
-        self.restorable().is_some_and(|end| end.index > LogIndex(0))
+        self.base_of_run().is_some()
     }
 
     pub fn relation(&self, order: &Order, local: &mut Local) -> Result<Relation, ArchiveError> {
@@ -121,7 +111,7 @@ pub(super) fn other_tips(
     let timelines = names.iter().filter_map(|name| timeline_of(name)).filter(|it| *it != known);
     let read = |timeline| {
         let mut tip = Tip::empty(archive, timeline);
-        tip.read(bucket, floor, false).map(|()| tip)
+        tip.read(bucket, floor).map(|()| tip)
     };
     timelines.map(read).collect()
 }

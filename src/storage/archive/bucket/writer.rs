@@ -1,6 +1,7 @@
 //! A bucket as the archiver's destination. The leader uploads. The other members only list, to
 //! learn which entries they need not keep.
 
+use std::mem;
 use std::time::Duration;
 
 use kvorum_bucket::{Address, Bucket, ErrorKind, Retries, Upload};
@@ -18,12 +19,12 @@ use crate::archive::local::Local;
 use crate::archive::point::{Checkpoint, Timeline};
 use crate::archive::segment::Segment;
 
-/// While there are writes, each member lists the newest segment this often. The leader thereby
-/// notices another writer, or that the objects are gone.
+/// While there are writes, each member lists the newest segment and base this often. It
+/// thereby notices another writer, or that the objects are gone.
 const REFRESH_MS: u64 = 30_000;
 
-/// It also lists the newest base this often, which a lifecycle rule may have deleted.
-const BASE_REFRESH_MS: u64 = 10 * 60_000;
+/// A follower that has seen the bucket lag lists again after this time.
+const LAGGING_REFRESH_MS: u64 = 5000;
 
 /// A follower expects the last write in the bucket after the interval and this time.
 const UPLOAD_MS: u64 = 1500;
@@ -59,7 +60,11 @@ pub(in crate::archive) struct SharedBucket {
     tip: Tip,
     /// The order of the last listing.
     listed: Option<Listed>,
-    base_listed_at: Option<u64>,
+    /// A run without a base is known to be unbroken only from this index on. Its earlier objects may
+    /// have been deleted.
+    unbroken_from: LogIndex,
+    /// Whether the base of the run has been deleted, until the archiver has counted that.
+    has_lost_base: bool,
     /// Since when a timeline has been ahead of this writer's log.
     ahead_since: Option<u64>,
     /// The last entry, and since when it has been the last.
@@ -90,7 +95,8 @@ impl SharedBucket {
             retention_ms,
             bucket: None,
             listed: None,
-            base_listed_at: None,
+            unbroken_from: LogIndex(0),
+            has_lost_base: false,
             ahead_since: None,
             quiet: (LogIndex(0), 0),
             upload: None,
@@ -123,12 +129,14 @@ impl SharedBucket {
                 || self.ahead_since.is_some() && has_passed(AHEAD_PAUSE_MS)
                 || is_working && has_passed(REFRESH_MS);
         }
+        let is_lagging = self.tip.end().is_some_and(|end| end.time.0 + REFRESH_MS < listed.at_ms);
         let uploaded_at = self.quiet.1 + self.interval_ms + UPLOAD_MS;
         self.tip.restorable().is_none_or(|end| end.index < order.last())
             && (has_passed(REFRESH_MS.max(self.interval_ms))
                 || (listed.at_ms..=order.now_ms).contains(&uploaded_at) && listed.at_ms != uploaded_at
+                || is_lagging && has_passed(LAGGING_REFRESH_MS.max(self.interval_ms))
                 // The compaction of the log waits for the archive.
-                || order.snapshot > self.end_index() && has_passed(self.interval_ms))
+                || self.tip.end().is_some_and(|end| end.index < order.snapshot) && has_passed(self.interval_ms))
     }
 
     /// Lists the tip of the group's timeline. Returns whether it is the same timeline as before.
@@ -141,10 +149,16 @@ impl SharedBucket {
         let (bucket, before) = (self.bucket().clone(), self.tip.end());
         let is_continuing =
             self.listed.is_some_and(|it| it.term == term) && self.ahead_since.is_none();
-        let is_trusted = is_continuing && !order.has_passed(BASE_REFRESH_MS, self.base_listed_at);
         self.has_history |= self.tip.has_history();
         let mut tip = self.tip.clone();
-        tip.read(&bucket, order.floor, is_trusted)?;
+        tip.read(&bucket, order.floor)?;
+        if self.tip.has_history() && tip.run.is_some() && tip.base.is_none() {
+            log::warn!(
+                "the snapshot in {} has been deleted; the leader replaces it",
+                tip.directory
+            );
+            self.has_lost_base = true;
+        }
         let is_unchanged = is_continuing && before.is_some() && tip.end() == before;
         let mut relation = match term {
             Some(_) if is_unchanged => Relation::Own,
@@ -157,6 +171,13 @@ impl SharedBucket {
             for other in other_tips(&bucket, &self.archive, tip.timeline, order.floor)? {
                 let its = other.relation(order, local)?;
                 self.has_history |= its == Relation::Unknown && other.has_history();
+                if its == Relation::Foreign && order.role == Role::Leader && tip.run.is_none() {
+                    log::warn!(
+                        "{} has the backup of an earlier store with the same members; if this one \
+                         should have its data, stop all nodes, and restore that directory",
+                        other.directory
+                    );
+                }
                 let rank = |relation, tip: &Tip| (relation, tip.end().map(|end| end.index));
                 if its >= Relation::Ahead && rank(its, &other) > rank(relation, &tip) {
                     (relation, tip) = (its, other);
@@ -164,7 +185,9 @@ impl SharedBucket {
             }
         }
         self.listed = Some(Listed { at_ms: order.now_ms, term });
-        self.base_listed_at = self.base_listed_at.filter(|_| is_trusted).or(Some(order.now_ms));
+        if self.has_lost_base || tip.end() != before {
+            self.unbroken_from = tip.end().map_or(LogIndex(0), |end| end.index);
+        }
         Ok(self.adopt(tip, relation, order))
     }
 
@@ -228,7 +251,7 @@ impl Destination for SharedBucket {
         }
         let bucket = self.bucket().clone();
         if leads && self.maintenance.is_none() {
-            if self.tip.base.is_some() || self.tip.run.is_some_and(|(start, _)| start.0 > 0) {
+            if self.tip.run.is_some() {
                 // A former leader may have died during an upload. The permissions are optional.
                 let _ = bucket.abort_uploads(&self.tip.directory);
             }
@@ -241,7 +264,13 @@ impl Destination for SharedBucket {
         }
         let has_more =
             !order.is_final && self.maintenance.as_ref().is_some_and(|it| it.is_due(order));
-        Ok(Permits { log: is_due, bases: leads && is_same, has_more, is_late: self.has_history })
+        Ok(Permits {
+            log: is_due,
+            bases: leads && is_same,
+            has_more,
+            is_late: self.has_history,
+            has_new_gap: mem::take(&mut self.has_lost_base),
+        })
     }
 
     fn close(&mut self) {
@@ -270,7 +299,7 @@ impl Destination for SharedBucket {
     }
 
     fn restart(&mut self, start: LogEnd) {
-        self.tip.run = Some((start.index, start));
+        (self.tip.run, self.unbroken_from) = (Some((start.index, start)), start.index);
     }
 
     fn append(
@@ -294,24 +323,14 @@ impl Destination for SharedBucket {
     }
 
     fn anchor(&self) -> Option<Anchor> {
-        let ((start, run_end), maintenance) = self.tip.run.zip(self.maintenance.as_ref())?;
-        let (end, base_bytes) = match self.tip.base_of_run() {
-            Some(base) => (base.end, base.info.bytes),
-            // A run from the first entry starts with the empty state, and is as old as that entry.
-            None if start == LogIndex(0) => (
-                LogEnd {
-                    time: maintenance.first_time.unwrap_or(run_end.time),
-                    ..LogEnd::default()
-                },
-                0,
-            ),
-            None => return None,
-        };
-        Some(Anchor { end, base_bytes, log_bytes: maintenance.log_bytes })
+        let (base, Maintenance { log_bytes, .. }) =
+            self.tip.base_of_run().zip(self.maintenance.as_ref())?;
+        Some(Anchor { end: base.end, base_bytes: base.info.bytes, log_bytes: *log_bytes })
     }
 
     fn is_newer_base(&self, end: &LogEnd) -> bool {
         self.tip.run.is_some_and(|(start, _)| end.index >= start)
+            && (self.tip.base_of_run().is_some() || end.index >= self.unbroken_from)
             && self.tip.base.as_ref().is_none_or(|base| end.index > base.end.index)
     }
 
