@@ -16,7 +16,8 @@ RUN apt-get update \
     && install -d -m 700 -o kvorum -g kvorum /var/lib/kvorum
 COPY --from=build /src/target/production/kvorum /usr/local/bin/kvorum
 
-ENV KVORUM_DATA=/var/lib/kvorum KVORUM_LISTEN=0.0.0.0:6379 KVORUM_HTTP_LISTEN=0.0.0.0:8379
+# [::] means all IPv4 and IPv6 addresses, also on a host that lacks either.
+ENV KVORUM_DATA=/var/lib/kvorum KVORUM_LISTEN=[::]:6379 KVORUM_HTTP_LISTEN=[::]:8379
 # Kubernetes can verify `runAsNonRoot` only for a numeric user.
 USER 10001:10001
 VOLUME /var/lib/kvorum

@@ -19,7 +19,7 @@ x-node: &node
       1=kvorum-0:6379/kvorum-0:7379,
       2=kvorum-1:6379/kvorum-1:7379,
       3=kvorum-2:6379/kvorum-2:7379
-    KVORUM_PEER_LISTEN: 0.0.0.0:7379
+    KVORUM_PEER_LISTEN: "[::]:7379"
     KVORUM_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
     KVORUM_PASSWORD_FILE: /run/secrets/default-password
     KVORUM_MEMORY_MAX: 768MiB

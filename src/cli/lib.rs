@@ -87,8 +87,9 @@ enum Command {
     /// equals sign.
     ///
     /// Once the node is ready, it prints a line such as `kvorum ready id=1 listen=127.0.0.1:6379`
-    /// on standard output. Logs go to standard error. SIGHUP reloads the certificates, the password
-    /// file and the cluster secret, and reopens the audit log.
+    /// on standard output. Logs go to standard error. The certificates, the password file and the
+    /// secrets are reloaded within ten seconds of a change. SIGHUP reloads them at once, and reopens
+    /// the audit log.
     #[command(after_long_help = examples(&[
         "serve --data /var/lib/kvorum --memory-max 4GiB",
         "serve --config kvorum.toml",

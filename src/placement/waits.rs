@@ -11,7 +11,7 @@ use crate::space::Space;
 use crate::survey::{Report, Survey, is_fault};
 
 pub(crate) const OTHER_SECRET_REMEDY: &str = "give all machines the same --machine-secret-file, \
-    which defaults to --cluster-secret-file, and send them SIGHUP";
+    which defaults to --cluster-secret-file";
 
 /// A change of a group that cannot go on.
 #[derive(Clone, Debug, PartialEq, Eq)]

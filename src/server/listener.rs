@@ -186,7 +186,12 @@ impl Listener {
         for socket in sockets {
             match socket.accept() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                other => return other,
+                // An IPv4 client has the same address at `[::]` as at `0.0.0.0`.
+                Ok((stream, mut peer)) => {
+                    peer.set_ip(peer.ip().to_canonical());
+                    return Ok((stream, peer));
+                }
+                Err(error) => return Err(error),
             }
         }
         Err(ErrorKind::WouldBlock.into())
@@ -478,6 +483,16 @@ mod tests {
         assert!(matches!(listener.accept().unwrap(), Accepted::Empty));
         let taken = listen_on_all(&["127.0.0.3:0".parse().unwrap(), two]).unwrap_err();
         assert_eq!(taken.kind(), ErrorKind::AddrInUse);
+    }
+
+    #[test]
+    fn an_ipv4_client_keeps_its_address_at_the_ipv6_wildcard() {
+        let sockets = listen_on_all(&["[::]:0".parse().unwrap()]).unwrap();
+        let mut listener = Listener::new(Sockets::Tcp(sockets));
+        let port = listener.local_addrs().unwrap()[0].port();
+        let client = Client::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+        let Accepted::Connection(_, peer) = listener.accept().unwrap() else { panic!("none") };
+        assert_eq!(peer, client.local_addr().unwrap());
     }
 
     #[test]

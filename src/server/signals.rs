@@ -10,7 +10,6 @@
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
@@ -23,9 +22,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::logging::{AuditFile, Tone, finish, say_event};
-use crate::peer::{SecretError, Security};
+use crate::peer::Security;
 use crate::service_manager::{Reload, ServiceManager};
-use crate::threads;
 use crate::workers::watchdog::Activity;
 
 /// The shutdown time limit, even with a stuck disk. With the final log flush it makes two seconds.
@@ -38,8 +36,8 @@ pub const FINISH_MAX: Duration = Duration::from_millis(1500);
 /// earlier one is probably a duplicate, from both a terminal and a supervisor.
 const SECOND_AFTER: Duration = Duration::from_secs(1);
 
-/// The interval at which the TLS files are checked for changes.
-const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval at which the files of secrets and certificates are checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A command from the signal thread to the reactor.
 pub enum Control {
@@ -57,11 +55,11 @@ pub enum Control {
     UseCertificates(Loaded),
 }
 
-/// Reads a secret file again.
-pub type ReadSecret = fn(&Path) -> Result<Control, SecretError>;
+/// Reloads files if they have changed, or for a SIGHUP. It has a thread, which may block on the disk.
+pub type FileCheck = OnDemand<Option<Reload>>;
 
-/// Reloads the certificate if it has changed, or for a SIGHUP. It is set once a node with TLS runs.
-pub type CertificateCheck = OnceLock<OnDemand<Option<Reload>>>;
+/// The check of the certificate. It is set once a node with TLS runs.
+pub type CertificateCheck = OnceLock<FileCheck>;
 
 /// The TLS configurations for new connections.
 #[derive(Default)]
@@ -180,18 +178,20 @@ impl Signals {
         self.node.clone()
     }
 
-    /// Forwards signals to the node until it has stopped. Also starts the checks of `certificates`.
+    /// Forwards signals to the node until it has stopped. Also starts the checks of files.
     pub fn watch(
         mut self,
         shutdown_delay: Duration,
-        secrets: &[(PathBuf, ReadSecret)],
+        secrets: &[FileCheck],
         certificates: Option<&CertificateCheck>,
         audit: Option<&AuditFile>,
     ) {
         let mut phase = Phase::Serving;
         loop {
             let left = match phase {
-                Phase::Serving => certificates.map(|_| CERTIFICATE_INTERVAL),
+                Phase::Serving => {
+                    (certificates.is_some() || !secrets.is_empty()).then_some(CHECK_INTERVAL)
+                }
                 Phase::Delaying(end) => Some(end.saturating_duration_since(Instant::now())),
                 Phase::Stopping(since) => Some(self.time_left(since)),
             };
@@ -204,12 +204,12 @@ impl Signals {
                     "received SIGHUP: reloading credentials and reopening the audit log, if \
                      configured"
                 );
-                let running = self.manager.reload();
-                secrets.iter().for_each(|(file, read)| reload(file, *read, &self.node, &running));
+                request = Some(self.manager.reload());
                 audit.inspect(|audit| audit.reopen());
-                request = Some(running);
             }
-            certificates.and_then(OnceLock::get).inspect(|check| check.submit(request));
+            let checks = secrets.iter().chain(certificates.and_then(OnceLock::get));
+            checks.for_each(|check| check.submit(request.clone()));
+            drop(request);
             let has_signal = self.stop.read(&mut signals).is_ok();
             if has_signal {
                 self.manager.stopping();
@@ -270,22 +270,6 @@ impl Signals {
         // EINTR does not matter: the caller checks the pipes.
         let _ = poll(&mut descriptors, left.as_ref());
         !descriptors[2].revents().is_empty()
-    }
-}
-
-/// Reloads a secret or password on a separate thread, which may block on the disk. An invalid file
-/// changes nothing.
-fn reload(file: &Path, read: ReadSecret, node: &ControlSender, running: &Reload) {
-    let (file, node, running) = (file.to_owned(), node.clone(), running.clone());
-    let read = move || {
-        match read(&file) {
-            Ok(control) => node.send(control),
-            Err(error) => log::error!("{error}; keeping the current value"),
-        }
-        drop(running);
-    };
-    if let Err(error) = threads::spawn("kvorum-secret", read) {
-        log::error!("cannot start a thread to reload a secret: {error}");
     }
 }
 

@@ -214,7 +214,10 @@ fn arrived(placement: &Placement, survey: &Survey, id: u32) -> String {
     let in_service = placement.machines.iter().filter(|it| it.is_in_service());
     let down: Vec<u32> = in_service.map(|it| it.id).filter(|id| !reachable.contains(id)).collect();
     if down.is_empty() && placement.members_on(id).all(|(_, it)| it.goal() != Goal::Voter) {
-        return format!("machine {id} is a spare, since no move improves the balance or the zones");
+        return format!(
+            "machine {id} is a spare, since no move improves the balance or the zones; to tolerate \
+             more failures, raise --voters on all machines"
+        );
     }
     if down.is_empty() {
         return format!("machine {id} has its share of the members");

@@ -58,7 +58,7 @@ pub(super) enum MachineCommand {
     /// Move the members of machines to the others, and remove the machines
     ///
     /// The machines may be running or lost. A removed machine exits. It keeps full access to the
-    /// store until you replace the secret file on the others, and send them SIGHUP.
+    /// store until you replace the secret file on the others.
     Remove {
         #[command(flatten)]
         flags: PlanFlags,

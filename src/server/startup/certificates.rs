@@ -10,7 +10,7 @@ use kvorum_tls::{Concern, FileError, FileStamp, Identity, ServerFiles, Validity,
 
 use crate::peer;
 use crate::service_manager::Reload;
-use crate::signals::{Control, ControlSender, Loaded};
+use crate::signals::{Control, ControlSender, FileCheck, Loaded};
 use kvorum_config::{Config, TlsMode, is_wildcard};
 use kvorum_console::ConsoleTls;
 
@@ -75,7 +75,7 @@ impl Certificates {
     /// Returns the thread that checks the files, and may block on the disk. A job with a [`Reload`]
     /// forces a reload. `address` is the advertised client address, which each certificate should
     /// match.
-    pub fn watch(mut self, address: String, node: ControlSender) -> OnDemand<Option<Reload>> {
+    pub fn watch(mut self, address: String, node: ControlSender) -> FileCheck {
         self.warn_about_host(&address);
         let options =
             ThreadOptions { idle_max: Duration::ZERO, ..ThreadOptions::named("kvorum-certs") };

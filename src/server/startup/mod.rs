@@ -13,6 +13,7 @@ mod data;
 mod endpoints;
 mod error;
 mod ports;
+mod secrets;
 mod serve;
 
 pub use data::join::AskMembers;

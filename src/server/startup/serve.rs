@@ -19,13 +19,12 @@ use super::data::join::AskMembers;
 use super::data::{self, directory, outvoted, rejected, removed};
 use super::error::ServeError;
 use super::ports::EarlyPorts;
+use super::secrets::SecretWatch;
 use crate::frontends::{consul, dns};
 use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
 use crate::service_manager::ServiceManager;
-use crate::signals::{self, Control, ReadSecret};
-use crate::threads;
-use crate::{peer, shards};
+use crate::{peer, signals, threads};
 use kvorum_config::{Config, Footprint, LogFormat, Relaxed, Settings};
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
@@ -64,9 +63,11 @@ pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeEr
         Some(_) => ServiceManager::of_member(),
         None => ServiceManager::from_environment(),
     };
+    // A signal must still end the process while this waits for a file system.
+    let secrets = SecretWatch::all(&settings);
     let (signals, controls) = signals::register(manager.clone())
         .map_err(ServeError::system("install the signal handlers"))?;
-    let secrets = secret_files(&settings);
+    let secrets = Vec::from_iter(secrets.into_iter().map(|it| it.start(signals.control_sender())));
     let audit = config.audit_log_file.as_deref().map(|path| {
         AuditFile::open(path).map_err(|source| ServeError::File { path: path.to_owned(), source })
     });
@@ -86,18 +87,6 @@ pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeEr
         audit.iter().for_each(AuditFile::finish);
         result
     })
-}
-
-/// Returns the secret files that SIGHUP reloads.
-fn secret_files(settings: &Settings) -> Vec<(PathBuf, ReadSecret)> {
-    let Config { cluster_secret_file, password_file, .. } = &settings.base;
-    let machine = settings.supervised.as_ref().map(|it| &it.secret_file);
-    let files: [(_, ReadSecret); 3] = [
-        (cluster_secret_file.as_ref(), |file| peer::read_secret(file).map(Control::UseSecret)),
-        (password_file.as_ref(), |file| peer::read_password(file).map(Control::UsePassword)),
-        (machine, |file| shards::machine_password(file).map(Control::UseMachinePassword)),
-    ];
-    files.into_iter().filter_map(|(file, read)| Some((file?.clone(), read))).collect()
 }
 
 /// Runs the startup stages, then the node.

@@ -1,9 +1,11 @@
 //! A machine looks like one server.
 
 use std::fs;
+use std::io::Write as _;
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::{Signal, kill_process};
 use serde_json::Value as Json;
@@ -14,7 +16,7 @@ use crate::support::process::{Process, output_of};
 use crate::support::production::Production;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
-use crate::support::{PATIENCE, until};
+use crate::support::{PATIENCE, poll, until};
 
 #[test]
 fn one_flag_gives_a_sharded_store_with_one_log_and_one_service() {
@@ -138,4 +140,52 @@ fn machines_need_no_user_in_a_production_setup() {
     let address = machines.address(2, 1);
     assert_eq!(production.redis_cli("app", &address, "INCR app:{a}"), "1");
     assert!(production.redis_cli("app", &address, "SHARD PLACE a b").contains("NOPERM"));
+}
+
+#[test]
+fn changed_secrets_take_effect_without_a_signal_and_in_any_order() {
+    let machines = Machines::prepare(3, "--groups=1");
+    let directory = machines.data(1).with_file_name("");
+    let file = |name: &str, id: usize| directory.join(format!("{name}-{id}"));
+    // Like the kubelet, this replaces the files.
+    let write = |id, word: &str| {
+        for name in ["secret", "password"] {
+            let mut new = tempfile::NamedTempFile::new_in(&directory).unwrap();
+            new.write_all(word.repeat(8).as_bytes()).unwrap();
+            new.persist(file(name, id)).unwrap();
+        }
+    };
+    let launch = |machines: &Machines, id| {
+        let mut arguments = machines.arguments(id, "");
+        arguments.retain(|it| !it.starts_with("--cluster-secret-file"));
+        let mut command = kvorum();
+        command.args(arguments).arg("--cluster-secret-file").arg(file("secret", id));
+        Process::start(command.arg("--password-file").arg(file("password", id)))
+    };
+    let await_write = |machines: &Machines, id, word: &str| {
+        poll(Duration::from_millis(100), "the machine takes a write", || {
+            TcpStream::connect(machines.address(id, 1)).ok()?;
+            let mut client = Resp::connect(&machines.address(id, 1));
+            ask(&mut client, &format!("AUTH {}", word.repeat(8)));
+            (ask(&mut client, "SET key 1") == "+OK").then_some(())
+        });
+    };
+    (1..=3).for_each(|id| write(id, "old"));
+    let [mut first, mut second, mut third] = [1, 2, 3].map(|id| launch(&machines, id));
+    (1..=3).for_each(|id| await_write(&machines, id, "old"));
+
+    write(2, "new");
+    second.stderr.wait_for("reloaded the cluster secret");
+    [(2, "new"), (1, "old"), (3, "old")]
+        .into_iter()
+        .for_each(|(id, word)| await_write(&machines, id, word));
+    // A restarted machine can reach only those that have the new secret.
+    third.stop(Signal::TERM);
+    write(3, "new");
+    let _third = launch(&machines, 3);
+    [(1, "old"), (2, "new")].into_iter().for_each(|(id, word)| await_write(&machines, id, word));
+    write(1, "new");
+    first.stderr.wait_for("reloaded the cluster secret");
+    second.stop(Signal::TERM);
+    [1, 3].into_iter().for_each(|id| await_write(&machines, id, "new"));
 }
