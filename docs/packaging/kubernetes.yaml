@@ -58,7 +58,7 @@ metadata:
   namespace: kvorum
 spec:
   serviceName: kvorum-peers
-  # Run `kvorum machine add` after raising this number, and `machine remove` before lowering it.
+  # docs/install.md has the steps that must accompany a change of this number.
   replicas: 3
   # The first pod is not ready until a second one runs.
   podManagementPolicy: Parallel
@@ -85,6 +85,11 @@ spec:
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: { app.kubernetes.io/name: kvorum }
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: kvorum }
       containers:
         - name: kvorum
           image: kvorum:local
@@ -92,7 +97,7 @@ spec:
           env:
             # More groups need cluster clients; see docs/machines.md.
             - { name: KVORUM_GROUPS, value: "1" }
-            - { name: KVORUM_PEER_LISTEN, value: "0.0.0.0:7379" }
+            - { name: KVORUM_PEER_LISTEN, value: "[::]:7379" }
             - { name: KVORUM_CLUSTER_SECRET_FILE, value: /run/secrets/kvorum/cluster-secret }
             - { name: KVORUM_PASSWORD_FILE, value: /run/secrets/kvorum/default-password }
             - { name: KVORUM_MEMORY_MAX, value: 1536MiB }
@@ -129,11 +134,7 @@ spec:
         - name: config
           configMap: { name: kvorum }
         - name: secrets
-          secret:
-            secretName: kvorum
-            items:
-              - { key: cluster-secret, path: cluster-secret }
-              - { key: default-password, path: default-password }
+          secret: { secretName: kvorum }
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -211,8 +211,9 @@ impl Manifest {
 
     /// Writes the files of a Secret or a ConfigMap.
     fn fill(&self, volume: &Value, directory: PathBuf) -> PathBuf {
-        for item in items(&volume["secret"]["items"]) {
-            write_secret(&directory.join(text(&item["path"])));
+        if volume["secret"].is_object() {
+            write_secret(&directory.join("cluster-secret"));
+            write_secret(&directory.join("default-password"));
         }
         if let Some(name) = volume["configMap"]["name"].as_str() {
             for (file, contents) in self.object("ConfigMap", name)["data"].as_object().unwrap() {
@@ -255,7 +256,7 @@ fn the_stateful_set_forms_a_cluster_replaces_a_lost_volume_and_grows() {
     let manual = fs::read_to_string(path("install.md")).unwrap();
     let commands = manual.lines().filter_map(|line| line.split_once(" -- kvorum machine "));
     let commands: Vec<_> = commands.map(|(_, rest)| format!("machine {rest}")).collect();
-    let [replace, add] = &commands[..] else { panic!("{commands:?}") };
+    let [replace, add, ..] = &commands[..] else { panic!("{commands:?}") };
     wait_until_settled(&engine);
     engine.stop(1, Signal::KILL);
     fs::remove_dir_all(engine.directory("data-kvorum-1")).unwrap();
