@@ -382,9 +382,12 @@ fn no_unfinished_work_remains() {
     report("nothing is left over", &breaches);
 }
 
-/// Files that may sleep, because they poll another process for a change that it does not announce.
-const WAITS_FOR_TIME: [&str; 13] = [
+/// Files that may sleep, because they poll another process for a change that it does not announce,
+/// or imitate a slow one.
+const WAITS_FOR_TIME: [&str; 16] = [
     "src/bench/cluster.rs",
+    "src/bucket/client.rs",
+    "src/bucket/upload.rs",
     "src/client/cluster/mod.rs",
     "src/client/collections/pop.rs",
     "src/client/scan.rs",
@@ -396,6 +399,7 @@ const WAITS_FOR_TIME: [&str; 13] = [
     "src/server/startup/data/join.rs",
     "src/server/startup/data/read_lease.rs",
     "src/server/startup/ports.rs",
+    "tests/support/bucket/mod.rs",
     "tests/support/lib.rs",
 ];
 

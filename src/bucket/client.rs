@@ -17,12 +17,10 @@ use url::Url;
 
 use crate::address::Address;
 use crate::credentials::{Cache, Credentials, without_secrets};
-use crate::environment::{Profile, aws_endpoint};
+use crate::environment::{Profile, REGION_DEFAULT, aws_endpoint};
 use crate::error::{Error, ErrorKind};
 use crate::http::{Http, SILENCE_MAX, header, read_body};
 use crate::xml;
-
-pub(crate) const REGION_DEFAULT: &str = "us-east-1";
 
 /// How long a signature is valid, in seconds. S3 allows clocks to differ by as much.
 const SIGNATURE_SECONDS: u64 = 900;

@@ -13,13 +13,13 @@ use jiff::Timestamp;
 use serde_json::Value;
 use url::{Url, form_urlencoded};
 
-use crate::client::REGION_DEFAULT;
-use crate::environment::{Profile, aws_endpoint, parse_url, read_text, variable};
+use crate::environment::{Profile, REGION_DEFAULT, aws_endpoint, parse_url, read_text, variable};
 use crate::error::{Error, ErrorKind};
 use crate::http::{Http, SILENCE_MAX, is_local, read_body};
 use crate::xml;
 
-/// Credentials without an expiry time are read again after this time, because their file may change.
+/// Credentials without an expiry time are read again after this time, because their file may
+/// change.
 const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Temporary credentials are renewed this long before they expire, or after half of their life.

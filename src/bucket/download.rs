@@ -1,6 +1,7 @@
 //! Reads an object, and continues after a broken connection.
 
 use std::io::{self, Read};
+use std::thread;
 
 use rusty_s3::Method;
 use ureq::BodyReader;
@@ -41,11 +42,20 @@ impl Bucket {
         })
     }
 
-    /// Reads a small object.
-    ///
-    /// # Errors
-    /// A request has failed, or the object has more than `bytes_max`.
-    pub fn get(&self, address: &Address, bytes_max: u64) -> Result<Vec<u8>, Error> {
+    /// Reads small objects in parallel. Each has its bucket, and its size in a listing.
+    pub fn get_all<'a>(
+        objects: impl Iterator<Item = (&'a Bucket, Address, u64)>,
+    ) -> Vec<Result<Vec<u8>, Error>> {
+        thread::scope(|scope| {
+            let start = |(bucket, address, bytes): (&'a Bucket, _, _)| {
+                scope.spawn(move || bucket.get(&address, bytes))
+            };
+            let threads = Vec::from_iter(objects.map(start));
+            threads.into_iter().map(|it| it.join().expect("a panic aborts")).collect()
+        })
+    }
+
+    fn get(&self, address: &Address, bytes_max: u64) -> Result<Vec<u8>, Error> {
         let (mut download, mut bytes) = (self.download(address)?, Vec::new());
         if download.bytes > bytes_max {
             return Err(

@@ -9,6 +9,8 @@ use url::Url;
 
 use crate::error::Error;
 
+pub(crate) const REGION_DEFAULT: &str = "us-east-1";
+
 /// Returns a variable, unless it is empty. Secrets from files often end in a newline.
 pub(crate) fn variable(name: &str) -> Option<String> {
     Some(env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())

@@ -88,8 +88,8 @@ enum Command {
     ///
     /// Once the node is ready, it prints a line such as `kvorum ready id=1 listen=127.0.0.1:6379`
     /// on standard output. Logs go to standard error. The certificates, the password file and the
-    /// secrets are reloaded within ten seconds of a change. SIGHUP reloads them at once, and reopens
-    /// the audit log.
+    /// secrets are reloaded within ten seconds of a change. SIGHUP reloads them at once, and
+    /// reopens the audit log.
     #[command(after_long_help = examples(&[
         "serve --data /var/lib/kvorum --memory-max 4GiB",
         "serve --config kvorum.toml",

@@ -254,6 +254,7 @@ mod tests {
             for line in examples.lines().skip(1) {
                 assert!(line.len() <= 80, "a terminal would wrap {line}");
                 let arguments = line.trim_start_matches("  kvorum ").split(" >").next().unwrap();
+                let arguments = arguments.split(" | ").next().unwrap();
                 // Every other part is quoted.
                 let parts = arguments.split('\'').zip([false, true].into_iter().cycle());
                 let words = parts

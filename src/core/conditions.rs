@@ -142,8 +142,8 @@ impl Condition {
             Condition::ArchiveFailing => Row {
                 name: "archive_failing",
                 problem: "archiving fails, so new writes cannot be restored from the archive",
-                remedy: "see the cause in `kvorum status`; check the bucket of --archive-dir, or that \
-                         its disk is mounted and has free space",
+                remedy: "see the cause in `kvorum status`; check the bucket of --archive-dir, or \
+                         that its disk is mounted and has free space",
                 is_fit: true,
                 serves: Serves::Everything,
             },
@@ -158,7 +158,8 @@ impl Condition {
             Condition::ArchiveGrowing => Row {
                 name: "archive_growing",
                 problem: "archiving continues, but the expired objects cannot be deleted",
-                remedy: "allow s3:DeleteObject, or raise --archive-retention to the period of the lock",
+                remedy: "allow s3:DeleteObject, or raise --archive-retention to the period of \
+                         the lock",
                 is_fit: true,
                 serves: Serves::Everything,
             },

@@ -55,7 +55,8 @@ pub enum Control {
     UseCertificates(Loaded),
 }
 
-/// Reloads files if they have changed, or for a SIGHUP. It has a thread, which may block on the disk.
+/// Reloads files if they have changed, or for a SIGHUP. It has a thread, which may block on the
+/// disk.
 pub type FileCheck = OnDemand<Option<Reload>>;
 
 /// The check of the certificate. It is set once a node with TLS runs.

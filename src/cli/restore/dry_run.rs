@@ -54,7 +54,8 @@ fn report(archived: Archived) -> Result<bool, Error> {
     let word = if has_faults { "faulty" } else { "verified" };
     writeln!(
         Stdout,
-        "{word}: version={} time={} keys={} hash={:016x} hash_matched_at={confirmed} cluster={:016x}{group}",
+        "{word}: version={} time={} keys={} hash={:016x} hash_matched_at={confirmed} \
+         cluster={:016x}{group}",
         end.index,
         Rfc3339(end.time),
         state.store.keys(),

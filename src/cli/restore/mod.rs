@@ -48,9 +48,9 @@ const SAME_POINT: &str = "to the same point";
 /// several nodes, restore each from the same file or to the same point, with its own --id and the
 /// same --member list.
 ///
-/// With --to-time, --to-version or --latest, restores the state at that point of an archive (`kvorum
-/// serve --archive-dir`). `kvorum wal find` prints the point before a command. For an archive in a
-/// bucket, --latest is the default.
+/// With --to-time, --to-version or --latest, restores the state at that point of an archive
+/// (`kvorum serve --archive-dir`). `kvorum wal find` prints the point before a command. For an
+/// archive in a bucket, --latest is the default.
 ///
 /// With the settings of a machine, restores its members of all groups, and the machines form the
 /// store when they start. Otherwise the groups of a sharded store are restored one by one, and

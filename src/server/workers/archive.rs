@@ -135,7 +135,12 @@ impl ArchiveThread {
         let open = move || Ok(Arc::new(FileDisk::open(&directory, false)?) as Arc<dyn Disk>);
         let mut archiver = match address {
             Some(address) => {
-                let bucket = BucketConfig { address, interval, timeline: location.timeline() };
+                let bucket = BucketConfig {
+                    address,
+                    interval,
+                    timeline: location.timeline(),
+                    new_id: rand::random,
+                };
                 Archiver::to_bucket(config, local, bucket)
             }
             None => Archiver::new(config, local, Box::new(open)),

@@ -61,8 +61,8 @@ impl Order {
     }
 
     /// Whether the node has written other entries than those of an archive that ends at `end`, with
-    /// the same indexes. A node that runs without fsync, or on a disk that was rolled back, can lose
-    /// committed entries.
+    /// the same indexes. A node that runs without fsync, or on a disk that was rolled back, can
+    /// lose committed entries.
     pub(super) fn has_diverged_from(&self, end: &LogEnd) -> bool {
         self.committed.index <= end.index && self.committed.time > end.time
     }

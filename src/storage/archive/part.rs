@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
 
 use kvorum_core::LogEnd;
 use kvorum_protocol::{Batch, ClusterId};
@@ -152,14 +151,8 @@ impl<'a> Prefetch<'a> {
                     bytes = bytes.saturating_add(it.bytes);
                     has_space
                 });
-            self.downloaded = thread::scope(|scope| {
-                let threads =
-                    Vec::from_iter(objects.map(|(at, it)| (at, scope.spawn(|| it.get()))));
-                threads
-                    .into_iter()
-                    .map(|(at, it)| (at, it.join().expect("a panic aborts")))
-                    .collect()
-            });
+            let (positions, objects): (Vec<usize>, Vec<&Remote>) = objects.unzip();
+            self.downloaded = positions.into_iter().zip(Remote::get_all(&objects)).collect();
         }
         let (position, contents) = self.downloaded.pop_front().expect("the part is remote");
         assert_eq!(position, at, "the downloads are consecutive");

@@ -24,8 +24,8 @@ pub enum SnapshotError {
     },
     /// The file is not a snapshot.
     #[error(
-        "{path} is not a kvorum snapshot, or is truncated; check the path, decrypt it, or load a file \
-         of etcd or Redis with `kvorum import`"
+        "{path} is not a kvorum snapshot, or is truncated; check the path, decrypt it, or load a \
+         file of etcd or Redis with `kvorum import`"
     )]
     NotSnapshot {
         /// The file.

@@ -50,8 +50,9 @@ fn an_idle_group_makes_no_request() {
     let commit = cluster.node(cluster.leader()).status_number("commit");
     (1..=3).for_each(|id| cluster.node(id).wait_for_status("archived", |index| index >= commit));
     bucket.take_requests();
-    // Only time can show an absence. This spans many intervals, and a follower's next listing.
-    std::thread::sleep(Duration::from_secs(3));
+    // Meanwhile a busy node shows that many intervals have passed.
+    let other = Bucket::in_memory();
+    write_until(&start(&other, 1, &[]), "it has uploaded", || other.keys("log-").len() >= 7);
     assert_eq!(Vec::from_iter(bucket.take_requests().into_iter().map(|it| it.head)), [""; 0]);
 }
 
@@ -111,7 +112,8 @@ fn a_server_that_lists_the_wrong_objects_loses_none() {
     await_archive(&cluster);
     let newest = bucket.keys("log-").remove(0);
     let listing = format!(
-        "<ListBucketResult><Contents><Key>{newest}</Key><Size>1</Size></Contents></ListBucketResult>"
+        "<ListBucketResult><Contents><Key>{newest}</Key><Size>1</Size></Contents>\
+         </ListBucketResult>"
     );
     bucket.set_faults(move |it| {
         it.query.contains_key("start-after").then(|| Fault::Reply(response(200, "", &listing)))

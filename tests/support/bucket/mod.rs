@@ -1,5 +1,5 @@
-//! The bucket `backups` on the loopback interface, behind a proxy that records requests, and delays,
-//! cuts or fails them. It is in memory, or on a real server.
+//! The bucket `backups` on the loopback interface, behind a proxy that records requests, and
+//! delays, cuts or fails them. It is in memory, or on a real server.
 
 mod memory;
 mod real;

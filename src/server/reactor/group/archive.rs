@@ -19,8 +19,8 @@ const ORDER_INTERVAL: Duration = Duration::from_millis(500);
 /// The archive counts as lagging when a committed entry has waited this long, or for two uploads.
 const LAG_MAX: Duration = Duration::from_secs(60);
 
-/// A node that was the leader this recently uploads the rest of its log when it stops. Its successor
-/// may be stopping too.
+/// A node that was the leader this recently uploads the rest of its log when it stops. Its
+/// successor may be stopping too.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 
 /// The longest that a shutdown waits for the archive.

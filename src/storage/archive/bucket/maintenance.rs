@@ -15,7 +15,8 @@ use crate::archive::inventory::Base;
 /// then causes a base after a few hours.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
-/// After a failure, deleting is retried after a quarter of the retention period, or after this time.
+/// After a failure, deleting is retried after a quarter of the retention period, or after this
+/// time.
 const RETRY_PAUSE_MS_MAX: u64 = 10 * 60_000;
 
 /// What a leader has learned about its timeline during its term.

@@ -100,9 +100,10 @@ impl Remote {
         self.directory.address.join(&self.name)
     }
 
-    /// Reads a segment.
-    pub fn get(&self) -> Result<Vec<u8>, ArchiveError> {
-        Ok(self.directory.bucket.get(&self.address(), self.bytes)?)
+    /// Reads segments in parallel.
+    pub fn get_all(objects: &[&Remote]) -> impl Iterator<Item = Result<Vec<u8>, ArchiveError>> {
+        let requests = objects.iter().map(|it| (&it.directory.bucket, it.address(), it.bytes));
+        Bucket::get_all(requests).into_iter().map(|result| Ok(result?))
     }
 
     /// Opens a base to read it once, in order.

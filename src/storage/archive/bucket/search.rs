@@ -27,8 +27,8 @@ pub(super) struct Tip {
 pub(super) enum Relation {
     /// The log has other entries.
     Foreign,
-    /// The log starts after the end, or the timeline is empty. The node continues such a timeline only
-    /// if it has recognized it earlier.
+    /// The log starts after the end, or the timeline is empty. The node continues such a timeline
+    /// only if it has recognized it earlier.
     Unknown,
     /// The log has not reached the end yet.
     Ahead,

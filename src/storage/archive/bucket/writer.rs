@@ -47,6 +47,8 @@ pub struct BucketConfig {
     pub interval: Duration,
     /// The last value of [`Progress::timeline`], also from before a restart.
     pub timeline: Option<u64>,
+    /// Returns a random ID for a new timeline.
+    pub new_id: fn() -> u64,
 }
 
 /// A group's timeline in a bucket, as one member sees it.
@@ -54,14 +56,15 @@ pub(in crate::archive) struct SharedBucket {
     archive: Address,
     interval_ms: u64,
     retention_ms: u64,
+    new_id: fn() -> u64,
     /// `None` until its settings are usable.
     bucket: Option<Bucket>,
     /// The timeline that is known or remembered to be the group's, or else an unused one.
     tip: Tip,
     /// The order of the last listing.
     listed: Option<Listed>,
-    /// A run without a base is known to be unbroken only from this index on. Its earlier objects may
-    /// have been deleted.
+    /// A run without a base is known to be unbroken only from this index on. Its earlier objects
+    /// may have been deleted.
     unbroken_from: LogIndex,
     /// Whether the base of the run has been deleted, until the archiver has counted that.
     has_lost_base: bool,
@@ -86,13 +89,14 @@ struct Listed {
 
 impl SharedBucket {
     pub fn new(config: BucketConfig, cluster: ClusterId, retention_ms: u64) -> SharedBucket {
-        let timeline = Timeline { cluster, id: config.timeline.unwrap_or_else(rand::random) };
+        let timeline = Timeline { cluster, id: config.timeline.unwrap_or_else(config.new_id) };
         SharedBucket {
             tip: Tip::empty(&config.address, timeline),
             has_history: config.timeline.is_some(),
             archive: config.address,
             interval_ms: u64::try_from(config.interval.as_millis()).unwrap_or(u64::MAX),
             retention_ms,
+            new_id: config.new_id,
             bucket: None,
             listed: None,
             unbroken_from: LogIndex(0),
@@ -131,12 +135,15 @@ impl SharedBucket {
         }
         let is_lagging = self.tip.end().is_some_and(|end| end.time.0 + REFRESH_MS < listed.at_ms);
         let uploaded_at = self.quiet.1 + self.interval_ms + UPLOAD_MS;
+        let is_expected = listed.at_ms < uploaded_at && uploaded_at <= order.now_ms;
+        let delays_compaction = self.tip.end().is_some_and(|end| end.index < order.snapshot);
+        let pause_ms = match (delays_compaction, is_lagging) {
+            (true, _) => 0,
+            (false, true) => LAGGING_REFRESH_MS,
+            (false, false) => REFRESH_MS,
+        };
         self.tip.restorable().is_none_or(|end| end.index < order.last())
-            && (has_passed(REFRESH_MS.max(self.interval_ms))
-                || (listed.at_ms..=order.now_ms).contains(&uploaded_at) && listed.at_ms != uploaded_at
-                || is_lagging && has_passed(LAGGING_REFRESH_MS.max(self.interval_ms))
-                // The compaction of the log waits for the archive.
-                || self.tip.end().is_some_and(|end| end.index < order.snapshot) && has_passed(self.interval_ms))
+            && (is_expected || has_passed(pause_ms.max(self.interval_ms)))
     }
 
     /// Lists the tip of the group's timeline. Returns whether it is the same timeline as before.
@@ -211,7 +218,7 @@ impl SharedBucket {
                         tip.directory
                     );
                 }
-                self.tip = Tip::empty(&self.archive, Timeline { id: rand::random(), ..former });
+                self.tip = Tip::empty(&self.archive, Timeline { id: (self.new_id)(), ..former });
             }
             // The node remembers only a timeline that it has recognized.
             Relation::Ahead if tip.timeline != former => {}
