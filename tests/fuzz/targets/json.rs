@@ -5,6 +5,7 @@
 
 use kvorum_fuzz::bounded;
 use kvorum_json::{Document, Edits, Json, Layout, Path, Result, Type, Work, merge};
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use libfuzzer_sys::fuzz_target;
 use serde_json::Value;
 
@@ -35,7 +36,9 @@ fn assert_canonical(text: &[u8]) {
 
 fn edit(document: Json<'_>, path: &[u8], new: &[u8], check: fn(&[u8])) -> Result {
     let work = &mut Work::default();
-    let matches = Path::parse(path)?.select(document, work, &mut |it, text, _| Ok(it < text))?;
+    let matches =
+        Path::parse(path)?
+            .select(document, Rules::of(NEWEST), work, &mut |it, text, _| Ok(it < text))?;
     let new = Document::parse(new)?;
     let mut all = [(); 3].map(|()| Edits::new(document));
     let [removals, merges, appends] = &mut all;
