@@ -125,12 +125,13 @@ pub(super) fn run(
     targets.into_iter().chain([own]).for_each(Target::keep);
 
     writeln!(Stdout, "{}", lines.join("\n"))?;
-    print_next_steps(flags, machine, !others.is_empty())
+    print_next_steps(flags, machine, goal, !others.is_empty())
 }
 
 fn print_next_steps(
     flags: &RestoreFlags,
     machine: &NewNode,
+    goal: Option<Goal>,
     is_sharded: bool,
 ) -> Result<(), Error> {
     if is_sharded {
@@ -146,7 +147,7 @@ fn print_next_steps(
             Stdout,
             "first restore all machines from the same sources, each with its own --id"
         )?;
-        print_need_for_same_end(flags)?;
+        print_need_for_same_end(goal)?;
     }
     print_start(flags, machine)
 }

@@ -40,8 +40,6 @@ pub(super) use history::{Archived, Goal, History, map_of};
 pub(super) use spill::Spill;
 pub(super) use stopped::Stopped;
 
-const SAME_POINT: &str = "to the same point";
-
 /// Create a data directory for a new cluster from a backup or an archive
 ///
 /// Nodes of the old cluster cannot join the new one. Prints the command that starts the node. For
@@ -242,7 +240,7 @@ fn from_archive(flags: &RestoreFlags, node: &NewNode, goal: Goal) -> Result<(), 
     writeln!(Stdout, "recovered: version={version} time={time} keys={keys}")?;
     let origin = Origin::of_archived(&archived, flags.version_margin)?;
     let restored = restore_state(node, &target, &origin, &mut archived.remains)?;
-    finish(flags, node, (target, SAME_POINT), &origin, restored)
+    finish(flags, node, (target, Source::Archive(goal)), &origin, restored)
 }
 
 /// Returns the latest state of a cluster, or of the chosen group of a store.
@@ -282,7 +280,7 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;
     let restored = restore_state(node, &target, &origin, &mut stopped.remains)?;
-    finish(flags, node, (target, "from the same directory"), &origin, restored)
+    finish(flags, node, (target, Source::Directory), &origin, restored)
 }
 
 fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
@@ -298,7 +296,7 @@ fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<()
     let target = early_target.map_or_else(|| Target::lock(&node.data), Ok)?;
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
     let restored = restore_snapshot(node, &target, &origin, reader)?;
-    finish(flags, node, (target, "from the same file"), &origin, restored)
+    finish(flags, node, (target, Source::Backup), &origin, restored)
 }
 
 /// Returns the member list of a state that belongs to no cluster yet.
@@ -311,12 +309,19 @@ fn load_threads() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Keeps the directory of a single node, and prints the next steps. The other members must be
-/// restored `likewise`.
+/// The kind of source from which a node was restored.
+#[derive(Clone, Copy)]
+enum Source {
+    Archive(Goal),
+    Directory,
+    Backup,
+}
+
+/// Keeps the directory of a single node, and prints the next steps.
 fn finish(
     flags: &RestoreFlags,
     node: &NewNode,
-    (target, likewise): (Target, &str),
+    (target, source): (Target, Source),
     origin: &Origin,
     (cluster, map): Restored,
 ) -> Result<(), Error> {
@@ -330,19 +335,23 @@ fn finish(
     writeln!(Stdout, "new versions and fencing tokens are higher than {}", origin.end.index)?;
     print_start(flags, node)?;
     if node.members.members().len() > 1 {
+        let likewise = match source {
+            Source::Archive(_) => "to the same point",
+            Source::Directory => "from the same directory",
+            Source::Backup => "from the same file",
+        };
         writeln!(Stdout, "restore the other members {likewise}, each with its own --id")?;
-        if likewise == SAME_POINT {
+        if let Source::Archive(goal) = source {
             writeln!(Stdout, "restore all members before you start any of them")?;
-            print_need_for_same_end(flags)?;
+            print_need_for_same_end(Some(goal))?;
         }
     }
     map.map_or(Ok(()), |map| print_steps(&map))
 }
 
 /// An archive that still grows gives each member another state.
-fn print_need_for_same_end(flags: &RestoreFlags) -> Result<(), Error> {
-    let is_latest = flags.at.goal().is_none_or(|goal| goal == Goal::Latest);
-    if is_latest && flags.sources.iter().any(|it| flags.at.latest || Address::is_one(it)) {
+fn print_need_for_same_end(goal: Option<Goal>) -> Result<(), Error> {
+    if goal == Some(Goal::Latest) {
         writeln!(
             Stdout,
             "all must print the same cluster IDs; if the old store runs, use --to-time"

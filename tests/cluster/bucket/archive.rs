@@ -1,4 +1,4 @@
-//! What a group writes to its bucket, and deletes from it.
+//! Uploads and retention in the bucket of a group.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -22,7 +22,7 @@ use crate::server::kvorum;
 pub const ACCESS_KEY: &str = "test-access-key";
 pub const SECRET_KEY: &str = "test/secret+key";
 
-/// What the proxy does with a request.
+/// A fault that the proxy injects into a request.
 #[derive(Clone, Debug)]
 pub enum Fault {
     /// It replies with this status and code.

@@ -19,7 +19,7 @@ const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// time.
 const RETRY_PAUSE_MS_MAX: u64 = 10 * 60_000;
 
-/// What a leader has learned about its timeline during its term.
+/// The size and the retention schedule of a timeline, for one leader's term.
 pub(super) struct Maintenance {
     retention_ms: u64,
     /// The segments that are not measured yet follow this name.
