@@ -274,6 +274,8 @@ rules! {
         has_large_elements,
         /// A script can call `INFO`, `WAIT`, `WAITAOF` and `CLUSTER KEYSLOT`.
         widens_script_commands,
+        /// A leader reports that a forwarded write alone exceeds the disk limit.
+        reports_large_writes,
     }
 }
 

@@ -71,6 +71,8 @@ pub enum Refusal {
     IndexBuild,
     /// The disk is full; not applied.
     DiskFull,
+    /// The write alone exceeds the disk limit; not applied.
+    LargerThanDisk,
     /// The file system has no inodes left; not applied.
     NoInodes,
     /// The node has had too much in flight for too long; not applied.
@@ -153,7 +155,7 @@ impl Refusal {
             Refusal::MemoryLimit | Refusal::ResidentLimit | Refusal::DatabaseLimit => {
                 ErrorCode::MemoryLimit
             }
-            Refusal::DiskFull | Refusal::NoInodes => ErrorCode::DiskFull,
+            Refusal::DiskFull | Refusal::LargerThanDisk | Refusal::NoInodes => ErrorCode::DiskFull,
             Refusal::ReplyTooLarge | Refusal::RequestTooLarge => ErrorCode::TooLarge,
         }
     }
@@ -192,6 +194,10 @@ impl Refusal {
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; delete keys or free space \
                  (see kvorum status)"
+            }
+            Refusal::LargerThanDisk => {
+                "the write alone exceeds the disk limit, not applied; write less at once, free \
+                 space or enlarge the disk (see kvorum status)"
             }
             Refusal::NoInodes => {
                 "the disk has no inodes left, not applied; reads still work; delete the files of \
@@ -246,6 +252,7 @@ impl From<Refusal> for kvorum_etcd::Error {
             | Refusal::ResidentLimit
             | Refusal::DatabaseLimit
             | Refusal::DiskFull
+            | Refusal::LargerThanDisk
             | Refusal::NoInodes => Self::NoSpace,
             Refusal::Denied => Self::PermissionDenied,
             Refusal::Busy | Refusal::Delayed(_) | Refusal::IndexBuild => Self::TooManyRequests,

@@ -61,6 +61,16 @@ pub(super) fn cycle_cache(flags: &[&str], keys_min: u64, cycles: usize) {
 }
 
 #[test]
+fn a_value_above_the_disk_limit_does_not_report_a_full_disk() {
+    let Some((_disk, server, mut client)) = start(DISK_MIB, &[]) else { return };
+    let error = ask(&mut client, &format!("SET large {}", "v".repeat(60 << 20)));
+    assert!(error.starts_with("-MISCONF the write alone exceeds the disk limit"), "{error}");
+    let status = succeeds(kvorum().args(["status", "-u", server.address()]));
+    assert!(!format!("{status:?}").contains("disk_limit"), "{status:?}");
+    assert_eq!(ask(&mut client, &set_large(0)), "+OK");
+}
+
+#[test]
 fn a_cache_writes_twice_its_disk() {
     cycle_cache(&["--evict=lru", "--memory-max=1gb"], 250, 2);
     cycle_cache(&["--evict=lfu", TIERED], 125, 2);

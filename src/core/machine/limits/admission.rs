@@ -117,10 +117,14 @@ fn check_at_limit(
             Err(Refusal::IndexBuild.into())
         }
         _ => {
-            let is_disk = gauge.resource == Resource::Disk;
-            let refusal = if is_disk { disk_refusal(machine) } else { gauge.resource.refusal() };
-            // A write that exceeds a setting on its own does not show that the store is full.
-            if !matches!(refusal, Refusal::NoInodes) && (is_disk || bytes() <= gauge.max) {
+            let is_too_large = bytes() > gauge.max && !gauge.has_no_space();
+            let refusal = match gauge.resource {
+                Resource::Disk if is_too_large && gauge.used < gauge.max => Refusal::LargerThanDisk,
+                Resource::Disk => disk_refusal(machine),
+                resource => resource.refusal(),
+            };
+            // A write that exceeds a limit on its own does not show that the store is full.
+            if refusal == Refusal::DiskFull || !is_too_large && refusal != Refusal::NoInodes {
                 machine.refused = Some(Refused { at: machine.raft.now(), gauge });
                 machine.raft.health_mut().set_cause(gauge.resource.condition(), true);
             }

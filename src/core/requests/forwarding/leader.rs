@@ -23,7 +23,7 @@ use crate::shards::{LOST, OUTDATED, REBUILT, REMOVED, RESTORED, Shards};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 13] = [
+const REFUSALS: [Refusal; 14] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -37,6 +37,7 @@ const REFUSALS: [Refusal; 13] = [
     Refusal::Sharded(REBUILT),
     Refusal::DatabaseLimit,
     Refusal::IndexBuild,
+    Refusal::LargerThanDisk,
 ];
 
 /// Returns the refusal that a report's code stands for.
@@ -117,6 +118,9 @@ impl Origins {
                         let refusal = match refusal {
                             Refusal::ResidentLimit if !rules.reports_resident_limit => {
                                 Refusal::MemoryLimit
+                            }
+                            Refusal::LargerThanDisk if !rules.reports_large_writes => {
+                                Refusal::DiskFull
                             }
                             // The member finds that cause in the voters' conditions.
                             Refusal::NoInodes => Refusal::DiskFull,
