@@ -216,6 +216,9 @@ impl Import<'_> {
             let warning = match notice {
                 _ if !is_first => return,
                 Notice::Skipped(error) => format!("skipping {}: {error}", shown(&member.path)),
+                Notice::Unsupported(error) => {
+                    format!("cannot import from {}: {error}", shown(&member.path))
+                }
                 Notice::Indexes => format!(
                     "the search indexes in {} are not imported; run FT.CREATE and FT.ALIASADD \
                      again, or import --from a Redis that has loaded the file",

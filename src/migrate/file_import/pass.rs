@@ -50,6 +50,8 @@ pub(super) struct Need {
 pub(super) enum Notice<'a> {
     /// The pass continues without this.
     Skipped(&'a FileError),
+    /// A dry run continues after this, but an import would fail.
+    Unsupported(&'a FileError),
     /// The bytes that the server which saved the file had allocated.
     SourceMemory(u64),
     /// The file has search indexes, which are not read.
@@ -236,8 +238,10 @@ impl<'t> Pass<'t> {
                 if error.is_unsupported() && (skips_unsupported || self.loader.is_none()) =>
             {
                 self.summary.unsupported += 1;
-                if skips_unsupported || is_dry_run {
+                if skips_unsupported {
                     notify(Notice::Skipped(&error));
+                } else if is_dry_run {
+                    notify(Notice::Unsupported(&error));
                 }
                 self.first_unsupported.get_or_insert(error);
                 Ok(())

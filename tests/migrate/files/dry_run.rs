@@ -72,7 +72,9 @@ fn rejected_data_is_found_and_can_be_skipped() {
     let client = &mut connect(server.address());
     load_library(client, "ours");
     for command in &sources.commands {
-        cli(server.address(), &format!("{command} --dry-run")).fails(&["--skip-unsupported"]);
+        let ran = cli(server.address(), &format!("{command} --dry-run"));
+        ran.fails(&["--skip-unsupported"]);
+        assert!(!ran.stderr.contains("skipp"), "{}", ran.stderr);
         for flags in ["--skip-unsupported --dry-run", "--skip-unsupported"] {
             let ran = cli(server.address(), &format!("{command} {flags}"));
             ran.line();

@@ -56,7 +56,9 @@ fn refusals_name_the_flag_or_the_permission() {
     run(target, "ACL SETUSER default -flushall -function|flush");
     for method in ["", " --scan"] {
         let import = format!("import --from {}{method}", source.url);
-        cli(target, &format!("{import} --dry-run --replace")).expect(1, "--skip-unsupported");
+        cli(target, &format!("{import} --dry-run --replace"))
+            .expect(1, "cannot import: ")
+            .expect(1, "--skip-unsupported");
         cli(target, &format!("{import} --dry-run --skip-unsupported")).expect(0, "would import 1");
         assert_eq!(run(target, "DBSIZE"), ":0");
         cli(target, &import).expect(1, "--skip-unsupported");

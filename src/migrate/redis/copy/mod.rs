@@ -44,13 +44,11 @@ pub fn copy(
         keys += 1;
         progress(keys);
     };
-    // A dry run lists all unsupported data before it fails.
-    let lists = options.skips_unsupported || is_dry_run;
-    let (skip, unsupported) =
-        (skipper(Options { skips_unsupported: lists, ..options }, notify), Cell::new(0_u64));
+    let (skip, unsupported) = (skipper(options, notify), Cell::new(0_u64));
     let skips = |what: &dyn Display| {
         unsupported.update(|count| count + 1);
-        skip(what)
+        // A dry run lists all unsupported data before it fails.
+        skip(what) || is_dry_run.then(|| notify(&format!("cannot import: {what}"))).is_some()
     };
     // The target is kept until the source has proved to be readable.
     let mut must_flush = options.replaces && !is_dry_run;
