@@ -47,7 +47,7 @@ impl SecretFile {
     #[must_use]
     pub fn lines(&self) -> Option<Vec<String>> {
         let text = kvorum_encoding::text(&self.0)?;
-        let lines = text.lines().map(str::trim_ascii).filter(|line| !line.is_empty());
+        let lines = text.split(['\r', '\n']).map(str::trim_ascii).filter(|line| !line.is_empty());
         Some(lines.map(str::to_owned).collect())
     }
 

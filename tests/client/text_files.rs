@@ -11,7 +11,7 @@ fn variants(lines: &[&str]) -> Vec<Vec<u8>> {
     let windows = format!("\u{feff}{}\r\n", lines.join("\r\n"));
     let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let spaced = format!("\n{} \t\n\n", lines.join(" \n\n"));
-    vec![lines.join("\n").into(), windows.into(), utf16, spaced.into()]
+    vec![lines.join("\n").into(), windows.into(), utf16, spaced.into(), lines.join("\r").into()]
 }
 
 fn private_file(bytes: &[u8]) -> tempfile::NamedTempFile {

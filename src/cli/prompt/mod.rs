@@ -171,6 +171,13 @@ impl Prompt {
             if limited.read_until(b'\n', &mut raw).map_err(ClientError::Input)? == 0 {
                 break;
             }
+            if number == 1 && raw.contains(&b'\r') && !raw.ends_with(b"\n") {
+                // The input has no other line ends than carriage returns.
+                let lines = raw.iter().map(|byte| if *byte == b'\r' { b'\n' } else { *byte });
+                input = Box::new(io::Cursor::new(Vec::from_iter(lines)).chain(input));
+                raw.clear();
+                input.read_until(b'\n', &mut raw).map_err(ClientError::Input)?;
+            }
             // Many editors omit the last newline. A line that is too long still fails.
             if is_file && !raw.ends_with(b"\n") {
                 raw.push(b'\n');

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::latency::LatencyMonitor;
 use crate::effects::LogKind;
 
-/// The hard limit on the entries of a log, regardless of its setting.
+/// The limit on the entries of a log. A higher setting is lowered to it.
 pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
 
 /// Reading the clock costs about as much as a constant-time command, so such a command is timed
@@ -58,7 +58,7 @@ impl Log {
     }
 
     fn shorten(&mut self) {
-        self.entries.truncate(self.length_max.min(SLOW_LOG_LENGTH_MAX));
+        self.entries.truncate(self.length_max);
     }
 }
 
@@ -109,7 +109,7 @@ impl SlowLog {
     /// Sets the maximum number of entries of a log, and drops the oldest ones beyond it.
     pub fn set_length_max(&mut self, kind: LogKind, length_max: usize) {
         let log = &mut self.logs[kind as usize];
-        log.length_max = length_max;
+        log.length_max = length_max.min(SLOW_LOG_LENGTH_MAX);
         log.shorten();
     }
 

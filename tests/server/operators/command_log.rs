@@ -62,6 +62,14 @@ fn large_requests_and_replies_are_logged_as_in_valkey() {
 }
 
 #[test]
+fn a_length_above_the_limit_reads_back_as_the_limit() {
+    let server = Server::start(&[]);
+    let mut client = crate::support::resp::Resp::connect(server.address());
+    assert_eq!(client.ask(&["CONFIG", "SET", "slowlog-max-len", "10000"]), ["+OK "]);
+    assert!(client.ask(&["CONFIG", "GET", "slowlog-max-len"])[0].ends_with(" 4096 "));
+}
+
+#[test]
 fn the_commands_and_settings_reply_as_in_valkey() {
     let Some(program) = program("valkey", "valkey-server") else { return };
     let (valkey, server) = (Redis::start_program(&program, &[]), Server::start(&[]));
