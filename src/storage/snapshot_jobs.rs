@@ -197,7 +197,7 @@ impl SnapshotWork {
                     info.index
                 );
                 let (disk, cluster) = (&*self.disk, Some(self.cluster));
-                let options = snapshot::LoadOptions { omitted: None, on_chunk: None, tiering };
+                let options = snapshot::LoadOptions { tiering, ..Default::default() };
                 let loaded = snapshot::load_with(
                     disk,
                     &info,

@@ -127,8 +127,11 @@ fn load_newest(
         let damaged = (skips_damaged_values && info.is_incremental())
             .then(|| snapshot::damaged_keys(disk, &info.name()).ok());
         let damaged = damaged.flatten().filter(|keys| !keys.is_empty());
-        let options =
-            LoadOptions { tiering: tiering.cloned(), omitted: damaged.as_ref(), on_chunk: None };
+        let options = LoadOptions {
+            tiering: tiering.cloned(),
+            omitted: damaged.as_ref(),
+            ..LoadOptions::default()
+        };
         match snapshot::load_with(
             disk,
             &info,

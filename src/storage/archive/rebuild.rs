@@ -107,7 +107,11 @@ impl Range {
         for (file, base) in bases.filter(|(_, base)| point.includes(base.end.index, base.end.time))
         {
             let (cluster, bounds) = (Some(self.cluster), SessionBounds::default());
-            let options = LoadOptions { tiering: tiering.clone(), ..LoadOptions::default() };
+            let options = LoadOptions {
+                tiering: tiering.clone(),
+                reads_chunks: true,
+                ..LoadOptions::default()
+            };
             let loaded = file.open(false).and_then(|disk| {
                 Ok(snapshot::load_with(
                     &*disk, &base.info, cluster, threads, secret, bounds, options,

@@ -52,6 +52,9 @@ pub struct LoadOptions<'a> {
     pub tiering: Option<Tiering>,
     /// Leaves out these keys of an incremental snapshot, and so does not check the state hash.
     pub omitted: Option<&'a DamagedKeys>,
+    /// Reads one chunk at a time. Otherwise the whole file is mapped, which is faster, or copied
+    /// into memory if the disk is not locked.
+    pub reads_chunks: bool,
 }
 
 /// Like [`load`], with options.
@@ -65,12 +68,13 @@ pub fn load_with(
     threads: usize,
     secret: impl Into<HashSecret>,
     bounds: SessionBounds,
-    LoadOptions { on_chunk, tiering, omitted }: LoadOptions<'_>,
+    LoadOptions { on_chunk, tiering, omitted, reads_chunks }: LoadOptions<'_>,
 ) -> Result<(SnapshotHead, State), SnapshotError> {
     let (name, on_chunk) = (info.name(), on_chunk.unwrap_or(&|| {}));
     let io = |source| io_error(disk, "read", &name, source);
-    let (mut values, mut threads) = (None, threads);
-    let (file_bytes, file) = if tiering.is_some() || info.is_incremental() {
+    let is_sequential = tiering.is_some() || info.is_incremental();
+    let (mut values, threads) = (None, if is_sequential { 1 } else { threads });
+    let (file_bytes, file) = if is_sequential || reads_chunks {
         let file = disk.open_to_read(&name).map_err(io)?;
         if info.is_incremental() {
             let links = Links::read(disk, &name, &*file)?;
@@ -81,7 +85,6 @@ pub fn load_with(
                 },
             );
         }
-        threads = 1;
         (file.bytes().map_err(io)?, File::Open(file.into()))
     } else {
         disk.read(&name).map(|it| (it.len() as u64, File::Whole(it))).map_err(io)?

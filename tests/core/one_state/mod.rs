@@ -192,9 +192,9 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
                     let secret = HashSecret(rng.random());
                     let disk: Arc<_> = disk.handle();
                     let options = LoadOptions {
-                        omitted: None,
                         tiering: tiering(snapshots % 4 == 1),
-                        on_chunk: None,
+                        reads_chunks: snapshots % 4 == 2,
+                        ..LoadOptions::default()
                     };
                     let loaded = snapshot::load_with(
                         &*disk,

@@ -213,7 +213,7 @@ impl World {
         self.is_cold = !self.is_cold;
         let tiering = self.is_cold.then(cold_tier);
         let (info, options) =
-            (writer.finish().unwrap(), LoadOptions { omitted: None, tiering, on_chunk: None });
+            (writer.finish().unwrap(), LoadOptions { tiering, ..LoadOptions::default() });
         let (secret, bounds) = (HashSecret(self.rng.random()), SessionBounds::default());
         *state = snapshot::load_with(&*disk.handle(), &info, None, 1, secret, bounds, options)
             .unwrap()

@@ -222,9 +222,9 @@ fn load_newest(
         manager.status(&format!("loading the snapshot at index {}", newest.index));
         let (bounds, on_chunk) = (SessionBounds::default(), || manager.progress());
         let options = snapshot::LoadOptions {
-            omitted: None,
             on_chunk: Some(&on_chunk),
             tiering: tiering.cloned(),
+            ..Default::default()
         };
         let load =
             |()| snapshot::load_with(disk, newest, cluster, threads, secret, bounds, options);
