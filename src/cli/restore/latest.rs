@@ -2,7 +2,6 @@
 
 use std::ops::ControlFlow;
 
-use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_core::shards::{Holdings, Scope, reconcile};
 use kvorum_protocol::{Batch, ClusterId, LogTimeMs, Op};
 use kvorum_storage::archive::{Catalog, Point, Range, Ranges, Rfc3339};
@@ -48,7 +47,9 @@ pub(super) fn point_in(range: &Range, cut: Option<LogTimeMs>) -> Point {
 /// whether later writes exist that cannot be restored.
 ///
 /// The newest write alone must not decide: after the loss of all machines, it is often that of an
-/// empty store that has started in their place.
+/// empty store that has started in their place. A store that was restored from another one does
+/// not replace it either: it may be a drill beside an idle original, and the archive of both cases
+/// is the same.
 pub(super) fn check_choice(
     catalog: &Catalog,
     chosen: &[&Range],
@@ -61,13 +62,11 @@ pub(super) fn check_choice(
         Some(own) => range.end().1 > own.end().1,
         None => chosen.iter().all(|it| range.end().1 > it.end().1),
     };
-    let (mut has_rival, mut has_predecessor, mut has_gap) = (false, false, false);
+    let (mut has_rival, mut has_gap) = (false, false);
     for range in catalog.ranges.iter().filter(|it| !is_chosen(it) && (!is_named || is_of_store(it)))
     {
         match range.coverage() {
-            Some(_) if chosen.iter().any(|it| succeeds(it, range)) => {
-                has_predecessor |= !is_of_store(range)
-            }
+            Some(_) if chosen.iter().any(|it| succeeds(it, range)) => {}
             Some(_) if has_left(range) || chosen.iter().any(|it| it.includes_end_of(range)) => {}
             Some(_) => has_rival = true,
             None if is_later(range) => {
@@ -82,29 +81,24 @@ pub(super) fn check_choice(
             None => {}
         }
     }
-    let own = chosen[0].cluster.0;
     if has_rival {
         let remedy = match is_named {
             true => "have this cluster ID; give the directory of each group, or another group's ID",
             false => "are in the sources; choose one with --cluster, or give its directories",
         };
-        let message = format!("several stores {remedy}; `kvorum wal ranges` lists them");
-        return Err(Error::Refused(message));
-    }
-    if has_predecessor {
-        warn(format_args!(
-            "note: using cluster {own:016x}, which was restored after the last write of the \
-             earlier stores in the archive; --cluster selects one of those"
-        ));
+        let (cluster, time) = (chosen[0].cluster.0, Rfc3339(chosen[0].end().1));
+        return Err(Error::Refused(format!(
+            "several stores {remedy}; `kvorum wal ranges` lists them; the newest write is that of \
+             cluster {cluster:016x}, at {time}"
+        )));
     }
     Ok(has_gap)
 }
 
-/// Whether a range continues an earlier one: after a gap, or as a cluster restored from it.
+/// Whether a range continues an earlier one of its cluster, after a gap.
 fn succeeds(later: &Range, earlier: &Range) -> bool {
     let ((start, start_time), (end, end_time)) = (later.start(), earlier.end());
-    let distance = if later.cluster == earlier.cluster { 0 } else { VERSION_MARGIN / 2 };
-    end_time <= start_time && end.0 + distance <= start.0
+    later.cluster == earlier.cluster && end_time <= start_time && end <= start
 }
 
 /// Returns the time at which to stop all groups if their ends would lose slots.

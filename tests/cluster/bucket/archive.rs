@@ -8,6 +8,7 @@ use crate::support::bucket::web::response;
 use crate::support::bucket::{Fault, SECRET_KEY};
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
+use crate::support::process::output_of;
 use crate::support::until;
 
 fn ranges(bucket: &Bucket) -> String {
@@ -205,14 +206,15 @@ fn a_restored_store_continues_the_prefix_and_does_not_damage_its_original() {
     new.restore(bucket.command(""), ARCHIVE.as_ref(), &[]);
     run(&new, "MSET after 1 more 1");
     await_archive(&new);
-    assert_has(&verified(&bucket), " keys=3 ");
+    // The original is idle, so only the operator knows that the copy is a drill.
+    let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}"));
+    let refusal = error_of(&mut check(""));
+    let newest = &refusal.split("is that of cluster ").nth(1).expect(&refusal)[..16];
+    assert_has(&output_of(&mut check(&format!("--cluster {newest}"))), " keys=3 ");
 
     run(&original, "SET later 1");
     await_archive(&original);
-    assert_has(
-        &error_of(&mut bucket.command(&format!("restore {ARCHIVE} --dry-run"))),
-        "--cluster",
-    );
+    assert_has(&error_of(&mut check("")), "--cluster");
     let id = &line.split("cluster=").nth(1).unwrap()[..16];
     assert_eq!(run(&restored(&bucket, ARCHIVE, &["--cluster", id]), "EXISTS later after"), ":1");
 }

@@ -105,12 +105,13 @@ fn survives_the_loss_of_all_machines(bucket: &Bucket) {
         assert_eq!(value, Some(at.to_string().into_bytes()), "of {count}");
     }
 
-    // The new store archives to the same prefix, and is the one that the next restore chooses.
+    // The new store archives to the same prefix, and the next restore offers it.
     (0..20).for_each(|at| _ = client.set(format!("new:{at}"), "").unwrap());
+    let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}")).run();
     poll(Duration::from_millis(500), "the new store is restorable", || {
-        let output = bucket.command(&format!("restore {ARCHIVE} --dry-run")).run();
-        let is_new = String::from_utf8_lossy(&output.stderr).contains("which was restored after");
-        (is_new && output.status.success()).then_some(())
+        let refusal = String::from_utf8(check("").stderr).unwrap();
+        let newest = &refusal.split("is that of cluster ").nth(1)?[..16];
+        (keys(&check(&format!("--cluster {newest}"))) >= count + 20).then_some(())
     });
 }
 
