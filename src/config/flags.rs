@@ -137,6 +137,14 @@ pub struct SettingFlags {
     #[arg(long, value_name = "TIME", help_heading = "Machines")]
     pub repair_after: Option<String>,
 
+    /// Kubernetes StatefulSet whose pods are the machines [default: none]
+    ///
+    /// A pod with an empty volume adds or replaces its machine, the machines of deleted replicas
+    /// are removed, and five or more machines have five voters. Needs --advertise, --peer-advertise
+    /// and a service account that may get the StatefulSet, or its URL at a `kubectl proxy`.
+    #[arg(long, value_name = "NAME|URL", help_heading = "Machines")]
+    pub stateful_set: Option<String>,
+
     /// File with the shared secret that lets the machines manage each other's groups [default:
     /// --cluster-secret-file]
     #[arg(long, value_name = "FILE", help_heading = "Security")]
@@ -191,7 +199,7 @@ impl SettingFlags {
             memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks
             consul_exact_timers resident_max spill_everything database_limits read_lease_ms
-            incremental_snapshots archive_interval
+            incremental_snapshots archive_interval stateful_set
         };
         base.into_iter().chain(own).collect()
     }

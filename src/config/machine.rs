@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The settings of which any one makes `kvorum serve` run a machine.
-const KEYS: [&str; 5] = ["groups", "voters", "zone", "leader_zone", "repair_after"];
+const KEYS: [&str; 6] = ["groups", "voters", "zone", "leader_zone", "repair_after", "stateful_set"];
 
 /// The settings of a machine.
 #[derive(Clone, Debug)]
@@ -34,6 +34,8 @@ pub struct MachineSettings {
     pub incremental_snapshots: Option<bool>,
     /// Its zone.
     pub zone: Option<String>,
+    /// The name or the URL of the StatefulSet whose pod it is.
+    pub stateful_set: Option<String>,
     /// The file with the secret of the machines, if one is configured.
     pub secret_file: Option<PathBuf>,
     /// The unparsed values of all settings, by their names in the file.
@@ -86,6 +88,13 @@ impl MachineSettings {
             repair_after_ms: repair_after.and_then(|it| it.as_millis().try_into().ok()),
             spreads_leaders: base.spread_leaders,
         };
+        let stateful_set = given(&raw, "stateful_set", value::name)?;
+        for required in ["advertise", "peer_advertise"] {
+            if stateful_set.is_some() && raw.get(required).is_none() {
+                let origin = raw.origin(&["stateful_set"]);
+                return Err(Conflict::NoEffectWithout { required }.at(origin));
+            }
+        }
         let secret_file = given(&raw, "machine_secret_file", value::file)?;
         let (voters, learners): (Vec<_>, Vec<_>) =
             listed.iter().partition(|it| it.role == Role::Voter);
@@ -98,6 +107,7 @@ impl MachineSettings {
             resident_max,
             secret_file: secret_file.or_else(|| base.cluster_secret_file.clone()),
             zone: given(&raw, "zone", value::name)?,
+            stateful_set,
             values: raw.into_values(),
             base,
             listed,

@@ -11,6 +11,7 @@ use kvorum_protocol::shards::{MoveState, ROOT, Status};
 use kvorum_server::MachineMonitor;
 
 use super::failures::Failures;
+use super::stateful_set::StatefulSet;
 use crate::connection::Connection;
 use crate::polling::ask_all;
 use crate::shard::{join, moves, rejoin, store};
@@ -54,7 +55,11 @@ struct Controller {
 }
 
 /// Runs a round for each message.
-pub(super) fn run(rounds: &Receiver<Seeds>, monitor: &MachineMonitor) {
+pub(super) fn run(
+    rounds: &Receiver<Seeds>,
+    monitor: &MachineMonitor,
+    mut set: Option<StatefulSet>,
+) {
     let (mut controller, mut connection) = (Controller::default(), None);
     let mut failures = Failures::default();
     loop {
@@ -70,7 +75,7 @@ pub(super) fn run(rounds: &Receiver<Seeds>, monitor: &MachineMonitor) {
         let has_same_login = |it: &Connection| it.seeds.options.login == seeds.options.login;
         let kept = connection.take().filter(has_same_login);
         let opened = kept.map_or_else(|| Connection::new(seeds), Ok);
-        let round = opened.and_then(|mut it| controller.round(&mut it).map(|()| it));
+        let round = opened.and_then(|mut it| controller.round(&mut it, set.as_mut()).map(|()| it));
         match failures.check("plan for the store", round) {
             Some(opened) => connection = Some(opened),
             None => controller.down_since.clear(),
@@ -79,7 +84,11 @@ pub(super) fn run(rounds: &Receiver<Seeds>, monitor: &MachineMonitor) {
 }
 
 impl Controller {
-    fn round(&mut self, connection: &mut Connection) -> Result<(), Error> {
+    fn round(
+        &mut self,
+        connection: &mut Connection,
+        set: Option<&mut StatefulSet>,
+    ) -> Result<(), Error> {
         let mut stored = connection.read()?;
         let before = stored.required()?.clone();
         if self
@@ -90,7 +99,12 @@ impl Controller {
         }
         let (mut survey, root) = connection.survey(&before)?;
         self.time_outages(&before, &mut survey);
-        let Plan { placement, mut steps } = plan(&before, &survey);
+        let resized = set.filter(|_| before.policy.is_some()).map(|it| it.resize(&before, &survey));
+        let (wanted, refusal) = match resized {
+            Some(Ok(resized)) => (resized, None),
+            other => (before.clone(), other.and_then(Result::err)),
+        };
+        let Plan { placement, mut steps } = plan(&wanted, &survey);
         let is_idle = steps.is_empty() && is_healthy(&before, &survey, &root);
         self.idle = is_idle.then(|| (before.version, Instant::now()));
         if !connection.replace(&mut stored, placement)? {
@@ -111,7 +125,7 @@ impl Controller {
         }
         let blocked = self.waits.iter().find(|wait| wait.needs_operator());
         let failure = slots.or_else(|| blocked.map(|wait| Error::Failed(wait.to_string())));
-        self.note_failure(&mut placement, failure);
+        self.note_failure(&mut placement, failure.or(refusal.map(Error::Failed)));
         connection.replace(&mut stored, placement).map(drop)
     }
 
@@ -257,6 +271,9 @@ fn log_changes(before: &Placement, after: &Placement) {
                  members on the other machines"
             ),
             (State::Lost, Some(State::Active)) => log::info!("machine {id} has returned"),
+            (State::Active, Some(State::Leaving)) => {
+                log::info!("removing machine {id}, because the StatefulSet has no pod for it");
+            }
             (_, None) => log::info!("machine {id} has been removed"),
             _ => {}
         }

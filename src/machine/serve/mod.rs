@@ -11,7 +11,8 @@
 //! | `archives` | deletes the expired archives of removed members |
 //! | one in `processes` for each member | reads the member's messages until it exits |
 //!
-//! `layout` derives the addresses and flags of the members.
+//! `layout` derives the addresses and flags of the members. `stateful_set` lets the machines follow
+//! the pods of Kubernetes.
 
 mod agent;
 mod archives;
@@ -19,6 +20,7 @@ mod controller;
 mod failures;
 mod layout;
 mod processes;
+mod stateful_set;
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -41,6 +43,7 @@ use signal_hook::iterator::Signals;
 use crate::Error;
 use crate::connection::GROUP_TIMEOUT;
 use processes::Processes;
+use stateful_set::StatefulSet;
 
 pub use agent::VOTERS_DEFAULT;
 
@@ -79,10 +82,13 @@ pub fn run(settings: MachineSettings) -> Result<(), Error> {
     })?;
     let (to_controller, rounds) = sync_channel(1);
     let monitor = processes.monitor.clone();
-    spawn("kvorum-control", move || controller::run(&rounds, &monitor))?;
+    let mut set = StatefulSet::of(&settings);
+    let followed = set.clone();
+    spawn("kvorum-control", move || controller::run(&rounds, &monitor, followed))?;
     let (data, measured) = (settings.base.data.clone(), Arc::clone(&processes));
     spawn("kvorum-files", move || measured.measure_disks(&data))?;
     let (members, for_agent) = (Arc::clone(&processes), manager.clone());
+    let (data, to_main) = (settings.base.data.clone(), sender.clone());
     spawn("kvorum-agent", move || {
         _ = sender.send(Event::End(agent::run(settings, members, for_agent, to_controller)));
     })?;
@@ -90,7 +96,14 @@ pub fn run(settings: MachineSettings) -> Result<(), Error> {
     let result = loop {
         match events.recv().expect("the processes have a sender") {
             Event::Signal(SIGHUP) => processes.reload(),
-            Event::Signal(_) => break Ok(()),
+            Event::Signal(_) => {
+                let Some(set) = set.take() else { break Ok(()) };
+                let (data, to_main) = (data.clone(), to_main.clone());
+                spawn("kvorum-leave", move || {
+                    set.await_removal(&data);
+                    _ = to_main.send(Event::End(Ok(())));
+                })?;
+            }
             Event::End(result) => break result,
             Event::Exit => {}
         }

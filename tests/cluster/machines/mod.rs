@@ -13,6 +13,7 @@ mod process;
 mod rebuild;
 mod refusals;
 mod restore;
+mod stateful_set;
 
 use serde_json::Value as Json;
 

@@ -4,12 +4,13 @@
 //! its record before it runs any assigned member, and `kvorum machine replace` clears that token.
 
 use kvorum_core::limits::Resource;
-use kvorum_placement::{Limits, Machine, Placement};
+use kvorum_placement::{Limits, Machine, Placement, Request};
 use kvorum_replica::budget::{Budget, Usage};
 use kvorum_server::disks::{DiskMeter, volumes};
 use kvorum_storage::wal::Identity;
 
 use crate::connection::Stored;
+use crate::directory;
 use crate::serve::layout::{Layout, lowered};
 use crate::text::size;
 
@@ -71,6 +72,35 @@ pub(super) fn admit(
              and --data, or run `kvorum machine replace {id}` if that data is lost"
         )),
         Some(record) => admit_new(layout, record, placement),
+    }
+}
+
+/// Returns the request that admits a pod of a StatefulSet, if it has never had data.
+///
+/// Its host name is unique, so the former machine at its address cannot be running. The request is
+/// refused unless each group has a leader without that machine, and so all acknowledged writes.
+///
+/// An empty pod that finds no leader founds a `root` member, which the others then reject. That
+/// member does not count as data.
+pub(super) fn request_of_pod(
+    layout: &Layout,
+    root: Option<Identity>,
+    stored: &Stored,
+) -> Option<Request> {
+    let (id, settings) = (layout.state.id, &layout.settings);
+    let (data, placement) = (&settings.base.data, stored.placement.as_ref()?);
+    let is_rejected =
+        |it: Identity| Some(it.cluster) == stored.members.cluster && directory::is_old_copy(data);
+    let is_empty = layout.placement().is_none()
+        && !layout.state.is_adopted
+        && root.is_none_or(is_rejected)
+        && directory::groups(data).is_empty();
+    settings.stateful_set.as_ref().filter(|_| is_empty)?;
+    let (client, peer) = (settings.base.advertise.clone()?, settings.base.peer_advertise.clone()?);
+    let own = Machine { id, client, peer, zone: settings.zone.clone(), ..Machine::default() };
+    match placement.machine(id) {
+        None => Some(Request::Add(own)),
+        Some(old) => (old.client == own.client).then_some(Request::Replace(id, Some(own))),
     }
 }
 

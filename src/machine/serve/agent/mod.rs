@@ -18,7 +18,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use kvorum_config::MachineSettings;
-use kvorum_placement::{Limits, Placement};
+use kvorum_placement::{Limits, Placement, Request};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::ROOT;
 use kvorum_server::ServiceManager;
@@ -30,7 +30,7 @@ use super::processes::{Processes, Startup};
 use crate::connection::{Connection, Stored};
 use crate::directory::{self, OwnFiles, State};
 use crate::{Error, Seeds};
-use admission::{Admission, admit, size_refusal};
+use admission::{Admission, admit, request_of_pod, size_refusal};
 use readiness::Readiness;
 
 pub use registration::VOTERS_DEFAULT;
@@ -152,7 +152,20 @@ impl Agent {
         match admit(&self.layout, root, self.is_founding, &stored) {
             Admission::Exit(cause) => return Err(Error::Refused(cause)),
             Admission::Removed => return Err(self.leave(connection, stored.required()?)),
-            Admission::Wait(cause) => {
+            Admission::Wait(mut cause) => {
+                if let Some(request) = request_of_pod(&self.layout, root, &stored) {
+                    self.is_founding = false;
+                    if root.is_some() {
+                        if self.stop(ROOT) {
+                            directory::delete(self.data(), ROOT)?;
+                        }
+                        return Ok(true);
+                    }
+                    match self.request(connection, &mut stored, &request) {
+                        Ok(()) => return Ok(true),
+                        Err(error) => cause = format!("this pod cannot join yet: {error}"),
+                    }
+                }
                 self.readiness.wait_for_operator(cause);
                 return Ok(false);
             }
@@ -195,6 +208,23 @@ impl Agent {
             }
         }
         Ok(true)
+    }
+
+    /// Records a request, unless another party has changed the placement first.
+    fn request(
+        &mut self,
+        connection: &mut Connection,
+        stored: &mut Stored,
+        request: &Request,
+    ) -> Result<(), Error> {
+        let (survey, _) = connection.survey(stored.required()?)?;
+        let (placement, _) = request.check(stored.required()?, &survey).map_err(Error::Refused)?;
+        if connection.replace(stored, placement)? {
+            let verb = if matches!(request, Request::Add(_)) { "adding" } else { "replacing" };
+            log::info!("the volume is empty; {verb} machine {}", self.layout.state.id);
+            self.changed_at = Instant::now();
+        }
+        Ok(())
     }
 
     /// Changes the state once the change is durable.

@@ -3,11 +3,15 @@
 //! A machine that has run during its removal has handed over its groups one by one, and deletes the
 //! rest of its data too. One that was down keeps everything: it may have writes that the store has
 //! lost. Its state always stays, so that it never founds a second store.
+//!
+//! A pod of a StatefulSet returns with its volume after the next scale-up. So it deletes its data
+//! even if it was down, and then its state. Members from before a rebuild are set aside as always.
 
 use kvorum_placement::{Placement, listed};
 
 use super::Agent;
 use crate::connection::Connection;
+use crate::directory::State;
 use crate::polling::pause;
 use crate::{Error, directory, set_aside};
 
@@ -20,6 +24,14 @@ impl Agent {
                 .inspect_err(|it| log::warn!("{it}"))
                 .unwrap_or(true)
         });
+        if self.layout.settings.stateful_set.is_some() && kept.is_empty() {
+            let id = self.layout.state.id;
+            let blank = State { id, token: rand::random(), ..State::default() };
+            return self.files.save(&blank).err().unwrap_or(Error::Refused(format!(
+                "machine {id} was removed from its store, and has deleted its data; it joins again \
+                 at its next start"
+            )));
+        }
         kept.extend(set_aside::list(self.data()).iter().map(|(group, _)| group));
         kept.sort_unstable();
         kept.dedup();
@@ -48,7 +60,8 @@ impl Agent {
     ) -> Result<bool, Error> {
         let Some(own) = directory::identity(self.data(), number)? else { return Ok(false) };
         // A short removal can fall between two rounds.
-        let has_taken_part = self.is_leaving() || self.is_following;
+        let has_taken_part =
+            self.is_leaving() || self.is_following || self.layout.settings.stateful_set.is_some();
         let group = placement.group(number).filter(|it| it.cluster == Some(own.cluster.0));
         let Some(group) = group.filter(|it| has_taken_part && !it.members.is_empty()) else {
             return Ok(true);
