@@ -12,24 +12,28 @@ use super::engine::{Container, Engine, Mount};
 use crate::support::process::Run as _;
 use crate::support::{skipped, until};
 
-fn path(name: &str) -> PathBuf {
+pub(super) fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name)
 }
 
-/// Returns the documents of a YAML file, converted by Debian's `python3-yaml`.
 fn yaml(name: &str) -> Vec<Value> {
+    documents(&path(name))
+}
+
+/// Returns the documents of a YAML file, converted by Debian's `python3-yaml`.
+pub(super) fn documents(file: &Path) -> Vec<Value> {
     let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
     let mut python = Command::new("/usr/bin/python3");
-    python.args(["-c", script]).stdin(fs::File::open(path(name)).unwrap());
+    python.args(["-c", script]).stdin(fs::File::open(file).unwrap());
     let output = python.run();
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("not a string: {value}")).to_owned()
 }
 
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
@@ -166,6 +170,12 @@ fn the_compose_file_forms_a_cluster_that_survives_the_loss_of_a_node() {
     assert_eq!(run(&engine, 0, "get greeting"), "again\n");
 }
 
+/// Returns the variables of a container in a pod, on a node without a zone.
+pub(super) fn variables(container: &Value, pod: &str) -> Vec<(String, String)> {
+    let value = |it: &Value| it["value"].as_str().unwrap_or_default().replace("$(POD_NAME)", pod);
+    items(&container["env"]).map(|it| (text(&it["name"]), value(it))).collect()
+}
+
 /// The objects of the Kubernetes manifest.
 struct Manifest(Vec<Value>);
 
@@ -192,8 +202,7 @@ impl Manifest {
         container.names = vec![name.clone(), format!("{name}.{service}.{namespace}.svc")];
         assert_eq!(pod["securityContext"]["runAsUser"], container.uid);
         container.command = items(&self.container()["command"]).map(text).collect();
-        let variables = items(&self.container()["env"]);
-        container.env.extend(variables.map(|it| (text(&it["name"]), text(&it["value"]))));
+        container.env.extend(variables(self.container(), &name));
         for mount in items(&self.container()["volumeMounts"]) {
             let source = match named(&pod["volumes"], &mount["name"]) {
                 Some(volume) => self.fill(volume, engine.directory(&text(&mount["name"]))),
@@ -253,25 +262,18 @@ fn the_stateful_set_forms_a_cluster_replaces_a_lost_volume_and_grows() {
     run(&engine, 0, "set greeting hello");
     assert_needs_password(&engine);
 
-    let manual = fs::read_to_string(path("install.md")).unwrap();
-    let commands = manual.lines().filter_map(|line| line.split_once(" -- kvorum machine "));
-    let commands: Vec<_> = commands.map(|(_, rest)| format!("machine {rest}")).collect();
-    let [replace, add, ..] = &commands[..] else { panic!("{commands:?}") };
     wait_until_settled(&engine);
     engine.stop(1, Signal::KILL);
     fs::remove_dir_all(engine.directory("data-kvorum-1")).unwrap();
     engine.directory("data-kvorum-1");
     engine.create(manifest.pod(3, &engine));
-    for (at, command) in [(1, replace), (3, add)] {
+    for at in [1, 3] {
         engine.start(at);
-        // The kubelet must not restart a pod that waits for the operator.
-        manifest.wait_for("livenessProbe", &engine, at);
-        assert!(!manifest.passes("readinessProbe", &engine, at));
-        run(&engine, 0, command);
         manifest.wait_for("readinessProbe", &engine, at);
         assert_eq!(run(&engine, at, "get greeting"), "hello\n");
     }
 
+    wait_until_settled(&engine);
     // The rebuilt voter is needed for a majority, and its node id is not in the configuration.
     engine.stop(0, Signal::KILL);
     engine.stop(2, Signal::KILL);
@@ -283,7 +285,7 @@ fn the_stateful_set_forms_a_cluster_replaces_a_lost_volume_and_grows() {
 fn every_selector_matches_the_pods() {
     let manifest = Manifest(yaml("packaging/kubernetes.yaml"));
     let labels = &manifest.set()["template"]["metadata"]["labels"];
-    for object in manifest.0.iter().filter(|object| object["kind"] != "ConfigMap") {
+    for object in manifest.0.iter().filter(|object| object["spec"].is_object()) {
         let selector = &object["spec"]["selector"];
         assert_eq!(selector.get("matchLabels").unwrap_or(selector), labels, "{object}");
     }
