@@ -140,7 +140,6 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/kvorum }
-            - { name: temporary, mountPath: /var/tmp }
             - { name: config, mountPath: /etc/kvorum, readOnly: true }
             - { name: secrets, mountPath: /run/secrets/kvorum, readOnly: true }
           env:
@@ -176,9 +175,6 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
       volumes:
-        # For commands such as `kvorum restore --dry-run`.
-        - name: temporary
-          emptyDir: {}
         - name: config
           configMap: { name: kvorum }
         - name: secrets

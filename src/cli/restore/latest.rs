@@ -86,10 +86,15 @@ pub(super) fn check_choice(
             true => "have this cluster ID; give the directory of each group, or another group's ID",
             false => "are in the sources; choose one with --cluster, or give its directories",
         };
+        for range in catalog.ranges.iter().filter(|it| it.coverage().is_some()) {
+            let (cluster, time) = (range.cluster.0, Rfc3339(range.end().1));
+            let directory =
+                range.timeline().map(|it| format!(" directory={it}")).unwrap_or_default();
+            warn(format_args!("found cluster={cluster:016x} last_write={time}{directory}"));
+        }
         let (cluster, time) = (chosen[0].cluster.0, Rfc3339(chosen[0].end().1));
         return Err(Error::Refused(format!(
-            "several stores {remedy}; `kvorum wal ranges` lists them; the newest write is that of \
-             cluster {cluster:016x}, at {time}"
+            "several stores {remedy}; the newest write is that of cluster {cluster:016x}, at {time}"
         )));
     }
     Ok(has_gap)

@@ -100,10 +100,7 @@ impl Controller {
         let (mut survey, root) = connection.survey(&before)?;
         self.time_outages(&before, &mut survey);
         let resized = set.filter(|_| before.policy.is_some()).map(|it| it.resize(&before, &survey));
-        let (wanted, refusal) = match resized {
-            Some(Ok(resized)) => (resized, None),
-            other => (before.clone(), other.and_then(Result::err)),
-        };
+        let (wanted, refusal) = resized.unwrap_or_else(|| (before.clone(), None));
         let Plan { placement, mut steps } = plan(&wanted, &survey);
         let is_idle = steps.is_empty() && is_healthy(&before, &survey, &root);
         self.idle = is_idle.then(|| (before.version, Instant::now()));

@@ -9,7 +9,7 @@
 //!
 //! These are the [requests](Request) of `kvorum machine`, with the same refusals. A pod cannot tell
 //! a restart from a scale-down, so only the API server's `spec.replicas` causes a removal. A store
-//! of three pods never reads it.
+//! of three pods reads it only before its first start.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -19,10 +19,12 @@ use kvorum_commands::host_and_port;
 use kvorum_config::MachineSettings;
 use kvorum_placement::{Machine, Placement, Request, State, Survey};
 use ureq::Agent;
+use ureq::config::ConfigBuilder;
 use ureq::tls::{Certificate, TlsConfig};
+use ureq::typestate::AgentScope;
 
 use crate::directory;
-use crate::polling::pause_until;
+use crate::polling::{ask_all, pause_until};
 
 /// The directory in which Kubernetes mounts the pod's credentials.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -59,45 +61,91 @@ impl StatefulSet {
         Some(StatefulSet { name, id, host, next: None })
     }
 
-    /// Returns the placement that follows the number of replicas. That number is read after the
-    /// placement, so it includes every pod that has added itself.
-    pub fn resize(&mut self, before: &Placement, survey: &Survey) -> Result<Placement, String> {
-        let staying = before.machines.iter().filter(|it| it.state() != State::Leaving);
-        let mut surplus = Vec::from_iter(
-            staying.clone().filter(|it| it.id > REPLICAS_MIN && self.has(it)).map(|it| it.id),
-        );
-        let replicas = if surplus.is_empty() { None } else { self.poll()? };
-        surplus.retain(|id| replicas.is_some_and(|replicas| is_surplus(*id, replicas)));
-        let count = staying.filter(|it| !it.is_learner && !surplus.contains(&it.id)).count();
-        let is_large = count >= VOTERS_OF_LARGE_SET as usize;
-        let default_voters = if is_large { VOTERS_OF_LARGE_SET } else { REPLICAS_MIN };
-        let after = Placement { default_voters, ..before.clone() };
-        if surplus.is_empty() {
-            return Ok(after);
+    /// Returns the placement that follows the number of replicas, and the reason if it cannot. That
+    /// number is read after the placement, so it includes every pod that has added itself.
+    pub fn resize(&mut self, before: &Placement, survey: &Survey) -> (Placement, Option<String>) {
+        let later = before.machines.iter().filter(|it| it.id > REPLICAS_MIN && self.has(it));
+        let later = Vec::from_iter(later.filter(|it| it.successor.is_none()));
+        let polled = if later.is_empty() { Ok(None) } else { self.poll() };
+        let (mut after, mut surplus) = (before.clone(), Vec::new());
+        for (machine, replicas) in later.into_iter().zip(polled.iter().flatten().cycle()) {
+            match machine.state() {
+                State::Leaving if machine.id <= *replicas => {
+                    after =
+                        Request::Resume(machine.id).check(&after, survey).map_or(after, |it| it.0)
+                }
+                State::Leaving => {}
+                _ => surplus.extend(is_surplus(machine.id, *replicas).then_some(machine.id)),
+            }
         }
-        let checked = Request::Remove(surplus).check(&after, survey);
-        checked.map(|it| it.0).map_err(|cause| format!("cannot follow the StatefulSet: {cause}"))
+        let without = |ids: &[u32]| {
+            let staying = after.machines.iter().filter(|it| it.state() != State::Leaving);
+            let count = staying.filter(|it| !it.is_learner && !ids.contains(&it.id)).count();
+            let is_large = count >= VOTERS_OF_LARGE_SET as usize;
+            let default_voters = if is_large { VOTERS_OF_LARGE_SET } else { REPLICAS_MIN };
+            Placement { default_voters, ..after.clone() }
+        };
+        if surplus.is_empty() {
+            return (without(&[]), polled.err());
+        }
+        match Request::Remove(surplus.clone()).check(&without(&surplus), survey) {
+            Ok((placement, _)) => (placement, None),
+            Err(cause) => (without(&[]), Some(format!("cannot follow the StatefulSet: {cause}"))),
+        }
     }
 
-    /// Returns once this machine is not about to be removed, or that cannot be known.
+    /// Returns once this machine is not about to be removed. The kubelet limits the wait.
     pub fn await_removal(&self, data: &Path) {
         let is_placed = || {
             let placement = directory::read_state(data).ok().flatten().and_then(|it| it.placement);
             placement.is_some_and(|it| it.machine(self.id).is_some())
         };
-        let is_leaving = || self.replicas().is_ok_and(|replicas| is_surplus(self.id, replicas));
-        if self.id > REPLICAS_MIN && is_placed() && is_leaving() {
+        let is_leaving = || self.replicas().map(|replicas| is_surplus(self.id, replicas)).ok();
+        if self.id > REPLICAS_MIN && is_placed() && retried(is_leaving) == Some(true) {
             log::info!("the StatefulSet has been scaled down; stopping after the removal");
-            while is_leaving() {
+            while is_leaving() != Some(false) {
                 pause_until(Instant::now() + INTERVAL);
             }
         }
     }
 
+    /// Returns whether the pods after the first ones have no data, and waits while that is unknown.
+    /// The first ones would otherwise replace a store whose other volumes still exist.
+    pub fn are_later_pods_empty(&self, http_listen: &str, mut wait: impl FnMut(String)) -> bool {
+        let agent = config().build().new_agent();
+        let has_data = |id: u32| {
+            let url =
+                format!("http://{}:{}/metrics", self.host_of(id), host_and_port(http_listen).1);
+            let text = agent.get(url).call().ok()?.body_mut().read_to_string().ok()?;
+            let has_placement = text.lines().any(|it| it.starts_with("kvorum_machine_state{"));
+            let is_waiting = text.lines().any(|it| it == "kvorum_machine_waiting 1");
+            (has_placement || is_waiting).then_some(has_placement)
+        };
+        // Without the API, a store of three pods must still be able to start.
+        while let Some(replicas) = retried(|| self.replicas().ok()) {
+            let replies = ask_all((REPLICAS_MIN + 1..=replicas).collect(), |id| has_data(*id));
+            if replies.iter().any(|it| it.1 == Some(true)) {
+                return false;
+            }
+            let Some((id, _)) = replies.iter().find(|it| it.1.is_none()) else { break };
+            wait(format!(
+                "{} may have the data of an earlier store, and has not reported yet; make it run, \
+                 or start with {REPLICAS_MIN} replicas",
+                self.host_of(*id)
+            ));
+            pause_until(Instant::now() + INTERVAL);
+        }
+        true
+    }
+
     /// Whether a machine is a pod of the set. The operator manages any others.
     fn has(&self, machine: &Machine) -> bool {
-        let [own, its] = [self.id, machine.id].map(|id| format!("-{}.", id - 1));
-        self.host.replacen(&own, &its, 1) == host_and_port(&machine.client).0
+        self.host_of(machine.id) == host_and_port(&machine.client).0
+    }
+
+    fn host_of(&self, id: u32) -> String {
+        let [own, its] = [self.id, id].map(|id| format!("-{}.", id - 1));
+        self.host.replacen(&own, &its, 1)
     }
 
     /// Returns the number of replicas if a request is due.
@@ -118,12 +166,8 @@ impl StatefulSet {
     }
 
     fn replicas(&self) -> Result<u32, Box<dyn std::error::Error>> {
-        let config = Agent::config_builder()
-            .proxy(None)
-            .max_redirects(0)
-            .timeout_global(Some(REQUEST_TIMEOUT));
         let request = if self.name.starts_with("http://") {
-            config.build().new_agent().get(&self.name)
+            config().build().new_agent().get(&self.name)
         } else {
             // The kubelet renews these files.
             let account = Path::new(SERVICE_ACCOUNT);
@@ -134,7 +178,7 @@ impl StatefulSet {
             let [token, namespace] =
                 ["token", "namespace"].map(|name| fs::read_to_string(account.join(name)));
             let path = format!("namespaces/{}/statefulsets/{}", namespace?.trim(), self.name);
-            let agent = config.tls_config(tls.build()).build().new_agent();
+            let agent = config().tls_config(tls.build()).build().new_agent();
             let request = agent.get(format!("https://{}/apis/apps/v1/{path}", api_server()?));
             request.header("Authorization", format!("Bearer {}", token?.trim()))
         };
@@ -143,6 +187,15 @@ impl StatefulSet {
         let replicas = object["spec"]["replicas"].as_u64().ok_or("the reply has no replicas")?;
         Ok(replicas.try_into()?)
     }
+}
+
+fn config() -> ConfigBuilder<AgentScope> {
+    Agent::config_builder().proxy(None).max_redirects(0).timeout_global(Some(REQUEST_TIMEOUT))
+}
+
+/// Repeats a request that has failed, because the API server may only be busy.
+fn retried<T>(request: impl Fn() -> Option<T>) -> Option<T> {
+    (0..3).find_map(|_| request())
 }
 
 fn is_surplus(id: u32, replicas: u32) -> bool {

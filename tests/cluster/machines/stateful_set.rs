@@ -63,6 +63,10 @@ impl Pods {
     }
 }
 
+fn names_the_role(list: &Json) -> bool {
+    list["warnings"].to_string().contains("check the Role")
+}
+
 #[test]
 fn the_machines_and_voters_follow_the_replicas() {
     let mut pods = Pods::start(5, "--groups=2");
@@ -112,9 +116,8 @@ fn a_restart_a_pause_or_a_failing_api_removes_no_machine() {
         pods.launch(5);
         pods.machines.process(5).stdout.wait_for("kvorum ready");
     }
-    let names_cause = |list: &Json| list["warnings"].to_string().contains("check the Role");
-    let list = pods.machines.wait_for("the failure is reported", names_cause);
-    assert_eq!(column(&list, "id").len(), 5);
+    let list = pods.machines.wait_for("the failure is reported", names_the_role);
+    assert_eq!(counts(&list, "voters"), [1; 5]);
     assert_filled(&pods.machines);
 }
 
@@ -139,4 +142,23 @@ fn a_lost_volume_is_replaced_only_while_the_others_have_a_majority() {
     pods.await_machines(3);
     pods.machines.kill(3);
     assert_filled(&pods.machines);
+}
+
+#[test]
+fn a_scale_down_outlasts_a_failure_of_the_api_and_can_be_canceled() {
+    let mut pods = Pods::start(5, "--groups=1");
+    // Without a majority, the removal cannot proceed.
+    (1..=3).for_each(|id| pods.machines.kill(id));
+    pods.replicas.store(3, Relaxed);
+    pods.machines.process(5).signal(Signal::TERM);
+    pods.machines.process(5).stderr.wait_for("stopping after the removal");
+    pods.replicas.store(FORBIDDEN, Relaxed);
+    pods.launch(1);
+    pods.machines.wait_for("the failure is reported", names_the_role);
+    assert_filled(&pods.machines);
+
+    pods.replicas.store(5, Relaxed);
+    assert!(pods.machines.take(5).output().status.success());
+    [2, 3, 5].into_iter().for_each(|id| pods.launch(id));
+    pods.await_machines(5);
 }

@@ -61,6 +61,9 @@ fn wrong_values_are_refused_by_name() {
         ("resources.limits.memory=100Mi", "below 256Mi"),
         ("ports.console=8443", "needs TLS"),
         ("ports.etcd=6379", "the same number"),
+        ("groups=3,ports.resp=6380", "the same number"),
+        ("restoreFlags={--latest}", "without restore"),
+        ("settings.voters=5", "remove settings.voters"),
         ("groups=2,ports.memcached=11211", "set groups to 1"),
         ("tls.existingSecret=mine", "tls.mode is off"),
     ] {

@@ -98,7 +98,6 @@ securityContext:
   capabilities: { drop: [ALL] }
 volumeMounts:
   - { name: data, mountPath: /var/lib/kvorum }
-  - { name: temporary, mountPath: /var/tmp }
   - { name: config, mountPath: /etc/kvorum, readOnly: true }
   - { name: secrets, mountPath: /run/secrets/kvorum, readOnly: true }
   {{- if ne .Values.tls.mode "off" }}

@@ -17,6 +17,7 @@ data:
         "{{ $name }}-{{ . }}.{{ include "kvorum.peers" $ }}:{{ $.Values.ports.client }}",
     {{- end }}
     ]
+  replicas: {{ quote .Values.replicas }}
   restore: |
     {{- .Files.Get "files/restore" | trim | nindent 4 }}
     {{- else }}

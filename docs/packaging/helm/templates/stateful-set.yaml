@@ -110,9 +110,6 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
       volumes:
-        # For commands such as `kvorum restore --dry-run`.
-        - name: temporary
-          emptyDir: {}
         - name: config
           configMap: { name: {{ $name }} }
         - name: secrets

@@ -13,8 +13,10 @@ use kvorum_tls::Role;
 use crate::connection::Connection;
 use crate::directory::{self, OwnFiles, State};
 use crate::polling::{ask_all, pause};
+use crate::serve::failures::Failures;
 use crate::serve::layout::Layout;
 use crate::serve::processes::Processes;
+use crate::serve::stateful_set::StatefulSet;
 use crate::{Error, Seeds};
 
 /// The time within which the members of a running store connect to a peer port that has opened.
@@ -57,7 +59,9 @@ pub(super) fn open(
     if let Some(address) = &layout.settings.base.http_listen {
         layout.settings.values.insert("http_listen", vec![processes.monitor.open(address)?]);
     }
-    let is_founding = is_blank && layout.is_founder() && (layout.is_alone() || is_awaited(&layout));
+    let is_founding = is_blank
+        && layout.is_founder()
+        && (layout.is_alone() || is_awaited(&layout) && are_later_pods_empty(&layout, processes));
     if is_founding {
         check_founding(&layout)?;
     }
@@ -109,6 +113,20 @@ fn is_awaited(layout: &Layout) -> bool {
     replies.into_iter().filter_map(|(_, stored)| stored).all(|stored| {
         stored.members.members.get(layout.settings.base.id).is_some()
             && stored.placement.is_none_or(|it| it.machine(layout.state.id).is_none())
+    })
+}
+
+/// Returns false if a further pod of this machine's StatefulSet has data.
+fn are_later_pods_empty(layout: &Layout, processes: &Processes) -> bool {
+    let settings = &layout.settings;
+    let Some((set, http)) = StatefulSet::of(settings).zip(settings.base.http_listen.as_ref())
+    else {
+        return true;
+    };
+    let mut failures = Failures::default();
+    set.are_later_pods_empty(http, |cause| {
+        failures.check("start a new store", Err::<(), _>(&cause));
+        processes.monitor.set_waiting(Some(cause));
     })
 }
 
