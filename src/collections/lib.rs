@@ -102,7 +102,7 @@ pub use backlog::{Backlog, PAGE_BYTES, Run};
 pub use builder::Builder;
 pub use changes::{Changes, Edit};
 pub use collection::{Collection, CollectionRef};
-pub use cpu::{prefetch, vectorized};
+pub use cpu::{prefetch, sum_nibbles, vectorized};
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
 pub use large::{Large, Located, Relocation};
