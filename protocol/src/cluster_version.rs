@@ -276,6 +276,8 @@ rules! {
         widens_script_commands,
         /// A leader reports that a forwarded write alone exceeds the disk limit.
         reports_large_writes,
+        /// A search index can have a `FILTER` and a `LANGUAGE`.
+        has_index_filters,
     }
 }
 

@@ -216,6 +216,11 @@ pub const EXPRESSION_BYTES_MAX: usize = 16 << 20;
 /// The offset and the count of `LIMIT` in `FT.SEARCH`, as in Redis.
 pub const SEARCH_RESULTS_MAX: usize = 1_000_000;
 
+/// The cursors of a node, and their memory.
+pub const CURSORS_MAX: usize = 4096;
+/// See [`CURSORS_MAX`].
+pub const CURSOR_BYTES_MAX: usize = 128 << 20;
+
 /// The memory of the results of a search, and of those of all running searches.
 pub const SEARCH_BYTES_MAX: usize = 512 << 20;
 

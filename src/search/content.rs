@@ -3,12 +3,19 @@
 use std::borrow::Cow;
 
 use kvorum_collections::{CollectionRef, Kind};
-use kvorum_json::{Json, Type, Work};
+use kvorum_json::{Json, Path, Type, Work};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 
-use crate::schema::Place;
 use crate::value::Value;
+use crate::vector::{Space, Vector};
 use crate::{Result, shown};
+
+/// The name of a hash field, or a path.
+#[derive(Clone, Debug)]
+pub struct Place {
+    pub text: Vec<u8>,
+    pub path: Option<Path>,
+}
 
 /// A document, and the work of its paths so far.
 pub struct Content<'a> {
@@ -88,6 +95,19 @@ impl<'a> Datum<'a> {
         match crate::words::number(self.text()) {
             Some(number) => Ok(number),
             None => fail!("Invalid numeric value: '{}'", shown(self.text())),
+        }
+    }
+
+    /// Returns `None` for JSON's null.
+    pub fn vector(self, space: Space) -> Result<Option<Vector>> {
+        match self {
+            Datum::Bytes(blob) => space.decode(blob).map(Some),
+            Datum::Json(json) if json.kind() == Type::Null => Ok(None),
+            Datum::Json(json) if json.kind() != Type::Array => fail!("a vector must be an array"),
+            Datum::Json(json) => {
+                let numbers = json.children().map(|it| Datum::Json(it).number());
+                space.vector(numbers.collect::<Result<_>>()?).map(Some)
+            }
         }
     }
 

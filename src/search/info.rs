@@ -3,8 +3,10 @@
 use kvorum_collections::Kind;
 use kvorum_protocol::resp::Reply;
 
+use crate::Dialect;
 use crate::index::{Failures, Index};
 use crate::schema::{Field, FieldKind};
+use crate::text::Language;
 use crate::value::put_double;
 
 const ZERO_STATISTICS: &str = "offset_vectors_sz_mb sortable_values_size_mb key_table_size_mb \
@@ -34,21 +36,24 @@ fn zeros(names: &'static str, zero: &Item) -> Pairs {
 }
 
 impl Item {
-    fn put(&self, reply: &mut Reply<'_>) {
+    fn put(&self, reply: &mut Reply<'_>, dialect: Dialect) {
         match self {
             Item::Word(bytes) => put_word(reply, bytes),
             Item::Bulk(bytes) => reply.bulk(bytes),
             Item::Count(count) => reply.signed((*count).try_into().unwrap_or(i64::MAX)),
+            Item::Double(number) if dialect == Dialect::Valkey => {
+                reply.bulk(number.to_string().as_bytes())
+            }
             Item::Double(number) => put_double(reply, *number),
             Item::List(items) => {
                 reply.array(items.len());
-                items.iter().for_each(|item| item.put(reply));
+                items.iter().for_each(|item| item.put(reply, dialect));
             }
             Item::Map(pairs) => {
-                reply.map(pairs.len());
+                dialect.put_map(reply, pairs.len());
                 for (name, item) in pairs {
                     reply.simple(name);
-                    item.put(reply);
+                    item.put(reply, dialect);
                 }
             }
         }
@@ -65,15 +70,21 @@ pub fn put_word(reply: &mut Reply<'_>, word: &[u8]) {
 
 /// Appends the neutral reply. `built` is the fraction of the keys that the index has seen.
 #[cold]
-pub fn put_info(name: &[u8], index: &Index, built: f64, reply: &mut Reply<'_>) {
-    reply.alternatives();
-    for is_resp3 in [true, false] {
+pub fn put_info(name: &[u8], index: &Index, built: f64, dialect: Dialect, reply: &mut Reply<'_>) {
+    let forms = if dialect == Dialect::Valkey { &[false][..] } else { &[true, false] };
+    if forms.len() > 1 {
+        reply.alternatives();
+    }
+    for &is_resp3 in forms {
         let schema = index.schema();
-        let definition = vec![
+        let mut definition = vec![
             ("key_type", word(if schema.kind == Kind::Json { "JSON" } else { "HASH" })),
             ("prefixes", Item::List(schema.prefixes.iter().map(word).collect())),
-            ("default_score", Item::Double(schema.score)),
         ];
+        definition.extend(schema.filter.as_ref().map(|it| ("filter", word(&it.text))));
+        let language = Some(schema.language).filter(|it| *it != Language::ENGLISH);
+        definition.extend(language.map(|it| ("default_language", word(it.name()))));
+        definition.push(("default_score", Item::Double(schema.score)));
         let mut all = vec![
             ("index_name", word(name)),
             ("index_options", Item::List(schema.tuning.iter().map(word).collect())),
@@ -95,21 +106,24 @@ pub fn put_info(name: &[u8], index: &Index, built: f64, reply: &mut Reply<'_>) {
         let fields = fields
             .map(|(field, failures)| Item::Map([names(field), vec![errors(failures)]].concat()));
         all.push(("field statistics", Item::List(fields.collect())));
-        Item::Map(all).put(reply);
+        if dialect == Dialect::Valkey {
+            all.extend(backfill(built));
+        }
+        Item::Map(all).put(reply, dialect);
     }
 }
 
 fn statistics(index: &Index, built: f64) -> Pairs {
     let ratio = |count: usize, unit: f64| Item::Double(count as f64 / unit.max(1.0));
     let (mib, inverted) =
-        (f64::from(1 << 20), index.bytes() - index.vector_bytes - index.document_bytes);
+        (f64::from(1 << 20), index.bytes() - index.vectors.bytes - index.document_bytes);
     let mut all = vec![
         ("num_docs", Item::Count(index.count())),
         ("max_doc_id", Item::Count(index.all.max().map_or(0, |id| u64::from(id) + 1))),
         ("num_terms", Item::Count(index.terms.count() as u64)),
         ("num_records", Item::Count(index.cells as u64)),
         ("inverted_sz_mb", ratio(inverted, mib)),
-        ("vector_index_sz_mb", ratio(index.vector_bytes, mib)),
+        ("vector_index_sz_mb", ratio(index.vectors.bytes, mib)),
         ("doc_table_size_mb", ratio(index.document_bytes, mib)),
         ("total_index_memory_sz_mb", ratio(index.bytes(), mib)),
         ("records_per_doc_avg", ratio(index.cells, index.count() as f64)),
@@ -133,6 +147,16 @@ fn statistics(index: &Index, built: f64) -> Pairs {
     all.extend(zeros("total_inverted_index_blocks number_of_uses cleaning", &Item::Count(0)));
     all.extend(zeros(ZERO_STATISTICS, &Item::Double(0.0)));
     all
+}
+
+/// Returns the progress under Valkey's names.
+fn backfill(built: f64) -> Pairs {
+    vec![
+        ("backfill_in_progress", Item::Double(f64::from(built < 1.0))),
+        ("backfill_complete_percent", Item::Double(built)),
+        ("mutation_queue_size", Item::Double(0.0)),
+        ("state", word(if built < 1.0 { "backfill_in_progress" } else { "ready" })),
+    ]
 }
 
 fn names(field: &Field) -> Pairs {
@@ -160,7 +184,8 @@ fn attribute(field: &Field, is_resp3: bool) -> Item {
                 ("dim", Item::Count(space.dimensions as u64)),
             ]);
             pairs.push(("distance_metric", upper(&space.metric)));
-            let counts = graph.into_iter().flatten().map(|count| Item::Count(count as u64));
+            let counts = graph.into_iter().flat_map(|it| [it.m, it.ef_construction]);
+            let counts = counts.map(|count| Item::Count(count as u64));
             pairs.extend(["M", "ef_construction"].into_iter().zip(counts));
         }
     }

@@ -2,20 +2,23 @@
 //!
 //! Internal crate, no stable API.
 //!
-//! Only the [`Catalog`] of definitions is replicated, so only `catalog` and `schema` run in log
-//! entries: the definitions that they accept can only change with a cluster version. An [`Index`]
-//! is local to its node and is never saved, so tokens, stems and scores may change in any release.
+//! Only the [`Catalog`] of definitions is replicated, so only `catalog`, `schema` and `filter` run
+//! in log entries: the definitions that they accept can only change with a cluster version. An
+//! [`Index`] is local to its node and is never saved, so tokens, stems and scores may change in any
+//! release.
 //!
 //! | module | job |
 //! |---|---|
 //! | `words`, `value`, `text`, `geo`, `vector` | arguments, and the kinds of values |
-//! | `schema`, `catalog` | the definitions |
+//! | `schema`, `filter`, `catalog` | the definitions |
 //! | `content` | reads the fields of a hash or a JSON document |
 //! | `index` | each document's terms and numbers, and the way back from those to the documents |
+//! | `codes` | the short codes of vectors, which find the probable neighbors |
 //! | `query` | parses a query, finds its candidates, and tests a document |
 //! | `pipeline` | the steps of an aggregation |
-//! | `request` | the options of `FT.SEARCH` and `FT.AGGREGATE` |
-//! | `job` | executes a request in slices, while the index changes |
+//! | `markup` | `HIGHLIGHT` and `SUMMARIZE` |
+//! | `request` | the options of `FT.SEARCH`, `FT.AGGREGATE` and `FT.HYBRID` |
+//! | `job` | executes a request in slices, while the index changes; cursors |
 //! | `info` | `FT.INFO` |
 
 /// Returns an [`Error`] from the function.
@@ -26,12 +29,15 @@ macro_rules! fail {
 }
 
 mod catalog;
+mod codes;
 mod content;
 mod deletions;
+mod filter;
 mod geo;
 mod index;
 mod info;
 mod job;
+mod markup;
 mod pipeline;
 mod query;
 mod request;
@@ -45,8 +51,24 @@ pub use catalog::{Catalog, Definition};
 pub use deletions::{Deletion, Deletions};
 pub use index::{Index, Put, is_indexable};
 pub use info::{put_info, put_word};
-pub use job::{Job, Output, Progress, Source};
+pub use job::{Cursor, CursorCommand, Job, Output, Progress, Source};
 pub use schema::Schema;
+
+/// The server whose behaviour a client expects, where the two differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// RediSearch.
+    #[default]
+    Redis,
+    /// Valkey's search module. It has only `DIALECT 2`, and replies with arrays in RESP3 too.
+    Valkey,
+}
+
+impl Dialect {
+    fn put_map(self, reply: &mut kvorum_protocol::resp::Reply<'_>, pairs: usize) {
+        if self == Dialect::Valkey { reply.array(2 * pairs) } else { reply.map(pairs) }
+    }
+}
 
 /// The text of an error reply. As in Redis, most have no code.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,13 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvorum_collections::Kind;
+use kvorum_collections::{CollectionRef, Kind};
 use kvorum_json::Path;
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::limits::{
     QUERY_TERMS_MAX, SEARCH_CATALOG_BYTES_MAX, SEARCH_FIELDS_MAX, VECTOR_DIMENSIONS_MAX,
 };
 
-use crate::text::fold;
+use crate::codes::Codes;
+use crate::content::{Content, Place};
+use crate::filter::Filter;
+use crate::text::{Language, fold};
+use crate::value::Value;
 use crate::vector::{Element, Metric, Space};
 use crate::words::Words;
 use crate::{Result, check_limit, shown, unsupported};
@@ -52,6 +57,8 @@ pub struct Schema {
     /// Whether `FT.DROPINDEX DD` spares the keys from before the index. Searches find them, because
     /// each start builds the index from all keys.
     pub skips_initial_scan: bool,
+    pub(crate) filter: Option<Arc<Filter>>,
+    pub(crate) language: Language,
     pub(crate) score: f64,
     pub(crate) stopwords: BTreeSet<Vec<u8>>,
     pub(crate) has_own_stopwords: bool,
@@ -69,13 +76,6 @@ pub struct Field {
     flags: u8,
 }
 
-/// The name of a hash field, or a path.
-#[derive(Clone, Debug)]
-pub struct Place {
-    pub text: Vec<u8>,
-    pub path: Option<Path>,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum FieldKind {
     /// `ordinal` counts only the text fields.
@@ -88,11 +88,20 @@ pub enum FieldKind {
     },
     Numeric,
     Geo,
-    /// `graph` has `M` and `EF_CONSTRUCTION` of `HNSW`, which are only reported.
     Vector {
         space: Space,
-        graph: Option<[usize; 2]>,
+        graph: Option<Graph>,
     },
+}
+
+/// The options of `HNSW`, which builds no graph here.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Graph {
+    /// These two are only reported.
+    pub m: usize,
+    pub ef_construction: usize,
+    /// The least number of vectors that a query compares exactly.
+    pub ef_runtime: usize,
 }
 
 impl Schema {
@@ -101,8 +110,16 @@ impl Schema {
     /// # Errors
     /// They are invalid, exceed a limit, or name an unsupported feature.
     pub fn parse(words: &[&[u8]]) -> Result<Schema> {
+        Schema::parse_under(Rules::of(NEWEST), words)
+    }
+
+    /// Like [`Schema::parse`], with only the options of a cluster version.
+    ///
+    /// # Errors
+    /// Those of [`Schema::parse`].
+    pub fn parse_under(rules: Rules, words: &[&[u8]]) -> Result<Schema> {
         let words = &mut bounded(words)?;
-        let mut schema = Schema::without_fields(words)?;
+        let mut schema = Schema::without_fields(rules, words)?;
         schema.add_fields(words.0).map(|()| schema)
     }
 
@@ -114,7 +131,7 @@ impl Schema {
     pub fn portable<'a>(all: &'a [&'a [u8]]) -> Result<Vec<&'a [u8]>> {
         let words = &mut bounded(all)?;
         let since = |start: Words<'a>, end: Words<'a>| &start.0[..start.0.len() - end.0.len()];
-        let mut schema = Schema::without_fields(words)?;
+        let mut schema = Schema::without_fields(Rules::of(NEWEST), words)?;
         let mut portable = since(Words(all), *words).to_vec();
         while !words.0.is_empty() {
             let (mut start, mut field) = (*words, schema.next_field(words)?);
@@ -133,10 +150,12 @@ impl Schema {
     }
 
     /// Parses the arguments up to `SCHEMA`.
-    fn without_fields(words: &mut Words<'_>) -> Result<Schema> {
+    fn without_fields(rules: Rules, words: &mut Words<'_>) -> Result<Schema> {
         let mut schema = Schema {
             kind: Kind::Hash,
             prefixes: Vec::new(),
+            filter: None,
+            language: Language::ENGLISH,
             score: 1.0,
             stopwords: STOPWORDS.split(' ').map(Vec::from).collect(),
             has_own_stopwords: false,
@@ -145,14 +164,14 @@ impl Schema {
             fields: Vec::new(),
         };
         while !words.takes("SCHEMA") {
-            schema.option(&words.keyword().ok_or("No schema found")?, words)?;
+            schema.option(rules, &words.keyword().ok_or("No schema found")?, words)?;
         }
         check_limit("prefixes", schema.prefixes.len(), SEARCH_FIELDS_MAX)?;
         schema.prefixes.resize(schema.prefixes.len().max(1), Vec::new());
         Ok(schema)
     }
 
-    fn option(&mut self, option: &str, words: &mut Words<'_>) -> Result {
+    fn option(&mut self, rules: Rules, option: &str, words: &mut Words<'_>) -> Result {
         match option {
             "ON" if words.takes("HASH") => self.kind = Kind::Hash,
             "ON" if words.takes("JSON") => self.kind = Kind::Json,
@@ -167,6 +186,12 @@ impl Schema {
             "STOPWORDS" => {
                 self.stopwords = words.list(option)?.0.iter().map(|it| fold(it).into()).collect();
                 self.has_own_stopwords = true;
+            }
+            "LANGUAGE" if rules.has_index_filters => {
+                self.language = Language::parse(words.value(option)?)?
+            }
+            "FILTER" if rules.has_index_filters => {
+                self.filter = Some(Filter::parse(words.value(option)?)?.into())
             }
             "LANGUAGE" if words.takes("english") => {}
             "LANGUAGE" => return unsupported("a LANGUAGE other than English"),
@@ -235,6 +260,29 @@ impl Schema {
     #[inline]
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Returns whether a document passes the `FILTER`, and the [work](crate::Put::work).
+    pub(crate) fn test_filter(&self, key: &[u8], value: CollectionRef<'_>) -> (bool, usize) {
+        let Some(filter) = &self.filter else { return (true, 0) };
+        let (mut content, mut bytes) = (Content::new(value), 0);
+        let load = |name: &[u8]| match self.field(name) {
+            Some(field) => content.load(&field.place).map(Value::into_owned),
+            None if name == b"__key" => Ok(key.to_vec().into()),
+            None => content.load(&Place { text: name.into(), path: None }).map(Value::into_owned),
+        };
+        (filter.passes(load, &mut bytes), 1 + (bytes + content.work.done()) / 512)
+    }
+
+    /// Removes the setting that Redis's `FT.INFO` lacks, so that two schemas can be compared.
+    #[must_use]
+    pub fn without_ef_runtime(mut self) -> Schema {
+        for field in &mut self.fields {
+            if let FieldKind::Vector { graph: Some(graph), .. } = &mut field.kind {
+                graph.ef_runtime = 0;
+            }
+        }
+        self
     }
 
     /// Whether it has all options and fields of a `former` schema, whose arguments start its own.
@@ -328,6 +376,14 @@ impl Field {
         (0..FLAGS.len()).filter(|at| self.flags >> at & 1 != 0).map(|at| FLAGS[at])
     }
 
+    /// Returns the space of a field whose vectors have codes.
+    pub fn coded_space(&self) -> Option<Space> {
+        match self.kind {
+            FieldKind::Vector { space, graph: Some(_) } if Codes::suit(space) => Some(space),
+            _ => None,
+        }
+    }
+
     /// Returns the bit of a text field, or else 0.
     pub fn mask(&self) -> u128 {
         if let FieldKind::Text { ordinal, .. } = self.kind { 1 << ordinal } else { 0 }
@@ -346,7 +402,8 @@ fn vector_kind(words: &mut Words<'_>) -> Result<FieldKind> {
     if algorithm != "FLAT" && algorithm != "HNSW" {
         return unsupported(&format!("the vector algorithm {algorithm}"));
     }
-    let (mut element, mut dimensions, mut metric, mut graph) = (None, None, None, [16, 200]);
+    let (mut element, mut dimensions, mut metric) = (None, None, None);
+    let mut graph = Graph { m: 16, ef_construction: 200, ef_runtime: 0 };
     let mut words = words.list("vector similarity number of parameters")?;
     while let Some(option) = words.keyword() {
         match &*option {
@@ -368,9 +425,11 @@ fn vector_kind(words: &mut Words<'_>) -> Result<FieldKind> {
                 })
             }
             "DIM" => dimensions = Some(words.count(&option)?),
-            "M" => graph[0] = words.count(&option)?,
-            "EF_CONSTRUCTION" => graph[1] = words.count(&option)?,
-            "EF_RUNTIME" | "EPSILON" | "INITIAL_CAP" | "BLOCK_SIZE" => _ = words.number(&option)?,
+            "M" => graph.m = words.count(&option)?,
+            "EF_CONSTRUCTION" => graph.ef_construction = words.count(&option)?,
+            #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
+            "EF_RUNTIME" => graph.ef_runtime = words.number(&option)? as usize,
+            "EPSILON" | "INITIAL_CAP" | "BLOCK_SIZE" => _ = words.number(&option)?,
             _ => fail!("Bad arguments for algorithm {algorithm}: {option}"),
         }
     }

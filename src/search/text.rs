@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use rust_stemmers::{Algorithm, Stemmer};
 
 use crate::words::unescape;
+use crate::{Result, shown, unsupported};
 
 /// As in Redis, a shorter word of a document has no stem.
 pub const STEMMED_BYTES_MIN: usize = 4;
@@ -65,25 +66,56 @@ pub fn spans(mut text: &[u8], separates: impl Fn(u8) -> bool) -> impl Iterator<I
 
 /// Returns the words in lower case. As in Redis, other control characters than spaces are dropped.
 pub fn words(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    spelled_words(text).map(|(_, word)| word)
+}
+
+/// Like [`words`], and each follows its part of the text.
+#[inline]
+pub fn spelled_words(text: &[u8]) -> impl Iterator<Item = (&[u8], Cow<'_, [u8]>)> {
     let separates = |byte: u8| {
         byte.is_ascii_punctuation() && byte != b'_' || matches!(byte, b' ' | b'\t'..=b'\r')
     };
     let words = spans(text, separates).map(|span| {
         if !span.iter().any(|byte| *byte == b'\\' || byte.is_ascii_control()) {
-            return fold(span);
+            return (span, fold(span));
         }
         let mut word = unescape(&fold(span));
         word.retain(|byte| !byte.is_ascii_control());
-        word.into()
+        (span, word.into())
     });
-    words.filter(|word| !word.is_empty())
+    words.filter(|(_, word)| !word.is_empty())
 }
 
-/// Returns the English stem, if it differs from the word.
-pub fn stem(word: &[u8]) -> Option<Vec<u8>> {
-    let word = str::from_utf8(word).ok().filter(|word| word.len() <= WORD_BYTES_MAX)?;
-    let stem = Stemmer::create(Algorithm::English).stem(word);
-    (stem != word).then(|| stem.into_owned().into())
+/// A language of the stemmer.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Language(Algorithm);
+
+impl Language {
+    pub const ENGLISH: Language = Language(Algorithm::English);
+
+    pub fn parse(name: &[u8]) -> Result<Language> {
+        use Algorithm::*;
+        const ALL: [Algorithm; 18] = [
+            Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, Italian,
+            Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil, Turkish,
+        ];
+        let mut all = ALL.into_iter().map(Language);
+        match all.find(|it| it.name().as_bytes().eq_ignore_ascii_case(name)) {
+            Some(language) => Ok(language),
+            None => unsupported(&format!("the LANGUAGE {}", shown(name))),
+        }
+    }
+
+    pub fn name(self) -> String {
+        format!("{:?}", self.0).to_lowercase()
+    }
+
+    /// Returns the stem, if it differs from the word.
+    pub fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
+        let word = str::from_utf8(word).ok().filter(|word| word.len() <= WORD_BYTES_MAX)?;
+        let stem = Stemmer::create(self.0).stem(word);
+        (stem != word).then(|| stem.into_owned().into())
+    }
 }
 
 /// Matches several words or tags.

@@ -95,6 +95,15 @@ impl Vector {
         }
     }
 
+    /// Passes its elements to `work`, in single precision.
+    #[allow(clippy::cast_possible_truncation, reason = "it rounds")]
+    pub fn with_singles<T>(&self, work: impl FnOnce(&[f32]) -> T) -> T {
+        match self {
+            Vector::Single(numbers) => work(numbers),
+            Vector::Double(numbers) => work(&Vec::from_iter(numbers.iter().map(|it| *it as f32))),
+        }
+    }
+
     /// Returns the distance to a vector of the same space. That of `L2` is squared.
     pub fn distance(&self, other: &Vector, metric: Metric) -> f64 {
         match (self, other) {
@@ -103,6 +112,14 @@ impl Vector {
             _ => unreachable!("a field has one type"),
         }
     }
+}
+
+pub fn dot(one: &[f32], other: &[f32]) -> f32 {
+    sum(one, other, |one, other| one * other)
+}
+
+pub fn squared_distance(one: &[f32], other: &[f32]) -> f32 {
+    distance(one, other, Metric::L2)
 }
 
 trait Real: Copy + From<u8> + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> {}

@@ -33,6 +33,13 @@ impl<'a> Words<'a> {
         converted(option, parse(self.value(option)?))
     }
 
+    pub fn positive(&mut self, option: &str) -> Result<usize> {
+        match self.count(option)? {
+            0 => fail!("Bad arguments for {option}: Value is outside acceptable bounds"),
+            count => Ok(count),
+        }
+    }
+
     pub fn number(&mut self, option: &str) -> Result<f64> {
         converted(option, number(self.value(option)?))
     }

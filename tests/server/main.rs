@@ -26,6 +26,7 @@ mod redis_reports;
 mod resp_compat;
 mod scripts;
 mod search;
+mod search_cursors;
 mod sessions;
 mod shared_values;
 mod tiering;

@@ -458,6 +458,15 @@ impl ConnectionState {
         self.name_of(Name::Library).starts_with(library) || self.name().contains(library)
     }
 
+    /// Returns the server whose search the client expects. Only GLIDE needs Valkey's.
+    #[inline]
+    #[must_use]
+    pub fn search_dialect(&self) -> kvorum_search::Dialect {
+        use kvorum_search::Dialect;
+        let is_glide = self.names.as_deref().is_some_and(|it| it.library.starts_with("Glide"));
+        if is_glide { Dialect::Valkey } else { Dialect::Redis }
+    }
+
     pub(crate) fn name_of(&self, which: Name) -> &str {
         self.names.as_deref().map_or("", |names| match which {
             Name::Connection => &names.connection,

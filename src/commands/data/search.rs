@@ -39,6 +39,8 @@ const QUERY: About = About {
     ..READ
 };
 
+const NEWER_QUERY: About = About { cluster_version: RELEASE_0_1_5, ..QUERY };
+
 const ADD: About = About {
     flags: &[Write, DenyOom, NoScript],
     categories: &["@write", "@search", "@slow"],
@@ -100,6 +102,26 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Returns the definition, the size and the progress of an index.")
         .complexity("O(N) where N is the number of fields")
         .arguments(&[INDEX]),
+    row("ft.hybrid", -7, IN_ENTRY, NEWER_QUERY)
+        .summary("Combines the results of a text search and a vector search.")
+        .arguments(&[
+            INDEX,
+            token("SEARCH", "query", Kind::String),
+            token("VSIM", "field", Kind::String),
+            argument("vector", Kind::String),
+            OPTIONS,
+        ]),
+    row("ft.tagvals", 3, IN_ENTRY, NEWER_QUERY)
+        .summary("Returns the distinct values of a tag field.")
+        .arguments(&[INDEX, argument("field", Kind::String)]),
+    row("ft.cursor", -4, IN_ENTRY, NEWER_QUERY)
+        .summary("Reads the next rows of an aggregation, or deletes its cursor.")
+        .arguments(&[
+            argument("read-or-del", Kind::String),
+            INDEX,
+            argument("cursor", Kind::Integer),
+            optional(token("COUNT", "count", Kind::Integer)),
+        ]),
     row("ft._list", 1, Handler::Read(list), READ).summary("Lists the indexes."),
     row("ft._definitions", 1, Handler::Read(definitions), READ)
         .summary("Returns the commands that recreate all indexes and aliases.")
@@ -122,13 +144,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     row("ft._dropdocs", -2, Handler::Write(drop_documents), DROP_DOCUMENTS)
         .summary("Deletes documents of a dropped index. Internal."),
     unsupported("ft.config"),
-    unsupported("ft.cursor"),
     unsupported("ft.dictadd"),
     unsupported("ft.dictdel"),
     unsupported("ft.dictdump"),
     unsupported("ft.explain"),
     unsupported("ft.explaincli"),
-    unsupported("ft.hybrid"),
     unsupported("ft.profile"),
     unsupported("ft.spellcheck"),
     unsupported("ft.sugadd"),
@@ -137,7 +157,6 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     unsupported("ft.suglen"),
     unsupported("ft.syndump"),
     unsupported("ft.synupdate"),
-    unsupported("ft.tagvals"),
 ];
 
 /// Returns whether the user may read all keys of an index, and with `true` also write them.
@@ -353,6 +372,7 @@ impl<'a> Change<'a> {
             Some(false) => return Err("Index already exists under this alias".into()),
             None => {}
         }
+        Schema::parse_under(Rules::of(keys.cluster_version()), words)?;
         let skips_initial_scan = self.permitted(words, false)?.skips_initial_scan;
         // A flush deletes the catalog, and leaves the starts.
         self.deletions.starts.retain(|(other, _)| *other != name);

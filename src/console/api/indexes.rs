@@ -33,6 +33,9 @@ pub struct Indexes {
 pub struct Query {
     index: Bytes,
     query: String,
+    /// A JSON object, or nothing.
+    #[serde(default)]
+    parameters: String,
     #[serde(default)]
     after: usize,
 }
@@ -74,6 +77,52 @@ fn index(name: &[u8], info: &Reply, limit: usize) -> Value {
     })
 }
 
+/// Returns `PARAMS` for a JSON object. An array becomes a vector of the field before its name.
+fn arguments(object: &str, query: &str, fields: &[Reply]) -> Result<Vec<Vec<u8>>, String> {
+    if object.trim().is_empty() {
+        return Ok(Vec::new());
+    }
+    let object: serde_json::Map<_, _> = serde_json::from_str(object).map_err(|error| {
+        format!(r#"the parameters are not a JSON object such as {{"v": [0.5, 1]}}: {error}"#)
+    })?;
+    let mut words = vec![b"PARAMS".to_vec(), (2 * object.len()).to_string().into()];
+    for (name, value) in object {
+        let value = match value {
+            Value::String(text) => text.into(),
+            Value::Array(numbers) => vector(&numbers, &element_before(&name, query, fields))
+                .ok_or(format!("the parameter {name} is an array, but not one of numbers"))?,
+            other => other.to_string().into(),
+        };
+        words.extend([name.into(), value]);
+    }
+    Ok(words)
+}
+
+/// Returns the type of the elements of the last field that a query names before a parameter.
+fn element_before(name: &str, query: &str, fields: &[Reply]) -> String {
+    let is_word = |it: char| it.is_alphanumeric() || it == '_';
+    let uses = query.match_indices('$').map(|(at, _)| query.split_at(at));
+    let mut uses = uses.filter(|(_, rest)| rest[1..].split(|it| !is_word(it)).next() == Some(name));
+    let clause = uses.next().and_then(|(before, _)| before.rsplit('@').next()).unwrap_or_default();
+    let own = clause.split([' ', ':']).next().unwrap_or_default().replace('\\', "");
+    let found = fields.iter().find(|it| it.field("attribute").bytes() == own.as_bytes());
+    found.map(|it| it.field("data_type").text()).unwrap_or_default()
+}
+
+#[allow(clippy::cast_possible_truncation, reason = "it rounds")]
+fn vector(numbers: &[Value], element: &str) -> Option<Vec<u8>> {
+    let mut blob = Vec::new();
+    for number in numbers {
+        match (number.as_f64()?, element) {
+            (number, "FLOAT16") => blob.extend(half::f16::from_f64(number).to_le_bytes()),
+            (number, "BFLOAT16") => blob.extend(half::bf16::from_f64(number).to_le_bytes()),
+            (number, "FLOAT64") => blob.extend(number.to_le_bytes()),
+            (number, _) => blob.extend((number as f32).to_le_bytes()),
+        }
+    }
+    Some(blob)
+}
+
 impl Session {
     /// Describes a page of the indexes, or one index with all its fields.
     pub(super) fn indexes(&mut self, request: &Indexes) -> Result<Value, Error> {
@@ -97,10 +146,14 @@ impl Session {
 
     /// Returns a page of results, and the vector fields of the index.
     pub(super) fn query(&mut self, request: &Query) -> Result<Value, Error> {
-        let Query { index, query, after } = request;
+        let Query { index, query, parameters, after } = request;
+        let info = self.call_if_permitted(&[b"FT.INFO", index])?;
+        let fields = info.field("attributes").elements();
+        let parameters = arguments(parameters, query, fields).map_err(Error::Reply)?;
         let options = format!("LIMIT {after} {PAGE_ROWS} TIMEOUT {TIMEOUT_MS} DIALECT 2");
         let mut search: Vec<&[u8]> = vec![b"FT.SEARCH", index, query.as_bytes()];
         search.extend(options.split(' ').map(str::as_bytes));
+        search.extend(parameters.iter().map(Vec::as_slice));
         let mut budget = Budget { string_bytes: KEY_BYTES_MAX, ..Budget::default() };
         let reply = match self.store.with_node(|node| node.call_within(&search, &mut budget)) {
             Err(Error::Reply(cause)) if Detail::of(&cause) == Some(Detail::SearchTimeout) => {
@@ -118,12 +171,10 @@ impl Session {
             let fields = json!({ "some": Vec::from_iter(some), "total": total });
             json!({ "key": encode_start(&row[0]), "fields": fields })
         });
-        let info = self.call_if_permitted(&[b"FT.INFO", index])?;
-        let fields = info.field("attributes").elements().iter().map(field);
         let total = reply.at(0).number().unwrap_or_default();
         Ok(json!({
             "rows": Vec::from_iter(rows),
-            "vectors": Vec::from_iter(fields.filter(|it| it["type"] == "VECTOR")),
+            "vectors": Vec::from_iter(fields.iter().map(field).filter(|it| it["type"] == "VECTOR")),
             "start": after,
             "total": total,
             "after": next(*after, total),

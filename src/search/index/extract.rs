@@ -30,7 +30,8 @@ pub(super) struct Extract {
     /// The order of the words, whose cells are not known yet.
     pub order: Vec<Token>,
     pub numbers: Vec<Cell>,
-    pub vectors: Vec<(Slot, Vector)>,
+    /// Each with the number of its field.
+    pub vectors: Vec<(u16, Vector)>,
     /// The vector fields after the last word.
     pub later_vectors: u32,
     /// The size of the fields so far.
@@ -104,7 +105,7 @@ impl Extract {
                     self.term(Slot::WORD, &word, ordinal, weight)?;
                     if !field.has(Flag::NoStem)
                         && word.len() >= STEMMED_BYTES_MIN
-                        && let Some(stem) = text::stem(&word)
+                        && let Some(stem) = schema.language.stem(&word)
                     {
                         self.term(Slot::STEM, &stem, ordinal, weight * STEM_WEIGHT)?;
                     }
@@ -128,15 +129,7 @@ impl Extract {
     }
 
     fn vector(&mut self, field: &Field, space: Space, datum: Datum<'_>) -> Result {
-        let vector = match datum {
-            Datum::Bytes(blob) => space.decode(blob)?,
-            Datum::Json(json) if json.kind() == Type::Null => return Ok(()),
-            Datum::Json(json) if json.kind() != Type::Array => fail!("a vector must be an array"),
-            Datum::Json(json) => space.vector(
-                json.children().map(|it| Datum::Json(it).number()).collect::<Result<_>>()?,
-            )?,
-        };
-        self.vectors.push((Slot::VECTOR.of(field), vector));
+        self.vectors.extend(datum.vector(space)?.map(|vector| (field.number, vector)));
         self.check_count()
     }
 

@@ -5,6 +5,7 @@ mod extract;
 mod order;
 mod slots;
 mod terms;
+mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,11 +18,11 @@ use order::WordOrder;
 use roaring::RoaringBitmap;
 use slots::Slots;
 use terms::Terms;
+use vectors::Vectors;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::content::Content;
 use crate::schema::{Field, Flag, Schema};
-use crate::vector::Vector;
 
 /// The table of keys grows in this many parts, which keeps each pause short.
 const KEY_TABLES: usize = 32;
@@ -132,6 +133,12 @@ impl Document {
         &self.cells[self.cells.partition_point(|cell| cell.slot < Slot::WORD)..]
     }
 
+    /// Returns the highest frequency of a word or a stem.
+    pub fn highest_frequency(&self) -> u32 {
+        let [words, stems] = [Slot::WORD, Slot::STEM].map(|slot| self.cells(slot));
+        by_term(words).chain(by_term(stems)).map(total_frequency).max().unwrap_or(0)
+    }
+
     fn bytes(&self) -> usize {
         Document::bytes_for(&self.key, self.cells.len())
     }
@@ -139,6 +146,10 @@ impl Document {
     fn bytes_for(key: &[u8], cells: usize) -> usize {
         size_of::<Self>() + ENTRY_BYTES + key.len() + cells * (size_of::<Cell>() + POSTING_BYTES)
     }
+}
+
+fn total_frequency(cells: &[Cell]) -> u32 {
+    cells.iter().map(Cell::frequency).fold(0, u32::saturating_add)
 }
 
 /// Groups the cells of each term.
@@ -166,6 +177,8 @@ pub struct Put {
 /// The searchable form of the documents that a [`Schema`] covers.
 pub struct Index {
     schema: Arc<Schema>,
+    /// Unlike the schema, it stays the same after `FT.ALTER`.
+    pub(crate) identity: Arc<()>,
     seed: u64,
     /// A part of each key's hash, and its document.
     keys: [HashTable<(u32, u32)>; KEY_TABLES],
@@ -173,7 +186,7 @@ pub struct Index {
     pub(crate) all: RoaringBitmap,
     pub(crate) terms: Terms,
     numbers: BTreeSet<(Slot, u64, u32)>,
-    pub(crate) vectors: Slots<Vector>,
+    pub(crate) vectors: Vectors,
     orders: Slots<WordOrder>,
     /// The documents that have not been read since fields were added, and the schema before that.
     outdated: RoaringBitmap,
@@ -184,7 +197,6 @@ pub struct Index {
     pub(crate) length: u64,
     pub(crate) cells: usize,
     pub(crate) document_bytes: usize,
-    pub(crate) vector_bytes: usize,
     /// Those of each field, and then those of all.
     pub(crate) failures: Vec<Failures>,
     /// The latest documents that were added or removed, and the number of all so far.
@@ -207,21 +219,27 @@ impl Index {
             schema,
             outdated: RoaringBitmap::new(),
             orders: Slots::default(),
+            identity: Arc::new(()),
             seed,
             keys: Default::default(),
             documents: Slots::default(),
             all: RoaringBitmap::new(),
             terms: Terms::default(),
             numbers: BTreeSet::new(),
-            vectors: Slots::default(),
+            vectors: Vectors::default(),
             digests: BTreeMap::new(),
             length: 0,
             cells: 0,
             document_bytes: 0,
-            vector_bytes: 0,
             changes: VecDeque::new(),
             change_count: 0,
         }
+    }
+
+    /// Makes an empty index keep only the codes of its hashes' `HNSW` vectors in memory.
+    pub fn omit_vectors(&mut self) {
+        assert_eq!(self.count(), 0, "the index is empty");
+        self.vectors.omits_copies = true;
     }
 
     /// Returns its definition, whose address identifies this index.
@@ -289,7 +307,7 @@ impl Index {
     /// Estimates the memory. It leaves out free slots, so that deleting keys always lowers it.
     pub fn bytes(&self) -> usize {
         self.document_bytes
-            + self.vector_bytes
+            + self.vectors.bytes
             + self.terms.bytes
             + self.numbers.len() * NUMBER_BYTES
             + self.digests.len() * DIGEST_BYTES
@@ -359,14 +377,20 @@ impl Index {
         value: CollectionRef<'_>,
         bytes_max: Option<usize>,
     ) -> Put {
-        let id = self.id(key);
+        let (id, (passes, tested)) = (self.id(key), self.schema.test_filter(key, value));
+        if !passes {
+            return Put {
+                work: tested + id.map_or(1, |id| self.remove_id(id)),
+                lacks_memory: false,
+            };
+        }
         if let Some(id) = id
             && let Some(work) = self.check_unchanged(id, value)
         {
             self.renew(id, version, deadline);
-            return Put { work, lacks_memory: false };
+            return Put { work: tested + work, lacks_memory: false };
         }
-        let work = id.map_or(1, |id| self.remove_id(id));
+        let work = tested + id.map_or(1, |id| self.remove_id(id));
         let (mut extract, extraction, failure) = extract(&self.schema, self.seed, value);
         let work = work + extraction;
         if let Some((field, error)) = failure {
@@ -430,7 +454,7 @@ impl Index {
         let terms = terms.chunk_by(|one, other| one.0 == other.0);
         Document::bytes_for(key, cells)
             + terms.map(|same| self.terms.growth(&same[0].0)).sum::<usize>()
-            + vectors.iter().map(|(_, it)| size_of::<Vector>() + it.bytes()).sum::<usize>()
+            + vectors.iter().map(|it| self.vectors.growth(&self.schema, it.0, &it.1)).sum::<usize>()
             + numbers.len() * NUMBER_BYTES
             + order.unwrap_or(0)
     }
@@ -443,12 +467,9 @@ impl Index {
         let cells = self.store(extract, id);
         let mut document =
             Document { key: key.into(), version, cells, length: 0, frequency_max: 0 };
-        let sum = |cells: &[Cell]| cells.iter().map(Cell::frequency).fold(0, u32::saturating_add);
-        let [words, stems] = [Slot::WORD, Slot::STEM].map(|slot| document.cells(slot));
-        (document.length, document.frequency_max) =
-            (sum(words), by_term(words).chain(by_term(stems)).map(sum).max().unwrap_or(0));
-        // Redis adds 1 for a vector field, which changes the order of results with `TFIDF`.
-        document.frequency_max = document.frequency_max.saturating_add(later_vectors);
+        document.length = total_frequency(document.cells(Slot::WORD));
+        // Redis 7 adds 1 for a vector field, which changes the order of results with `TFIDF`.
+        document.frequency_max = document.highest_frequency().saturating_add(later_vectors);
 
         self.length += u64::from(document.length);
         self.cells += document.cells.len();
@@ -463,14 +484,8 @@ impl Index {
     fn store(&mut self, mut extract: Extract, id: u32) -> Box<[Cell]> {
         let mut cells = std::mem::take(&mut extract.numbers);
         self.numbers.extend(cells.iter().map(|cell| (cell.slot, cell.value, id)));
-        for (slot, vector) in extract.vectors.drain(..) {
-            self.vector_bytes += size_of::<Vector>() + vector.bytes();
-            cells.push(Cell {
-                slot,
-                ordinal: 0,
-                value: u64::from(self.vectors.insert(vector)) << 32,
-            });
-        }
+        let vectors = extract.vectors.drain(..);
+        cells.extend(vectors.map(|(field, it)| self.vectors.insert(&self.schema, field, it, id)));
         let mut order = std::mem::take(&mut extract.order);
         let mut terms = Vec::from_iter(extract.occurrences().map(|same| {
             let (key, cell) = &same[0];
@@ -514,7 +529,7 @@ impl Index {
             } else if cell.slot == Slot::WORD_ORDER {
                 self.document_bytes -= self.orders.remove(cell.id()).bytes();
             } else {
-                self.vector_bytes -= size_of::<Vector>() + self.vectors.remove(cell.id()).bytes();
+                self.vectors.remove(&self.schema, cell);
             }
         }
         self.length -= u64::from(document.length);
@@ -555,9 +570,10 @@ fn extract(
 }
 
 /// Whether an index would have a document. Also returns the work, as [`Put`] counts it.
-pub fn is_indexable(schema: &Schema, value: CollectionRef<'_>) -> (bool, usize) {
+pub fn is_indexable(schema: &Schema, key: &[u8], value: CollectionRef<'_>) -> (bool, usize) {
+    let (passes, tested) = schema.test_filter(key, value);
     let (_, work, failure) = extract(schema, 0, value);
-    (failure.is_none(), work)
+    (passes && failure.is_none(), tested + work)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! starts again, and keeps compact `inputs` instead.
 //! The [`Output`] needs no index any more, and proceeds in steps too.
 
+mod cursor;
 mod inputs;
 mod output;
 mod ranking;
@@ -14,6 +15,7 @@ mod ranking;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub use cursor::{Cursor, CursorCommand};
 use inputs::Inputs;
 use kvorum_collections::CollectionRef;
 use kvorum_protocol::limits::{DOCUMENT_TESTS_MAX, QUERY_BYTES_MAX, REPLY_BYTES_MAX};
@@ -23,15 +25,16 @@ use ranking::{Rank, Ranking};
 use roaring::RoaringBitmap;
 use roaring::bitmap::IntoIter;
 
+use crate::codes::Shortlist;
 use crate::content::Content;
 use crate::index::Index;
 use crate::pipeline::{Row, check_memory};
-use crate::query::{Mask, Matcher, Plan, Scoring};
-use crate::request::{Columns, Order, Origin, Request, Selection};
+use crate::query::{Mask, Matcher, Node, Plan, Scoring};
+use crate::request::{Columns, Form, Order, Origin, Request, Selection};
 use crate::schema::{Field, Schema};
 use crate::value::{SortKey, Value};
-use crate::words::{is_in_word, unescape};
-use crate::{Result, check_limit};
+use crate::words::{is_in_word, property, unescape};
+use crate::{Dialect, Result, check_limit};
 
 /// The work of a step in tests, which take about 20 ns each.
 const STEP_WORK: usize = 4096;
@@ -48,6 +51,9 @@ const HIT_WORK: usize = 24;
 /// The candidates that are taken at once, and the documents that are fetched at once.
 const BATCH_DOCUMENTS: usize = 1024;
 const FETCHED_DOCUMENTS: usize = 32;
+
+/// The documents of a shortlist that are tested at once. More would often be needless.
+const SHORTLISTED_DOCUMENTS: usize = 16;
 
 /// The fewest matches that are kept beyond the page, in case some of the page are removed.
 const SPARE_HITS: usize = 4;
@@ -76,9 +82,13 @@ pub enum Progress {
     Ready,
 }
 
-/// A running `FT.SEARCH` or `FT.AGGREGATE`.
+/// A running search command.
 pub struct Job {
     request: Request,
+    /// The vector search of `FT.HYBRID`.
+    second: Option<Box<Job>>,
+    /// Whether the index lacks the vectors of a probe, so that distances need the documents.
+    reads_vectors: bool,
     schema: Arc<Schema>,
     /// Whether it uses only the fields that the index had before an `FT.ALTER`.
     has_former_schema: bool,
@@ -103,6 +113,8 @@ struct Scan {
     /// The search for the candidates, until it has ended, and the memory of its results.
     plan: Option<Plan>,
     plan_bytes: usize,
+    /// The candidates of a vector search with codes, instead of the next field.
+    shortlist: Option<Shortlist>,
     /// The documents to test, and later those to load.
     candidates: Option<IntoIter>,
     /// The next ones of those, from the end.
@@ -120,7 +132,7 @@ impl Job {
     ///
     /// # Errors
     /// The command is invalid.
-    pub fn new(words: &[&[u8]], index: &Index) -> Result<Job> {
+    pub fn new(words: &[&[u8]], index: &Index, dialect: Dialect) -> Result<Job> {
         check_limit("bytes", words.iter().map(|word| word.len()).sum(), QUERY_BYTES_MAX)?;
         let former = index.former_schema().filter(|former| {
             let added = &index.schema().fields[former.fields.len()..];
@@ -128,21 +140,69 @@ impl Job {
         });
         let added = former.map_or(&[][..], |it| &index.schema().fields[it.fields.len()..]);
         let fields = added.iter().fold(Mask::MAX, |all, field| all & !field.mask());
-        let request = Request::parse(words, index.schema(), fields)?;
-        let (schema, scoring) = (Arc::clone(index.schema()), Scoring::new(request.scorer, index));
-        Ok(Job {
-            has_former_schema: former.is_some(),
+        let request = Request::parse(words, index.schema(), fields, dialect)?;
+        Ok(Job { has_former_schema: former.is_some(), ..Job::of(request, index) })
+    }
+
+    /// Returns the job for the next read of a cursor.
+    ///
+    /// # Errors
+    /// The command is no longer valid.
+    pub fn resume(cursor: &Cursor, index: &Index) -> Result<Job> {
+        let words = Vec::from_iter(cursor.words.iter().map(Vec::as_slice));
+        let mut job = Job::new(&words, index, cursor.dialect)?;
+        let Request { query, page, pipeline, .. } = &mut job.request;
+        if cursor.ids.is_empty() {
+            (query.root, pipeline.steps) = (Node::Nothing, Vec::new());
+        } else {
+            query.require(Node::Ids(cursor.ids.iter().take(cursor.count).collect()));
+            page.end = cursor.count;
+        }
+        Ok(job)
+    }
+
+    fn of(mut request: Request, index: &Index) -> Job {
+        let schema = index.schema();
+        let mut fields =
+            request.query.probes.iter().map(|it| &schema.fields[usize::from(it.field)]);
+        Job {
+            reads_vectors: fields.any(|field| !index.vectors.has_copies(schema, field)),
+            second: request.second.take().map(|it| Job::of(*it, index).into()),
+            has_former_schema: false,
             inputs: None,
             spare_hits: SPARE_HITS + request.page.end / 16,
+            scoring: Scoring::new(request.scorer, request.layout.form == Form::Hybrid, index),
             request,
-            schema,
-            scoring,
+            schema: Arc::clone(schema),
             change_count: 0,
             scan: Scan::default(),
             ranking: Ranking::default(),
             abandoned: Vec::new(),
             abandoned_inputs: Vec::new(),
             work: 0,
+        }
+    }
+
+    /// Returns a cursor if the command has asked for one. `words` are the command, with the name of
+    /// the index instead of an alias.
+    pub fn new_cursor(
+        &self,
+        id: u64,
+        words: &[&[u8]],
+        index: &Index,
+        dialect: Dialect,
+    ) -> Option<Cursor> {
+        self.request.paging.map(|paging| Cursor {
+            id,
+            idle_ms: paging.idle_ms,
+            words: words.iter().map(|word| word.to_vec()).collect(),
+            dialect,
+            index: Arc::clone(&index.identity),
+            count: paging.count,
+            total: None,
+            ids: RoaringBitmap::new(),
+            rows: std::collections::VecDeque::new(),
+            row_bytes: 0,
         })
     }
 
@@ -164,6 +224,8 @@ impl Job {
     /// Estimates the memory.
     pub fn bytes(&self) -> usize {
         self.ranking.bytes
+            + self.second.as_ref().map_or(0, |it| it.bytes())
+            + self.scan.shortlist.as_ref().map_or(0, Shortlist::bytes)
             + self.scan.plan_bytes
             + self.request.pipeline.bytes
             + self.abandoned.iter().map(|it| it.bytes).sum::<usize>()
@@ -175,6 +237,13 @@ impl Job {
     /// # Errors
     /// A limit is exceeded.
     pub fn step(&mut self, index: &Index, source: &dyn Source) -> Result<Progress> {
+        match (self.step_alone(index, source)?, &mut self.second) {
+            (Progress::Ready, Some(second)) => second.step_alone(index, source),
+            (progress, _) => Ok(progress),
+        }
+    }
+
+    fn step_alone(&mut self, index: &Index, source: &dyn Source) -> Result<Progress> {
         self.withdraw_changed(index)?;
         if !self.catch_up(index, source)? {
             return Ok(Progress::Running);
@@ -185,8 +254,8 @@ impl Job {
                 let (bytes, candidates) = self.request.query.plan(plan, index, STEP_WORK);
                 self.scan.plan_bytes = check_memory(bytes).map(|()| bytes)?;
                 let Some(candidates) = candidates else { break };
-                self.scan.candidates = Some(candidates.into_iter());
                 self.scan.plan = None;
+                self.take_candidates(index, candidates);
             }
             // These are the groups of the first attempt.
             if self.inputs.is_some() && self.request.pipeline.bytes > 0 {
@@ -231,15 +300,69 @@ impl Job {
     }
 
     /// Ends a job that is ready. Without a `version`, the reply is encoded for both.
-    pub fn finish(self, version: Option<Version>) -> Output {
+    pub fn finish(self, version: Option<Version>, mut cursor: Option<Cursor>) -> Output {
         let matches = usize::try_from(self.scan.matches.len()).unwrap_or(usize::MAX);
         let total = self.request.query.nearest.map_or(matches, |(_, count)| count.min(matches));
+        let is_lazy = self.request.paging.is_some_and(|it| it.is_lazy);
+        if let Some(cursor) = cursor.as_mut().filter(|_| is_lazy) {
+            if cursor.total.is_none() {
+                (cursor.ids, cursor.total) = (self.scan.matches.clone(), Some(total));
+            }
+            cursor.ids.remove_smallest(cursor.count as u64);
+        }
+        let rankings = [self.ranking, self.second.map(|it| it.ranking).unwrap_or_default()];
         let inputs = (self.inputs.unwrap_or_default(), self.scan.matches);
-        Output::new(self.request, self.ranking, inputs, total, version)
+        Output::new(self.request, rankings, inputs, total, version, cursor)
+    }
+
+    /// Returns the probe by whose distance documents can be excluded, and the radius for that.
+    fn bounding_probe(&self) -> Option<(usize, f64)> {
+        let (query, radius) = (&self.request.query, self.request.query.radius());
+        let Some((probe, _)) = query.nearest else { return radius };
+        radius.filter(|it| it.0 == probe).or(Some((probe, f64::INFINITY)))
+    }
+
+    fn take_candidates(&mut self, index: &Index, candidates: RoaringBitmap) {
+        let (query, bounding) = (&self.request.query, self.bounding_probe());
+        let probe = bounding.map(|(probe, _)| &query.probes[probe]);
+        let codes = probe.and_then(|it| index.vectors.codes(it.field));
+        let wanted =
+            query.nearest.zip(probe).map_or(0, |((_, count), it)| count.max(it.ef_runtime));
+        match probe.zip(codes.filter(|it| Shortlist::suits(it, candidates.len(), wanted))) {
+            Some((probe, codes)) => {
+                let has_radius = query.nearest.is_none();
+                let shortlist =
+                    Shortlist::new(codes, &probe.vector, candidates, wanted, has_radius);
+                self.scan.shortlist = Some(shortlist);
+            }
+            None => self.scan.candidates = Some(candidates.into_iter()),
+        }
+    }
+
+    /// Takes a step of the shortlist, and returns false if none is needed. That can change when a
+    /// neighbor is withdrawn.
+    fn advance_shortlist(&mut self, index: &Index) -> bool {
+        let Some(((probe, radius), shortlist)) =
+            self.bounding_probe().zip(self.scan.shortlist.as_mut())
+        else {
+            return false;
+        };
+        let query = &self.request.query;
+        let last = query.nearest.and_then(|(_, count)| {
+            if count == 0 { Some(f64::NEG_INFINITY) } else { self.ranking.last_number() }
+        });
+        let (codes, distance) =
+            (index.vectors.codes(query.probes[probe].field), last.unwrap_or(radius));
+        let found = (&mut self.scan.batch, SHORTLISTED_DOCUMENTS);
+        let work = shortlist.advance(codes, distance.min(radius), found, STEP_WORK - self.work);
+        self.work += work.unwrap_or(0);
+        self.scan.is_loading &= work.is_none();
+        work.is_some()
     }
 
     fn start(&mut self, index: &Index) {
-        self.scoring = Scoring::new(self.request.scorer, index);
+        let is_hybrid = self.request.layout.form == Form::Hybrid;
+        self.scoring = Scoring::new(self.request.scorer, is_hybrid, index);
         self.request.query.bind(index, Some(&self.scoring));
         if self.scan.is_started && matches!(self.request.selection, Selection::Grouped) {
             let former = self.inputs.replace(Inputs::default());
@@ -305,7 +428,13 @@ impl Job {
         if !scan.batch.is_empty() {
             // Ids tend to follow the age, and good matches at the start save insertions.
             (!self.request.order.is_newest_first).then(|| scan.batch.reverse());
-        } else if self.ranking.has_gap() {
+            return true;
+        }
+        if self.advance_shortlist(index) {
+            return true;
+        }
+        let scan = &mut self.scan;
+        if self.ranking.has_gap() {
             self.spare_hits = self.spare_hits.saturating_mul(16);
             self.start(index);
         } else if scan.is_loading {
@@ -320,6 +449,7 @@ impl Job {
     fn needs_content(&self, is_loading: bool) -> bool {
         let Request { order, selection, columns, loads_all, .. } = &self.request;
         match selection {
+            _ if self.reads_vectors => true,
             Selection::Ranked if !is_loading => order.origin.needs_content(),
             Selection::Sorted(used) if !is_loading => {
                 used.iter().any(|at| columns.0[*at].origin.needs_content())
@@ -339,19 +469,26 @@ impl Job {
     fn test(&mut self, id: u32, index: &Index, source: &dyn Source) -> Result {
         let Some(document) = index.documents.get(id) else { return Ok(()) };
         let needs_content = self.needs_content(false);
-        let Request { query, order, selection, columns, pipeline, .. } = &mut self.request;
+        let Request { query, order, selection, columns, pipeline, layout, .. } = &mut self.request;
         let (scoring, has_changed) = (&self.scoring, self.scan.changed.contains(id));
         let mut matcher =
-            Matcher { query, scoring, index, document, has_changed, content: None, work: 1 };
-        let Some(score) = matcher.score() else {
+            Matcher { query, scoring, index, id, document, has_changed, content: None, work: 1 };
+        let read = || source.get(&document.key).map(Content::new);
+        matcher.content = self.reads_vectors.then(read).flatten();
+        let score = matcher.score();
+        if needs_content && score.is_some() && !self.reads_vectors {
+            matcher.content = read();
+        }
+        let Some(mut score) = score.filter(|_| !needs_content || matcher.content.is_some()) else {
             self.work += work_of(&matcher)?;
             return Ok(());
         };
-        matcher.content =
-            needs_content.then(|| source.get(&document.key)).flatten().map(Content::new);
-        if needs_content && matcher.content.is_none() {
-            self.work += work_of(&matcher)?;
-            return Ok(());
+        // The distance between the words needs a pass over the text, and only lowers a score. So a
+        // ranking needs it only for the documents that it would take without it.
+        let is_ranked = matches!(selection, Selection::Ranked);
+        let has_score = || columns.0.iter().any(|it| matches!(it.origin, Origin::Score));
+        if !is_ranked && has_score() {
+            score /= matcher.word_distance();
         }
         let sorted_by = match selection {
             Selection::Ranked => Some(Vec::new()),
@@ -381,9 +518,21 @@ impl Job {
             self.scan.matches.insert(id);
             self.work += (value.bytes() + document.key.len()) / 128;
             let Order { is_descending, is_newest_first, .. } = *order;
-            let (key, age) =
-                (SortKey { value, is_descending }, (document.version, document.key[..].into()));
-            if self.ranking.offer(id, Rank { sorted_by, key, age, is_newest_first }, score) {
+            let length = if layout.form == Form::Hybrid { document.key.len() } else { 0 };
+            let (key, age) = (
+                SortKey { value, is_descending },
+                (document.version, length, document.key[..].into()),
+            );
+            let mut rank = Rank { sorted_by, key, age, is_newest_first };
+            let is_by_score = matches!(order.origin, Origin::Score);
+            if self.ranking.takes(&rank) && is_ranked && (is_by_score || has_score()) {
+                score /= matcher.word_distance();
+                if is_by_score {
+                    rank.key.value = score.into();
+                }
+            }
+            if self.ranking.takes(&rank) {
+                self.ranking.insert(id, rank, score);
                 self.work += HIT_WORK;
                 check_memory(self.ranking.bytes)?;
             }
@@ -397,13 +546,30 @@ impl Job {
         let Some(hit) = self.ranking.hits.get_mut(&id).filter(|hit| hit.row.is_none()) else {
             return Ok(());
         };
-        let (Request { query, columns, loads_all, layout, .. }, document) =
+        let (Request { query, columns, loads_all, layout, markup, .. }, document) =
             (&self.request, &index.documents[id]);
         let content = needs_content.then(|| source.get(&document.key)).flatten().map(Content::new);
         let (scoring, has_changed) = (&self.scoring, self.scan.changed.contains(id));
         let mut matcher =
-            Matcher { query, scoring, index, document, has_changed, content, work: HIT_WORK };
+            Matcher { query, scoring, index, id, document, has_changed, content, work: HIT_WORK };
         let (mut row, mut bytes) = row_of(columns, None, &mut matcher, hit.score)?;
+        let marked = |place: &[u8], text: &[u8], work: &mut usize| {
+            let mut fields = self.schema.fields.iter().filter(|it| it.mask() != 0);
+            let field = markup.as_ref().and_then(|_| fields.find(|it| it.place.text == place));
+            markup
+                .as_ref()
+                .zip(field)
+                .map_or(Ok(None), |it| it.0.apply(&self.schema, it.1, text, work))
+        };
+        for (column, value) in columns.0.iter().zip(&mut row.values).filter(|_| markup.is_some()) {
+            if let (Some(_), Origin::Content(place), Value::String(text)) =
+                (&column.name, &column.origin, &*value)
+                && let Some(text) = marked(&place.text, text, &mut matcher.work)?
+            {
+                (bytes, *value) = (bytes + text.len(), text.into());
+                check_reply(bytes)?;
+            }
+        }
         if let Some(content) = matcher.content.as_ref().filter(|_| *loads_all) {
             let fields =
                 content.value.hash().unwrap_or_default().iter().map(|it| (it.name, it.value));
@@ -420,7 +586,10 @@ impl Job {
                     Some(_) => {}
                     None => {
                         row.rest.0 += 1;
-                        [name, value].into_iter().for_each(|it| encode_bulk(&mut row.rest.1, it));
+                        let text = marked(name, value, &mut matcher.work)?;
+                        [name, text.as_deref().unwrap_or(value)]
+                            .into_iter()
+                            .for_each(|it| encode_bulk(&mut row.rest.1, it));
                     }
                 }
                 matcher.work += columns.0.len() / 8;
@@ -461,7 +630,7 @@ fn names_any(words: &[&[u8]], fields: &[Field]) -> bool {
     words.iter().skip(2).any(|word| {
         let text = unescape(word);
         let mut names = text.split(|byte| b"@|".contains(byte)).skip(1);
-        fields.iter().any(|field| *field.name == **word)
+        fields.iter().any(|field| *field.name == *property(word))
             || names.any(|name| starts.contains(first_word(name)))
     })
 }

@@ -22,8 +22,8 @@ pub(super) struct Rank<'a> {
     /// The keys of a sorting in the pipeline, which come first.
     pub sorted_by: Vec<SortKey<'static>>,
     pub key: SortKey<'a>,
-    /// The version and the name of the document.
-    pub age: (u64, Cow<'a, [u8]>),
+    /// The version of the document, the length of its name if that counts, and the name.
+    pub age: (u64, usize, Cow<'a, [u8]>),
     pub is_newest_first: bool,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Hit {
 impl Hit {
     fn bytes(&self) -> usize {
         HIT_BYTES
-            + self.rank.age.1.len()
+            + self.rank.age.2.len()
             + self.rank.key.value.bytes()
             + self.rank.sorted_by.iter().map(|key| key.value.bytes()).sum::<usize>()
             + self.row.as_ref().map_or(0, Row::bytes)
@@ -84,17 +84,23 @@ impl Ranking {
         self.cutoff.is_some() && self.sections[PAGE].len() < self.capacities[PAGE]
     }
 
-    /// Returns whether the document is good enough to be kept.
+    /// Whether a document is good enough to be kept.
     #[inline]
-    pub fn offer(&mut self, id: u32, rank: Rank<'_>, score: f64) -> bool {
-        let is_kept = self.cutoff.as_ref().is_none_or(|cutoff| rank < **cutoff);
-        is_kept.then(|| self.insert(id, rank, score)).is_some()
+    pub fn takes(&self, rank: &Rank<'_>) -> bool {
+        self.cutoff.as_ref().is_none_or(|cutoff| *rank < **cutoff)
     }
 
-    fn insert(&mut self, id: u32, rank: Rank<'_>, score: f64) {
+    /// Returns the number by which the last hit of a full page is ranked.
+    pub fn last_number(&self) -> Option<f64> {
+        let page = Some(&self.sections[PAGE]).filter(|it| it.len() == self.capacities[PAGE])?;
+        page.last_key_value()?.0.key.value.number()
+    }
+
+    /// Adds a document that it [takes](Ranking::takes).
+    pub fn insert(&mut self, id: u32, rank: Rank<'_>, score: f64) {
         let Rank { sorted_by, key, age, is_newest_first } = rank;
         let key = SortKey { value: key.value.into_owned(), is_descending: key.is_descending };
-        let age = (age.0, age.1.into_owned().into());
+        let age = (age.0, age.1, age.2.into_owned().into());
         let rank = Arc::new(Rank { sorted_by, key, age, is_newest_first });
         let mut moved = (Arc::clone(&rank), id);
         self.bytes += self.hits.entry(id).or_insert(Hit { rank, score, row: None }).bytes();

@@ -14,6 +14,8 @@ const LEVELS: [&[&str]; 6] =
 pub enum Expression {
     Constant(Value<'static>),
     Column(usize),
+    /// A column without which the expression fails.
+    Required(usize),
     Not(Box<Expression>),
     /// Operators of one level, which apply from the left.
     Chain(Box<Expression>, Vec<(&'static str, Expression)>),
@@ -22,11 +24,18 @@ pub enum Expression {
 
 struct Parser<'a> {
     input: Scanner<'a>,
+    /// Whether columns are required, outside of `exists`.
+    is_strict: bool,
     operands: &'a mut usize,
     column: &'a mut dyn FnMut(&[u8]) -> Result<usize>,
 }
 
 impl Parser<'_> {
+    fn whole(mut self) -> Result<Expression> {
+        let expression = self.chain(0, 0)?;
+        if self.input.rest().is_empty() { Ok(expression) } else { self.input.error() }
+    }
+
     fn chain(&mut self, level: usize, depth: usize) -> Result<Expression> {
         let Some(operators) = LEVELS.get(level) else { return self.operand(depth + 1) };
         let (first, mut rest) = (self.chain(level + 1, depth)?, Vec::new());
@@ -52,7 +61,10 @@ impl Parser<'_> {
                 Expression::Constant(0.0.into()).into(),
                 vec![("-", self.operand(depth + 1)?)],
             ),
-            Some("@") => Expression::Column((self.column)(&unescape(self.input.word()))?),
+            Some("@") => match (self.column)(&unescape(self.input.word()))? {
+                column if self.is_strict => Expression::Required(column),
+                column => Expression::Column(column),
+            },
             Some(quote) => Expression::Constant(unescape(self.input.quoted(quote)?).into()),
             None => match &*shown(self.input.word()).to_ascii_lowercase() {
                 "" => return self.input.error(),
@@ -72,6 +84,9 @@ impl Parser<'_> {
         while self.input.takes(",") {
             arguments.push(self.chain(0, depth)?);
         }
+        if let ("exists", [Expression::Required(column)]) = (name, &arguments[..]) {
+            arguments[0] = Expression::Column(*column);
+        }
         if !counts.contains(&arguments.len()) {
             fail!("Invalid arguments for function '{name}'");
         }
@@ -87,16 +102,30 @@ impl Expression {
         operands: &mut usize,
         column: &mut dyn FnMut(&[u8]) -> Result<usize>,
     ) -> Result<Expression> {
-        let mut parser = Parser { input: Scanner { text, at: 0 }, operands, column };
-        let expression = parser.chain(0, 0)?;
-        if parser.input.rest().is_empty() { Ok(expression) } else { parser.input.error() }
+        Parser { input: Scanner { text, at: 0 }, is_strict: false, operands, column }.whole()
+    }
+
+    /// Parses an expression that fails without one of its properties.
+    pub fn parse_strict(
+        text: &[u8],
+        column: &mut dyn FnMut(&[u8]) -> Result<usize>,
+    ) -> Result<Expression> {
+        Parser { input: Scanner { text, at: 0 }, is_strict: true, operands: &mut 0, column }.whole()
+    }
+
+    /// Like [`evaluate`](Expression::evaluate), for a condition.
+    pub fn test(&self, row: &[Value<'static>], bytes: &mut usize) -> Result<bool> {
+        self.evaluate(row, bytes).map(|value| is_true(&value))
     }
 
     /// Adds the sizes of all intermediate values to `bytes`, which bounds time and memory.
     pub fn evaluate(&self, row: &[Value<'static>], bytes: &mut usize) -> Result<Value<'static>> {
         let value = match self {
             Expression::Constant(value) => value.clone(),
-            Expression::Column(column) => row[*column].clone(),
+            Expression::Required(column) if row[*column] == Value::Missing => {
+                fail!("a property is missing")
+            }
+            Expression::Column(column) | Expression::Required(column) => row[*column].clone(),
             Expression::Not(inner) => (!is_true(&inner.evaluate(row, bytes)?)).into(),
             Expression::Call(function, arguments) => function(
                 &arguments.iter().map(|it| it.evaluate(row, bytes)).collect::<Result<Vec<_>>>()?,
@@ -114,7 +143,7 @@ impl Expression {
     }
 }
 
-pub fn is_true(value: &Value<'_>) -> bool {
+fn is_true(value: &Value<'_>) -> bool {
     match value {
         Value::Number(number) => number.get() != 0.0,
         Value::String(text) => !text.is_empty(),

@@ -2,6 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime};
+use jiff::fmt::strtime::{self, BrokenDownTime, Config, PosixCustom};
+use jiff::tz::Offset;
 use memchr::memmem;
 
 use crate::Result;
@@ -15,6 +19,9 @@ const DAY_SECONDS: f64 = 86_400.0;
 
 /// As in Redis, `split` returns at most this many parts.
 const PARTS_MAX: usize = 1024;
+
+/// The longest format of a time.
+const TIME_FORMAT_BYTES_MAX: usize = 1024;
 
 /// Returns the possible numbers of a function's arguments, and the function.
 pub fn find(name: &str) -> Option<(RangeInclusive<usize>, Function)> {
@@ -32,6 +39,13 @@ pub fn find(name: &str) -> Option<(RangeInclusive<usize>, Function)> {
         "day" => (1..=1, |all| of_number(all, |it| it - it % DAY_SECONDS)),
         // The first day of 1970 was a Thursday.
         "dayofweek" => (1..=1, |all| of_number(all, |it| ((it / DAY_SECONDS).floor() + 4.0) % 7.0)),
+        "dayofmonth" => (1..=1, |all| of_date(all, |it| it.day().into())),
+        "dayofyear" => (1..=1, |all| of_date(all, |it| f64::from(it.day_of_year() - 1))),
+        "monthofyear" => (1..=1, |all| of_date(all, |it| f64::from(it.month() - 1))),
+        "year" => (1..=1, |all| of_date(all, |it| it.year().into())),
+        "month" => (1..=1, |all| of_date(all, |it| seconds_of(it.first_of_month().into()))),
+        "timefmt" => (1..=2, |all| Ok(format_time(all).map_or(Value::Null, Value::from))),
+        "parsetime" => (2..=2, |all| Ok(parse_time(all).map_or(Value::Null, Value::from))),
         "to_number" => (1..=1, |all| numeric(&all[0]).map(Value::from)),
         "to_str" => (1..=1, |all| of_texts(all, |it, _| it.to_vec().into())),
         "lower" => (1..=1, |all| of_texts(all, |it, _| fold(it).into_owned().into())),
@@ -57,6 +71,41 @@ pub fn numeric(value: &Value<'_>) -> Result<f64> {
 
 fn of_number(all: &[Value<'_>], compute: fn(f64) -> f64) -> Result<Value<'static>> {
     Ok(if all[0].exists() { all[0].number().map_or(f64::NAN, compute).into() } else { Value::Null })
+}
+
+#[allow(clippy::cast_possible_truncation, reason = "the cast saturates, and the range is checked")]
+fn time_of(seconds: f64) -> Option<Timestamp> {
+    Timestamp::from_second(seconds as i64).ok().filter(|_| !seconds.is_nan())
+}
+
+fn seconds_of(time: DateTime) -> f64 {
+    time.duration_since(DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_secs_f64()
+}
+
+/// As in Redis, a time before 1970 gives null.
+fn of_date(all: &[Value<'_>], compute: fn(Date) -> f64) -> Result<Value<'static>> {
+    let time = all[0].number().filter(|it| *it >= 0.0).and_then(time_of);
+    Ok(time.map_or(Value::Null, |it| compute(Offset::UTC.to_datetime(it).date()).into()))
+}
+
+fn format_time(all: &[Value<'_>]) -> Option<Vec<u8>> {
+    let format = all.get(1).map_or(Some(b"%FT%TZ".into()), Value::text)?;
+    let (time, mut text) = (time_of(all[0].number()?)?, String::new());
+    let config = Config::new().custom(PosixCustom::new());
+    let format = format.get(..format.len().min(TIME_FORMAT_BYTES_MAX))?;
+    BrokenDownTime::from(time).format_with_config(&config, format, &mut text).ok()?;
+    Some(text.into_bytes())
+}
+
+/// A time without an offset is in UTC, and its missing parts are the first ones.
+fn parse_time(all: &[Value<'_>]) -> Option<f64> {
+    let time = strtime::parse(all[1].text()?, all[0].text()?).ok()?;
+    if let Ok(timestamp) = time.to_timestamp() {
+        return Some(timestamp.as_second() as f64);
+    }
+    let (year, month, day) = (time.year().unwrap_or(1900), time.month(), time.day());
+    let date = time.to_date().or_else(|_| Date::new(year, month.unwrap_or(1), day.unwrap_or(1)));
+    Some(seconds_of(date.ok()?.to_datetime(time.to_time().ok()?)))
 }
 
 /// Calls `compute` with the texts of the first and the last argument.

@@ -2,12 +2,14 @@
 
 mod expression;
 mod functions;
+mod fusion;
 mod group;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 pub use expression::Expression;
+pub use fusion::{Fusion, FusionColumns, Method};
 pub use group::{Grouping, Reducer};
 use kvorum_protocol::limits::SEARCH_BYTES_MAX;
 
@@ -40,6 +42,7 @@ pub enum Step {
     Filter(Expression),
     /// Also has the number of columns after it.
     Group(Grouping, usize),
+    Fuse(Fusion),
     Sort(Sorting),
     /// Also has the number of rows that have reached it.
     Limit(Range<usize>, usize),
@@ -58,7 +61,7 @@ impl Step {
                 row.values[*column] = expression.evaluate(&row.values, bytes)?;
                 Ok(true)
             }
-            Step::Filter(test) => Ok(expression::is_true(&test.evaluate(&row.values, bytes)?)),
+            Step::Filter(test) => test.test(&row.values, bytes),
             _ => Ok(true),
         }
     }
@@ -131,6 +134,10 @@ impl Pipeline {
                     (self.work, self.bytes) = (self.work + read, self.bytes + gained);
                     return check_memory(self.bytes).map(|()| None);
                 }
+                Step::Fuse(fusion) => {
+                    self.bytes += fusion.add(row);
+                    return check_memory(self.bytes).map(|()| None);
+                }
                 Step::Sort(Sorting { keys, rows_max, rows, count }) => {
                     (self.bytes, *count) = (self.bytes + sorted_bytes(keys, &row), *count + 1);
                     rows.insert((sort_keys(keys, &row.values), *count), row);
@@ -157,6 +164,10 @@ impl Pipeline {
         self.steps.iter_mut().zip(1..).find_map(|(step, next)| match step {
             Step::Sort(sorting) => sorting.rows.pop_first().map(|(_, row)| {
                 self.bytes -= sorted_bytes(&sorting.keys, &row);
+                (Some(row), next)
+            }),
+            Step::Fuse(fusion) => fusion.take().map(|row| {
+                self.bytes = self.bytes.saturating_sub(row.bytes());
                 (Some(row), next)
             }),
             Step::Group(grouping, columns) => grouping.take(*columns).map(|row| (row, next)),

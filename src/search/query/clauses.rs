@@ -1,15 +1,15 @@
 //! Parses the clauses of a query that name a field, and attributes.
 
 use super::parse::{NO_EMPTY, Parser, Scope, affix, combine, pattern};
-use super::{Mask, Node, Probe, Proximity};
+use super::{Mask, Node, Proximity};
 use crate::geo::Circle;
 use crate::index::Slot;
 use crate::schema::{Field, FieldKind, Flag};
 use crate::text::{Form, fold};
 use crate::words::{Scanner, Words, converted, number, parse, unescape};
-use crate::{Error, Result, shown, unsupported};
+use crate::{Result, shown, unsupported};
 
-/// The parameters of a vector search that only trade its precision for speed.
+/// The parameters of a vector search that have no effect, except for `EF_RUNTIME` in a `KNN`.
 const TUNING: [&str; 4] = ["EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE"];
 
 impl Parser<'_> {
@@ -160,21 +160,13 @@ impl Parser<'_> {
         if self.options.is_dialect_1 {
             fail!("Syntax error at offset {}: a vector query needs DIALECT 2", self.input.at);
         }
-        let Some(field @ Field { kind: FieldKind::Vector { space, .. }, .. }) =
-            self.schema.field(name)
-        else {
-            fail!("Expected a VECTOR field at offset {} near {}", self.input.at, shown(name));
-        };
-        let invalid =
-            |Error(cause)| Error(format!("Error parsing vector similarity query: query {cause}"));
-        let vector = space.decode(&self.atom()?).map_err(invalid)?;
-        self.query.probes.push(Probe {
-            slot: Slot::VECTOR.of(field),
-            metric: space.metric,
-            vector,
-            name: None,
-        });
-        Ok(self.query.probes.len() - 1)
+        let (field, at) = (self.schema.field(name), self.input.at);
+        let is_vector = field.is_some_and(|it| matches!(it.kind, FieldKind::Vector { .. }));
+        let blob = if is_vector { self.atom()? } else { Vec::new() };
+        match self.query.add_probe(field, &blob)? {
+            Some(probe) => Ok(probe),
+            None => fail!("Expected a VECTOR field at offset {at} near {}", shown(name)),
+        }
     }
 
     /// Parses `[KNN count @field $vector ...]`.
@@ -188,6 +180,7 @@ impl Parser<'_> {
         while !self.input.takes("]") {
             match (shown(&self.atom()?).to_ascii_uppercase(), self.atom()?) {
                 (option, name) if option == "AS" => self.query.probes[probe].name = Some(name),
+                (option, count) if option == "EF_RUNTIME" => self.widen(probe, &count),
                 (option, _) if TUNING.contains(&&*option) => {}
                 (option, _) => {
                     fail!("Error parsing vector similarity parameters: Invalid option {option}")
@@ -195,6 +188,12 @@ impl Parser<'_> {
             }
         }
         self.attributes(Some(Node::Near(probe, 0.0))).map(drop)
+    }
+
+    /// Applies `EF_RUNTIME`. Earlier releases have accepted any value.
+    fn widen(&mut self, probe: usize, count: &[u8]) {
+        let own = &mut self.query.probes[probe].ef_runtime;
+        *own = parse(count).unwrap_or(*own);
     }
 
     /// Applies `=>{$name: value; ...}`, if that follows.
@@ -221,6 +220,7 @@ impl Parser<'_> {
                 ("YIELD_DISTANCE_AS", Some(Node::Near(probe, _))) => {
                     self.query.probes[*probe].name = Some(value)
                 }
+                ("EF_RUNTIME", Some(Node::Near(probe, _))) => self.widen(*probe, &value),
                 (option, _) if option == "PHONETIC" || TUNING.contains(&option) => {}
                 _ => fail!("Invalid attribute {}", shown(&name)),
             }

@@ -1,54 +1,18 @@
-//! Tests and scores one document, with the formulas of Redis. Its `TFIDF` also divides by the
-//! distance between the words, which would need a pass over the text of each match.
+//! Tests and scores one document.
 
 use kvorum_protocol::limits::DOCUMENT_TESTS_MAX;
 
-use super::{Expansion, Mask, Node, Query};
+use super::{Expansion, Mask, Node, Query, Scorer, Scoring};
 use crate::content::Content;
 use crate::index::{Cell, Document, Index, Slot, by_term};
 use crate::text::{Pattern, Verdict};
-
-/// The parameters of BM25 in Redis 7.4, which keeps them as `f32`.
-const K1: f32 = 1.2;
-const B: f32 = 0.5;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Scorer {
-    TfIdf,
-    Bm25,
-}
-
-/// A scorer, and the statistics of the index at the start of a job.
-pub struct Scoring {
-    scorer: Scorer,
-    documents: f64,
-    average_length: f64,
-}
-
-impl Scoring {
-    pub fn new(scorer: Scorer, index: &Index) -> Scoring {
-        let documents = index.count() as f64;
-        Scoring {
-            scorer,
-            documents,
-            average_length: index.length.max(1) as f64 / documents.max(1.0),
-        }
-    }
-
-    /// Returns the inverse document frequency of a term that `count` documents have.
-    pub(super) fn rarity(&self, count: u64) -> f64 {
-        let count = count as f64;
-        match self.scorer {
-            Scorer::TfIdf => (1.0 + (self.documents + 1.0) / count).log2().floor(),
-            Scorer::Bm25 => (1.0 + ((self.documents - count).max(0.0) + 0.5) / (count + 0.5)).ln(),
-        }
-    }
-}
+use crate::vector::Vector;
 
 pub struct Matcher<'a> {
     pub query: &'a Query,
     pub scoring: &'a Scoring,
     pub index: &'a Index,
+    pub id: u32,
     pub document: &'a Document,
     /// Whether the document has changed since the job began, so that no expansion covers it.
     pub has_changed: bool,
@@ -59,29 +23,32 @@ pub struct Matcher<'a> {
 }
 
 impl<'a> Matcher<'a> {
-    /// Returns the score of the document if it matches.
+    /// Returns the score of the document if it matches, before the division by the
+    /// [distance between its words](Matcher::word_distance).
     #[inline]
     pub fn score(&mut self) -> Option<f64> {
         let is_unfiltered = self.query.nearest.is_some() && matches!(self.query.root, Node::All);
-        let sum = if is_unfiltered {
-            0.0
-        } else {
-            self.test(&self.query.root)? * self.index.schema().score
-        };
-        Some(match self.scoring.scorer {
-            Scorer::TfIdf if sum > 0.0 => sum / f64::from(self.document.frequency_max),
-            _ => sum,
-        })
+        let sum = if is_unfiltered { 0.0 } else { self.test(&self.query.root)? };
+        Some(self.scoring.total(sum, self.index.schema().score, self.document))
     }
 
     /// Returns the distance from a probe to the nearest vector of its field, if there is one.
     pub fn distance(&mut self, probe: usize) -> Option<f64> {
-        let probe = &self.query.probes[probe];
+        let (probe, index) = (&self.query.probes[probe], self.index);
         let cells = self.document.cells(probe.slot);
         self.spend(cells.len() * (1 + probe.vector.bytes() / 128))?;
-        let distance =
-            |it: &Cell| self.index.vectors[it.id()].distance(&probe.vector, probe.metric);
-        cells.iter().map(distance).reduce(f64::min)
+        let distance = |it: &Vector| it.distance(&probe.vector, probe.space.metric);
+        if index.vectors.copy(cells.first()?).is_some() {
+            return cells
+                .iter()
+                .filter_map(|it| index.vectors.copy(it))
+                .map(distance)
+                .reduce(f64::min);
+        }
+        self.spend(probe.vector.bytes() / 16)?;
+        let place = &index.schema().fields[usize::from(probe.field)].place;
+        let datum = *self.content.as_mut()?.find(place).ok()?.first()?;
+        Some(distance(&datum.vector(probe.space).ok()??))
     }
 
     #[inline]
@@ -91,13 +58,15 @@ impl<'a> Matcher<'a> {
     }
 
     fn test(&mut self, node: &Node) -> Option<f64> {
-        let (document, is_tf_idf) =
-            (self.document, f64::from(self.scoring.scorer == Scorer::TfIdf));
+        let (document, scoring) = (self.document, self.scoring);
         self.spend(1)?;
         match node {
             Node::Nothing => None,
-            Node::All => Some(self.weight(1.0)),
+            Node::All => Some(scoring.weight(1.0, document)),
             Node::And(all) => all.iter().map(|node| self.test(node)).sum(),
+            Node::Or(any) if scoring.scorer == Scorer::DisMax => {
+                any.iter().filter_map(|node| self.test(node)).reduce(f64::max)
+            }
             Node::Or(any) => {
                 any.iter().filter_map(|node| self.test(node)).reduce(|sum, it| sum + it)
             }
@@ -116,7 +85,10 @@ impl<'a> Matcher<'a> {
                 let scores =
                     self.terms_of(*slot, pattern, expansion)?.into_iter().filter_map(|cells| {
                         let count = self.index.terms.all[cells[0].id()].count();
-                        Some(self.term_weight(cells, *fields)? * self.scoring.rarity(count))
+                        Some(
+                            self.term_weight(cells, *fields)?
+                                * scoring.rarity(count, *slot >= Slot::WORD),
+                        )
                     });
                 // The best term counts, because the order of the terms differs between nodes.
                 scores.reduce(f64::max)
@@ -125,13 +97,14 @@ impl<'a> Matcher<'a> {
                 let score = self.test(inner)?;
                 self.has_phrase(inner, *proximity)?.then_some(score)
             }
-            Node::Range(slot, range, _) => {
-                self.any(*slot, 1, |it| range.contains(&it)).map(|()| is_tf_idf)
-            }
-            Node::Circle(slot, circle, _) => {
-                self.any(*slot, 8, |it| circle.contains(it)).map(|()| is_tf_idf)
-            }
+            Node::Range(slot, range, _) => self
+                .any(*slot, 1, |it| range.contains(&it))
+                .map(|()| scoring.number_weight(document)),
+            Node::Circle(slot, circle, _) => self
+                .any(*slot, 8, |it| circle.contains(it))
+                .map(|()| scoring.number_weight(document)),
             Node::Near(probe, radius) => (self.distance(*probe)? <= *radius).then_some(0.0),
+            Node::Ids(ids) => ids.contains(self.id).then_some(0.0),
             Node::Keys(keys) => keys.contains(&*document.key).then_some(0.0),
         }
     }
@@ -172,16 +145,7 @@ impl<'a> Matcher<'a> {
     #[inline]
     fn term_weight(&self, cells: &[Cell], fields: Mask) -> Option<f64> {
         let is_found = cells.iter().any(|cell| fields >> cell.ordinal & 1 != 0);
-        is_found.then(|| self.weight(cells.iter().map(|cell| f64::from(cell.frequency())).sum()))
-    }
-
-    #[inline]
-    fn weight(&self, frequency: f64) -> f64 {
-        if self.scoring.scorer == Scorer::TfIdf {
-            return frequency;
-        }
-        let length = f64::from(B) * f64::from(self.document.length) / self.scoring.average_length;
-        frequency * f64::from(K1 + 1.0)
-            / (frequency + f64::from(K1) * (f64::from(1.0 - B) + length))
+        let frequency = || cells.iter().map(|cell| f64::from(cell.frequency())).sum();
+        is_found.then(|| self.scoring.weight(frequency(), self.document))
     }
 }

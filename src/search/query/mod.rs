@@ -6,22 +6,27 @@ mod matcher;
 mod parse;
 mod phrase;
 mod plan;
+mod scoring;
+mod sought;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use expansion::Expansion;
-pub use matcher::{Matcher, Scorer, Scoring};
+pub use matcher::Matcher;
 pub use plan::Plan;
+use roaring::RoaringBitmap;
+pub use scoring::{Scorer, Scoring};
+pub use sought::Sought;
 
 use crate::geo::Circle;
 use crate::index::Slot;
-use crate::schema::{FieldKind, Flag, Schema};
-use crate::text::Pattern;
+use crate::schema::{Field, FieldKind, Flag, Schema};
+use crate::text::{Language, Pattern};
 use crate::value::Float;
-use crate::vector::{Metric, Vector};
+use crate::vector::{Space, Vector};
 use crate::words::number;
-use crate::{Result, shown};
+use crate::{Error, Result, shown};
 
 /// The text fields in which a word counts, as [bits](crate::schema::Field::mask).
 pub type Mask = u128;
@@ -30,6 +35,7 @@ pub type Mask = u128;
 pub struct Options<'a> {
     pub is_dialect_1: bool,
     pub stems: bool,
+    pub language: Language,
     pub has_stopwords: bool,
     pub fields: Mask,
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
@@ -75,6 +81,8 @@ pub enum Node {
     /// A probe and a radius.
     Near(usize, f64),
     Keys(BTreeSet<Vec<u8>>),
+    /// The next documents of a cursor.
+    Ids(RoaringBitmap),
 }
 
 struct Term {
@@ -89,14 +97,58 @@ struct Term {
 
 /// A vector of the query.
 pub struct Probe {
+    /// The number of its field.
+    pub field: u16,
     slot: Slot,
-    metric: Metric,
-    vector: Vector,
+    pub space: Space,
+    pub vector: Vector,
+    /// The least number of vectors that are compared with it exactly.
+    pub ef_runtime: usize,
     /// The name under which results have their distance to it.
     pub name: Option<Vec<u8>>,
 }
 
 impl Query {
+    /// Adds a vector for a field, and returns the position of its probe. Returns `None` if the
+    /// field has no vectors.
+    pub fn add_probe(&mut self, field: Option<&Field>, blob: &[u8]) -> Result<Option<usize>> {
+        let Some(field @ Field { kind: FieldKind::Vector { space, graph }, .. }) = field else {
+            return Ok(None);
+        };
+        let invalid =
+            |Error(cause)| Error(format!("Error parsing vector similarity query: query {cause}"));
+        self.probes.push(Probe {
+            field: field.number,
+            slot: Slot::VECTOR.of(field),
+            space: *space,
+            vector: space.decode(blob).map_err(invalid)?,
+            ef_runtime: graph.map_or(0, |it| it.ef_runtime),
+            name: None,
+        });
+        Ok(Some(self.probes.len() - 1))
+    }
+
+    /// Adds a condition.
+    pub fn require(&mut self, node: Node) {
+        self.root = match std::mem::take(&mut self.root) {
+            Node::All if self.nearest.is_some() => node,
+            root => Node::And(vec![node, root]),
+        };
+    }
+
+    /// Returns the probe and the radius within which all matches are, if there is one.
+    pub fn radius(&self) -> Option<(usize, f64)> {
+        fn find(node: &Node) -> Option<(usize, f64)> {
+            match node {
+                Node::Near(probe, radius) => Some((*probe, *radius)),
+                Node::And(all) => all.iter().find_map(find),
+                Node::Weighted(_, inner) | Node::Phrase(inner, _) => find(inner),
+                _ => None,
+            }
+        }
+        find(&self.root)
+    }
+
     /// Whether the test of a document may read the cells of its words.
     pub fn may_read_text(&self) -> bool {
         !matches!(self.root, Node::All | Node::Range(..) | Node::Circle(..))

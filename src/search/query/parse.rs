@@ -275,7 +275,7 @@ impl<'a> Parser<'a> {
         }
         let mut forms = vec![self.term(Slot::WORD, fields, &word)];
         if stems {
-            let stem = text::stem(&word);
+            let stem = self.options.language.stem(&word);
             forms.push(self.term(Slot::STEM, fields, stem.as_deref().unwrap_or(&word)));
             forms.extend(stem.map(|stem| self.term(Slot::WORD, fields, &stem)));
         }

@@ -1,4 +1,4 @@
-//! Tests whether some words are close to each other in a document.
+//! Tests whether some words are close to each other in a document, and measures how close.
 
 use super::{Mask, Matcher, Node, Proximity};
 use crate::index::{Cell, Slot, Token};
@@ -81,6 +81,50 @@ impl Matcher<'_> {
         Some(!window.parts.is_empty() && window.end_word())
     }
 
+    /// Returns the divisor of a score, as in Redis: the root of the summed squares of the shortest
+    /// distances between each part of the query and the next one that the document has.
+    pub fn word_distance(&mut self) -> f64 {
+        if !self.scoring.scorer.counts_distance() || self.query.nearest.is_some() {
+            return 1.0;
+        }
+        self.squared_word_distances().map_or(1, |sum| sum.isqrt().max(1)) as f64
+    }
+
+    fn squared_word_distances(&mut self) -> Option<usize> {
+        let (mut wanted, mut count) = (Vec::new(), 0);
+        for part in Some(self.query.parts()).filter(|it| it.len() > 1)? {
+            let before = wanted.len();
+            self.add_cells(part, count, &mut wanted)?;
+            count += usize::from(wanted.len() > before);
+        }
+        let tokens = self.index.word_order(self.document).filter(|_| count > 1)?.tokens();
+        self.spend(1 + tokens.len() / TOKENS_PER_TEST)?;
+        wanted.sort_unstable();
+        let filter = wanted.iter().fold(0_u128, |bits, (cell, _)| bits | 1 << (cell % 128));
+        let (words, mut position) = (self.document.cells(Slot::WORD).len(), 0);
+        // The latest position of each part, and its shortest distance to the next part.
+        let mut parts = vec![(None, usize::MAX); count];
+        for token in tokens {
+            let Token::Cell(cell) = token else { continue };
+            let cell = cell as usize;
+            position += usize::from(cell < words);
+            if filter >> (cell % 128) & 1 == 0 {
+                continue;
+            }
+            let later = &wanted[wanted.partition_point(|it| it.0 < cell)..];
+            for &(_, part) in later.iter().take_while(|it| it.0 == cell) {
+                self.spend(1)?;
+                parts[part].0 = Some(position);
+                for first in part.saturating_sub(1)..(part + 1).min(count - 1) {
+                    if let (Some(one), Some(other)) = (parts[first].0, parts[first + 1].0) {
+                        parts[first].1 = parts[first].1.min(one.abs_diff(other));
+                    }
+                }
+            }
+        }
+        Some(parts.iter().filter_map(|it| it.1.checked_pow(2)).sum())
+    }
+
     /// Adds the position of each text cell that matches a node, paired with the number of its part.
     fn add_cells(
         &mut self,
@@ -95,11 +139,16 @@ impl Matcher<'_> {
             wanted.extend(offsets.map(|offset| (offset / size_of::<Cell>(), part)));
         };
         match node {
-            Node::Or(any) => any.iter().try_for_each(|node| self.add_cells(node, part, wanted))?,
-            Node::Pattern(slot, fields, pattern, expansion) => {
+            Node::Or(any) | Node::And(any) => {
+                any.iter().try_for_each(|node| self.add_cells(node, part, wanted))?
+            }
+            Node::Optional(inner) | Node::Weighted(_, inner) | Node::Phrase(inner, _) => {
+                self.add_cells(inner, part, wanted)?
+            }
+            Node::Pattern(slot @ (Slot::WORD | Slot::STEM), fields, pattern, expansion) => {
                 self.terms_of(*slot, pattern, expansion)?.iter().for_each(|it| add(it, *fields));
             }
-            Node::Term(term) => {
+            Node::Term(term) if self.query.terms[*term].slot >= Slot::WORD => {
                 let term = &self.query.terms[*term];
                 let cells = term.id.map(|id| self.document.occurrences(term.slot, id));
                 add(cells.unwrap_or_default(), term.fields);

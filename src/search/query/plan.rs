@@ -7,7 +7,7 @@
 use roaring::RoaringBitmap;
 
 use super::{Expansion, Node, Query, Scoring};
-use crate::index::Index;
+use crate::index::{Index, Slot};
 
 /// The work of combining the posting lists, which happens in one step. A unit is 256 documents.
 const VISITS_MAX: usize = 20_000;
@@ -35,7 +35,8 @@ impl Query {
         for term in &mut self.terms {
             term.id = index.terms.id(&term.slot.key(&term.text));
             let count = || term.id.map_or(1, |id| index.terms.all[id].count());
-            term.rarity = scoring.map_or(term.rarity, |it| it.rarity(count()));
+            term.rarity =
+                scoring.map_or(term.rarity, |it| it.rarity(count(), term.slot >= Slot::WORD));
         }
     }
 
@@ -166,6 +167,7 @@ impl Planner<'_> {
                 let documents = it.documents()?;
                 self.visit(documents.len()).map(|()| *found |= documents)?;
             }
+            Node::Ids(ids) => *found |= ids,
             Node::Keys(keys) => found.extend(keys.iter().filter_map(|key| index.id(key))),
         }
         Some(())

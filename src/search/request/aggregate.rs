@@ -3,14 +3,21 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{Columns, Common, LIMIT_DEFAULT, Origin, Request, Selection, is_descending, limit};
+use super::{
+    Columns, Common, Form, LIMIT_DEFAULT, Origin, Paging, Request, Selection, is_descending, limit,
+};
+use crate::index::Slot;
 use crate::pipeline::{Expression, Grouping, Reducer, Sorting, Step};
-use crate::schema::Schema;
+use crate::schema::{FieldKind, Schema};
 use crate::words::{Words, property};
 use crate::{Result, check_limit, shown, unsupported};
 
 /// The limit of Redis.
 const SORT_KEYS_MAX: usize = 8;
+
+/// The defaults of a cursor, as in Redis. The time is also the maximum.
+const CURSOR_COUNT: usize = 1000;
+const CURSOR_IDLE_MS: u64 = 300_000;
 
 struct Builder<'a> {
     schema: &'a Schema,
@@ -28,51 +35,95 @@ struct Builder<'a> {
 pub(super) fn parse<'a>(
     mut common: Common<'a>,
     mut words: Words<'a>,
-    schema: &Schema,
+    schema: &'a Schema,
 ) -> Result<Request> {
-    // The query needs options that may follow the steps, and the steps need the query's distances.
-    let builder = |first| Builder {
-        schema,
-        stages: vec![first],
-        loads_all: false,
-        steps: Vec::new(),
-        operands: 0,
-        ranked_columns: Vec::new(),
-        unknown: Vec::new(),
-    };
-    let (mut trial, mut steps) = (builder(Columns::default()), Vec::new());
+    let (mut steps, mut paging) = (Steps::new(schema), None);
     while let Some(option) = words.keyword() {
-        let arguments = words;
-        match trial.step(&option, &mut words)? {
-            true => steps.push((option, arguments)),
-            false => common.option(&option, &mut words)?,
+        if option == "WITHCURSOR" {
+            paging = Some(cursor_options(&mut words)?);
+        } else if !steps.take(&option, &mut words)? {
+            common.option(&option, &mut words)?;
         }
     }
     let mut request = common.request(schema)?;
-    let mut builder = builder(request.columns);
-    for (option, mut words) in steps {
-        builder.step(&option, &mut words)?;
-    }
-    if let Some(name) = builder.unknown.first() {
-        fail!("Property `{}` not loaded nor in schema", shown(name));
-    }
-    let mut widths = builder.stages.iter().skip(1).map(|stage| stage.0.len());
-    for step in &mut builder.steps {
-        if let Step::Group(_, width) = step {
-            *width = widths.next().expect("each grouping begins a stage");
+    let ranked_columns = steps.build(&mut request)?;
+    request.paging = paging;
+    narrow_selection(&mut request, ranked_columns);
+    Ok(request)
+}
+
+fn cursor_options(words: &mut Words<'_>) -> Result<Paging> {
+    let mut paging = Paging { count: CURSOR_COUNT, idle_ms: CURSOR_IDLE_MS, is_lazy: false };
+    loop {
+        if words.takes("COUNT") {
+            paging.count = words.positive("COUNT")?;
+        } else if words.takes("MAXIDLE") {
+            paging.idle_ms = CURSOR_IDLE_MS.min(words.positive("MAXIDLE")? as u64);
+        } else {
+            return Ok(paging);
         }
     }
-    request.layout.fields = builder.stages.last().cloned();
-    request.loads_all = builder.loads_all && builder.stages.len() == 1;
-    request.columns = builder.stages.swap_remove(0);
-    request.pipeline.steps = builder.steps;
-    narrow_selection(&mut request, builder.ranked_columns);
+}
+
+/// Returns `FT.TAGVALS` as a grouping of all documents by their tags.
+pub(super) fn tag_values(common: Common<'_>, name: &[u8], schema: &Schema) -> Result<Request> {
+    let field = schema.field(name).ok_or("No such field")?;
+    if !matches!(field.kind, FieldKind::Tag { .. }) {
+        fail!("Not a tag field");
+    }
+    let (mut request, mut grouping) = (common.request(schema)?, Grouping::default());
+    grouping.keys.push(request.columns.add_hidden(Origin::Tags(Slot::TAG.of(field))));
+    request.pipeline.steps.push(Step::Group(grouping, 1));
+    (request.selection, request.layout.form) = (Selection::Grouped, Form::Values);
     Ok(request)
+}
+
+/// The arguments of the steps. The query needs options that may follow them, and they need the
+/// query's distances. So they are parsed twice.
+pub(super) struct Steps<'a> {
+    trial: Builder<'a>,
+    pub all: Vec<(String, Words<'a>)>,
+}
+
+impl<'a> Steps<'a> {
+    pub fn new(schema: &'a Schema) -> Steps<'a> {
+        Steps { trial: Builder::new(schema, Columns::default()), all: Vec::new() }
+    }
+
+    /// Returns false if the option is no step.
+    pub fn take(&mut self, option: &str, words: &mut Words<'a>) -> Result<bool> {
+        let arguments = *words;
+        let is_step = self.trial.step(option, words)?;
+        self.all.extend(is_step.then(|| (option.into(), arguments)));
+        Ok(is_step)
+    }
+
+    /// Adds the steps and their columns to a request. Returns the columns that a ranking needs.
+    pub fn build(self, request: &mut Request) -> Result<Vec<usize>> {
+        let mut builder = Builder::new(self.trial.schema, std::mem::take(&mut request.columns));
+        for (option, mut words) in self.all {
+            builder.step(&option, &mut words)?;
+        }
+        if let Some(name) = builder.unknown.first() {
+            fail!("Property `{}` not loaded nor in schema", shown(name));
+        }
+        let mut widths = builder.stages.iter().skip(1).map(|stage| stage.0.len());
+        for step in &mut builder.steps {
+            if let Step::Group(_, width) = step {
+                *width = widths.next().expect("each grouping begins a stage");
+            }
+        }
+        request.layout.fields = builder.stages.last().cloned();
+        request.loads_all = builder.loads_all && builder.stages.len() == 1;
+        request.columns = builder.stages.swap_remove(0);
+        request.pipeline.steps = builder.steps;
+        Ok(builder.ranked_columns)
+    }
 }
 
 /// Keeps the job from loading a row for each match, if the first steps need fewer.
 fn narrow_selection(request: &mut Request, ranked_columns: Vec<usize>) {
-    let Request { query, selection, page, columns, pipeline, .. } = request;
+    let Request { query, order, selection, page, columns, pipeline, paging, .. } = request;
     let leading = pipeline.steps.iter().take_while(|it| it.is_of_one_row()).count();
     let has_filter = pipeline.steps[..leading].iter().any(|it| matches!(it, Step::Filter(_)));
     match pipeline.steps.get_mut(leading) {
@@ -92,11 +143,23 @@ fn narrow_selection(request: &mut Request, ranked_columns: Vec<usize>) {
             }
             *selection = Selection::Grouped;
         }
+        None => {
+            let Some(paging) = paging else { return };
+            (paging.is_lazy, page.end, order.origin) = (true, paging.count, Origin::Id);
+            *selection =
+                if has_filter { Selection::Sorted(ranked_columns) } else { Selection::Ranked };
+        }
         _ => {}
     }
 }
 
-impl Builder<'_> {
+impl<'a> Builder<'a> {
+    fn new(schema: &'a Schema, first: Columns) -> Builder<'a> {
+        let (steps, ranked_columns, unknown) = Default::default();
+        let stages = vec![first];
+        Builder { schema, stages, loads_all: false, steps, operands: 0, ranked_columns, unknown }
+    }
+
     fn columns(&mut self) -> &mut Columns {
         self.stages.last_mut().expect("there is a first stage")
     }

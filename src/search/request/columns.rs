@@ -6,10 +6,10 @@ use kvorum_collections::Kind;
 use kvorum_json::Path;
 use kvorum_protocol::limits::SEARCH_FIELDS_MAX;
 
-use crate::content::Content;
-use crate::index::Slot;
+use crate::content::{Content, Place};
+use crate::index::{Cell, Slot};
 use crate::query::Matcher;
-use crate::schema::{Field, FieldKind, Flag, Place, Schema};
+use crate::schema::{Field, FieldKind, Flag, Schema};
 use crate::value::{Float, Value};
 use crate::{Result, check_limit};
 
@@ -17,12 +17,17 @@ use crate::{Result, check_limit};
 #[derive(Clone)]
 pub enum Origin {
     Key,
+    KeyLength,
     Version,
+    /// The id of the document in the index.
+    Id,
     Score,
     /// The distance to a probe.
     Distance(usize),
     Number(Slot),
     SortKey(Slot),
+    /// The list of a field's tags.
+    Tags(Slot),
     Content(Arc<Place>),
     /// A step of the pipeline sets it.
     Step,
@@ -67,7 +72,9 @@ impl Origin {
         let Matcher { document, index, .. } = *matcher;
         let value = match self {
             Origin::Key => Some(Value::String(document.key[..].into())),
+            Origin::KeyLength => Some((document.key.len() as f64).into()),
             Origin::Version => Some(Value::Number(Float(document.version))),
+            Origin::Id => Some(f64::from(matcher.id).into()),
             Origin::Score => Some(score.into()),
             Origin::Distance(probe) => matcher.distance(*probe).map(Value::from),
             Origin::Number(slot) => {
@@ -77,6 +84,10 @@ impl Origin {
                 .cells(*slot)
                 .first()
                 .map(|it| Value::String(index.terms.all[it.id()].text().into())),
+            Origin::Tags(slot) => {
+                let text = |it: &Cell| Value::String(index.terms.all[it.id()].text().into());
+                Some(Value::List(document.cells(*slot).iter().map(text).collect()))
+            }
             Origin::Content(place) => {
                 matcher.content.as_mut().map(|it| Content::load(it, place)).transpose()?
             }

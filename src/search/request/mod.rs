@@ -1,8 +1,9 @@
-//! Turns `FT.SEARCH` and `FT.AGGREGATE` into one form: rank the matches, load a row for each one of
+//! Turns each search command into one form: rank the matches, load a row for each one of
 //! a page, and pass these rows through a pipeline. A grouping takes all matches in any order.
 
 mod aggregate;
 mod columns;
+mod hybrid;
 mod search;
 
 use std::collections::BTreeMap;
@@ -11,11 +12,13 @@ use std::ops::Range;
 pub use columns::{Columns, Origin};
 use kvorum_protocol::limits::QUERY_TERMS_MAX;
 
+use crate::markup::Markup;
 use crate::pipeline::Pipeline;
 use crate::query::{Mask, Options, Proximity, Query, Scorer};
 use crate::schema::Schema;
+use crate::text::Language;
 use crate::words::{Words, converted, parse};
-use crate::{Result, check_limit, shown, unsupported};
+use crate::{Dialect, Result, check_limit, shown, unsupported};
 
 /// The number of results without `LIMIT`, and of sorted rows without `MAX`.
 const LIMIT_DEFAULT: usize = 10;
@@ -33,6 +36,19 @@ pub struct Request {
     pub loads_all: bool,
     pub pipeline: Pipeline,
     pub layout: Layout,
+    pub markup: Option<Markup>,
+    pub paging: Option<Paging>,
+    /// The vector search of `FT.HYBRID`, whose rows join this request's pipeline.
+    pub second: Option<Box<Request>>,
+}
+
+/// The options of `WITHCURSOR`.
+#[derive(Clone, Copy)]
+pub struct Paging {
+    pub count: usize,
+    pub idle_ms: u64,
+    /// Whether each row depends only on its document, so that it can be loaded when it is read.
+    pub is_lazy: bool,
 }
 
 /// The way in which matches become rows.
@@ -46,7 +62,8 @@ pub enum Selection {
     Grouped,
 }
 
-/// Equal matches are ordered by their versions, and then by their keys.
+/// Equal matches are ordered by their versions, and then by their keys. In `FT.HYBRID`, a shorter
+/// key comes first, so that numbered keys of one transaction have the order of Redis.
 #[derive(Clone)]
 pub struct Order {
     pub origin: Origin,
@@ -57,6 +74,7 @@ pub struct Order {
 /// The form of the reply. The numbers are those of columns.
 #[derive(Default)]
 pub struct Layout {
+    pub form: Form,
     pub key: Option<usize>,
     pub score: Option<usize>,
     pub sort_key: Option<usize>,
@@ -64,9 +82,22 @@ pub struct Layout {
     pub fields: Option<Columns>,
 }
 
-/// The options that both commands have.
+/// The structure of a reply.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Form {
+    #[default]
+    Results,
+    Hybrid,
+    /// A set of the first value of each row.
+    Values,
+}
+
+/// The options that all commands have.
 struct Common<'a> {
     text: &'a [u8],
+    /// Whether the command or its client has chosen a dialect.
+    has_dialect: bool,
+    server: Dialect,
     options: Options<'a>,
     scorer: Scorer,
     timeout_ms: Option<u64>,
@@ -74,27 +105,58 @@ struct Common<'a> {
 
 impl Request {
     /// Parses a whole command. A word without a field is searched in the text `fields`.
-    pub fn parse(words: &[&[u8]], schema: &Schema, fields: Mask) -> Result<Request> {
+    pub fn parse(
+        words: &[&[u8]],
+        schema: &Schema,
+        fields: Mask,
+        dialect: Dialect,
+    ) -> Result<Request> {
         let [command, _, text, rest @ ..] = words else { fail!("ERR wrong number of arguments") };
         check_limit("arguments", words.len(), QUERY_TERMS_MAX)?;
+        let mut common = Common { server: dialect, ..Common::new(text, schema, fields) };
+        if dialect == Dialect::Valkey {
+            (common.has_dialect, common.options.is_dialect_1) = (true, false);
+        }
+        match &*command.to_ascii_uppercase() {
+            b"FT.SEARCH" => search::parse(common, Words(rest), schema),
+            b"FT.HYBRID" => hybrid::parse(Words(&words[2..]), schema, fields),
+            b"FT.TAGVALS" => aggregate::tag_values(Common { text: b"*", ..common }, text, schema),
+            _ => aggregate::parse(common, Words(rest), schema),
+        }
+    }
+}
+
+/// Whether a query seems to have a `KNN` or a `VECTOR_RANGE`.
+fn has_vector_clause(text: &[u8]) -> bool {
+    let has = |clause: &[u8], word: &[u8]| {
+        clause.trim_ascii_start().get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word))
+    };
+    text.split(|byte| *byte == b'[').skip(1).any(|it| has(it, b"KNN ") || has(it, b"VECTOR_RANGE "))
+}
+
+impl<'a> Common<'a> {
+    fn new(text: &'a [u8], schema: &Schema, fields: Mask) -> Common<'a> {
         let options = Options {
             is_dialect_1: true,
             stems: true,
+            language: schema.language,
             has_stopwords: true,
             fields,
             parameters: BTreeMap::new(),
             proximity: Proximity::default(),
             filters: Vec::new(),
         };
-        let common = Common { text, options, scorer: Scorer::TfIdf, timeout_ms: None };
-        match command.eq_ignore_ascii_case(b"FT.SEARCH") {
-            true => search::parse(common, Words(rest), schema),
-            false => aggregate::parse(common, Words(rest), schema),
+        let server = Dialect::Redis;
+        Common {
+            text,
+            has_dialect: false,
+            server,
+            options,
+            scorer: Scorer::TfIdf,
+            timeout_ms: None,
         }
     }
-}
 
-impl<'a> Common<'a> {
     fn option(&mut self, option: &str, words: &mut Words<'a>) -> Result {
         match option {
             "VERBATIM" => self.options.stems = false,
@@ -106,7 +168,9 @@ impl<'a> Common<'a> {
             }
             "TIMEOUT" => self.timeout_ms = Some(words.count(option)? as u64).filter(|ms| *ms > 0),
             "DIALECT" => match words.count(option)? {
-                dialect @ (1 | 2) => self.options.is_dialect_1 = dialect == 1,
+                dialect @ (1 | 2) => {
+                    (self.has_dialect, self.options.is_dialect_1) = (true, dialect == 1)
+                }
                 dialect => return unsupported(&format!("DIALECT {dialect}")),
             },
             "PARAMS" => {
@@ -119,18 +183,16 @@ impl<'a> Common<'a> {
                     }
                 }
             }
-            "SCORER" => {
-                self.scorer = match &*words.choice(option)? {
-                    "TFIDF" => Scorer::TfIdf,
-                    "BM25STD" => Scorer::Bm25,
-                    other => return unsupported(&format!("the scorer {other}")),
-                }
+            "SCORER" => self.scorer = Scorer::parse(&words.choice(option)?)?,
+            "LANGUAGE" => self.options.language = Language::parse(words.value(option)?)?,
+            // The last four are Valkey's, for its clusters.
+            "WITHCOUNT" | "WITHOUTCOUNT" | "ALLSHARDS" | "SOMESHARDS" | "CONSISTENT"
+            | "INCONSISTENT" => {}
+            "HIGHLIGHT" | "SUMMARIZE" => {
+                return unsupported(&format!("{option} outside FT.SEARCH"));
             }
-            "LANGUAGE" if words.takes("english") => {}
-            "LANGUAGE" => return unsupported("a LANGUAGE other than English"),
-            "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            "HIGHLIGHT" | "SUMMARIZE" | "WITHCURSOR" | "WITHPAYLOADS" | "PAYLOAD" | "EXPANDER"
-            | "EXPLAINSCORE" | "FORMAT" => {
+            "WITHCURSOR" => return unsupported("WITHCURSOR outside FT.AGGREGATE"),
+            "WITHPAYLOADS" | "PAYLOAD" | "EXPANDER" | "EXPLAINSCORE" | "FORMAT" => {
                 return unsupported(option);
             }
             _ => fail!("Unknown argument `{option}`"),
@@ -139,7 +201,9 @@ impl<'a> Common<'a> {
     }
 
     /// Returns a request for all matches, or the nearest ones, with the distances as its columns.
-    fn request(self, schema: &Schema) -> Result<Request> {
+    fn request(mut self, schema: &Schema) -> Result<Request> {
+        // Dialect 1 has no vectors, and Valkey's clients name no dialect.
+        self.options.is_dialect_1 &= self.has_dialect || !has_vector_clause(self.text);
         let (query, mut columns) =
             (Query::parse(self.text, schema, self.options)?, Columns::default());
         for (at, name) in
@@ -164,6 +228,9 @@ impl<'a> Common<'a> {
             loads_all: false,
             pipeline: Pipeline::default(),
             layout: Layout::default(),
+            markup: None,
+            paging: None,
+            second: None,
         })
     }
 }

@@ -4,11 +4,12 @@ use kvorum_protocol::limits::SEARCH_RESULTS_MAX;
 
 use super::{Columns, Common, LIMIT_DEFAULT, Order, Origin, Request, is_descending, limit};
 use crate::geo::Circle;
+use crate::markup::Markup;
 use crate::pipeline::{Sorting, Step};
-use crate::query::Node;
+use crate::query::{Node, Sought};
 use crate::schema::Schema;
 use crate::words::{Words, property};
-use crate::{Result, shown};
+use crate::{Dialect, Result, shown};
 
 pub(super) fn parse<'a>(
     mut common: Common<'a>,
@@ -17,12 +18,16 @@ pub(super) fn parse<'a>(
 ) -> Result<Request> {
     let (mut page, mut sorted_by, mut returned) = (0..LIMIT_DEFAULT, None, None);
     let (mut has_content, mut has_scores, mut has_sort_keys) = (true, false, false);
+    let (mut markup, mut uses_scores) = (None::<Markup>, false);
     while let Some(option) = words.keyword().as_deref() {
+        uses_scores |= ["WITHSCORES", "SCORER"].contains(&option);
         let (words, filters) = (&mut words, &mut common.options.filters);
         match option {
             "NOCONTENT" => has_content = false,
             "WITHSCORES" => has_scores = true,
             "WITHSORTKEYS" => has_sort_keys = true,
+            "HIGHLIGHT" => markup.get_or_insert_default().highlight(words, schema)?,
+            "SUMMARIZE" => markup.get_or_insert_default().summarize(words, schema)?,
             "LIMIT" => page = limit(words)?,
             "RETURN" => returned = Some(words.list(option)?),
             "SORTBY" => sorted_by = Some((property(words.value(option)?), is_descending(words))),
@@ -48,13 +53,15 @@ pub(super) fn parse<'a>(
     if page.start.max(page.len()) > SEARCH_RESULTS_MAX {
         fail!("LIMIT exceeds maximum of {SEARCH_RESULTS_MAX}");
     }
-    let mut request = common.request(schema)?;
+    let (server, mut request) = (common.server, common.request(schema)?);
+    markup.iter_mut().for_each(|it| it.sought = Sought::of(&request.query));
+    request.markup = markup;
     let mut known = std::mem::take(&mut request.columns);
     let order = order(sorted_by, &mut known, schema)?;
     if has_content && returned.is_none_or(|names| !names.0.is_empty()) {
         request.loads_all = returned.is_none();
         request.columns = match returned {
-            Some(names) => select(names, known, schema)?,
+            Some(names) => select(names, known, schema, server)?,
             None => known,
         };
         request.layout.fields = Some(request.columns.clone());
@@ -67,12 +74,16 @@ pub(super) fn parse<'a>(
     if query.nearest.is_none() {
         return Ok(Request { order, page, ..request });
     }
-    // As in Redis, the neighbors are sorted by distance only on request.
+    // Redis sorts the neighbors by their scores, and Valkey, which has none, by their distances.
     let mut sorting = Sorting::default();
-    sorting.keys.push((columns.add_hidden(order.origin), order.is_descending));
-    sorting
-        .keys
-        .extend([columns.add_hidden(Origin::Version), key].map(|it| (it, order.is_newest_first)));
+    if sorted_by.is_some() || uses_scores {
+        sorting.keys.push((columns.add_hidden(order.origin), order.is_descending));
+    }
+    // Equal rows stay in the order of their distances.
+    if sorted_by.is_some() {
+        let age = [columns.add_hidden(Origin::Version), key];
+        sorting.keys.extend(age.map(|it| (it, order.is_newest_first)));
+    }
     sorting.rows_max = page.end;
     request.pipeline.steps = vec![Step::Sort(sorting), Step::Limit(page, 0)];
     Ok(request)
@@ -94,13 +105,20 @@ fn order(sorted_by: Option<(&[u8], bool)>, known: &mut Columns, schema: &Schema)
 }
 
 /// Returns the columns of `RETURN`. As in Redis, the `known` ones come first.
-fn select(mut names: Words<'_>, known: Columns, schema: &Schema) -> Result<Columns> {
+fn select(
+    mut names: Words<'_>,
+    known: Columns,
+    schema: &Schema,
+    server: Dialect,
+) -> Result<Columns> {
     let mut columns = Columns::default();
     while let Some(name) = names.0.split_off_first() {
         let origin = known
             .position(name)
             .map_or_else(|| Origin::loaded(schema, name), |at| known.0[at].origin.clone());
-        columns.add(names.alias()?.unwrap_or(name), origin)?;
+        // Valkey ignores the alias of a distance, and Haystack relies on that.
+        let keeps_name = server == Dialect::Valkey && matches!(origin, Origin::Distance(_));
+        columns.add(names.alias()?.filter(|_| !keeps_name).unwrap_or(name), origin)?;
     }
     for first in known.0.iter().rev().filter_map(|column| column.name.as_ref()) {
         columns.position(first).inspect(|at| columns.0[..=*at].rotate_right(1));

@@ -162,6 +162,7 @@ impl BinaryFrontend {
         let command = command_of(request);
         let lifecycle = Lifecycle::begin_request(turn, client, command, request);
         let options = RequestOptions {
+            dialect: Default::default(),
             is_timed: lifecycle.is_timed,
             level: head.level,
             timeout: timeout_of(head),

@@ -61,6 +61,8 @@ pub struct RequestOptions {
     pub is_concurrent: bool,
     /// A search's reply is needed only in this version of RESP.
     pub version: Option<Version>,
+    /// The server whose search the client expects.
+    pub dialect: kvorum_state::store::search::Dialect,
     /// The hash of a read's key, if it is already known.
     pub hash: Option<KeyHash>,
     /// The request is already authorized.

@@ -17,6 +17,7 @@ mod client;
 mod cluster;
 pub mod context;
 mod control;
+mod cursors;
 mod execute;
 pub mod facts;
 mod lifecycle;

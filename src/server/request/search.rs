@@ -15,6 +15,7 @@ use kvorum_protocol::limits::SEARCH_BYTES_MAX;
 use kvorum_protocol::{Read, Request, Response};
 use kvorum_state::store::search::{Caller, Progress, Search};
 
+use super::cursors::{Cursors, free};
 use super::execute::waits;
 use super::{ClientState, Outcome, RequestOptions, Turn};
 use crate::clock;
@@ -26,9 +27,6 @@ pub const SEARCH_SLICE: Duration = Duration::from_millis(1);
 
 /// A search that waits for the disk or for an entry is retried after this long at the latest.
 const RETRY: Duration = Duration::from_millis(5);
-
-/// Larger results of an abandoned search are freed on another thread.
-const FREED_BYTES_MAX: usize = 4 << 20;
 
 const NO_MEMORY: &[u8] =
     b"-OOM the results of the running searches exceed 512 MiB; use a lower LIMIT, or try again\r\n";
@@ -66,11 +64,18 @@ pub struct Running {
     bytes: usize,
     progress: Progress,
     error: Option<&'static [u8]>,
+    has_begun: bool,
 }
 
 impl Running {
     /// Takes steps, at least one, until `end`. Returns whether the search has ended.
-    fn run(&mut self, node: &mut Node, client: &ClientState, end: Instant) -> bool {
+    fn run(
+        &mut self,
+        node: &mut Node,
+        client: &ClientState,
+        cursors: &mut Cursors,
+        end: Instant,
+    ) -> bool {
         let began = clock::monotonic();
         let caller = Caller {
             connection: client.id,
@@ -84,11 +89,17 @@ impl Running {
             self.error = Some(REVOKED);
             return true;
         }
+        if !std::mem::replace(&mut self.has_begun, true) {
+            cursors.open(&mut self.search, began);
+        }
         loop {
             self.progress = node.machine_mut().search(&mut self.search, caller);
             let now = clock::monotonic();
             if self.progress != Progress::Running || now >= end {
                 self.took += now.since(began);
+                if self.progress == Progress::Ready {
+                    self.error = cursors.keep(&mut self.search, node, now);
+                }
                 return self.progress == Progress::Ready;
             }
         }
@@ -112,10 +123,7 @@ impl Running {
 
     /// Frees its results.
     pub fn free(self) {
-        if self.search.bytes() > FREED_BYTES_MAX {
-            // Without a thread, they are freed here.
-            _ = std::thread::Builder::new().name("search".into()).spawn(|| drop(self.search));
-        }
+        free(self.search.bytes(), self.search);
     }
 }
 
@@ -128,6 +136,7 @@ pub struct Searches {
     queue: VecDeque<Running>,
     /// The memory of their results.
     bytes: usize,
+    cursors: Cursors,
 }
 
 impl std::fmt::Debug for Searches {
@@ -143,10 +152,16 @@ impl Searches {
         self.queue.len()
     }
 
-    /// Returns the memory of their results.
+    /// Returns the memory of their results, and of the cursors.
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.cursors.bytes
+    }
+
+    /// Deletes the cursors that have been idle for too long.
+    #[inline]
+    pub fn expire_cursors(&mut self, now: Instant) {
+        self.cursors.expire(now);
     }
 
     /// Whether one of them needs a moment at which the indexes have no backlog.
@@ -159,7 +174,7 @@ impl Searches {
     pub fn deadline(&self) -> Instant {
         match self.queue.iter().find(|it| it.progress == Progress::Running) {
             Some(running) => running.since,
-            None if self.queue.is_empty() => Instant::NEVER,
+            None if self.queue.is_empty() => self.cursors.deadline(),
             None => clock::monotonic().after(RETRY),
         }
     }
@@ -195,7 +210,7 @@ impl Searches {
         self.bytes -= running.bytes;
         if self.must_wait(&running) {
             running.progress = Progress::Waiting;
-        } else if running.run(node, client, end) {
+        } else if running.run(node, client, &mut self.cursors, end) {
             return Some(running);
         }
         if is_closing && end.since(running.since) > CLOSING_MAX {
@@ -271,8 +286,9 @@ impl ClientState {
             bytes: 0,
             progress: Progress::Running,
             error: None,
+            has_begun: false,
         };
-        running.search.version = options.version;
+        (running.search.version, running.search.dialect) = (options.version, options.dialect);
         let end = turn.now.monotonic.after(SEARCH_SLICE);
         match is_recent {
             Err(refusal) => {
@@ -282,7 +298,10 @@ impl ClientState {
                 turn.server.latencies.refuse(reason);
                 return Outcome::Answered;
             }
-            Ok(true) if running.since < end && running.run(turn.node, self, end) => {
+            Ok(true)
+                if running.since < end
+                    && running.run(turn.node, self, &mut turn.server.searches.cursors, end) =>
+            {
                 emit(&running.response(turn.node));
                 turn.server.latencies.answer(Group::Read);
                 return Outcome::Answered;

@@ -88,7 +88,7 @@ fn an_invalid_search_gets_an_error_with_its_cause() {
         ("`*=>[KNN -1 @v $v]` DIALECT 2 PARAMS 2 v abcd", "KNN"),
         ("* LIMIT 1 18446744073709551615", "LIMIT exceeds"),
         (&format!("* RETURN 390 {}", numbered("large AS f# ", 0..130)), "bytes of a reply"),
-        ("* HIGHLIGHT", "HIGHLIGHT is not supported"),
+        ("* EXPLAINSCORE", "EXPLAINSCORE is not supported"),
     ] {
         assert_error(&node.ask(&format!("FT.SEARCH i {arguments}")), cause);
     }
@@ -100,7 +100,7 @@ fn an_invalid_search_gets_an_error_with_its_cause() {
         ("APPLY @t+1 AS a", "convert"),
         ("APPLY substr(@t) AS a", "Invalid arguments"),
         ("GROUPBY 1 @g SORTBY 1 @n", "not loaded"),
-        ("WITHCURSOR", "WITHCURSOR is not supported"),
+        ("SUMMARIZE", "SUMMARIZE outside FT.SEARCH is not supported"),
     ] {
         assert_error(&node.ask(&format!("FT.AGGREGATE i * {steps}")), cause);
     }

@@ -4,9 +4,11 @@ mod backlog;
 mod beside_redis;
 mod costs;
 mod eviction;
+mod features;
 mod limits;
 mod model;
 mod under_writes;
+mod vectors;
 
 use kvorum::core::state::store::search::{Caller, ExceededLimit, Progress, Search};
 use kvorum_protocol::command::Call;

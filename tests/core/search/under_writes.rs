@@ -31,7 +31,7 @@ const SEARCHES: usize = 60;
 type Entry = Box<dyn Fn(&mut Node)>;
 
 /// Spills every value. With tiny blocks, compaction would take most of the time.
-fn cold_tier() -> Tiering {
+pub(super) fn cold_tier() -> Tiering {
     let sizes = Sizes { block_bytes: 4 << 10, segment_bytes_min: 1 << 20 };
     Tiering { spills_everything: true, ..MemoryVolume::default().tiering(16 << 20, sizes) }
 }

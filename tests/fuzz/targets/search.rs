@@ -12,7 +12,7 @@ use kvorum_fuzz::{bounded, reply};
 use kvorum_json::Document;
 use kvorum_protocol::limits::{REPLY_BYTES_MAX, SEARCH_BYTES_MAX};
 use kvorum_protocol::resp::{Reply, Version, convert_neutral};
-use kvorum_search::{Index, Job, Progress, Result, Schema, Source, put_info};
+use kvorum_search::{Dialect, Index, Job, Progress, Result, Schema, Source, put_info};
 use libfuzzer_sys::fuzz_target;
 
 /// Groupings of lists can multiply the rows without end.
@@ -44,7 +44,8 @@ fn run(input: &[u8]) -> Result {
     let lines = input.split(|byte| *byte == b'\n');
     let mut lines = lines.map(|line| Vec::from_iter(line.split(|byte| *byte == b'\t')));
     let mut index = Index::new(Schema::parse(&lines.next().unwrap_or_default())?, 0);
-    let mut job = Job::new(&lines.next().unwrap_or_default(), &index)?;
+    let command = lines.next().unwrap_or_default();
+    let mut job = Job::new(&command, &index, Dialect::Redis)?;
     let mut documents = Documents(BTreeMap::new());
     for (words, version) in lines.zip(0..) {
         let (key, mut hash) = (words[0], Collection::new(Kind::Hash));
@@ -65,13 +66,19 @@ fn run(input: &[u8]) -> Result {
     }
     while job.step(&index, &documents)? != Progress::Ready {}
 
-    let mut info = Vec::new();
-    put_info(b"index", &index, 1.0, &mut Reply::neutral(&mut info, REPLY_BYTES_MAX));
+    let (mut info, cursor) = (Vec::new(), job.new_cursor(1, &command, &index, Dialect::Redis));
+    put_info(
+        b"index",
+        &index,
+        1.0,
+        Dialect::Redis,
+        &mut Reply::neutral(&mut info, REPLY_BYTES_MAX),
+    );
     while index.remove_any().is_some() {}
     assert_eq!(index.bytes(), 0);
 
-    let mut output = job.finish(None);
-    let found = (0..OUTPUT_STEPS_MAX).find_map(|_| output.step().transpose()).transpose()?;
+    let mut output = job.finish(None, cursor);
+    let found = (0..OUTPUT_STEPS_MAX).find_map(|_| output.step(0).transpose()).transpose()?;
     for neutral in found.into_iter().chain([info]) {
         for version in [Version::Resp2, Version::Resp3] {
             let mut bytes = neutral.clone();

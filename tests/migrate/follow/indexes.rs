@@ -165,14 +165,17 @@ fn an_import_follows_the_indexes_of_redis_stack() {
     let server = Server::start(&[]);
     let target = server.address();
     let import = |flags| cli(target, &format!("import --from {}{flags}", redis.url));
-    redis.run(&format!("{DATA}; FT.CREATE german LANGUAGE german SCHEMA t TEXT"));
+    redis.run(&format!("{DATA}; FT.CREATE chinese LANGUAGE chinese SCHEMA t TEXT"));
     import("").expect(1, "LANGUAGE");
     assert_eq!(run(target, "DBSIZE"), ":0");
-    import(" --skip-unsupported").expect(0, "skipped: search index \"german\"");
+    import(" --skip-unsupported").expect(0, "skipped: search index \"chinese\"");
     assert_eq!(run(target, SEARCH), "*1 :1");
 
     // These commands fall between the snapshot and `FT.INFO`.
-    redis.run("FT.DROPINDEX german; FT.ALIASADD moved j; CONFIG SET rdb-key-save-delay 500000");
+    redis.run(
+        "FT.DROPINDEX chinese; FT.CREATE german FILTER @n>1 LANGUAGE german SCHEMA t TEXT; \
+         FT.ALIASADD moved j; CONFIG SET rdb-key-save-delay 500000",
+    );
     let mut importer = Importer::start(target, &format!("{} --replace", redis.url));
     importer.wait_for("copying Redis");
     redis.run("FT.ALTER j SCHEMA ADD $.n TAG; FT.DROPINDEX moved; FT.ALIASADD moved h");

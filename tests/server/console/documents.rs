@@ -70,6 +70,26 @@ fn a_filter_is_created_described_and_found_by_type() {
 }
 
 #[test]
+fn a_query_takes_parameters_and_vectors_of_its_fields() {
+    let mut fixture = Fixture::start(&[]);
+    let vector = |name, element| {
+        format!("$.v AS {name} VECTOR FLAT 6 TYPE {element} DIM 2 DISTANCE_METRIC L2")
+    };
+    let (half, double) = (vector("h", "FLOAT16"), vector("d", "FLOAT64"));
+    fixture.run(&format!("FT.CREATE i ON JSON SCHEMA $.n AS n NUMERIC {half} {double}"));
+    (0..3).for_each(|n| fixture.run(&format!(r#"JSON.SET k{n} $ {{"n":{n},"v":[{n},0]}}"#)));
+    let app = fixture.user("app", "~* +@all");
+    let query = "(@n:[$min 9] @h:[VECTOR_RANGE 9 $vv])=>[KNN 1 @d $v]";
+    let request =
+        |parameters| json!({ "index": encode("i"), "query": query, "parameters": parameters });
+    let page = app.call("query", request(r#"{"min": 1, "v": [0, 0], "vv": [1, 0.5]}"#));
+    assert_eq!(page["rows"][0]["key"]["bytes"], encode("k1"));
+    for wrong in ["", "min=1", r#"{"min": 1, "v": ["x"], "vv": []}"#] {
+        assert_eq!(app.send("query", request(wrong)).status, 422, "{wrong}");
+    }
+}
+
+#[test]
 fn indexes_and_queries_follow_the_permissions() {
     let mut fixture = Fixture::start(&[]);
     for name in ["a", "b"] {

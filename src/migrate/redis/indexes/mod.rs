@@ -193,11 +193,18 @@ impl Indexes {
         }
         let target = Target::connect(groups.clone())?;
         for (name, schema) in self.schemas.clone() {
-            let cause = match Schema::parse(&Vec::from_iter(schema.iter().map(Vec::as_slice))) {
+            let words = Vec::from_iter(schema.iter().map(Vec::as_slice));
+            let rules = Rules::of(target.cluster_version());
+            let cause = match Schema::parse(&words) {
                 _ if schema.is_empty() => "the reply to FT.INFO has an unknown format".into(),
                 Err(error) => error.0,
                 _ if groups.map().is_some() => "a sharded store has no search".into(),
-                _ if Rules::of(target.cluster_version()).has_modules => continue,
+                _ if Schema::parse_under(rules, &words).is_err() => {
+                    "FILTER and LANGUAGE need cluster version 11, so all members must run release \
+                     0.1.5 or later without --hold-cluster-version"
+                        .into()
+                }
+                _ if rules.has_modules => continue,
                 _ => "search needs cluster version 10, so all members must run release 0.1.4 or \
                       later without --hold-cluster-version"
                     .into(),
@@ -321,6 +328,6 @@ fn without_options<'a>(schema: &'a Words, options: &[&str]) -> Vec<&'a [u8]> {
 /// Returns a text that is equal for all spellings of a schema, whatever their tuning options.
 fn meaning(schema: &Words, is_in_valkey: bool) -> String {
     let tuning = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "SKIPINITIALSCAN"];
-    let parsed = Schema::parse(&without_options(schema, &tuning));
+    let parsed = Schema::parse(&without_options(schema, &tuning)).map(Schema::without_ef_runtime);
     format!("{:?}", if is_in_valkey { parsed.map(Schema::reduced_to_valkey) } else { parsed })
 }

@@ -153,6 +153,8 @@ function showResults({ rows, vectors, start, total }) {
 const [list, results] = [new Panel("indexes", showIndexes), new Panel("query", showResults)];
 const placeholder = "Such as hello @tag:{a} @price:[1 10]";
 const input = make("input.code", { ...TYPING, placeholder });
+const example = 'For $user and a vector $v: {"user": "ada", "v": [0.5, 1]}';
+const parameters = make("input.code", { ...TYPING, placeholder: example });
 
 /** @type {string | null} The selected index, in base64. */
 let index = null;
@@ -160,10 +162,15 @@ let index = null;
 /** @param {Event} [event] */
 function search(event) {
   event?.preventDefault();
-  results.open(index === null ? null : { database, index, query: input.value.trim() || "*" });
+  const request = { query: input.value.trim() || "*", parameters: parameters.value };
+  results.open(index === null ? null : { database, index, ...request });
 }
 
-const controls = [make("label", "Query", input), make("button.primary", "Search")];
+const controls = [
+  make("label", "Query", input),
+  make("label.wide", "Parameters", parameters),
+  make("button.primary", "Search"),
+];
 $("indexes")?.append(list.element);
 $("query")?.append(
   make("form.fields", { role: "search", onsubmit: search }, controls),
@@ -181,7 +188,7 @@ function open() {
   input.focus();
   // The results stay when the user returns from one of their keys.
   if (index === previous) return;
-  input.value = "";
+  input.value = parameters.value = "";
   results.open(null);
 }
 

@@ -28,6 +28,7 @@ use kvorum_protocol::resp::{
     encode_bulk_head,
 };
 use kvorum_protocol::{Copies, ErrorCode, Limits, LogIndex, Quorum, Request, Response};
+use kvorum_state::store::search::Dialect;
 use kvorum_state::store::{Item, KeyHash};
 use mio::net::TcpStream;
 
@@ -562,7 +563,15 @@ impl RespFrontend {
         shape: Shape,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
-        let (version, command) = (self.reply_version(), self.state.command());
+        let (mut version, command) = (self.reply_version(), self.state.command());
+        let dialect = self.state.search_dialect();
+        // Valkey lists the indexes in an array instead of a set.
+        if dialect == Dialect::Valkey
+            && let Request::Read(kvorum_protocol::Read::Call(call)) = request
+            && call.iter().next().is_some_and(|it| it.eq_ignore_ascii_case(b"FT._LIST"))
+        {
+            version = version.and(Some(Version::Resp2));
+        }
         let tag = self.replies.next_tag();
         // After `READONLY`, reads use this node's state, even on a follower.
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
@@ -573,6 +582,7 @@ impl RespFrontend {
             is_timed,
             is_authorized: true,
             version,
+            dialect,
             is_costly: self.state.command().is_costly(),
             ..RequestOptions::default()
         };

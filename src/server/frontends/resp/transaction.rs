@@ -148,6 +148,7 @@ impl RespFrontend {
         let needs_entry = shape == Shape::Exec && self.state.awaited_watch().is_some();
         // A local command such as `HELLO` can change the version midway.
         let final_version = version.filter(|_| open.is_none());
+        let dialect = self.state.search_dialect();
         let RespFrontend { replies, state, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
@@ -174,6 +175,7 @@ impl RespFrontend {
             is_timed,
             needs_entry,
             version: final_version,
+            dialect,
             ..RequestOptions::default()
         };
         let outcome = client.execute(turn, tag, request, &options, emit);

@@ -327,6 +327,7 @@ impl Clients {
         if self.server.searches.started() > 0 {
             self.run_searches(&mut group.replica);
         }
+        self.server.searches.expire_cursors(now.monotonic);
         self.share_index_pause(&mut group.replica);
         self.flush(&mut group.replica);
         self.evict_stalled(now.monotonic, &mut group.replica);

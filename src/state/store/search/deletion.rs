@@ -121,8 +121,9 @@ impl DocumentWalk {
                     return WalkState::Fetching;
                 }
             }
-            let (is_document, tested) =
-                item.and_then(Item::collection).map_or((false, 1), |it| is_indexable(schema, it));
+            let (is_document, tested) = item
+                .and_then(Item::collection)
+                .map_or((false, 1), |it| is_indexable(schema, key, it));
             work += tested;
             if let Some((key, item)) = self.candidates.pop().zip(item.filter(|_| is_document)) {
                 named_bytes += key.len() + VERSION_BYTES;

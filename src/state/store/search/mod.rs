@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub use deletion::{DocumentWalk, WalkState};
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_search::Schema;
-pub use kvorum_search::{Catalog, Deletions, Progress};
+pub use kvorum_search::{Catalog, Cursor, Deletions, Dialect, Progress};
 pub use request::{Caller, Search};
 use upkeep::{Documents, Maintained};
 
@@ -134,7 +134,9 @@ impl Indexes {
                 None => {
                     let Ok(schema) = Schema::parse(&definition.words) else { continue };
                     let seed = store.table.hash(b"search").as_number();
-                    Maintained::new(&definition, schema, seed)
+                    let mut new = Maintained::new(&definition, schema, seed);
+                    super::tier::Tier::of(store).inspect(|_| new.index.omit_vectors());
+                    new
                 }
             };
             for alias in definition.aliases {

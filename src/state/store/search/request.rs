@@ -11,9 +11,11 @@ use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::detail::SEARCH_TIMEOUT;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
-use kvorum_search::{Error, Job, Output, Progress, Result, put_info, shown};
+use kvorum_search::{
+    Cursor, CursorCommand, Dialect, Error, Job, Output, Progress, Result, put_info, shown,
+};
 
-use super::upkeep::{Documents, Indexed};
+use super::upkeep::{Documents, Indexed, Maintained};
 use super::{ExceededLimit, Indexes};
 use crate::State;
 use crate::store::Store;
@@ -25,6 +27,9 @@ const EVICTION_WAIT_MS: u64 = 2000;
 
 /// The work that each step spends on the backlog of its index.
 const STEP_WORK: usize = 256;
+
+const CURSOR_IN_TRANSACTION: &str =
+    "ERR a transaction cannot use a cursor; send the command after EXEC";
 
 /// The client of a search, at the time of a step.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +47,8 @@ pub struct Search {
     transaction: Option<Box<[u8]>>,
     /// The client's version of RESP. Without it, the reply is encoded for both.
     pub version: Option<Version>,
+    /// The server that the client was written for.
+    pub dialect: Dialect,
     parts: Vec<Part>,
     /// The parts before this one have completed the current phase.
     next: usize,
@@ -60,6 +67,10 @@ struct Part {
     is_started: bool,
     /// The [`Caller::elapsed_ms`] at which it has found the index paused.
     paused_at_ms: Option<u64>,
+    /// The id for a new cursor. A transaction has none.
+    cursor_id: Option<u64>,
+    /// The cursor, before and after the output.
+    cursor: Option<Cursor>,
     job: Option<Job>,
     /// The jobs for former indexes of that name, which may take long to free.
     replaced: Vec<Job>,
@@ -97,7 +108,22 @@ impl Search {
             }
             _ => unreachable!("the read uses no index"),
         };
-        Search { transaction, version: None, parts, next: 0, frame: None, reply: Vec::new() }
+        let (version, dialect, frame, reply) = Default::default();
+        Search { transaction, version, dialect, parts, next: 0, frame, reply }
+    }
+
+    /// Before the first step, gives it the id for a new cursor, and `take`s one that it names.
+    pub fn open_cursor(&mut self, new_id: u64, take: impl FnOnce(u64) -> Option<Cursor>) {
+        let (None, [part]) = (&self.transaction, &mut self.parts[..]) else { return };
+        let command =
+            CursorCommand::parse(&Vec::from_iter(Call::trusted(&part.call).iter().take(7)));
+        part.cursor = command.and_then(|it| take(it.ok()?.id));
+        part.cursor_id = Some(new_id);
+    }
+
+    /// After the last step, returns the cursor that the node must keep.
+    pub fn take_cursor(&mut self) -> Option<Cursor> {
+        self.parts[0].cursor.take()
     }
 
     /// Returns the read.
@@ -179,7 +205,7 @@ impl Search {
         let is_last = self.next + 1 == self.parts.len();
         let parts = self.parts[if is_last { 0 } else { self.next }..=self.next].iter_mut();
         for part in parts.rev().filter(|part| !part.has_failed) {
-            match part.find(indexes, store, caller) {
+            match part.find(indexes, store, caller, self.dialect) {
                 Ok(Progress::Ready) => {}
                 Ok(progress) => return progress,
                 Err(error) => part.fail(&error),
@@ -200,8 +226,10 @@ impl Search {
             });
             state.scripts.trace.borrow_mut().end_request(Some(caller.connection));
         }
+        let version =
+            if self.dialect == Dialect::Valkey { Some(Version::Resp2) } else { self.version };
         for part in self.parts.iter_mut().filter(|it| it.place.is_some() && !it.has_failed) {
-            part.output = part.job.take().map(|job| job.finish(self.version));
+            part.output = part.job.take().map(|job| job.finish(version, part.cursor.take()));
         }
     }
 }
@@ -210,6 +238,8 @@ impl Part {
     /// Keeps the results so far, because freeing them may take long.
     fn fail(&mut self, Error(text): &Error) {
         (self.has_failed, self.reply) = (true, Vec::new());
+        // The client has never seen a new cursor.
+        self.cursor.take_if(|it| Some(it.id) == self.cursor_id);
         Reply::new(&mut self.reply, Version::Resp3).error(text.as_bytes());
     }
 
@@ -225,26 +255,11 @@ impl Part {
         indexes: &mut Indexes,
         store: &Store,
         caller: Caller<'_>,
+        dialect: Dialect,
     ) -> Result<Progress> {
         self.check_timeout(caller)?;
-        let call = Call::trusted(&self.call);
-        let (name, is_info) = (call.iter().nth(1).unwrap_or_default(), call.len() == 2);
-        let at = match indexes.names.as_ref().and_then(|names| names.get(name)) {
-            Some(at) => *at,
-            None if is_info => return Err("Unknown index name".into()),
-            None => return Err(Error(format!("{}: no such index", shown(name)))),
-        };
-        let index = &indexes.all[at].index;
-        if caller.user.is_some_and(|user| !user.permits_search(call, index.schema())) {
-            return Err(Error::denied());
-        }
-        // The name may now belong to another index, or the index may have been replaced.
-        if !is_info && self.job.as_ref().is_none_or(|job| !job.is_for(index)) {
-            self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
-            let job = self.job.insert(Job::new(&Vec::from_iter(call.iter()), index)?);
-            self.timeout_ms = job.timeout_ms();
-            self.is_started = false;
-        }
+        let Some(at) = self.prepare(indexes, caller, dialect)? else { return Ok(Progress::Ready) };
+        let is_info = self.job.is_none();
         let needs_fields = self.job.as_ref().is_some_and(Job::needs_new_fields);
         let progress = indexes
             .update(at, store, |index, keys| index.advance(keys, &mut { STEP_WORK }, needs_fields));
@@ -268,11 +283,70 @@ impl Part {
             None if progress == Progress::Ready || !index.is_built() => {
                 self.reply.clear();
                 let reply = &mut Reply::neutral(&mut self.reply, REPLY_BYTES_MAX);
-                put_info(&index.name, &index.index, status.built, reply);
+                put_info(&index.name, &index.index, status.built, dialect, reply);
                 Ok(Progress::Ready)
             }
             _ => Ok(progress),
         }
+    }
+
+    /// Finds the index, and creates the job for it. Returns `None` if the command is complete.
+    fn prepare(
+        &mut self,
+        indexes: &Indexes,
+        caller: Caller<'_>,
+        dialect: Dialect,
+    ) -> Result<Option<usize>> {
+        let call = Call::trusted(&self.call);
+        let command = CursorCommand::parse(&Vec::from_iter(call.iter().take(7))).transpose()?;
+        let name = match (command, &self.cursor) {
+            (Some(_), _) if self.cursor_id.is_none() => return Err(CURSOR_IN_TRANSACTION.into()),
+            (Some(command), None) => return Err(command.not_found()),
+            (Some(_), Some(cursor)) => cursor.index_name(),
+            (None, _) => call.iter().nth(1).unwrap_or_default(),
+        };
+        let at = indexes.names.as_ref().and_then(|names| names.get(name)).copied();
+        let is_own = |at: &usize| self.cursor.iter().all(|it| it.is_for(&indexes.all[*at].index));
+        let at = match (at, command) {
+            (Some(at), _) if command.is_none() || is_own(&at) => at,
+            (_, Some(command)) => {
+                return self.cursor.take().map_or(Ok(None), |_| Err(command.not_found()));
+            }
+            // Libraries for Redis look for the first words, and those for Valkey for the last.
+            _ if call.len() == 2 => return Err("Unknown index name: not found".into()),
+            _ => return Err(Error(format!("{}: no such index", shown(name)))),
+        };
+        let Maintained { name, index, .. } = &indexes.all[at];
+        if caller.user.is_some_and(|user| !user.permits_search(call, index.schema())) {
+            return Err(Error::denied());
+        }
+        // The name may now belong to another index, or the index may have been replaced.
+        if call.len() == 2 || self.job.as_ref().is_some_and(|job| job.is_for(index)) {
+            return Ok(Some(at));
+        }
+        self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
+        let job = match command.zip(self.cursor.as_mut()) {
+            Some((CursorCommand { deletes: true, .. }, _)) => {
+                (self.cursor, self.reply) = (None, b"+OK\r\n".to_vec());
+                return Ok(None);
+            }
+            Some((command, cursor)) => {
+                command.count.inspect(|count| cursor.set_count(*count));
+                Job::resume(cursor, index)?
+            }
+            None => {
+                let mut words = Vec::from_iter(call.iter());
+                let job = Job::new(&words, index, dialect)?;
+                words[1] = name;
+                self.cursor = job.new_cursor(self.cursor_id.unwrap_or(0), &words, index, dialect);
+                if self.cursor.take_if(|_| self.cursor_id.is_none()).is_some() {
+                    return Err(CURSOR_IN_TRANSACTION.into());
+                }
+                job
+            }
+        };
+        (self.timeout_ms, self.job, self.is_started) = (job.timeout_ms(), Some(job), false);
+        Ok(Some(at))
     }
 
     fn await_memory(&mut self, limit: ExceededLimit, caller: Caller<'_>) -> Result<Progress> {
@@ -290,8 +364,11 @@ impl Part {
     /// Takes a step of the output, and returns whether the reply is complete.
     fn encode(&mut self, caller: Caller<'_>) -> bool {
         let Some(output) = &mut self.output else { return true };
-        match (output.step(), self.check_timeout(caller)) {
-            (Ok(Some(reply)), _) => (self.reply, self.output) = (reply, None),
+        match (output.step(caller.elapsed_ms), self.check_timeout(caller)) {
+            (Ok(Some(reply)), _) => {
+                (self.reply, self.cursor) =
+                    (reply, self.output.take().and_then(Output::into_cursor))
+            }
             (Ok(None), Ok(())) => return false,
             (Err(error), _) | (_, Err(error)) => self.fail(&error),
         }
