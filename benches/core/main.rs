@@ -159,7 +159,7 @@ fn set(node: &mut Node, now: &Now, key: &[u8]) {
 fn commit(node: &mut Node, now: &Now, out: &mut Output) {
     node.seal(now, out);
     if let Some((lsn, _)) = out.records.last() {
-        node.raft_mut().log_mut().mark_durable(*lsn);
+        node.storage().mark_durable(*lsn);
     }
     while node.poll(out) {}
     black_box(&out.replies);

@@ -9,7 +9,7 @@ use std::time::Instant;
 use hdrhistogram::Histogram;
 
 use kvorum::core::state::State;
-use kvorum::core::state::outcome::{Applied, Outcome};
+use kvorum::core::state::outcome::{Applied, ApplyResult};
 use kvorum::core::state::sessions::Sessions;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::disk::FileDisk;
@@ -115,7 +115,7 @@ fn fill(sessions: &mut Sessions) -> LogIndex {
             index = index.next();
             let name = SessionSequence { session, sequence };
             let known = sessions.outcome_of(name, index, LogTimeMs(1)).expect("it is there");
-            known.note(Outcome { version: index, applied: Applied::Written });
+            known.note(ApplyResult { version: index, applied: Applied::Written });
         }
     }
     index

@@ -13,7 +13,7 @@ pub(crate) const NAMES: [&str; 2] = ["A", "B"];
 
 /// One side's results in one round.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct SideResult {
     pub(crate) figures: Figures,
     /// The full JSON report, as for a standalone run.
     pub(crate) report: Value,
@@ -23,7 +23,7 @@ pub(crate) struct Turn {
 #[derive(Debug)]
 pub(crate) struct Comparison {
     sides: [Args; 2],
-    rounds: Vec<[Turn; 2]>,
+    rounds: Vec<[SideResult; 2]>,
     medians: [Figures; 2],
     /// The per-round ratios A / B of throughput.
     rates: Spread,
@@ -37,8 +37,8 @@ impl Comparison {
     ///
     /// # Panics
     /// If `rounds` is empty.
-    pub(crate) fn new(sides: [Args; 2], rounds: Vec<[Turn; 2]>) -> Comparison {
-        let figures = |[a, b]: &[Turn; 2]| [a.figures, b.figures];
+    pub(crate) fn new(sides: [Args; 2], rounds: Vec<[SideResult; 2]>) -> Comparison {
+        let figures = |[a, b]: &[SideResult; 2]| [a.figures, b.figures];
         let figures: Vec<[Figures; 2]> = rounds.iter().map(figures).collect();
         let medians = [0, 1].map(|at| medians(figures.iter().map(|round| &round[at])));
         let rates = figures.iter().map(|[a, b]| a.per_second / b.per_second).collect();
@@ -65,7 +65,7 @@ impl Comparison {
                 "distance": self.distances[at].map(Distance::to_json),
             })
         };
-        let round = |[a, b]: &[Turn; 2]| json!({ "a": a.report, "b": b.report });
+        let round = |[a, b]: &[SideResult; 2]| json!({ "a": a.report, "b": b.report });
         json!({
             "a": side(0),
             "b": side(1),
@@ -174,7 +174,7 @@ mod tests {
             #[command(flatten)]
             args: Args,
         }
-        let turn = |per_second, cpu_us| Turn {
+        let turn = |per_second, cpu_us| SideResult {
             figures: Figures { per_second, p50_us: 1.0, p99_us: 2.0, cpu_us },
             report: Value::Null,
         };

@@ -64,7 +64,7 @@ mod workload;
 use std::fmt;
 use std::io::{self, Write};
 
-use comparison::{Comparison, NAMES, Turn};
+use comparison::{Comparison, NAMES, SideResult};
 use engine::Measurement;
 use report::Report;
 use side::Side;
@@ -182,14 +182,19 @@ fn compare(args: &Args, commands: &[CommandTemplate]) -> Result<Comparison, Benc
     Ok(Comparison::new(alone, rounds).with_distances(distances))
 }
 
-fn take_turn(args: &Args, side: &mut Side<'_>, name: &str, seed: u64) -> Result<Turn, BenchError> {
+fn take_turn(
+    args: &Args,
+    side: &mut Side<'_>,
+    name: &str,
+    seed: u64,
+) -> Result<SideResult, BenchError> {
     let measurement = side.measure(name, seed)?;
     if let Some(first) = measurement.recorder.first_error() {
         return Err(BenchError::Failed { first: first.to_owned() });
     }
     let report = Report::new(args, &measurement);
     let figures = report.figures().ok_or(BenchError::NothingMeasured)?;
-    Ok(Turn { figures, report: report.to_json() })
+    Ok(SideResult { figures, report: report.to_json() })
 }
 
 #[cfg(test)]

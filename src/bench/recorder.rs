@@ -3,7 +3,7 @@
 use hdrhistogram::Histogram;
 
 use super::in_flight::Sent;
-use super::replies::{Failure, Outcome};
+use super::replies::{Failure, ReplyKind};
 use super::requests::Requests;
 use super::timeline::{LATENCY_DIGITS, LATENCY_NS_MAX, Timeline};
 use super::workload::Kind;
@@ -75,21 +75,22 @@ impl Recorder {
 
     /// Records one reply. With `check`, a value must match what those requests store.
     #[inline]
-    pub(crate) fn reply(&mut self, sent: Sent, outcome: Outcome<'_>, check: Option<&Requests>) {
+    pub(crate) fn reply(&mut self, sent: Sent, outcome: ReplyKind<'_>, check: Option<&Requests>) {
         match (sent.kind, outcome) {
-            (Kind::Get, Outcome::Value(value)) => {
+            (Kind::Get, ReplyKind::Value(value)) => {
                 if check.is_some_and(|requests| !requests.is_value_of(sent.key, value)) {
                     return self.wrong_value(sent, value);
                 }
             }
-            (Kind::Set | Kind::Delete | Kind::Command, Outcome::Done | Outcome::Count(1..)) => {}
-            (Kind::Get | Kind::Delete | Kind::Command, Outcome::Absent)
-            | (Kind::Delete, Outcome::Count(0)) => {
+            (Kind::Set | Kind::Delete | Kind::Command, ReplyKind::Done | ReplyKind::Count(1..)) => {
+            }
+            (Kind::Get | Kind::Delete | Kind::Command, ReplyKind::Absent)
+            | (Kind::Delete, ReplyKind::Count(0)) => {
                 if sent.at_ns >= self.from_ns {
                     self.kinds[sent.kind as usize].absent += 1;
                 }
             }
-            (_, Outcome::Failed(failure)) => return self.failed(sent, failure),
+            (_, ReplyKind::Failed(failure)) => return self.failed(sent, failure),
             _ => return self.failed(sent, Failure::Unexpected),
         }
         if sent.at_ns != self.run.at_ns {
@@ -194,12 +195,12 @@ mod tests {
         let mut recorder = Recorder::new(0, None);
         recorder.begin_read(5_000);
         for _ in 0..3 {
-            recorder.reply(sent(Kind::Get, 1_000), Outcome::Value(b"v"), None);
+            recorder.reply(sent(Kind::Get, 1_000), ReplyKind::Value(b"v"), None);
         }
-        recorder.reply(sent(Kind::Set, 1_000), Outcome::Done, None);
-        recorder.reply(sent(Kind::Get, 4_000), Outcome::Absent, None);
+        recorder.reply(sent(Kind::Set, 1_000), ReplyKind::Done, None);
+        recorder.reply(sent(Kind::Get, 4_000), ReplyKind::Absent, None);
         recorder.begin_read(9_000);
-        recorder.reply(sent(Kind::Get, 4_000), Outcome::Value(b"v"), None);
+        recorder.reply(sent(Kind::Get, 4_000), ReplyKind::Value(b"v"), None);
         recorder.flush();
         let get = recorder.kind(Kind::Get);
         assert_eq!((get.count(), get.absent, get.errors), (5, 1, 0));
@@ -214,9 +215,9 @@ mod tests {
     fn requests_of_the_warm_up_are_left_out() {
         let mut recorder = Recorder::new(100, None);
         recorder.begin_read(150);
-        recorder.reply(sent(Kind::Get, 99), Outcome::Absent, None);
-        recorder.reply(sent(Kind::Set, 99), Outcome::Failed(Failure::Line(b"ERR early")), None);
-        recorder.reply(sent(Kind::Get, 100), Outcome::Absent, None);
+        recorder.reply(sent(Kind::Get, 99), ReplyKind::Absent, None);
+        recorder.reply(sent(Kind::Set, 99), ReplyKind::Failed(Failure::Line(b"ERR early")), None);
+        recorder.reply(sent(Kind::Get, 100), ReplyKind::Absent, None);
         recorder.flush();
         let get = recorder.kind(Kind::Get);
         assert_eq!((get.count(), get.absent), (1, 1));
@@ -228,9 +229,9 @@ mod tests {
     fn failures_are_counted_apart_and_the_first_is_kept() {
         let mut recorder = Recorder::new(0, None);
         recorder.begin_read(10);
-        recorder.reply(sent(Kind::Set, 1), Outcome::Failed(Failure::Line(b"ERR one")), None);
-        recorder.reply(sent(Kind::Set, 1), Outcome::Failed(Failure::Line(b"ERR two")), None);
-        recorder.reply(sent(Kind::Get, 1), Outcome::Done, None);
+        recorder.reply(sent(Kind::Set, 1), ReplyKind::Failed(Failure::Line(b"ERR one")), None);
+        recorder.reply(sent(Kind::Set, 1), ReplyKind::Failed(Failure::Line(b"ERR two")), None);
+        recorder.reply(sent(Kind::Get, 1), ReplyKind::Done, None);
         recorder.flush();
         assert_eq!(recorder.kind(Kind::Set).errors, 2);
         assert_eq!(recorder.kind(Kind::Set).count(), 0);
@@ -242,9 +243,9 @@ mod tests {
     fn the_timeline_matches_the_totals() {
         let mut recorder = Recorder::new(0, Some(100));
         recorder.begin_read(50);
-        recorder.reply(sent(Kind::Get, 10), Outcome::Absent, None);
+        recorder.reply(sent(Kind::Get, 10), ReplyKind::Absent, None);
         recorder.begin_read(150);
-        recorder.reply(sent(Kind::Set, 120), Outcome::Done, None);
+        recorder.reply(sent(Kind::Set, 120), ReplyKind::Done, None);
         recorder.lost(sent(Kind::Set, 130));
         recorder.lost(sent(Kind::Get, 130));
         recorder.finish(200);
@@ -259,7 +260,7 @@ mod tests {
     fn a_latency_beyond_the_range_is_kept_as_the_longest() {
         let mut recorder = Recorder::new(0, None);
         recorder.begin_read(u64::MAX);
-        recorder.reply(sent(Kind::Get, 0), Outcome::Absent, None);
+        recorder.reply(sent(Kind::Get, 0), ReplyKind::Absent, None);
         recorder.flush();
         assert!(recorder.kind(Kind::Get).latency_ns.max() >= LATENCY_NS_MAX);
     }

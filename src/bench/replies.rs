@@ -19,12 +19,12 @@ pub(crate) struct Reply<'a> {
     /// The id of its request; `None` where replies come in the order of the requests.
     pub(crate) id: Option<u32>,
     /// The result.
-    pub(crate) outcome: Outcome<'a>,
+    pub(crate) outcome: ReplyKind<'a>,
 }
 
 /// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome<'a> {
+pub(crate) enum ReplyKind<'a> {
     /// A write was done.
     Done,
     /// The value that was asked for.
@@ -133,12 +133,12 @@ impl ReplyDecoder for BinaryReplies {
             return Ok(None);
         };
         let outcome = match frame.response {
-            Response::Value { value, .. } => Outcome::Value(value),
-            Response::Written { .. } => Outcome::Done,
-            Response::NotFound | Response::Deleted { count: 0, .. } => Outcome::Absent,
-            Response::Deleted { .. } => Outcome::Done,
-            Response::NotLeader { leader } => Outcome::Failed(Failure::NotLeader(leader)),
-            Response::Error { code, message } => Outcome::Failed(Failure::Code(code, message)),
+            Response::Value { value, .. } => ReplyKind::Value(value),
+            Response::Written { .. } => ReplyKind::Done,
+            Response::NotFound | Response::Deleted { count: 0, .. } => ReplyKind::Absent,
+            Response::Deleted { .. } => ReplyKind::Done,
+            Response::NotLeader { leader } => ReplyKind::Failed(Failure::NotLeader(leader)),
+            Response::Error { code, message } => ReplyKind::Failed(Failure::Code(code, message)),
             Response::Ok
             | Response::Values(_)
             | Response::Number(_)
@@ -151,11 +151,11 @@ impl ReplyDecoder for BinaryReplies {
             | Response::Watching { .. }
             | Response::Changed(_)
             | Response::Progress { .. }
-            | Response::Behind { .. } => Outcome::Failed(Failure::Unexpected),
+            | Response::Behind { .. } => ReplyKind::Failed(Failure::Unexpected),
         };
         if frame.id == CONNECTION_ID {
             return Err(ReplyError::Closed(match outcome {
-                Outcome::Failed(failure) => failure.to_string(),
+                ReplyKind::Failed(failure) => failure.to_string(),
                 _ => Failure::Unexpected.to_string(),
             }));
         }
@@ -171,16 +171,16 @@ impl ReplyDecoder for TextReplies {
         };
         let line = &input[..end];
         let outcome = if let Some(value) = line.strip_prefix(b"VALUE ") {
-            Outcome::Value(value)
+            ReplyKind::Value(value)
         } else {
             match line {
-                b"OK" => Outcome::Done,
-                b"NOT_FOUND" => Outcome::Absent,
+                b"OK" => ReplyKind::Done,
+                b"NOT_FOUND" => ReplyKind::Absent,
                 _ if line.starts_with(b"ERROR ")
                     || line.starts_with(b"NOT_LEADER ")
                     || line.starts_with(b"VALUE_ESCAPED ") =>
                 {
-                    Outcome::Failed(Failure::Line(line))
+                    ReplyKind::Failed(Failure::Line(line))
                 }
                 _ => return Err(not_a_reply(line)),
             }
@@ -196,18 +196,18 @@ impl ReplyDecoder for RespReplies {
         let mut tokens = Tokenizer::new(input);
         let outcome = match tokens.token_within(if is_error { usize::MAX } else { LINE_BYTES_MAX })
         {
-            Some(Token::Simple(_)) => Outcome::Done,
-            Some(Token::Error(line)) => Outcome::Failed(Failure::Line(line)),
-            Some(Token::NullBulk) => Outcome::Absent,
+            Some(Token::Simple(_)) => ReplyKind::Done,
+            Some(Token::Error(line)) => ReplyKind::Failed(Failure::Line(line)),
+            Some(Token::NullBulk) => ReplyKind::Absent,
             Some(Token::Bulk(length @ ..=VALUE_BYTES_MAX)) => match tokens.string(length) {
-                Some(value) => Outcome::Value(value),
+                Some(value) => ReplyKind::Value(value),
                 None => match tokens.rest().get(length..) {
                     None | Some([] | [b'\r']) => return Ok(None),
                     Some(rest) => return Err(not_a_reply(rest)),
                 },
             },
             Some(Token::Integer(digits)) => match parse_integer(digits).map(usize::try_from) {
-                Some(Ok(count)) => Outcome::Count(count),
+                Some(Ok(count)) => ReplyKind::Count(count),
                 _ => return incomplete_or_invalid(input),
             },
             _ => return incomplete_or_invalid(input),
@@ -246,7 +246,7 @@ pub(crate) fn decode_sequence(
         }
     }
     let outcome =
-        error.map_or(if is_null { Outcome::Absent } else { Outcome::Done }, Outcome::Failed);
+        error.map_or(if is_null { ReplyKind::Absent } else { ReplyKind::Done }, ReplyKind::Failed);
     Ok(Some((Reply { id: None, outcome }, input.len() - tokens.rest().len())))
 }
 
@@ -273,7 +273,7 @@ mod tests {
 
     use super::*;
 
-    fn ordered(outcome: Outcome<'_>) -> Reply<'_> {
+    fn ordered(outcome: ReplyKind<'_>) -> Reply<'_> {
         Reply { id: None, outcome }
     }
 
@@ -288,28 +288,30 @@ mod tests {
 
     #[test]
     fn text_replies() {
-        check::<TextReplies>(b"OK\n", ordered(Outcome::Done));
-        check::<TextReplies>(b"NOT_FOUND\n", ordered(Outcome::Absent));
-        check::<TextReplies>(b"VALUE a b \n", ordered(Outcome::Value(b"a b ")));
+        check::<TextReplies>(b"OK\n", ordered(ReplyKind::Done));
+        check::<TextReplies>(b"NOT_FOUND\n", ordered(ReplyKind::Absent));
+        check::<TextReplies>(b"VALUE a b \n", ordered(ReplyKind::Value(b"a b ")));
         check::<TextReplies>(
             b"ERROR BUSY later\n",
-            ordered(Outcome::Failed(Failure::Line(b"ERROR BUSY later"))),
+            ordered(ReplyKind::Failed(Failure::Line(b"ERROR BUSY later"))),
         );
         assert!(matches!(TextReplies::decode(b"+OK\r\n"), Err(ReplyError::NotAReply(_))));
     }
 
     #[test]
     fn resp_replies() {
-        check::<RespReplies>(b"+OK\r\n", ordered(Outcome::Done));
-        check::<RespReplies>(b"$-1\r\n", ordered(Outcome::Absent));
-        check::<RespReplies>(b"$0\r\n\r\n", ordered(Outcome::Value(b"")));
-        check::<RespReplies>(b"$5\r\na\r\nbc\r\n", ordered(Outcome::Value(b"a\r\nbc")));
-        check::<RespReplies>(b":0\r\n", ordered(Outcome::Count(0)));
-        check::<RespReplies>(b":1\r\n", ordered(Outcome::Count(1)));
-        check::<RespReplies>(b"-ERR no\r\n", ordered(Outcome::Failed(Failure::Line(b"ERR no"))));
+        check::<RespReplies>(b"+OK\r\n", ordered(ReplyKind::Done));
+        check::<RespReplies>(b"$-1\r\n", ordered(ReplyKind::Absent));
+        check::<RespReplies>(b"$0\r\n\r\n", ordered(ReplyKind::Value(b"")));
+        check::<RespReplies>(b"$5\r\na\r\nbc\r\n", ordered(ReplyKind::Value(b"a\r\nbc")));
+        check::<RespReplies>(b":0\r\n", ordered(ReplyKind::Count(0)));
+        check::<RespReplies>(b":1\r\n", ordered(ReplyKind::Count(1)));
+        check::<RespReplies>(b"-ERR no\r\n", ordered(ReplyKind::Failed(Failure::Line(b"ERR no"))));
         check::<RespReplies>(
             b"-MISCONF some words that make the line long\r\n",
-            ordered(Outcome::Failed(Failure::Line(b"MISCONF some words that make the line long"))),
+            ordered(ReplyKind::Failed(Failure::Line(
+                b"MISCONF some words that make the line long",
+            ))),
         );
         for garbage in [
             &b"OK\n"[..],
@@ -332,9 +334,9 @@ mod tests {
                 decode_sequence(input, 2)
             }
         }
-        check::<Two>(b"$-1\r\n*3\r\n*1\r\n:-2\r\n$3\r\n\r\n-\r\n$-1\r\n", ordered(Outcome::Done));
-        check::<Two>(b"+OK\r\n*-1\r\n", ordered(Outcome::Absent));
-        let failed = Outcome::Failed(Failure::Line(b"ERR a"));
+        check::<Two>(b"$-1\r\n*3\r\n*1\r\n:-2\r\n$3\r\n\r\n-\r\n$-1\r\n", ordered(ReplyKind::Done));
+        check::<Two>(b"+OK\r\n*-1\r\n", ordered(ReplyKind::Absent));
+        let failed = ReplyKind::Failed(Failure::Line(b"ERR a"));
         check::<Two>(b"*2\r\n-ERR a\r\n-ERR b\r\n*0\r\n", ordered(failed));
         for garbage in [&b"OK\n"[..], b"*x\r\n", b"$1\r\nabcd"] {
             assert!(matches!(Two::decode(garbage), Err(ReplyError::NotAReply(_))));
@@ -351,14 +353,14 @@ mod tests {
     fn binary_replies() {
         let version = LogIndex(9);
         for (response, outcome) in [
-            (Response::Value { version, value: b"v" }, Outcome::Value(b"v")),
-            (Response::Written { version }, Outcome::Done),
-            (Response::NotFound, Outcome::Absent),
-            (Response::Deleted { version, count: 1 }, Outcome::Done),
-            (Response::Deleted { version, count: 0 }, Outcome::Absent),
+            (Response::Value { version, value: b"v" }, ReplyKind::Value(b"v")),
+            (Response::Written { version }, ReplyKind::Done),
+            (Response::NotFound, ReplyKind::Absent),
+            (Response::Deleted { version, count: 1 }, ReplyKind::Done),
+            (Response::Deleted { version, count: 0 }, ReplyKind::Absent),
             (
                 Response::Error { code: ErrorCode::Busy, message: "later" },
-                Outcome::Failed(Failure::Code(ErrorCode::Busy, "later")),
+                ReplyKind::Failed(Failure::Code(ErrorCode::Busy, "later")),
             ),
         ] {
             check::<BinaryReplies>(&frame(7, response), Reply { id: Some(7), outcome });

@@ -99,7 +99,7 @@ pub(super) fn run(flags: &LockFlags) -> Result<(), Error> {
     }
     supervisor::lock(&waiting).take();
     let holder = Holder { flags, lock, is_removed, supervisor };
-    let Outcome { status, mut is_lost } = holder.run_command().map_err(failed)?;
+    let RunResult { status, mut is_lost } = holder.run_command().map_err(failed)?;
     if let Some(time) = flags.hold_at_least.filter(|_| !is_lost) {
         // SIGTERM or SIGINT, now or while the command ran, ends the wait.
         let _ = terminations.recv_timeout(time.saturating_sub(acquired_at.elapsed()));
@@ -175,7 +175,7 @@ struct Holder<'a> {
 }
 
 #[derive(Default)]
-struct Outcome {
+struct RunResult {
     /// `None` if a signal or the loss of the lock came before the command started.
     status: Option<ExitStatus>,
     is_lost: bool,
@@ -183,7 +183,7 @@ struct Outcome {
 
 impl Holder<'_> {
     /// Runs the command until all its processes have exited.
-    fn run_command(&self) -> io::Result<Outcome> {
+    fn run_command(&self) -> io::Result<RunResult> {
         let Holder { flags, lock, supervisor, .. } = self;
         let token = lock.token().to_string();
         self.send_deadlines();
@@ -191,7 +191,7 @@ impl Holder<'_> {
         supervisor.run(&flags.command, &variables, io::stdin().as_fd());
         supervisor.send(Order::Finish);
         let interval = (flags.ttl / UPDATES_PER_TTL).min(Duration::from_secs(1));
-        let mut outcome = Outcome::default();
+        let mut outcome = RunResult::default();
         loop {
             match supervisor.receive(Some(interval)) {
                 None => self.send_deadlines(),

@@ -132,13 +132,13 @@ impl Client {
                 return Ok(None);
             };
             match self.wait_for_turn(name, &value, &entry, until)? {
-                Turn::Come(token) => {
+                LockWait::Acquired(token) => {
                     let (client, name) = (self.clone(), name.to_vec());
                     return Ok(Some(Lock { client, lease: entry.lease, name, token }));
                 }
-                Turn::TooLate => return Ok(None),
+                LockWait::TooLate => return Ok(None),
                 // The lease expired while waiting: rejoin at the back of the queue.
-                Turn::Lost => {}
+                LockWait::Lost => {}
             }
         }
     }
@@ -199,16 +199,16 @@ impl Client {
         value: &[u8],
         entry: &QueueEntry,
         until: Option<Instant>,
-    ) -> Result<Turn, Error> {
+    ) -> Result<LockWait, Error> {
         if entry.token != LogIndex(0) {
-            return Ok(Turn::Come(entry.token));
+            return Ok(LockWait::Acquired(entry.token));
         }
         let id = entry.lease.id();
         let mut watch = self.watch_key(name, WatchFrom::Version(entry.queued_at))?;
         loop {
             let now = Instant::now();
             if until.is_some_and(|until| until <= now) {
-                return Ok(Turn::TooLate);
+                return Ok(LockWait::TooLate);
             }
             let time = until.map_or(RECHECK_INTERVAL, |until| RECHECK_INTERVAL.min(until - now));
             let may_be_our_turn = match watch.wait(time)? {
@@ -233,23 +233,23 @@ impl Client {
 }
 
 /// The result of waiting for a lock.
-enum Turn {
+enum LockWait {
     /// The lock was acquired, with this token.
-    Come(LogIndex),
+    Acquired(LogIndex),
     TooLate,
     /// The lease expired while waiting.
     Lost,
 }
 
 /// Checks whether a lease holds the lock; `None` while it is still waiting.
-fn turn(calls: &Calls<'_>, id: LogIndex) -> Result<Option<Turn>, Error> {
+fn turn(calls: &Calls<'_>, id: LogIndex) -> Result<Option<LockWait>, Error> {
     let Value::Map(facts) = calls.command(&["LEASE", "INFO", &id.to_string()])? else {
-        return Ok(Some(Turn::Lost));
+        return Ok(Some(LockWait::Lost));
     };
     let token = facts.iter().find(|(name, _)| name.as_bytes() == Some(b"token"));
     let token = token.and_then(|(_, token)| token.as_integer());
     let token = token.ok_or_else(|| wrong_answer(ErrorKind::NotApplied))?;
-    Ok((token != 0).then_some(Turn::Come(LogIndex(token.unsigned_abs()))))
+    Ok((token != 0).then_some(LockWait::Acquired(LogIndex(token.unsigned_abs()))))
 }
 
 /// Returns a unique lock value: the process id, for operators, and a random number.

@@ -7,7 +7,8 @@
 //! Each module uses only those listed before it.
 //! - [`conditions`]: the table of a member's lasting problems.
 //! - `raft`: [`Raft`], with the log, elections, replication, membership and [`Health`].
-//! - `machine`: the [`Machine`], which joins Raft with the applied [`state`], and its [`limits`].
+//! - `replicated`: the [`ReplicatedState`], which joins Raft with the applied [`state`], and its
+//!   [`limits`].
 //! - `duties`: expiry, eviction, compaction and state hash checks.
 //! - [`shards`]: the leader's work in a sharded store, such as moving slots.
 //! - `legacy`: code that serves only older releases.
@@ -47,7 +48,6 @@ mod config;
 pub mod delays;
 mod duties;
 mod legacy;
-mod machine;
 mod node;
 mod options;
 mod output;
@@ -55,6 +55,7 @@ mod raft;
 pub mod rebuild;
 mod recovery;
 mod refusal;
+mod replicated;
 mod requests;
 mod salvage;
 mod sampling;
@@ -66,8 +67,10 @@ pub use config::{Evict, MemoryPool, NodeConfig};
 pub use duties::hash_check::Disagreement;
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;
-pub use machine::{Machine, SnapshotWalk, Versions, limits};
-pub use node::{Node, NodeStatus, Shortcuts, Writers};
+pub use node::{
+    ClientEvents, ClusterEvents, HostEvents, Node, NodeStatus, SettingEvents, Shortcuts,
+    StorageEvents, Writers,
+};
 pub use options::{DryRunOutcome, Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
@@ -78,6 +81,7 @@ pub use raft::{
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;
+pub use replicated::{ReplicatedState, SnapshotWalk, Versions, limits};
 pub use requests::admission::AdmissionState;
 pub use requests::authorization::{Authentication, Principal};
 pub use requests::replica_wait::Wait;

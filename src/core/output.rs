@@ -7,7 +7,7 @@ use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
 use kvorum_protocol::peer::{Control, Message, SnapshotChunk};
 use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{Copies, LogIndex, Lsn, MemberList, NodeId, Response, ValueList};
-use kvorum_state::outcome::{Applied, Outcome};
+use kvorum_state::outcome::{Applied, ApplyResult};
 use kvorum_state::shards::Route;
 use kvorum_state::store::{Item, SharedItem};
 
@@ -43,7 +43,7 @@ pub struct Output {
     /// The bytes that the replies refer to.
     pub values: Values,
     /// How long it took to execute some requests; see
-    /// [`Machine::time_writes`](crate::Machine::time_writes) and [`ReplyTo::is_timed`].
+    /// [`time_writes`](crate::SettingEvents::time_writes) and [`ReplyTo::is_timed`].
     pub timed: Vec<TimedRequest>,
 }
 
@@ -171,7 +171,7 @@ impl Answer {
     /// `limit` returns the limit that has refused it.
     #[inline]
     pub(crate) fn of(
-        outcome: Outcome,
+        outcome: ApplyResult,
         reply: &[u8],
         values: &mut Vec<u8>,
         limit: impl FnOnce() -> Refusal,

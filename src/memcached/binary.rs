@@ -12,7 +12,7 @@ use kvorum_protocol::ErrorCode;
 use kvorum_protocol::limits::{BYTES_BEFORE_LOGIN_MAX, MEMCACHED_KEY_BYTES_MAX};
 
 use crate::line::{number, put};
-use crate::outcome::{Failure, Outcome, VERSION};
+use crate::outcome::{Failure, RequestResult, VERSION};
 use crate::request::{Action, Context, Decoded, Form, Keys, Request, Style, Verb};
 
 pub(crate) const REQUEST_MAGIC: u8 = 0x80;
@@ -20,7 +20,8 @@ const RESPONSE_MAGIC: u8 = 0x81;
 const HEADER_BYTES: usize = 24;
 /// The expiry time with which a counter is not created.
 const NO_CREATION: Expiry = Expiry(0xffff_ffff);
-const INVALID: Action<'_> = Action::Close(Outcome::Failed(Failure::Invalid("Invalid arguments")));
+const INVALID: Action<'_> =
+    Action::Close(RequestResult::Failed(Failure::Invalid("Invalid arguments")));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Command {
@@ -116,9 +117,9 @@ pub(crate) fn decode(input: &[u8], context: Context) -> Decoded<'_> {
     };
     let is_open = matches!(command, Command::Mechanisms | Command::Authenticate | Command::Version);
     let refusal = match end.checked_sub(value_at) {
-        None => Some(Action::Close(Outcome::Failed(Failure::ShortBody))),
+        None => Some(Action::Close(RequestResult::Failed(Failure::ShortBody))),
         _ if context.needs_login && !is_open => {
-            Some(Action::Close(Outcome::Failed(Failure::Unauthenticated)))
+            Some(Action::Close(RequestResult::Failed(Failure::Unauthenticated)))
         }
         Some(size) => (!command.takes(key_at, value_at - key_at, size)).then_some(INVALID),
     };
@@ -142,11 +143,13 @@ pub(crate) fn decode(input: &[u8], context: Context) -> Decoded<'_> {
         Command::Delete => Action::on(Verb::Delete, Keys::One(key), options),
         Command::Count { .. } => Action::on(Verb::Count, Keys::One(key), options),
         Command::Flush => Action::on(Verb::Flush, Keys::Words(b""), options),
-        Command::Noop | Command::Version | Command::Mechanisms => Action::Reply(Outcome::Done(0)),
-        Command::Quit => Action::Close(Outcome::Done(0)),
+        Command::Noop | Command::Version | Command::Mechanisms => {
+            Action::Reply(RequestResult::Done(0))
+        }
+        Command::Quit => Action::Close(RequestResult::Done(0)),
         Command::Stats => Action::Stats(Keys::Words(key)),
         Command::Authenticate => decode_login(key, value),
-        Command::Unknown => Action::Reply(Outcome::Failed(Failure::UnknownCommand)),
+        Command::Unknown => Action::Reply(RequestResult::Failed(Failure::UnknownCommand)),
     };
     let repeats_key = matches!(command, Command::Get { has_key: true, .. }) && !style.is_quiet;
     request(action, style, if repeats_key { key } else { b"" })
@@ -183,7 +186,7 @@ fn decode_login<'a>(mechanism: &[u8], message: &'a [u8]) -> Action<'a> {
     let mut parts = message.splitn(3, |byte| *byte == 0);
     match (mechanism, parts.nth(1), parts.next()) {
         (b"PLAIN", Some(user), Some(password)) => Action::LogIn(user, password),
-        _ => Action::Reply(Outcome::Failed(Failure::WrongPassword)),
+        _ => Action::Reply(RequestResult::Failed(Failure::WrongPassword)),
     }
 }
 
@@ -225,28 +228,30 @@ impl Packet {
     }
 
     #[inline]
-    pub fn encode_outcome(self, out: &mut Vec<u8>, echo: &[u8], outcome: Outcome<'_>) {
+    pub fn encode_outcome(self, out: &mut Vec<u8>, echo: &[u8], outcome: RequestResult<'_>) {
         let (status, message) = match (outcome, Command::of(self.opcode)) {
-            (Outcome::Found(1..), _) => return,
-            (Outcome::Found(0) | Outcome::Done(_), _) if self.is_quiet => return,
-            (Outcome::Done(token), Command::Store(_)) => {
+            (RequestResult::Found(1..), _) => return,
+            (RequestResult::Found(0) | RequestResult::Done(_), _) if self.is_quiet => return,
+            (RequestResult::Done(token), Command::Store(_)) => {
                 return self.encode(out, 0, token, [b""; 3]);
             }
-            (Outcome::Done(_), Command::Version) => (0x00, VERSION),
-            (Outcome::Done(_), Command::Mechanisms) => (0x00, "PLAIN"),
-            (Outcome::Done(_), Command::Authenticate) => (0x00, "Authenticated"),
-            (Outcome::Done(_), _) => (0x00, ""),
-            (Outcome::Found(0), Command::Get { has_key: true, .. }) => {
+            (RequestResult::Done(_), Command::Version) => (0x00, VERSION),
+            (RequestResult::Done(_), Command::Mechanisms) => (0x00, "PLAIN"),
+            (RequestResult::Done(_), Command::Authenticate) => (0x00, "Authenticated"),
+            (RequestResult::Done(_), _) => (0x00, ""),
+            (RequestResult::Found(0), Command::Get { has_key: true, .. }) => {
                 return self.encode(out, 0x01, 0, [b"", echo, b""]);
             }
-            (Outcome::Found(0) | Outcome::NotFound, _)
-            | (Outcome::NotStored, Command::Store(Mode::Replace))
-            | (Outcome::Failed(Failure::UnknownCommand), Command::Stats) => (0x01, "Not found"),
-            (Outcome::Exists, _) | (Outcome::NotStored, Command::Store(Mode::Add)) => {
+            (RequestResult::Found(0) | RequestResult::NotFound, _)
+            | (RequestResult::NotStored, Command::Store(Mode::Replace))
+            | (RequestResult::Failed(Failure::UnknownCommand), Command::Stats) => {
+                (0x01, "Not found")
+            }
+            (RequestResult::Exists, _) | (RequestResult::NotStored, Command::Store(Mode::Add)) => {
                 (0x02, "Data exists for key.")
             }
-            (Outcome::NotStored, _) => (0x05, "Not stored."),
-            (Outcome::Failed(failure), _) => status_of(failure),
+            (RequestResult::NotStored, _) => (0x05, "Not stored."),
+            (RequestResult::Failed(failure), _) => status_of(failure),
         };
         self.encode(out, status, 0, [b"", b"", message.as_bytes()]);
     }

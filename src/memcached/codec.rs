@@ -8,7 +8,7 @@ use kvorum_protocol::limits::{
 
 use crate::binary::{self, Packet, REQUEST_MAGIC};
 use crate::line::{Line, Stop, put};
-use crate::outcome::{Failure, Outcome};
+use crate::outcome::{Failure, RequestResult};
 use crate::request::{Context, Decoded, Form, Keys, Style, first_word};
 use crate::statistics::Statistics;
 use crate::{meta, text};
@@ -71,7 +71,8 @@ impl Decoder {
     pub fn encode_fatal(&self, out: &mut Vec<u8>, first: &[u8], code: ErrorCode, message: &str) {
         let is_binary = self.is_binary.unwrap_or(first.starts_with(&[REQUEST_MAGIC]));
         let style = if is_binary { binary::style_of(first) } else { TEXT };
-        Encoder { style, echo: b"", out }.finish(Outcome::Failed(Failure::Refused(code, message)));
+        Encoder { style, echo: b"", out }
+            .finish(RequestResult::Failed(Failure::Refused(code, message)));
     }
 }
 
@@ -149,10 +150,10 @@ impl Encoder<'_> {
 
     /// Ends the reply.
     #[inline]
-    pub fn finish(self, mut outcome: Outcome<'_>) {
+    pub fn finish(self, mut outcome: RequestResult<'_>) {
         let Encoder { style: Style { form, is_quiet, is_oversized }, echo, out } = self;
         if is_oversized && !outcome.is_refused() {
-            outcome = Outcome::Failed(Failure::TooLarge);
+            outcome = RequestResult::Failed(Failure::TooLarge);
         }
         match form {
             Form::Meta(command) => meta::encode_outcome(out, command, is_quiet, echo, outcome),

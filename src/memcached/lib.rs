@@ -2,7 +2,7 @@
 //!
 //! A [`Decoder`] turns input into a [`Request`]. A request for data is an [`Operation`], which is a
 //! call of one of the commands in [`kvorum_commands::memcached`]. The request's [`Style`] encodes
-//! the items and the [`Outcome`] of that call. The replies are those of memcached 1.6.18.
+//! the items and the [`RequestResult`] of that call. The replies are those of memcached 1.6.18.
 //!
 //! | module | contents |
 //! |---|---|
@@ -22,6 +22,6 @@ mod statistics;
 mod text;
 
 pub use codec::{Decoder, Encoder};
-pub use outcome::{Failure, Outcome, VERSION};
+pub use outcome::{Failure, RequestResult, VERSION};
 pub use request::{Action, Context, Decoded, Keys, Operation, Request, Style, Verb};
 pub use statistics::{Kind, Statistics};

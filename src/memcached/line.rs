@@ -4,7 +4,7 @@ use kvorum_commands::memcached::Options;
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::limits::MEMCACHED_KEY_BYTES_MAX;
 
-use crate::outcome::{Failure, Outcome};
+use crate::outcome::{Failure, RequestResult};
 use crate::request::{Action, Context, Decoded, Request, Style};
 
 pub(crate) const BAD_FORMAT: Failure<'_> = Failure::Invalid("bad command line format");
@@ -69,7 +69,7 @@ impl<'a> Line<'a> {
     pub fn finish(self, action: Result<Action<'a>, Stop>) -> Decoded<'a> {
         let action = match action {
             Ok(action) => action,
-            Err(Stop::Failed(failure)) => Action::Reply(Outcome::Failed(failure)),
+            Err(Stop::Failed(failure)) => Action::Reply(RequestResult::Failed(failure)),
             Err(Stop::NeedMore) => return Decoded::NeedMore(self.length),
         };
         Decoded::Request(Request {

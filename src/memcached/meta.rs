@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use kvorum_commands::memcached::{Expiry, Item, Mode, Options, Step};
 
 use crate::line::{BAD_FORMAT, Line, Stop, checked_key, number, put, put_failure, put_number};
-use crate::outcome::{Failure, Outcome};
+use crate::outcome::{Failure, RequestResult};
 use crate::request::{Action, Form, Keys, Verb, first_word};
 use crate::statistics::Statistics;
 
@@ -118,7 +118,7 @@ pub(crate) fn decode<'a>(
 ) -> Result<Action<'a>, Stop> {
     if command == b'n' {
         line.style.form = Form::Word("MN");
-        return Ok(Action::Reply(Outcome::Done(0)));
+        return Ok(Action::Reply(RequestResult::Done(0)));
     }
     (line.style.form, line.echo) = (Form::Meta(command), rest);
     let mut words = Keys::Words(rest);
@@ -223,17 +223,17 @@ pub(crate) fn encode_outcome(
     command: u8,
     is_quiet: bool,
     echo: &[u8],
-    outcome: Outcome<'_>,
+    outcome: RequestResult<'_>,
 ) {
     let (code, token) = match outcome {
-        Outcome::Failed(failure) => return put_failure(out, failure),
-        Outcome::Found(0) if command == b'e' => return put(out, [b"EN\r\n"]),
-        Outcome::Found(0) if !is_quiet => (b"EN", 0),
-        Outcome::Done(token) if !is_quiet => (b"HD", token),
-        Outcome::Found(_) | Outcome::Done(_) => return,
-        Outcome::NotStored => (b"NS", 0),
-        Outcome::Exists => (b"EX", 0),
-        Outcome::NotFound => (b"NF", 0),
+        RequestResult::Failed(failure) => return put_failure(out, failure),
+        RequestResult::Found(0) if command == b'e' => return put(out, [b"EN\r\n"]),
+        RequestResult::Found(0) if !is_quiet => (b"EN", 0),
+        RequestResult::Done(token) if !is_quiet => (b"HD", token),
+        RequestResult::Found(_) | RequestResult::Done(_) => return,
+        RequestResult::NotStored => (b"NS", 0),
+        RequestResult::Exists => (b"EX", 0),
+        RequestResult::NotFound => (b"NF", 0),
     };
     put(out, [code]);
     put_flags(out, echo, |out, letter| {

@@ -9,7 +9,7 @@ pub const VERSION: &str = "1.6.18";
 
 /// The result of a request, which is encoded after its items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome<'a> {
+pub enum RequestResult<'a> {
     /// The request has succeeded. A stored item has this token.
     Done(u64),
     /// This number of items was found.
@@ -45,35 +45,35 @@ pub enum Failure<'a> {
     Refused(ErrorCode, &'a str),
 }
 
-impl<'a> Outcome<'a> {
+impl<'a> RequestResult<'a> {
     /// Converts the response to a call, and passes its items to `each`.
     #[inline]
-    pub fn of(response: &Response<'a>, mut each: impl FnMut(&Item<'_>)) -> Outcome<'a> {
-        let refused = |code, message| Outcome::Failed(Failure::Refused(code, message));
+    pub fn of(response: &Response<'a>, mut each: impl FnMut(&Item<'_>)) -> RequestResult<'a> {
+        let refused = |code, message| RequestResult::Failed(Failure::Refused(code, message));
         let mut tokens = match *response {
             Response::Reply { version, reply: b"+OK\r\n" } | Response::Written { version } => {
-                return Outcome::Done(version.0);
+                return RequestResult::Done(version.0);
             }
             Response::Reply { reply, .. } => Tokenizer::new(reply),
             Response::Error { code, message } => return refused(code, message),
             Response::NotLeader { .. } => {
                 return refused(ErrorCode::NoLeader, "this node cannot reach the leader; retry");
             }
-            _ => return Outcome::Done(0),
+            _ => return RequestResult::Done(0),
         };
         match tokens.token() {
             Some(Token::Array(count)) => {
                 let items = (0..count).filter_map(|_| Item::take(&mut tokens));
-                Outcome::Found(items.inspect(|item| each(item)).count())
+                RequestResult::Found(items.inspect(|item| each(item)).count())
             }
             Some(Token::Simple(text) | Token::Error(text)) => match str::from_utf8(text) {
-                Ok(NOT_STORED) => Outcome::NotStored,
-                Ok(EXISTS) => Outcome::Exists,
-                Ok(NOT_FOUND) => Outcome::NotFound,
-                Ok(NOT_A_NUMBER) => Outcome::Failed(Failure::NotANumber),
+                Ok(NOT_STORED) => RequestResult::NotStored,
+                Ok(EXISTS) => RequestResult::Exists,
+                Ok(NOT_FOUND) => RequestResult::NotFound,
+                Ok(NOT_A_NUMBER) => RequestResult::Failed(Failure::NotANumber),
                 error => refused(ErrorCode::BadRequest, error.unwrap_or("the command has failed")),
             },
-            _ => Outcome::Done(0),
+            _ => RequestResult::Done(0),
         }
     }
 
@@ -81,6 +81,6 @@ impl<'a> Outcome<'a> {
     #[inline]
     #[must_use]
     pub fn is_refused(&self) -> bool {
-        matches!(self, Outcome::Failed(Failure::Refused(..)))
+        matches!(self, RequestResult::Failed(Failure::Refused(..)))
     }
 }

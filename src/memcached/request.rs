@@ -3,7 +3,7 @@
 use kvorum_commands::memcached::{Mode, Options};
 use kvorum_protocol::command::{Call, CallBuilder};
 
-use crate::outcome::Outcome;
+use crate::outcome::RequestResult;
 
 /// The state of a connection that decoding depends on.
 #[derive(Clone, Copy, Debug)]
@@ -45,9 +45,9 @@ pub enum Action<'a> {
     /// Reads or changes items.
     Operate(Operation<'a>),
     /// Only replies.
-    Reply(Outcome<'static>),
+    Reply(RequestResult<'static>),
     /// Replies, and closes the connection.
-    Close(Outcome<'static>),
+    Close(RequestResult<'static>),
     /// Lists the statistics that these words select.
     Stats(Keys<'a>),
     /// Authenticates with this user name and password.
@@ -213,7 +213,7 @@ impl<'a> Action<'a> {
         style.is_oversized = true;
         match (options.mode, options.token) {
             (Mode::Set, None) => Action::on(Verb::Delete, Keys::One(key), Options::default()),
-            _ => Action::Reply(Outcome::NotStored),
+            _ => Action::Reply(RequestResult::NotStored),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use kvorum_commands::memcached::Item;
 
-use crate::outcome::Outcome;
+use crate::outcome::RequestResult;
 use crate::request::{Operation, Verb};
 
 /// The logarithm of the number of reads that are recorded.
@@ -87,13 +87,13 @@ impl Default for Statistics {
 impl Statistics {
     /// Counts the outcome of an operation on a number of keys.
     #[inline]
-    pub fn count(&self, kind: Kind, keys: usize, outcome: Outcome<'_>) {
+    pub fn count(&self, kind: Kind, keys: usize, outcome: RequestResult<'_>) {
         let added = match outcome {
-            Outcome::Done(_) => [1, 0, 0],
-            Outcome::Found(hits) => [hits, keys - hits, 0],
-            Outcome::NotFound | Outcome::NotStored => [0, 1, 0],
-            Outcome::Exists => [0, 0, 1],
-            Outcome::Failed(_) => return,
+            RequestResult::Done(_) => [1, 0, 0],
+            RequestResult::Found(hits) => [hits, keys - hits, 0],
+            RequestResult::NotFound | RequestResult::NotStored => [0, 1, 0],
+            RequestResult::Exists => [0, 0, 1],
+            RequestResult::Failed(_) => return,
         };
         for (count, added) in self.counts[kind as usize].iter().zip(added) {
             count.update(|count| count + added as u64);

@@ -4,13 +4,13 @@ use kvorum_commands::memcached::{Expiry, Item, Mode, Options};
 use kvorum_protocol::limits::MEMCACHED_KEY_BYTES_MAX;
 
 use crate::line::{BAD_FORMAT, Line, Stop, checked_key, number, put, put_failure, put_number};
-use crate::outcome::{Failure, Outcome, VERSION};
+use crate::outcome::{Failure, RequestResult, VERSION};
 use crate::request::{Action, Form, Keys, Verb, credentials, first_word};
 
 /// One more than the arguments of the longest command, `cas`.
 const WORDS_MAX: usize = 7;
 const DELETE_USAGE: &str = "bad command line format.  Usage: delete <key> [noreply]";
-const DONE: Outcome<'_> = Outcome::Done(0);
+const DONE: RequestResult<'_> = RequestResult::Done(0);
 
 /// Decodes the command `name`, whose arguments are `rest`.
 #[inline(always)]
@@ -38,7 +38,7 @@ fn retrieval<'a>(line: &mut Line<'a>, name: &[u8], rest: &'a [u8]) -> Result<Act
         { keys }.try_for_each(|key| checked_key(key).map(drop))?;
     }
     Ok(match verb {
-        Verb::GetAndTouch if first_word(others).is_none() => Action::Reply(Outcome::Found(0)),
+        Verb::GetAndTouch if first_word(others).is_none() => Action::Reply(RequestResult::Found(0)),
         _ => Action::on(verb, keys, options),
     })
 }
@@ -157,13 +157,18 @@ pub(crate) fn encode_item(out: &mut Vec<u8>, form: Form, item: &Item<'_>) {
 }
 
 #[inline]
-pub(crate) fn encode_outcome(out: &mut Vec<u8>, form: Form, echo: &[u8], outcome: Outcome<'_>) {
+pub(crate) fn encode_outcome(
+    out: &mut Vec<u8>,
+    form: Form,
+    echo: &[u8],
+    outcome: RequestResult<'_>,
+) {
     match (outcome, form) {
-        (Outcome::Failed(failure), _) => put_failure(out, failure),
+        (RequestResult::Failed(failure), _) => put_failure(out, failure),
         (_, Form::Values { .. }) => put(out, [b"END\r\n"]),
-        (Outcome::NotFound | Outcome::Found(0), _) => put(out, [b"NOT_FOUND\r\n"]),
-        (Outcome::NotStored, _) => put(out, [b"NOT_STORED\r\n"]),
-        (Outcome::Exists, _) => put(out, [b"EXISTS\r\n"]),
+        (RequestResult::NotFound | RequestResult::Found(0), _) => put(out, [b"NOT_FOUND\r\n"]),
+        (RequestResult::NotStored, _) => put(out, [b"NOT_STORED\r\n"]),
+        (RequestResult::Exists, _) => put(out, [b"EXISTS\r\n"]),
         (_, Form::Word("STORED")) => put(out, [b"STORED\r\n"]),
         (_, Form::Word(word)) => put(out, [word.as_bytes(), echo, b"\r\n"]),
         _ => {}

@@ -66,12 +66,12 @@ impl DiskBudget {
         let interval = if snapshots.pauses_log(now) { INTERVAL_MIN } else { INTERVAL_MAX };
         self.deadline = volumes.map(|_| now.after(interval));
         // The state is empty while a snapshot is loaded.
-        let volumes = volumes.filter(|_| !node.machine().is_loading())?;
+        let volumes = volumes.filter(|_| !node.replicated().is_loading())?;
         let usage = snapshots.usage(node, self.open_segment_bytes);
         let budget = self.budget.insert(Budget::of(volumes, usage));
         self.evicts_readers =
             snapshots.lacks_space() || budget.evicts_readers && snapshots.pauses_log(now);
-        node.raft_mut().health_mut().set_cause(Condition::NoInodes, volumes.lack_inodes());
+        node.host().set_cause(Condition::NoInodes, volumes.lack_inodes());
         if let Some(tier) = Tier::of(node.store()) {
             let quota = budget.values.saturating_sub(snapshots.retired_bytes(node));
             tier.files().set_quota(quota.try_into().unwrap_or(usize::MAX));
@@ -81,7 +81,7 @@ impl DiskBudget {
         // A snapshot that does not fit beside a reader's says nothing about the data.
         let fitting = if volumes.data.held > 0 { u64::MAX } else { snapshots.data_bytes_max(node) };
         let limit = budget.data_max.min(fitting);
-        node.machine_mut().set_disk_limit(Some(rounded(limit)));
+        node.host().set_disk_limit(Some(rounded(limit)));
         (self.log.replace(log) != Some(log)).then_some(log)
     }
 }

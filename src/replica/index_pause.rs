@@ -61,7 +61,7 @@ impl IndexPause {
     #[must_use]
     pub fn is_exceeded(node: &Node) -> bool {
         let bytes = Indexing::of(node.store()).backlog_bytes();
-        bytes > 0 && bytes > BACKLOG_BYTES_MAX.min(node.machine().gauges().indexable_bytes())
+        bytes > 0 && bytes > BACKLOG_BYTES_MAX.min(node.replicated().gauges().indexable_bytes())
     }
 
     /// Whether any reply is held.
@@ -111,7 +111,7 @@ impl IndexPause {
                 let reply = out.values.bytes[start..end].into();
                 self.held.push(Held { to, version, reply, since: now });
                 self.held_total += 1;
-                node.machine_mut().delay(Delay::Indexing);
+                node.clients().delay(Delay::Indexing);
                 false
             }
             _ => true,
@@ -130,7 +130,7 @@ impl IndexPause {
     /// At the end of a turn, moves the replies that need no longer wait to `out`.
     #[inline(never)]
     pub(crate) fn release(&mut self, now: Instant, node: &mut Node, out: &mut Output) {
-        node.machine_mut().settle_index_backlog();
+        node.clients().settle_index_backlog();
         if self.awaits_backlog(now, node) {
             return;
         }
@@ -177,7 +177,7 @@ impl WriteWindow {
                 true => 2 * self.bytes_max,
                 false => self.bytes_max,
             };
-            let fitting = node.machine().gauges().indexable_bytes();
+            let fitting = node.replicated().gauges().indexable_bytes();
             self.bytes_max = bytes_max.min(fitting).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         }
         self.bytes += bytes as u64;

@@ -127,10 +127,10 @@ impl<H: Host> Turn<'_, H> {
         if let Some(upto) = snapshots.step(&self.now, clock, is_idle, node, &mut out.replies) {
             self.host.write_log(LogJob::Release(upto));
         }
-        if let Some(upto) = self.node().raft_mut().sync_state_mut().take_sync_request() {
+        if let Some(upto) = self.node().storage().take_sync_request() {
             self.host.write_log(LogJob::Sync(upto));
         }
-        if let Some(flag) = self.node().raft_mut().sync_state_mut().take_flag_request() {
+        if let Some(flag) = self.node().storage().take_flag_request() {
             self.host.write_log(LogJob::Flag(flag));
         }
         self.host.end_turn(&self.now)?;
@@ -153,7 +153,7 @@ impl<H: Host> Turn<'_, H> {
             }
         }
         let Replica { node, snapshots, .. } = self.host.replica();
-        node.raft_mut().log_mut().set_paused(snapshots.pauses_log(now));
+        node.storage().set_log_paused(snapshots.pauses_log(now));
     }
 
     /// Reports durable records to the core, and delivers its output.
@@ -170,7 +170,7 @@ impl<H: Host> Turn<'_, H> {
 
     /// Seals the open batch, unless it should still grow, and writes the queued records.
     fn submit(&mut self) -> Result<(), H::Error> {
-        if let Some(batch_bytes) = self.node().take_wanted_capacity() {
+        if let Some(batch_bytes) = self.node().storage().take_wanted_capacity() {
             self.host.write_log(LogJob::Reserve(batch_bytes));
         }
         let clock = self.host.clock(&self.now);
@@ -205,7 +205,7 @@ impl<H: Host> Turn<'_, H> {
         let last = group.records.last().filter(|_| prefetches).cloned();
         self.host.write_log(LogJob::Append(group));
         if let Some((_, Record::Batch(batch))) = last {
-            self.node().machine().prefetch(&batch);
+            self.node().replicated().prefetch(&batch);
         }
     }
 
@@ -216,8 +216,7 @@ impl<H: Host> Turn<'_, H> {
         let began = (waiting > 0).then(&clock);
         if self.node().config().read_lease.is_some() {
             let now = self.host.read_clocks(&self.now);
-            let rules = self.node().state().metadata.rules();
-            self.node().raft_mut().read_lease().expect("it has the setting").check(&now, rules);
+            self.node().host().check_read_lease(&now);
         }
         self.node().decide();
         while self.host.run_commands(|replica| replica.node.poll(&mut replica.out)) {
@@ -257,7 +256,7 @@ impl<H: Host> Turn<'_, H> {
         let Replica { node, admission, .. } = self.host.replica();
         let has_full_queue = node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full();
         let before =
-            std::mem::replace(admission, AdmissionState::of(node.machine(), has_full_queue));
+            std::mem::replace(admission, AdmissionState::of(node.replicated(), has_full_queue));
         if before != *admission {
             // A read or a forwarded write needs no space in the log.
             let has_queue = before.has_full_queue && !admission.has_full_queue;

@@ -26,7 +26,7 @@ use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::Args;
 use rustix::io::Errno;
 
-use lua::{Ended, Machine, Start};
+use lua::{Ended, Interpreter, Start};
 use overlay::{Base, OverlayBuffers, PATTERN, WriteOverlay};
 use shebang::{AtLimit, LibraryHead, Shebang};
 use streaks::WriteStreaks;
@@ -63,7 +63,7 @@ pub fn steps_max(cluster_version: u16, setting: impl FnOnce() -> i64) -> i64 {
 #[derive(Default)]
 pub struct Scripts {
     /// Made by [`reserve`](Scripts::reserve), or else for the first script.
-    machine: Cell<Option<Box<Machine>>>,
+    machine: Cell<Option<Box<Interpreter>>>,
     overlay: Cell<Option<Box<OverlayBuffers>>>,
     /// The steps left to the entry or the read; `None` until its first script.
     steps: Cell<Option<i64>>,
@@ -93,7 +93,7 @@ impl Scripts {
     /// # Errors
     /// When the address space is too small.
     pub fn reserve(&mut self) -> Result<(), Errno> {
-        self.machine.set(Some(Box::new(Machine::new()?)));
+        self.machine.set(Some(Box::new(Interpreter::new()?)));
         Ok(())
     }
 
@@ -328,7 +328,7 @@ impl Scripts {
         out: &mut Vec<u8>,
     ) -> Ended {
         let mut machine = self.machine.take().unwrap_or_else(|| {
-            Box::new(Machine::new().expect("no address space is left for scripts (ulimit -v)"))
+            Box::new(Interpreter::new().expect("no address space is left for scripts (ulimit -v)"))
         });
         let (steps, cluster_version) = (self.steps_left(), self.cluster_version.get());
         let (trace, reply_start) = (&mut *self.trace.borrow_mut(), out.len());

@@ -41,7 +41,7 @@ pub use kvorum_protocol::hash::of_value as value;
 use kvorum_protocol::hash::{mix, of_ends};
 use kvorum_protocol::{LogIndex, SessionSequence};
 
-use crate::outcome::{Applied, Outcome};
+use crate::outcome::{Applied, ApplyResult};
 
 /// A sum of terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ pub fn session(id: LogIndex, window: u32, first: u64, last_used: LogIndex) -> u6
 
 /// The term of the outcome that a session stores for a sequence number.
 #[inline]
-pub fn outcome(name: SessionSequence, outcome: &Outcome) -> u64 {
+pub fn outcome(name: SessionSequence, outcome: &ApplyResult) -> u64 {
     let did = match outcome.applied {
         Applied::Nothing => 0,
         Applied::Written => 1,
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn hash_values_are_stable() {
         let name = SessionSequence { session: 5, sequence: 9 };
-        let hash_of = |applied| outcome(name, &Outcome { version: LogIndex(12), applied });
+        let hash_of = |applied| outcome(name, &ApplyResult { version: LogIndex(12), applied });
         let numbers = [
             term(b"key", 7, b"value"),
             term(b"", 1, b""),

@@ -20,7 +20,7 @@ use prost::Message as _;
 use crate::consul::Keys;
 use crate::import::is_read_only;
 use crate::keyspace::KeyspaceReader;
-use crate::outcome::{Applied, Outcome};
+use crate::outcome::{Applied, ApplyResult};
 use crate::shards::{Route, route};
 use crate::store::Item;
 use crate::{State, settings};
@@ -34,7 +34,7 @@ impl State {
         command: &Command<'_>,
         connection: Option<u64>,
         reply: &mut Vec<u8>,
-    ) -> Option<Outcome> {
+    ) -> Option<ApplyResult> {
         let (store, version, mut args) =
             (&self.store, self.metadata.version, self.read_args.take());
         let (time, has_changed) = (store.time().max(self.read_time), Cell::new(false));
@@ -78,7 +78,7 @@ impl State {
             trace.absorb(own);
             trace.end_request(connection);
         }
-        Some(Outcome { version: store.applied(), applied: applied? })
+        Some(ApplyResult { version: store.applied(), applied: applied? })
     }
 }
 

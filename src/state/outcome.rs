@@ -5,7 +5,7 @@ use kvorum_protocol::LogIndex;
 /// The result of a write, and the entry that produced it. A retried write takes effect at its first
 /// applied entry, whose outcome answers all attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ApplyResult {
     /// The entry that took effect.
     pub version: LogIndex,
     /// The result.

@@ -128,11 +128,11 @@ impl LogQueue {
 
     /// Passes the log's status to the core. Returns the synced tail if it has advanced.
     pub fn on_status(&mut self, status: &LogStatus, node: &mut Node) -> Option<LogTail> {
-        node.raft_mut().log_mut().mark_stored(status.durable, status.synced);
+        node.storage().mark_stored(status.durable, status.synced);
         if std::mem::replace(&mut self.flags, status.flag.0) != status.flag.0 {
-            node.raft_mut().sync_state_mut().flag_stored(status.flag.1.map(|flag| flag.level));
+            node.storage().flag_stored(status.flag.1);
         }
-        node.set_log_capacity(status.staged, status.room_bytes, status.next_segment);
+        node.storage().set_log_capacity(status.staged, status.room_bytes, status.next_segment);
         self.durable = status.durable;
         let mut newest = None;
         while let Some((_, tail)) = self.tails.pop_front_if(|(lsn, _)| *lsn <= status.synced) {

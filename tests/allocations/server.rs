@@ -280,7 +280,7 @@ fn a_set_in_a_session_allocates_no_more() {
     let work = |_| Work::SetInSession(100, session);
     let counted = allocations_of(&mut leader, Protocol::Binary, KEYS, work);
     assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
-    assert_eq!(leader.node.machine().sessions().in_order()[0].1.outcomes.len(), window as usize);
+    assert_eq!(leader.node.replicated().sessions().in_order()[0].1.outcomes.len(), window as usize);
 }
 
 #[test]

@@ -291,7 +291,8 @@ impl World {
             Step::Seal => _ = self.seal(),
             Step::Durable { records } => self.make_durable(*records),
             Step::Capacity { bytes, next } => {
-                self.node.set_log_capacity(self.written(), *bytes, *next);
+                let written = self.written();
+                self.node.storage().set_log_capacity(written, *bytes, *next);
             }
             Step::Crash { kept } => self.crash(*kept),
         }
@@ -379,7 +380,7 @@ impl World {
 
     fn make_durable(&mut self, records: usize) {
         self.durable = self.written().min(Lsn(self.durable.0 + records as u64));
-        self.node.raft_mut().log_mut().mark_durable(self.durable);
+        self.node.storage().mark_durable(self.durable);
     }
 
     fn crash(&mut self, kept: usize) {

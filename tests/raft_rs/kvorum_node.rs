@@ -84,14 +84,14 @@ impl KvorumNode {
 
     pub fn transfer(&mut self) {
         // It may have lost its office by now.
-        let _ = self.node.raft_mut().transfer(&self.now, None);
+        let _ = self.node.cluster().transfer(&self.now, None);
         self.turn();
     }
 
     /// The sync that is under way ends.
     pub fn synced(&mut self) {
         self.durable = self.syncing.take().expect("a sync is under way");
-        self.node.raft_mut().log_mut().mark_durable(self.durable);
+        self.node.storage().mark_durable(self.durable);
         self.turn();
     }
 
@@ -183,7 +183,7 @@ fn start(
     let config = NodeConfig { seed, resend_timeout, ..NodeConfig::new(id, members.clone()) };
     let mut node = Node::new(config, recovery, LOG_ROOM_BYTES);
     if let Some(bug) = bug {
-        node.machine_mut().seed_bug(bug);
+        node.seed_bug(bug);
     }
     node
 }

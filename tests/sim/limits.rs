@@ -129,7 +129,7 @@ impl Test for Limits {
 
     fn describe(world: &World) -> String {
         let describe = |node: &Node| {
-            let report = node.machine().report_of(node.config().id);
+            let report = node.replicated().report_of(node.config().id);
             let conditions = Vec::from_iter(report.conditions.iter());
             format!("\n  {:?} {conditions:?} {:?}", node.status(), report.capacity)
         };
@@ -252,7 +252,8 @@ impl World {
         let index = self.nodes().map(Node::applied).max().unwrap();
         self.wait_until("a stopped member resumes", |world| {
             let is_healthy = |node: &&Node| node.raft().health().conditions().is_empty();
-            let is_current = |node: &&Node| node.applied() >= index && node.machine().is_readable();
+            let is_current =
+                |node: &&Node| node.applied() >= index && node.replicated().is_readable();
             world.nodes().filter(is_healthy).filter(is_current).count() == 3
         })?;
         let is_right = |node: &Node| {

@@ -242,7 +242,7 @@ impl World {
             let last = world.test.acknowledged[world.test.acknowledged.len() - 10].0;
             world
                 .node(follower)
-                .is_some_and(|it| it.applied() >= last && it.machine().is_readable())
+                .is_some_and(|it| it.applied() >= last && it.replicated().is_readable())
         })
     }
 
@@ -255,7 +255,7 @@ impl World {
         self.write_until(LARGE, "all members recover", |world| {
             let is_healthy = |node: &Node| node.raft().health().conditions().is_empty();
             world.nodes().all(|it| {
-                is_healthy(it) && Some(it.applied()) >= last && it.machine().is_readable()
+                is_healthy(it) && Some(it.applied()) >= last && it.replicated().is_readable()
             })
         })?;
         let has = |node: &Node, &(version, number): &(LogIndex, OpNumber)| {

@@ -485,7 +485,7 @@ impl World {
         let (last, deadline) = (self.test.versions.keys().max().copied(), self.now + 60 * SECOND);
         let is_done = |node: &Node| {
             Some(node.applied()) >= last
-                && node.machine().is_readable()
+                && node.replicated().is_readable()
                 && !node.raft().sync_state().is_uncertain()
         };
         while self.nodes().filter(|node| is_done(node)).count() < self.machines.len() {

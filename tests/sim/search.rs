@@ -299,7 +299,7 @@ fn search(node: &mut Node, number: usize) -> Option<BTreeSet<String>> {
     let call = encode(&format!("FT.SEARCH i @n=={number} NOCONTENT LIMIT 0 {KEYS} DIALECT 2"));
     let mut search = Search::new(&Read::Call(Call::trusted(&call)));
     let caller = || Caller { connection: 1, user: None, elapsed_ms: 0 };
-    (0..10).find(|_| node.machine_mut().search(&mut search, caller()) == Progress::Ready)?;
+    (0..10).find(|_| node.clients().search(&mut search, caller()) == Progress::Ready)?;
     let reply = String::from_utf8_lossy(search.reply().unwrap());
     let keys = reply.lines().filter(|line| line.starts_with("doc:"));
     (!reply.starts_with('-')).then(|| keys.map(str::to_owned).collect())

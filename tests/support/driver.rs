@@ -43,7 +43,7 @@ pub trait Driver {
         loop {
             while self.poll() {}
             let Some(last) = self.seal() else { return };
-            self.parts().0.raft_mut().log_mut().mark_durable(last);
+            self.parts().0.storage().mark_durable(last);
             self.on_durable(last);
         }
     }

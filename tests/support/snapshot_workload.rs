@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvorum_core::state::State;
-use kvorum_core::state::outcome::{Applied, Outcome};
+use kvorum_core::state::outcome::{Applied, ApplyResult};
 use kvorum_core::state::sessions::Session;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
@@ -78,7 +78,7 @@ impl Living {
         if let Ok(known) = outcome
             && known.outcome().is_none()
         {
-            known.note(Outcome { version: index, applied: Applied::Written });
+            known.note(ApplyResult { version: index, applied: Applied::Written });
         }
     }
 

@@ -21,7 +21,7 @@ use super::groups::Router;
 use super::in_flight::Sent;
 use super::pacer::{Amount, Closed, Pacer, Schedule, Span};
 use super::recorder::Recorder;
-use super::replies::{Failure, Outcome, ReplyDecoder, ReplyError, decode_sequence};
+use super::replies::{Failure, ReplyDecoder, ReplyError, ReplyKind, decode_sequence};
 use super::requests::Requests;
 use super::workload::{Kind, Workload};
 use super::{BenchError, Protocol};
@@ -308,20 +308,22 @@ impl<'a> Run<'a> {
                     None => connection.in_flight.take_oldest(),
                 };
                 match (sent, reply.outcome) {
-                    (Some(sent), Outcome::Done | Outcome::Count(1..)) if connection.is_waiting => {
+                    (Some(sent), ReplyKind::Done | ReplyKind::Count(1..))
+                        if connection.is_waiting =>
+                    {
                         connection.unconfirmed.push(sent);
                     }
-                    (_, Outcome::Failed(failure)) if failure.is_moved() => {
+                    (_, ReplyKind::Failed(failure)) if failure.is_moved() => {
                         return Err(BenchError::Moved { server: connection.server() });
                     }
                     // The template is probably wrong, so a whole run would measure only errors.
-                    (_, Outcome::Failed(failure))
+                    (_, ReplyKind::Failed(failure))
                         if self.plan.commands > 0 && self.answered == 0 =>
                     {
                         return Err(BenchError::Failed { first: failure.to_string() });
                     }
                     (Some(sent), outcome) => {
-                        if let (true, Outcome::Failed(failure)) = (follows, outcome) {
+                        if let (true, ReplyKind::Failed(failure)) = (follows, outcome) {
                             connection.refused(&failure, now_ns);
                         }
                         self.recorder.reply(sent, outcome, check);
@@ -526,12 +528,12 @@ impl<'a> Run<'a> {
 }
 
 /// Returns the outcome of the writes before a WAIT, given its reply.
-fn confirmation(reply: Outcome<'_>, wanted: Option<u8>) -> Outcome<'_> {
+fn confirmation(reply: ReplyKind<'_>, wanted: Option<u8>) -> ReplyKind<'_> {
     match reply {
-        Outcome::Count(count) if count >= usize::from(wanted.unwrap_or(0)) => Outcome::Done,
-        Outcome::Count(count) => Outcome::Failed(Failure::TooFewReplicas(count)),
-        Outcome::Failed(failure) => Outcome::Failed(failure),
-        _ => Outcome::Failed(Failure::Unexpected),
+        ReplyKind::Count(count) if count >= usize::from(wanted.unwrap_or(0)) => ReplyKind::Done,
+        ReplyKind::Count(count) => ReplyKind::Failed(Failure::TooFewReplicas(count)),
+        ReplyKind::Failed(failure) => ReplyKind::Failed(failure),
+        _ => ReplyKind::Failed(Failure::Unexpected),
     }
 }
 

@@ -14,7 +14,7 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, KeyList, Limits, LogIndex, Op, PairList, Read, Request};
 
 use super::check::{check, check_read_quorum, check_write_quorum};
-use super::cluster::{Cluster, Outcome};
+use super::cluster::{CallResult, Cluster};
 use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
 use super::reply::Reply;
@@ -212,8 +212,8 @@ impl<'a> Calls<'a> {
             let number = self.cluster.session.number(deadline, open)?;
             let command = Command { session: Some(number.sequence()), op };
             match self.attempt(&mut retry, head, &Request::Write(command), now)? {
-                Outcome::Reply(reply) => return Ok(reply),
-                Outcome::NewSession => number.expired(),
+                CallResult::Reply(reply) => return Ok(reply),
+                CallResult::NewSession => number.expired(),
             }
             now = Instant::now();
         }
@@ -225,8 +225,8 @@ impl<'a> Calls<'a> {
         let mut retry = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         let request = Request::Write(Command::new(Op::OpenSession { window }));
         match self.attempt(&mut retry, RequestHead::default(), &request, Instant::now())? {
-            Outcome::Reply(reply) => written(reply).map(|version| version.0),
-            Outcome::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),
+            CallResult::Reply(reply) => written(reply).map(|version| version.0),
+            CallResult::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),
         }
     }
 
@@ -238,7 +238,7 @@ impl<'a> Calls<'a> {
         head: RequestHead,
         request: &Request<'_>,
         now: Instant,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<CallResult, Error> {
         // A late renewal may still save a lease, and its unknown outcome does no harm.
         retry.reserves_time &= !is_renewal(request);
         if self.scope != Scope::Attempt {
@@ -249,7 +249,7 @@ impl<'a> Calls<'a> {
             .cluster
             .run(retry, head, request, now)
             .map_err(|error| error.reserving_time(retry.reserves_time))?;
-        if let Outcome::Reply(reply) = &outcome {
+        if let CallResult::Reply(reply) = &outcome {
             self.cluster.observe(reply);
         }
         Ok(outcome)
@@ -278,9 +278,9 @@ impl<'a> Calls<'a> {
         check(request)?;
         let mut retry = RetryState::new(kind, now + self.timeout());
         match self.attempt(&mut retry, head, request, now)? {
-            Outcome::Reply(reply) => Ok(reply),
+            CallResult::Reply(reply) => Ok(reply),
             // This request has no session that could expire.
-            Outcome::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),
+            CallResult::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),
         }
     }
 

@@ -60,7 +60,7 @@ struct State {
 
 /// The result of a call.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum CallResult {
     /// The server's answer.
     Reply(Reply),
     /// Nothing was applied because the session expired. Retry in a new session.
@@ -150,14 +150,14 @@ impl Cluster {
         head: RequestHead,
         request: &Request<'_>,
         now: Instant,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<CallResult, Error> {
         let number @ 1.. = self.database() else { return self.send(retry, head, request, now) };
         match self.send(retry, head, &database::moved(request, number, &mut Vec::new()), now)? {
-            Outcome::Reply(reply) => match database::converted(request, reply) {
-                Ok(reply) => Ok(Outcome::Reply(reply)),
+            CallResult::Reply(reply) => match database::converted(request, reply) {
+                Ok(reply) => Ok(CallResult::Reply(reply)),
                 Err(message) => Err(Error::failed(&message)),
             },
-            Outcome::NewSession => Ok(Outcome::NewSession),
+            CallResult::NewSession => Ok(CallResult::NewSession),
         }
     }
 
@@ -167,7 +167,7 @@ impl Cluster {
         mut head: RequestHead,
         request: &Request<'_>,
         mut now: Instant,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<CallResult, Error> {
         let deadline = retry.deadline();
         let mut failures = FailedAttempts::default();
         loop {
@@ -200,8 +200,8 @@ impl Cluster {
                     let verdict = retry.heard(router, node, &heard, round_trip, now);
                     drop(state);
                     match verdict {
-                        Verdict::Done => return Ok(Outcome::Reply(reply)),
-                        Verdict::NewSession => return Ok(Outcome::NewSession),
+                        Verdict::Done => return Ok(CallResult::Reply(reply)),
+                        Verdict::NewSession => return Ok(CallResult::NewSession),
                         Verdict::Again => failures.error_reply(pool, reply),
                         Verdict::Fail(end) => {
                             return Err(FailedAttempt::error_reply(pool, reply).error(end));

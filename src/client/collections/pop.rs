@@ -14,7 +14,7 @@ use kvorum_protocol::{Command, Op, Request, SessionSequence};
 use super::{FromValue, Key};
 use crate::calls::{Calls, Reach, wrong_answer};
 use crate::check::{check, check_write_quorum};
-use crate::cluster::Outcome;
+use crate::cluster::CallResult;
 use crate::commands::answer;
 use crate::error::{Cause, Error, ErrorKind};
 use crate::options::{CallOptions, TIMEOUT_MAX};
@@ -184,8 +184,8 @@ impl Calls<'_> {
         check(&request)?;
         let mut retry = RetryState::new(Kind::Write { may_repeat }, deadline);
         match self.attempt(&mut retry, head, &request, Instant::now())? {
-            Outcome::Reply(reply) => Ok(reply),
-            Outcome::NewSession => Err(Error::new(ErrorKind::NotApplied, Cause::SessionExpired)),
+            CallResult::Reply(reply) => Ok(reply),
+            CallResult::NewSession => Err(Error::new(ErrorKind::NotApplied, Cause::SessionExpired)),
         }
     }
 }

@@ -30,7 +30,7 @@ struct Previewed {
 }
 
 #[derive(Default, Serialize)]
-struct Outcome {
+struct DeleteCounts {
     deleted: usize,
     changed: usize,
     failed: usize,
@@ -40,7 +40,7 @@ struct Outcome {
     error: Option<String>,
 }
 
-impl Outcome {
+impl DeleteCounts {
     fn add_error(&mut self, error: &Error, keys: usize) {
         let message = error.message();
         let is_in_doubt = matches!(error, Error::InDoubt(_)) || message.starts_with("INDOUBT");
@@ -93,7 +93,7 @@ impl Session {
             batches.entry((slot, self.permits(&[b"DEL", &key.name]))).or_default().push(key);
         }
         let mut batches = Vec::from_iter(batches.values().map(Vec::as_slice));
-        let (mut outcome, deadline) = (Outcome::default(), Instant::now() + DELETION_MAX);
+        let (mut outcome, deadline) = (DeleteCounts::default(), Instant::now() + DELETION_MAX);
         while let Some(batch) = batches.pop() {
             let result = match Instant::now() < deadline {
                 true => self.delete_unchanged(batch),
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_deletion_in_doubt_is_not_counted_as_failed() {
-        let mut outcome = Outcome::default();
+        let mut outcome = DeleteCounts::default();
         outcome.add_error(&Error::Reply("NOPERM denied".into()), 1);
         outcome.add_error(&Error::Reply("INDOUBT no leader".into()), 2);
         outcome.add_error(&Error::InDoubt("no reply".into()), 4);

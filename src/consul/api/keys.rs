@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_protocol::limits::CONSUL_OPERATIONS_MAX;
-use kvorum_state::consul::Outcome;
+use kvorum_state::consul::TxnResult;
 use prost::Message;
 
 use crate::action::{Action, Context, Listing, Need, Stage, entry};
@@ -120,7 +120,7 @@ fn validate(
 fn write(
     context: &Context<'_>,
     operations: &[Operation<'_>],
-    respond: fn(Outcome) -> Response,
+    respond: fn(TxnResult) -> Response,
 ) -> Checked<Action> {
     // In a divided store, the leader would reply with a redirect.
     context.keys()?;
@@ -129,7 +129,7 @@ fn write(
         Operation::encode_all(context.settings.database, operations),
         names,
         move |_, result| {
-            Outcome::decode(result)
+            TxnResult::decode(result)
                 .map(respond)
                 .map_err(|cause| Response::text(500, cause.to_string()))
         },
@@ -182,7 +182,7 @@ fn operation(element: Field<'_>) -> Checked<Operation<'static>> {
     })
 }
 
-fn describe(Outcome { results, failures }: Outcome) -> Response {
+fn describe(TxnResult { results, failures }: TxnResult) -> Response {
     if failures.is_empty() {
         let results = results.iter().map(|it| object! { KV: entry(&it.key, &it.value, &it.facts) });
         return Response::json(object! { Results: results.collect::<Vec<_>>(), Errors: () });

@@ -10,8 +10,8 @@ use kvorum_etcd::Write;
 use kvorum_etcd::messages::{CompactionRequest, PurgeRequest};
 use kvorum_protocol::LogIndex;
 
-use crate::machine::Machine;
-use crate::machine::limits::Gauge;
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::Gauge;
 use crate::time::Instant;
 
 /// The history outlives its retention by at most this fraction of it.
@@ -48,79 +48,79 @@ impl Compactor {
 
     /// Returns when the leader must next tick for the etcd history.
     #[inline]
-    pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
-        if !machine.has_etcd_data() || !machine.may_remove(self.last_entry) {
+    pub(crate) fn deadline(&self, replicated: &ReplicatedState) -> Instant {
+        if !replicated.has_etcd_data() || !replicated.may_remove(self.last_entry) {
             return Instant::NEVER;
         }
-        if next_purge(machine).is_some() || revision_for_pressure(machine).is_some() {
+        if next_purge(replicated).is_some() || revision_for_pressure(replicated).is_some() {
             return self.retry_at;
         }
         let aged_at = self.aged_at.max(self.retry_at);
-        retention(machine).map_or(Instant::NEVER, |_| aged_at)
+        retention(replicated).map_or(Instant::NEVER, |_| aged_at)
     }
 
     /// Appends the next purge or compaction, if one is due.
     #[inline]
-    pub(crate) fn compact_etcd(&mut self, machine: &mut Machine) {
-        if self.deadline(machine) <= machine.raft.now() {
-            self.push_compaction(machine);
+    pub(crate) fn compact_etcd(&mut self, replicated: &mut ReplicatedState) {
+        if self.deadline(replicated) <= replicated.raft.now() {
+            self.push_compaction(replicated);
         }
     }
 
     #[cold]
-    fn push_compaction(&mut self, machine: &mut Machine) {
-        let write = if let Some(purge) = next_purge(machine) {
+    fn push_compaction(&mut self, replicated: &mut ReplicatedState) {
+        let write = if let Some(purge) = next_purge(replicated) {
             Write::Purge(purge)
         } else if let Some(revision) =
-            revision_for_pressure(machine).max(self.revision_for_age(machine))
+            revision_for_pressure(replicated).max(self.revision_for_age(replicated))
         {
             Write::Compact(CompactionRequest { revision, physical: false })
         } else {
             return;
         };
-        match machine.push_own(&write.command(&mut Vec::new())) {
+        match replicated.push_own(&write.command(&mut Vec::new())) {
             Some(index) => self.last_entry = index,
-            None => self.retry_at = machine.raft.now().after(RETRY_PAUSE),
+            None => self.retry_at = replicated.raft.now().after(RETRY_PAUSE),
         }
     }
 
     /// Returns the revision that was current one retention ago, and schedules the next search.
-    fn revision_for_age(&mut self, machine: &Machine) -> Option<i64> {
-        let retention = retention(machine)?;
-        self.aged_at = machine.raft.now().after((retention / RETENTION_PART).max(INTERVAL_MIN));
+    fn revision_for_age(&mut self, replicated: &ReplicatedState) -> Option<i64> {
+        let retention = retention(replicated)?;
+        self.aged_at = replicated.raft.now().after((retention / RETENTION_PART).max(INTERVAL_MIN));
         let time_ms =
-            machine.state.read_time.0.checked_sub(retention.as_millis().try_into().ok()?)?;
-        machine.state.etcd().revision_at(time_ms)
+            replicated.state.read_time.0.checked_sub(retention.as_millis().try_into().ok()?)?;
+        replicated.state.etcd().revision_at(time_ms)
     }
 }
 
-fn next_purge(machine: &Machine) -> Option<PurgeRequest> {
+fn next_purge(replicated: &ReplicatedState) -> Option<PurgeRequest> {
     let (etcd, count) =
-        (&machine.state.store.etcd, machine.config.slice_steps.div_ceil(PURGE_STEPS));
+        (&replicated.state.store.etcd, replicated.config.slice_steps.div_ceil(PURGE_STEPS));
     let advances =
-        !etcd.needs_purge() && etcd.retains_only_last_revision() && machine.gauges().is_full();
+        !etcd.needs_purge() && etcd.retains_only_last_revision() && replicated.gauges().is_full();
     (etcd.needs_purge() || advances).then_some(PurgeRequest { count, advances })
 }
 
 /// Returns the age at which the history is compacted, if there is one.
-fn retention(machine: &Machine) -> Option<Duration> {
-    machine.config.etcd_retention.filter(|retention| *retention != Duration::MAX)
+fn retention(replicated: &ReplicatedState) -> Option<Duration> {
+    replicated.config.etcd_retention.filter(|retention| *retention != Duration::MAX)
 }
 
 /// Returns the middle of the history if that is too large, or if memory is scarce and the
 /// history holds enough of it to matter. A cache that always fills the memory thus leaves
 /// watchers some history.
-fn revision_for_pressure(machine: &Machine) -> Option<i64> {
-    machine.config.etcd_retention?;
-    let etcd = machine.state.etcd();
+fn revision_for_pressure(replicated: &ReplicatedState) -> Option<i64> {
+    replicated.config.etcd_retention?;
+    let etcd = replicated.state.etcd();
     let (stats, compacted, revision) = (etcd.stats(), etcd.compacted(), etcd.revision());
     let history_bytes = stats.bytes - stats.live_bytes;
     let relieves = |gauge: Gauge| {
-        let history_bytes_min = if machine.gauges().refuses(gauge) { 0 } else { gauge.margin() };
+        let history_bytes_min = if replicated.gauges().refuses(gauge) { 0 } else { gauge.margin() };
         gauge.used > gauge.max - gauge.max / PRESSURE_PART && history_bytes > history_bytes_min
     };
     let is_too_large =
-        retention(machine).is_none() && history_bytes > machine.config.etcd_history_bytes_max;
-    let helps = is_too_large || machine.gauges().checked().any(relieves);
+        retention(replicated).is_none() && history_bytes > replicated.config.etcd_history_bytes_max;
+    let helps = is_too_large || replicated.gauges().checked().any(relieves);
     (helps && compacted < revision).then(|| revision - (revision - compacted) / 2)
 }

@@ -9,7 +9,7 @@ use kvorum_commands::deletion_step;
 use kvorum_protocol::{Command, LogIndex, Op};
 use kvorum_state::store::search::{DocumentWalk, WalkState};
 
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 use crate::time::Instant;
 
 /// The delay before retrying a step that lacks cold values, or capacity in the log.
@@ -27,24 +27,24 @@ pub(crate) struct DocumentDeleter {
 impl DocumentDeleter {
     /// Returns when the leader must next tick for a deletion.
     #[inline]
-    pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
-        let can_step =
-            DocumentWalk::is_needed(&machine.state.store) && machine.may_remove(self.last_entry);
+    pub(crate) fn deadline(&self, replicated: &ReplicatedState) -> Instant {
+        let can_step = DocumentWalk::is_needed(&replicated.state.store)
+            && replicated.may_remove(self.last_entry);
         if can_step { self.retry_at } else { Instant::NEVER }
     }
 
     /// Takes the next step, if one is due.
     #[inline]
-    pub(crate) fn delete_documents(&mut self, machine: &mut Machine) {
-        if self.deadline(machine) <= machine.raft.now() && !self.step(machine) {
-            self.retry_at = machine.raft.now().after(RETRY_PAUSE);
+    pub(crate) fn delete_documents(&mut self, replicated: &mut ReplicatedState) {
+        if self.deadline(replicated) <= replicated.raft.now() && !self.step(replicated) {
+            self.retry_at = replicated.raft.now().after(RETRY_PAUSE);
         }
     }
 
     /// Returns false if the next step must wait.
     #[cold]
-    fn step(&mut self, machine: &mut Machine) -> bool {
-        let store = &machine.state.store;
+    fn step(&mut self, replicated: &mut ReplicatedState) -> bool {
+        let store = &replicated.state.store;
         let walk = self.walk.take().filter(|it| DocumentWalk::is_needed_for(store, it.entry()));
         self.walk = walk.or_else(|| DocumentWalk::start(store).map(Box::new));
         let Some(walk) = &mut self.walk else { return false };
@@ -55,7 +55,7 @@ impl DocumentDeleter {
         }
         let mut scratch = Vec::new();
         let step = Op::Call(deletion_step(walk.entry(), &walk.found, &mut scratch));
-        let Some(index) = machine.push_own(&Command::new(step)) else { return false };
+        let Some(index) = replicated.push_own(&Command::new(step)) else { return false };
         self.last_entry = index;
         if std::mem::take(&mut walk.found).is_empty() {
             self.walk = None;

@@ -10,7 +10,7 @@ use kvorum_state::import::is_holding;
 use kvorum_state::store::Item;
 
 use crate::duties::lease_clock::{LeaseClock, next_lease_tick};
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 use crate::time::{Instant, Now};
 
 /// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and
@@ -61,16 +61,16 @@ impl Expiry {
 
     /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
     /// previous removal entry is in flight.
-    pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
-        let first = machine
+    pub(crate) fn deadline(&self, replicated: &ReplicatedState) -> Instant {
+        let first = replicated
             .state
             .store
             .expiry()
             .first_end()
-            .filter(|_| machine.may_remove(self.last_entry));
-        let lease_tick = next_lease_tick(machine, self.ticked_at);
+            .filter(|_| replicated.may_remove(self.last_entry));
+        let lease_tick = next_lease_tick(replicated, self.ticked_at);
         let Some(first) = first else { return lease_tick };
-        let left = Duration::from_millis(first.0.saturating_sub(machine.state.read_time.0));
+        let left = Duration::from_millis(first.0.saturating_sub(replicated.state.read_time.0));
         self.next_tick(left).min(lease_tick)
     }
 
@@ -80,31 +80,32 @@ impl Expiry {
     }
 
     /// Appends an entry that removes expired keys and leases.
-    pub(crate) fn remove_expired(&mut self, machine: &mut Machine, now: &Now) {
+    pub(crate) fn remove_expired(&mut self, replicated: &mut ReplicatedState, now: &Now) {
         self.ticked_at = now.monotonic;
-        let time = machine.state.read_time;
-        machine.state.store.skip_frozen(time);
-        let leases_until = self.lease_clock.tick(machine);
-        self.is_deferred = leases_until.is_none() && machine.state.store.leases.has_any();
-        let first = machine.state.store.expiry().first_end().filter(|first| *first <= time);
-        if first.is_some() && !machine.may_remove(self.last_entry) {
+        let time = replicated.state.read_time;
+        replicated.state.store.skip_frozen(time);
+        let leases_until = self.lease_clock.tick(replicated);
+        self.is_deferred = leases_until.is_none() && replicated.state.store.leases.has_any();
+        let first = replicated.state.store.expiry().first_end().filter(|first| *first <= time);
+        if first.is_some() && !replicated.may_remove(self.last_entry) {
             return;
         }
-        let new_deadlines = machine.state.store.deadlines.take_inserted();
+        let new_deadlines = replicated.state.store.deadlines.take_inserted();
         let Some(first) = first else { return };
-        let has_writes = machine.raft.log().next_index() > self.last_entry.next();
+        let has_writes = replicated.raft.log().next_index() > self.last_entry.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut lease_keys) = (0, 0);
-        let is_paused = now.monotonic < self.paused_until || is_holding(&machine.state.store, time);
+        let is_paused =
+            now.monotonic < self.paused_until || is_holding(&replicated.state.store, time);
         self.is_deferred |= is_paused;
         let times = [Some(time).filter(|_| !is_paused), leases_until];
         let visited_max =
-            if machine.state.store.slots.is_sharded() { 4 * REMOVED_MAX } else { usize::MAX };
-        let [keys, leases] = machine.state.store.expiry().removable(times, visited_max);
+            if replicated.state.store.slots.is_sharded() { 4 * REMOVED_MAX } else { usize::MAX };
+        let [keys, leases] = replicated.state.store.expiry().removable(times, visited_max);
         // A lease expires atomically, however many keys it has.
         let leases = leases.take_while(|item| {
             let fits = lease_keys < removed_max;
-            lease_keys += 1 + machine.state.store.leased_keys().ending_with(item);
+            lease_keys += 1 + replicated.state.store.leased_keys().ending_with(item);
             fits
         });
         // A removal cannot name the record of an import, which needs an entry of its own.
@@ -125,7 +126,7 @@ impl Expiry {
         let mut removed = removed.peekable();
         // Any entry removes the expired hash fields, even one without keys.
         let is_empty = removed.peek().is_none();
-        if is_empty && !is_record_next && !machine.state.store.field_expiry.has_expired(time) {
+        if is_empty && !is_record_next && !replicated.state.store.field_expiry.has_expired(time) {
             return;
         }
         let (mut list, mut call) = (Vec::new(), Vec::new());
@@ -134,14 +135,14 @@ impl Expiry {
             true => Op::Call(remove_expired_import(&mut call)),
             false => Op::Remove(removal),
         };
-        match machine.push_own(&Command::new(op)) {
+        match replicated.push_own(&Command::new(op)) {
             Some(index) => self.last_entry = index,
             None => self.is_deferred = true,
         }
         if lease_keys > 0 {
             // The entry's log time decides whether a lease has expired. It must be the time of this
             // tick, and not the time after a long command, whose pause is not recorded yet.
-            machine.seal_open(now);
+            replicated.seal_open(now);
         }
     }
 }

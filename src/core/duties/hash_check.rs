@@ -15,8 +15,8 @@ use std::time::Duration;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::machine::Machine;
 use crate::raft::{Violation, majority};
+use crate::replicated::ReplicatedState;
 use crate::time::Instant;
 
 /// Number of checkpoints kept, which limits how far a node may be ahead of a hash request.
@@ -319,68 +319,73 @@ impl StateHashes {
     }
 
     /// Periodically requests all members' hashes at the last checkpoint.
-    pub(crate) fn request_hashes(&mut self, machine: &mut Machine) {
+    pub(crate) fn request_hashes(&mut self, replicated: &mut ReplicatedState) {
         let Some((index, own_hash)) = self.checkpoints.last() else { return };
-        let (now, own) = (machine.raft.now(), machine.config.id);
-        if machine.raft.progress().next().is_none() || !self.checks.is_due(index, now) {
+        let (now, own) = (replicated.raft.now(), replicated.config.id);
+        if replicated.raft.progress().next().is_none() || !self.checks.is_due(index, now) {
             return;
         }
-        let voters = machine.raft.voters();
+        let voters = replicated.raft.voters();
         let unsettled = self.checks.last().filter(|last| {
             last.is_disputed(voters) && !matches!(last.verdict(voters), Verdict::Majority(_))
         });
         let unsettled = unsettled.map(|check| check.index);
         self.checks.start(index, own, own_hash, now);
-        send_to_others(machine, &Message::StateHashRequest { term: machine.raft.term(), index });
+        send_to_others(
+            replicated,
+            &Message::StateHashRequest { term: replicated.raft.term(), index },
+        );
         if let Some(index) = unsettled {
-            self.announce_split(machine, index);
+            self.announce_split(replicated, index);
         }
     }
 
     pub(crate) fn on_state_hash_reply(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         from: NodeId,
         index: LogIndex,
         hash: u64,
     ) {
         let Some(check) = self.checks.answer(from, index, hash) else { return };
-        match check.verdict(machine.raft.voters()) {
+        match check.verdict(replicated.raft.voters()) {
             Verdict::Majority(majority) => {
                 let (own, outvoted) = (check.own, check.take_outvoted(majority));
-                outvoted.into_iter().for_each(|id| self.outvote(machine, id, index, own, majority));
+                outvoted
+                    .into_iter()
+                    .for_each(|id| self.outvote(replicated, id, index, own, majority));
             }
-            Verdict::Split => self.announce_split(machine, index),
+            Verdict::Split => self.announce_split(replicated, index),
             Verdict::Open => {}
         }
     }
 
     fn outvote(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         id: NodeId,
         index: LogIndex,
         own: u64,
         majority: u64,
     ) {
-        if id == machine.config.id {
+        if id == replicated.config.id {
             self.report_outvoted(index, own, majority);
             return;
         }
-        let term = machine.raft.term();
+        let term = replicated.raft.term();
         let message = Message::StateDiffers { term, index, hash: majority, is_majority: true };
-        machine.raft.send(id, message);
+        replicated.raft.send(id, message);
     }
 
     /// Notifies all members that no hash has a majority, so that each reports it.
-    fn announce_split(&mut self, machine: &mut Machine, index: LogIndex) {
+    fn announce_split(&mut self, replicated: &mut ReplicatedState, index: LogIndex) {
         let Some(check) = self.checks.mark_split(index) else { return };
         let own = check.own;
         let other = check.answers.iter().map(|(_, hash)| *hash).find(|hash| *hash != own);
         let other = other.expect("not all of them agree");
-        let term = machine.raft.term();
+        let term = replicated.raft.term();
         send_to_others(
-            machine,
+            replicated,
             &Message::StateDiffers { term, index, hash: own, is_majority: false },
         );
         self.report_split(index, own, other);
@@ -393,17 +398,18 @@ impl StateHashes {
     }
 
     /// Replies to the leader's hash request once the checkpoint has been applied.
-    pub(crate) fn send_state_hash(&mut self, machine: &mut Machine) {
-        let applied = machine.raft.log().applied();
+    pub(crate) fn send_state_hash(&mut self, replicated: &mut ReplicatedState) {
+        let applied = replicated.raft.log().applied();
         let Some(index) = self.requested_hash_at.take_if(|index| *index <= applied) else {
             return;
         };
-        let (Some(leader), Some(hash)) = (machine.raft.leader(), self.checkpoints.at(index)) else {
+        let (Some(leader), Some(hash)) = (replicated.raft.leader(), self.checkpoints.at(index))
+        else {
             return;
         };
         self.sent_hash = Some((index, hash));
-        let term = machine.raft.term();
-        machine.raft.send(leader, Message::StateHashReply { term, index, hash });
+        let term = replicated.raft.term();
+        replicated.raft.send(leader, Message::StateHashReply { term, index, hash });
     }
 
     pub(crate) fn on_state_differs(
@@ -431,9 +437,9 @@ impl StateHashes {
     }
 }
 
-fn send_to_others(machine: &mut Machine, message: &Message) {
-    let others: Vec<NodeId> = machine.raft.progress().map(|member| member.id).collect();
-    others.into_iter().for_each(|id| machine.raft.send(id, message.clone()));
+fn send_to_others(replicated: &mut ReplicatedState, message: &Message) {
+    let others: Vec<NodeId> = replicated.raft.progress().map(|member| member.id).collect();
+    others.into_iter().for_each(|id| replicated.raft.send(id, message.clone()));
 }
 
 #[cfg(test)]

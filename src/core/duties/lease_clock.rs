@@ -10,8 +10,8 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Removed;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op};
 
-use crate::machine::Machine;
-use crate::machine::limits::full_log;
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::full_log;
 use crate::time::Instant;
 
 /// How often a leader ticks at least while there are leases.
@@ -46,29 +46,29 @@ impl LeaseClock {
     /// Records a pause or the passing of time if needed. Returns the log time up to which leases
     /// may expire now, if any may. That is the time of the previous tick, because a renewal that
     /// arrived since then may still be unread.
-    pub(super) fn tick(&mut self, machine: &mut Machine) -> Option<LogTimeMs> {
-        if !machine.raft.is_leader() {
+    pub(super) fn tick(&mut self, replicated: &mut ReplicatedState) -> Option<LogTimeMs> {
+        if !replicated.raft.is_leader() {
             *self = LeaseClock::default();
             return None;
         }
-        let time = machine.state.read_time;
-        let since = *self.served_until.get_or_insert(machine.raft.log().end().time);
+        let time = replicated.state.read_time;
+        let since = *self.served_until.get_or_insert(replicated.raft.log().end().time);
         // A renewal, or a new lease, may be queued after long entries.
-        let lag_ms = time.0.saturating_sub(machine.state.store.time().0);
-        let lags = !machine.is_ready() || machine.is_between_slices() && lag_ms > PAUSE_MS;
-        if !machine.state.store.leases.has_any() {
+        let lag_ms = time.0.saturating_sub(replicated.state.store.time().0);
+        let lags = !replicated.is_ready() || replicated.is_between_slices() && lag_ms > PAUSE_MS;
+        if !replicated.state.store.leases.has_any() {
             self.served_until = Some(if lags { since } else { time });
             return None;
         }
-        if !machine.may_remove(LogIndex(0)) {
+        if !replicated.may_remove(LogIndex(0)) {
             return None;
         }
         // A full log is kept for deletions, so a running pause is recorded only after other
         // entries. The next leader would count the time before those as served.
-        let is_blocked = !can_log_renewal(machine);
-        let paused_until = if is_blocked { machine.raft.log().end().time } else { time };
+        let is_blocked = !can_log_renewal(replicated);
+        let paused_until = if is_blocked { replicated.raft.log().end().time } else { time };
         if paused_until.0.saturating_sub(since.0) > PAUSE_MS {
-            push_pause(machine, since)?;
+            push_pause(replicated, since)?;
             self.served_until = Some(time);
             return None;
         }
@@ -76,22 +76,22 @@ impl LeaseClock {
             return None;
         }
         self.served_until = Some(time);
-        self.mark_time(machine, time);
+        self.mark_time(replicated, time);
         Some(since.min(time))
     }
 
     /// Appends an empty entry if the log has been idle for long enough.
-    fn mark_time(&mut self, machine: &mut Machine, time: LogTimeMs) {
-        let end = machine.raft.log().end();
+    fn mark_time(&mut self, replicated: &mut ReplicatedState, time: LogTimeMs) {
+        let end = replicated.raft.log().end();
         if end.index != self.mark {
             self.idle_since = end.time;
         }
         let wait_ms = end.time.0.saturating_sub(self.idle_since.0) / MARK_IDLE_PART;
         if time.0.saturating_sub(end.time.0) >= wait_ms.max(MARK_MS_MIN)
-            && machine.state.metadata.rules().pauses_leases
-            && machine.raft.log().open_bytes() == 0
-            && machine.raft.log().applied() == end.index
-            && let Some(index) = machine.push_expiry(None)
+            && replicated.state.metadata.rules().pauses_leases
+            && replicated.raft.log().open_bytes() == 0
+            && replicated.raft.log().applied() == end.index
+            && let Some(index) = replicated.push_expiry(None)
         {
             self.mark = index;
         }
@@ -99,23 +99,23 @@ impl LeaseClock {
 }
 
 /// Returns when the leader has to tick next for the sake of leases, given its last tick.
-pub(super) fn next_lease_tick(machine: &Machine, ticked_at: Instant) -> Instant {
-    match machine.state.store.leases.has_any() {
+pub(super) fn next_lease_tick(replicated: &ReplicatedState, ticked_at: Instant) -> Instant {
+    match replicated.state.store.leases.has_any() {
         true => ticked_at.after(TICK),
         false => Instant::NEVER,
     }
 }
 
-fn can_log_renewal(machine: &Machine) -> bool {
-    let log = machine.raft.log();
+fn can_log_renewal(replicated: &ReplicatedState) -> bool {
+    let log = replicated.raft.log();
     log.capacity().holds(log.open_bytes() + RENEWAL_BYTES)
-        && !machine.awaits_disk()
-        && !full_log::refuses(machine, &Command::new(Op::Noop))
+        && !replicated.awaits_disk()
+        && !full_log::refuses(replicated, &Command::new(Op::Noop))
 }
 
-fn push_pause(machine: &mut Machine, since: LogTimeMs) -> Option<LogIndex> {
-    if !Rules::of(machine.versions().proposed()).pauses_leases {
-        return machine.push_own(&Command::new(Op::Noop));
+fn push_pause(replicated: &mut ReplicatedState, since: LogTimeMs) -> Option<LogIndex> {
+    if !Rules::of(replicated.versions().proposed()).pauses_leases {
+        return replicated.push_own(&Command::new(Op::Noop));
     }
-    machine.push_expiry(Some(Removed::pause(since)))
+    replicated.push_expiry(Some(Removed::pause(since)))
 }

@@ -15,11 +15,11 @@ use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 
 use crate::delays::Delay;
-use crate::machine::Machine;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::raft::Violation;
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::time::{Instant, Now};
 
 /// Maximum number of pending forwarded requests.
@@ -60,31 +60,31 @@ impl Forwards {
     #[cold]
     pub(crate) fn forward(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         to: ReplyTo,
         command: &Command<'_>,
         options: &Options,
     ) -> Option<WriteOutcome> {
-        let leader = machine.raft.leader().filter(|leader| *leader != machine.config.id)?;
+        let leader = replicated.raft.leader().filter(|leader| *leader != replicated.config.id)?;
         let Command { session: None, op: Op::Call(call) } = *command else { return None };
         let required = kvorum_commands::cluster_version_of(&command.op);
         let is_known =
-            machine.raft.version_of(leader).is_some_and(|it| Rules::of(it).includes(required));
+            replicated.raft.version_of(leader).is_some_and(|it| Rules::of(it).includes(required));
         if !is_known || call.as_bytes().len() > FORWARDED_BYTES_MAX || !is_forwardable(call) {
             return None;
         }
         if self.waiting.len() >= FORWARDS_MAX {
-            return Some(machine.delay(Delay::Forwarding));
+            return Some(replicated.delay(Delay::Forwarding));
         }
-        let (id, term) = (self.next_id, machine.raft.term());
-        let timeout = options.timeout.unwrap_or(machine.config.quorum_timeout);
+        let (id, term) = (self.next_id, replicated.raft.term());
+        let timeout = options.timeout.unwrap_or(replicated.config.quorum_timeout);
         let deadline = now.monotonic.after(timeout);
         let reply: &[u8] = if is_message(call) { b":0\r\n" } else { b"+OK\r\n" };
         self.waiting.push(Forward { id, to, deadline, term, index: None, reply });
         self.next_id += 1;
         let call = call.as_bytes().to_vec().into();
-        machine.raft.send(leader, Message::PublishRequest { term, id, call });
+        replicated.raft.send(leader, Message::PublishRequest { term, id, call });
         Some(WriteOutcome::Forwarded)
     }
 
@@ -100,13 +100,13 @@ impl Forwards {
     }
 
     /// Replies to the forwarded requests that have been applied or lost.
-    pub(crate) fn answer_forwards(&mut self, machine: &Machine, out: &mut Output) {
+    pub(crate) fn answer_forwards(&mut self, replicated: &ReplicatedState, out: &mut Output) {
         if self.waiting.is_empty() {
             return;
         }
         let (applied, now, present) =
-            (machine.raft.log().applied(), machine.raft.now(), machine.raft.term());
-        let terms = machine.raft.log().terms();
+            (replicated.raft.log().applied(), replicated.raft.now(), replicated.raft.term());
+        let terms = replicated.raft.log().terms();
         self.waiting.retain(|Forward { to, deadline, term, index, reply, .. }| {
             let answer = match index {
                 Some(index) if *index <= applied => match terms.term_at(*index) == Some(*term) {
@@ -129,23 +129,23 @@ impl Forwards {
 
 /// Handles a request forwarded by a follower. `write` admits its command.
 pub(crate) fn on_publish_request(
-    machine: &mut Machine,
+    replicated: &mut ReplicatedState,
     from: NodeId,
     id: u64,
     call: &[u8],
-    write: impl FnOnce(&mut Machine, &Command<'_>) -> WriteOutcome,
+    write: impl FnOnce(&mut ReplicatedState, &Command<'_>) -> WriteOutcome,
 ) -> Result<(), Violation> {
     let call = Call::decode(call).map_err(|_| Violation("the forwarded command is malformed"))?;
     if !is_forwardable(call) || check_call(call, &Limits::MAX).is_err() {
         return Err(Violation("the command may not be forwarded"));
     }
     let command = Command::new(Op::Call(call));
-    let index = match write(machine, &command) {
+    let index = match write(replicated, &command) {
         WriteOutcome::Waiting(index) => index,
         // This node is no longer the leader, or has no capacity.
         WriteOutcome::Later(_) | WriteOutcome::Refused(_) | WriteOutcome::Forwarded => LogIndex(0),
     };
-    let term = machine.raft.term();
-    machine.raft.send(from, Message::PublishReply { term, id, index });
+    let term = replicated.raft.term();
+    replicated.raft.send(from, Message::PublishReply { term, id, index });
     Ok(())
 }

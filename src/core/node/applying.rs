@@ -15,44 +15,45 @@ use kvorum_state::store::search::{Indexing, measure_entry};
 use kvorum_state::store::tier::Tier;
 
 use super::Node;
-use crate::machine::applying::KEY_STEPS;
 use crate::output::Output;
+use crate::replicated::applying::KEY_STEPS;
 use crate::requests::forwarding::Match;
 
 impl Node {
     /// Applies one slice of committed entries. Returns true if `out` must be delivered before the
     /// slice continues.
     pub(super) fn apply_committed(&mut self, out: &mut Output) -> bool {
-        if self.machine.applying.is_paused() || self.machine.raft.log().is_loading() {
+        if self.replicated.applying.is_paused() || self.replicated.raft.log().is_loading() {
             return false;
         }
-        let steps_end = self.machine.steps() + self.machine.config.slice_steps;
-        let keys_max = usize::try_from(self.machine.config.slice_steps / KEY_STEPS);
-        self.machine.state.slice.set_keys_max(keys_max.unwrap_or(usize::MAX));
+        let steps_end = self.replicated.steps() + self.replicated.config.slice_steps;
+        let keys_max = usize::try_from(self.replicated.config.slice_steps / KEY_STEPS);
+        self.replicated.state.slice.set_keys_max(keys_max.unwrap_or(usize::MAX));
         let has_more = self.apply_until(steps_end, out);
-        if self.machine.steps() >= steps_end || self.machine.is_midway() {
-            self.machine.applying.pause();
+        if self.replicated.steps() >= steps_end || self.replicated.is_midway() {
+            self.replicated.applying.pause();
         }
-        has_more && !self.machine.applying.is_paused()
+        has_more && !self.replicated.applying.is_paused()
     }
 
     fn apply_until(&mut self, steps_end: u64, out: &mut Output) -> bool {
-        self.machine.applying.stopwatch.look(self.machine.raft.now());
+        self.replicated.applying.stopwatch.look(self.replicated.raft.now());
         loop {
-            if self.requests.answer_reads(&mut self.machine, steps_end, out)
-                || self.requests.forwarding.answer_confirmed_reads(&mut self.machine, out)
+            if self.requests.answer_reads(&mut self.replicated, steps_end, out)
+                || self.requests.forwarding.answer_confirmed_reads(&mut self.replicated, out)
             {
                 return true;
             }
-            let Some((batch, offset)) = self.machine.raft.log().next_to_apply() else {
+            let Some((batch, offset)) = self.replicated.raft.log().next_to_apply() else {
                 return false;
             };
-            let (index, time) = (self.machine.raft.log().applied().next(), batch.header().log_time);
+            let (index, time) =
+                (self.replicated.raft.log().applied().next(), batch.header().log_time);
             let term = batch.header().term;
-            self.machine.follow(&batch, index, offset);
+            self.replicated.follow(&batch, index, offset);
             if batch.is_gap() {
-                self.machine.state.store.clock.advance(batch.header().last_index(), time);
-                self.machine.raft.log_mut().pass_gap(batch.header().last_index());
+                self.replicated.state.store.clock.advance(batch.header().last_index(), time);
+                self.replicated.raft.log_mut().pass_gap(batch.header().last_index());
                 continue;
             }
             let flow = for_each_entry(
@@ -60,11 +61,11 @@ impl Node {
                 offset,
                 index,
                 self,
-                |this| &this.machine.state.store,
+                |this| &this.replicated.state.store,
                 |this, entry| this.apply_entry(entry, (term, time), steps_end, out),
             );
             if flow.is_break()
-                && self.machine.raft.log().applied() < self.machine.raft.log().committed()
+                && self.replicated.raft.log().applied() < self.replicated.raft.log().committed()
             {
                 return true;
             }
@@ -85,7 +86,7 @@ impl Node {
             return ControlFlow::Break(());
         }
         let role = match self.requests.forwarding.has_sent() {
-            true => self.requests.forwarding.match_entry(&mut self.machine, term, entry, out),
+            true => self.requests.forwarding.match_entry(&mut self.replicated, term, entry, out),
             false => Match::Other,
         };
         if role == Match::OutputFull {
@@ -93,46 +94,46 @@ impl Node {
         }
         // A forwarded write has no index to mark in advance, so each one is timed.
         let number = if role == Match::Own { u64::MAX } else { entry.index.0 };
-        let began = self.machine.applying.stopwatch.begin(number);
+        let began = self.replicated.applying.stopwatch.begin(number);
         let suspect = || Suspect {
             index: entry.index,
             command: entry.command,
             connection: self.requests.writes.sender_of(entry.index).map(|to| to.connection),
         };
-        let outcome = crash::applying(&suspect, || apply(&mut self.machine.state, time, entry));
-        if self.machine.is_midway() {
+        let outcome = crash::applying(&suspect, || apply(&mut self.replicated.state, time, entry));
+        if self.replicated.is_midway() {
             return ControlFlow::Break(());
         }
         if let Some(began) = began {
             let sender = self.requests.sender_of(entry.index, role);
-            out.timed.push(self.machine.applying.end_entry(entry, sender, began));
+            out.timed.push(self.replicated.applying.end_entry(entry, sender, began));
         }
         if Indexing::of(self.store()).has_marked_keys()
-            && measure_entry(&mut self.machine.state.store)
+            && measure_entry(&mut self.replicated.state.store)
         {
             out.document_writes.extend(self.requests.sender_of(entry.index, role));
         }
-        if self.machine.script_trace().has_open_calls() {
+        if self.replicated.state.scripts.trace.get_mut().has_open_calls() {
             let connection = self.requests.sender_of(entry.index, role).map(|to| to.connection);
-            self.machine.script_trace().end_request(connection);
+            self.replicated.state.scripts.trace.get_mut().end_request(connection);
         }
         inject_bug!(
-            self.machine,
+            self.replicated,
             SessionsOnlyAtLeader,
-            self.machine.forget_outcome(&entry.command)
+            self.replicated.forget_outcome(&entry.command)
         );
-        self.machine.raft.log_mut().mark_applied(entry.index, entry.end);
-        self.hashes.on_applied(entry.index, || self.machine.state.hash());
+        self.replicated.raft.log_mut().mark_applied(entry.index, entry.end);
+        self.hashes.on_applied(entry.index, || self.replicated.state.hash());
         match role {
             Match::Own => {
-                self.requests.forwarding.answer_own_entry(&mut self.machine, outcome, out)
+                self.requests.forwarding.answer_own_entry(&mut self.replicated, outcome, out)
             }
-            _ => self.requests.answer_write(&mut self.machine, entry.index, outcome, out),
+            _ => self.requests.answer_write(&mut self.replicated, entry.index, outcome, out),
         }
         let read_waits = self.requests.reads.first_index() == Some(entry.index);
-        if (read_waits && self.requests.answer_reads(&mut self.machine, steps_end, out))
-            || self.machine.steps() >= steps_end
-            || entry.index == self.machine.raft.log().committed()
+        if (read_waits && self.requests.answer_reads(&mut self.replicated, steps_end, out))
+            || self.replicated.steps() >= steps_end
+            || entry.index == self.replicated.raft.log().committed()
         {
             return ControlFlow::Break(());
         }

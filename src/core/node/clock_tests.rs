@@ -37,7 +37,7 @@ impl World {
             let config = NodeConfig { seed, ..NodeConfig::new(NodeId(id), members.clone()) };
             let mut node = Node::new(config, Recovery::new(7), 1 << 30);
             (1..=count).for_each(|other| {
-                node.raft_mut().set_version_of(NodeId(other), cluster_version::NEWEST)
+                node.cluster().set_version_of(NodeId(other), cluster_version::NEWEST)
             });
             node
         };
@@ -69,14 +69,15 @@ impl World {
             while node.poll(&mut out) {}
             node.seal(&now, &mut out);
             for (lsn, record) in out.records.drain(..) {
-                node.raft_mut().log_mut().mark_durable(lsn);
+                node.storage().mark_durable(lsn);
                 if let Record::Batch(batch) = record {
                     let header = batch.header();
                     let (term, first) = (header.term.0, header.first_index.0);
                     self.times.push((term, first, header.log_time.0));
                 }
             }
-            node.set_log_capacity(node.raft().log().durable_lsn(), 1 << 30, NextSegment::Ready);
+            let durable = node.raft().log().durable_lsn();
+            node.storage().set_log_capacity(durable, 1 << 30, NextSegment::Ready);
             for (to, message) in out.messages.drain(..) {
                 let other = usize::from(to.0) - 1;
                 if self.is_up[other] {
@@ -107,7 +108,7 @@ impl World {
                 Some(leader) => {
                     let now = self.now(leader);
                     let _ = self.nodes[leader]
-                        .raft_mut()
+                        .cluster()
                         .transfer(&now, NodeId(u16::try_from(at + 1).unwrap()).into());
                 }
                 None => {}
@@ -123,7 +124,7 @@ impl World {
         let now = self.now(leader);
         let to = ReplyTo::new(1, 1);
         let command = kvorum_protocol::Command::new(kvorum_protocol::Op::Delete { key: b"k" });
-        let foretold = self.nodes[leader].machine().log_time_now(&now);
+        let foretold = self.nodes[leader].replicated().log_time_now(&now);
         let _ = self.nodes[leader].write(&now, to, &command, &Options::default());
         self.turn();
         let last = self.nodes[leader].raft().log().end().time;
@@ -227,7 +228,7 @@ fn without_clocks_of_others_log_time_follows_the_leaders() {
     for node in &mut world.nodes {
         [1, 2, 3]
             .into_iter()
-            .for_each(|id| node.raft_mut().set_version_of(NodeId(id), cluster_version::OLDEST));
+            .for_each(|id| node.cluster().set_version_of(NodeId(id), cluster_version::OLDEST));
     }
     world.elect(0);
     let (_, off) = world.write();

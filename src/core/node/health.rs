@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::conditions::Condition;
 use crate::duties::eviction::limits::exceeds_in_memory;
-use crate::machine::Machine;
-use crate::machine::limits::admission::disk_refusal;
-use crate::machine::limits::{self, Gauge, Refused, Resource};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::admission::disk_refusal;
+use crate::replicated::limits::{self, Gauge, Refused, Resource};
 use crate::shards::{Shards, is_joining};
 use kvorum_state::store::Size;
 use kvorum_state::store::search::Indexing;
@@ -32,42 +32,45 @@ pub(super) struct Probe {
 impl Probe {
     /// Sets the causes for Raft's next check.
     #[inline(never)]
-    pub(super) fn run(&mut self, machine: &mut Machine, shards: &mut Shards) {
-        if machine.raft.health().conditions().has(Condition::Outdated) {
-            shards.confirm_outdated(machine);
+    pub(super) fn run(&mut self, replicated: &mut ReplicatedState, shards: &mut Shards) {
+        if replicated.raft.health().conditions().has(Condition::Outdated) {
+            shards.confirm_outdated(replicated);
         }
-        limits::update(machine);
+        limits::update(replicated);
         for resource in Resource::ALL {
-            let is_full = is_full(machine, resource);
-            machine.raft.health_mut().set_cause(resource.condition(), is_full);
+            let is_full = is_full(replicated, resource);
+            replicated.raft.health_mut().set_cause(resource.condition(), is_full);
         }
-        let tier = Tier::of(&machine.state.store);
+        let tier = Tier::of(&replicated.state.store);
         let progress = tier.map(Tier::pending_progress).unwrap_or_default();
         let before = std::mem::replace(&mut self.value_progress, progress);
         let is_stalled = progress.iter().zip(&before).any(|(now, was)| now.is_some() && now == was);
         let has_failed = tier.is_some_and(|tier| tier.files().has_failed());
-        let suspension = shards.suspension(machine);
+        let suspension = shards.suspension(replicated);
         let is_joining = suspension.is_some_and(is_joining);
         // A member that lags or is cut off may only be older than its own group.
         let is_current = || {
-            machine.raft.state_age().is_some_and(|age| age < 2 * machine.config.election_timeout)
+            replicated
+                .raft
+                .state_age()
+                .is_some_and(|age| age < 2 * replicated.config.election_timeout)
         };
-        let is_paused = Indexing::of(&machine.state.store).statuses().any(|it| it.is_paused);
-        let has_outdated_limits = machine.state.store.limited_size != Size::Memory
-            && machine.state.metadata.rules().limits_count_memory
-            && exceeds_in_memory(machine, &machine.state.store.target_limits);
+        let is_paused = Indexing::of(&replicated.state.store).statuses().any(|it| it.is_paused);
+        let has_outdated_limits = replicated.state.store.limited_size != Size::Memory
+            && replicated.state.metadata.rules().limits_count_memory
+            && exceeds_in_memory(replicated, &replicated.state.store.target_limits);
         let causes = [
             (Condition::ValueDiskFull, has_failed),
             (Condition::ValueDiskStalled, is_stalled),
             (Condition::Outdated, suspension.is_some() && !is_joining && is_current()),
             (Condition::NotFormed, is_joining || shards.awaits_machines()),
-            (Condition::IndexesLarge, has_large_indexes(machine)),
+            (Condition::IndexesLarge, has_large_indexes(replicated)),
             (Condition::IndexPaused, is_paused),
             (Condition::LimitsOutdated, has_outdated_limits),
         ];
-        machine.track_index_builds();
-        let is_midway = machine.is_midway();
-        let health = machine.raft.health_mut();
+        replicated.track_index_builds();
+        let is_midway = replicated.is_midway();
+        let health = replicated.raft.health_mut();
         causes.into_iter().for_each(|(condition, holds)| health.set_cause(condition, holds));
         if is_midway {
             health.excuse_lag();
@@ -76,34 +79,34 @@ impl Probe {
 }
 
 /// Whether the data has reached a limit, and eviction does not help.
-fn is_full(machine: &Machine, resource: Resource) -> bool {
+fn is_full(replicated: &ReplicatedState, resource: Resource) -> bool {
     if resource == Resource::Floor
-        && machine.gauges().own().any(|it| it.resource == resource && it.is_exhausted())
+        && replicated.gauges().own().any(|it| it.resource == resource && it.is_exhausted())
     {
         return true;
     }
-    let Some(gauge) = machine.gauges().get(resource) else { return false };
+    let Some(gauge) = replicated.gauges().get(resource) else { return false };
     // That has its own condition, and deleting keys would not help.
-    if gauge.has_no_space() && disk_refusal(machine) == Refusal::NoInodes {
+    if gauge.has_no_space() && disk_refusal(replicated) == Refusal::NoInodes {
         return false;
     }
     // With large values, the data never quite reaches the limit. That of the disks also varies.
-    let is_refusing = machine.refused.is_some_and(|Refused { at, gauge: then }| {
+    let is_refusing = replicated.refused.is_some_and(|Refused { at, gauge: then }| {
         then.resource == resource
-            && machine.raft.now().since(at) < REFUSAL_PERIOD
+            && replicated.raft.now().since(at) < REFUSAL_PERIOD
             && gauge.used >= then.used
             && gauge.max.saturating_sub(then.max) <= then.max / 64
     });
-    is_refusing || machine.gauges().refuses(gauge)
+    is_refusing || replicated.gauges().refuses(gauge)
 }
 
 /// Whether the search indexes take a large part of a memory limit.
-fn has_large_indexes(machine: &Machine) -> bool {
-    let used = Indexing::of(&machine.state.store).bytes();
-    machine.gauges().own().filter(|it| it.resource != Resource::Disk).any(|gauge| {
+fn has_large_indexes(replicated: &ReplicatedState) -> bool {
+    let used = Indexing::of(&replicated.state.store).bytes();
+    replicated.gauges().own().filter(|it| it.resource != Resource::Disk).any(|gauge| {
         let percent = Gauge { used, ..gauge }.percent();
         used > 0
             && (percent > INDEXES_PERCENT_MAX
-                || percent > INDEXES_PERCENT_WHEN_FULL && is_full(machine, gauge.resource))
+                || percent > INDEXES_PERCENT_WHEN_FULL && is_full(replicated, gauge.resource))
     })
 }

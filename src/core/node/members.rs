@@ -13,9 +13,9 @@ use crate::time::Now;
 impl Node {
     /// Appends the initial member list in term 0. This first entry is identical on every node.
     pub(super) fn bootstrap(&mut self) {
-        let (id, list) = (self.machine.config.id, self.machine.config.members.clone());
+        let (id, list) = (self.replicated.config.id, self.replicated.config.members.clone());
         assert!(list.get(id).is_some(), "node {id} is not a member");
-        assert_eq!(self.machine.raft.term(), Term(0), "an empty log knows no term");
+        assert_eq!(self.replicated.raft.term(), Term(0), "an empty log knows no term");
         self.append_members(&Now::default(), list);
     }
 
@@ -33,10 +33,10 @@ impl Node {
         base: Option<LogIndex>,
         timeout: Option<Duration>,
     ) -> Result<LogIndex, ChangeRefusal> {
-        self.machine.raft.set_now(now);
-        let list = self.machine.raft.changed_list(change, base)?;
+        self.replicated.raft.set_now(now);
+        let list = self.replicated.raft.changed_list(change, base)?;
         if !self.has_capacity_for_list(&list) {
-            let refusal = if self.machine.raft.log().capacity().is_last() {
+            let refusal = if self.replicated.raft.log().capacity().is_last() {
                 Refusal::DiskFull
             } else {
                 Refusal::Busy
@@ -44,7 +44,8 @@ impl Node {
             return Err(ChangeRefusal::Refused(refusal));
         }
         let index = self.append_members(now, list);
-        let deadline = now.monotonic.after(timeout.unwrap_or(self.machine.config.quorum_timeout));
+        let deadline =
+            now.monotonic.after(timeout.unwrap_or(self.replicated.config.quorum_timeout));
         self.requests.writes.push(index, Needed::Majority, to, deadline);
         Ok(index)
     }
@@ -52,16 +53,16 @@ impl Node {
     /// Updates the advertised addresses of a single node, so that others can join it. Returns false
     /// if there are other members or the node is not yet a ready leader.
     pub fn move_lone(&mut self, now: &Now, client: &str, peer: &str) -> bool {
-        let RaftRole::Leader { first_index } = self.machine.raft.election().role() else {
+        let RaftRole::Leader { first_index } = self.replicated.raft.election().role() else {
             return false;
         };
-        let is_ready = self.machine.raft.log().committed() >= first_index
-            && self.machine.raft.membership().is_settled();
-        if !self.machine.raft.membership().is_alone() || !is_ready {
+        let is_ready = self.replicated.raft.log().committed() >= first_index
+            && self.replicated.raft.membership().is_settled();
+        if !self.replicated.raft.membership().is_alone() || !is_ready {
             return false;
         }
         let list =
-            self.machine.raft.membership().list().moved(self.machine.config.id, client, peer);
+            self.replicated.raft.membership().list().moved(self.replicated.config.id, client, peer);
         self.append_members(now, list);
         true
     }
@@ -69,12 +70,13 @@ impl Node {
     /// Appends a list with updated addresses; `list` must have the same members and roles. Returns
     /// false if the caller must retry later.
     pub fn move_members(&mut self, now: &Now, list: &MemberList) -> bool {
-        let RaftRole::Leader { first_index } = self.machine.raft.election().role() else {
+        let RaftRole::Leader { first_index } = self.replicated.raft.election().role() else {
             return false;
         };
-        let is_ready = self.machine.raft.log().committed() >= first_index
-            && self.machine.raft.membership().is_settled();
-        if !is_ready || !self.has_capacity_for_list(list) || self.machine.raft.is_transferring() {
+        let is_ready = self.replicated.raft.log().committed() >= first_index
+            && self.replicated.raft.membership().is_settled();
+        if !is_ready || !self.has_capacity_for_list(list) || self.replicated.raft.is_transferring()
+        {
             return false;
         }
         self.append_members(now, list.clone());
@@ -83,10 +85,14 @@ impl Node {
 
     /// Seals the open batch, and appends a member list after it.
     fn append_members(&mut self, now: &Now, list: MemberList) -> LogIndex {
-        self.machine.seal_open(now);
-        let limit = crate::machine::limits::admission::batch_limit(&self.machine);
-        let index =
-            self.machine.raft.append_members(now, self.machine.cluster_version(), limit, list);
+        self.replicated.seal_open(now);
+        let limit = crate::replicated::limits::admission::batch_limit(&self.replicated);
+        let index = self.replicated.raft.append_members(
+            now,
+            self.replicated.cluster_version(),
+            limit,
+            list,
+        );
         self.follow_raft();
         index
     }
@@ -95,27 +101,27 @@ impl Node {
     #[must_use]
     #[inline]
     pub fn members(&self) -> &MemberList {
-        self.machine.raft.membership().list()
+        self.replicated.raft.membership().list()
     }
 
     /// Retires a node that the cluster has removed and no longer contacts. The node stops sending
     /// requests and campaigning, and redirects clients to the last known leader.
     pub fn retire(&mut self, now: &Now) {
-        self.machine.raft.retire(now);
+        self.replicated.raft.retire(now);
         self.follow_raft();
-        let refusal = self.machine.raft.election().not_leader();
+        let refusal = self.replicated.raft.election().not_leader();
         self.requests.queries.fail_all(|to| self.requests.replies.refuse(to, refusal));
-        self.requests.forwarding.fail_all(&self.machine, &mut self.requests.replies);
+        self.requests.forwarding.fail_all(&self.replicated, &mut self.requests.replies);
     }
 
     fn has_capacity_for_list(&self, list: &MemberList) -> bool {
         let mut bytes = Vec::new();
         list.encode(&mut bytes);
         let command = Command::new(Op::Membership(&bytes));
-        self.machine
+        self.replicated
             .raft
             .log()
             .capacity()
-            .holds_both(self.machine.raft.log().open_bytes(), command.encoded_len())
+            .holds_both(self.replicated.raft.log().open_bytes(), command.encoded_len())
     }
 }

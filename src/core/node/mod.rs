@@ -3,6 +3,7 @@
 mod applying;
 #[cfg(test)]
 mod clock_tests;
+mod events;
 mod health;
 mod members;
 mod peers;
@@ -16,26 +17,27 @@ use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::peer::Control;
-use kvorum_protocol::{LogIndex, Lsn, NodeId};
+use kvorum_protocol::{LogIndex, NodeId};
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
 use crate::conditions::Condition;
-use crate::config::{Evict, NodeConfig};
+use crate::config::NodeConfig;
 use crate::duties::compaction::Compactor;
 use crate::duties::documents::DocumentDeleter;
 use crate::duties::eviction::Evictor;
 use crate::duties::expiry::Expiry;
 use crate::duties::hash_check::{Disagreement, StateHashes};
-use crate::machine::{Machine, ReportedUsers};
 use crate::output::Output;
-use crate::raft::{ClockJump, NextSegment, Raft, Stored, majority};
+use crate::raft::{ClockJump, Raft, Stored, majority};
 use crate::recovery::Recovery;
 use crate::refusal::Refusal;
+use crate::replicated::{ReplicatedState, ReportedUsers};
 use crate::requests::Requests;
 use crate::shards::Shards;
 use crate::time::{Instant, Now};
 
+pub use events::{ClientEvents, ClusterEvents, HostEvents, SettingEvents, StorageEvents};
 pub use shortcuts::Shortcuts;
 pub use status::{NodeStatus, Writers};
 
@@ -45,12 +47,12 @@ pub use status::{NodeStatus, Writers};
 /// from a seed. There are four kinds of methods:
 ///
 /// - **requests**: [`write`](Node::write) and [`read`](Node::read) admit or answer a request;
-/// - **events**: [`receive_control`](Node::receive_control),
-///   [`set_log_capacity`](Node::set_log_capacity),
-///   [`receive`](Node::receive), [`tick`](Node::tick) and similar methods only change state;
+/// - **events**: [`receive`](Node::receive), [`tick`](Node::tick) and the methods of
+///   [`storage`](Node::storage), [`cluster`](Node::cluster), [`host`](Node::host),
+///   [`settings`](Node::settings) and [`clients`](Node::clients) only change state;
 /// - **output**: [`poll`](Node::poll) commits, applies, replies and sends, and [`seal`](Node::seal)
 ///   batches the writes of the turn;
-/// - **getters**, such as [`raft`](Node::raft) and [`machine`](Node::machine).
+/// - **getters**, such as [`raft`](Node::raft) and [`replicated`](Node::replicated).
 ///
 /// Redundant calls of event, output and getter methods are harmless.
 ///
@@ -64,7 +66,7 @@ pub use status::{NodeStatus, Writers};
 /// Invariant: no message is sent before the current term and vote are durable, and acknowledgements
 /// count only for durable entries. Every promise made by this node therefore survives a crash.
 pub struct Node {
-    machine: Machine,
+    replicated: ReplicatedState,
     requests: Requests,
     expiry: Expiry,
     evictor: Evictor,
@@ -106,7 +108,7 @@ impl Node {
             shards: Shards::default(),
             lookahead: values::Lookahead::default(),
             probe: health::Probe::default(),
-            machine: Machine::new(config, raft, recovery.state, recovered_version),
+            replicated: ReplicatedState::new(config, raft, recovery.state, recovered_version),
         };
         // A log that a repair has emptied is refilled by the leader, not bootstrapped.
         if node.raft().log().claim().index == LogIndex(0) && !node.config().joins {
@@ -118,7 +120,7 @@ impl Node {
 
     /// Handles a control frame of a member.
     pub fn receive_control(&mut self, from: NodeId, frame: Control) {
-        let raft = &mut self.machine.raft;
+        let raft = &mut self.replicated.raft;
         match frame {
             Control::Lease(lease) => {
                 if let Some(read_lease) = raft.read_lease() {
@@ -129,59 +131,47 @@ impl Node {
         }
     }
 
-    /// Reports the guaranteed log capacity after the record at `written`, including the next
-    /// segment if it is ready.
-    pub fn set_log_capacity(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
-        self.machine.raft.log_mut().set_capacity(written, bytes, next);
-    }
-
-    /// Takes the size of a batch that did not fit into the log, so that the shell can try to free
-    /// space.
-    pub fn take_wanted_capacity(&mut self) -> Option<usize> {
-        self.machine.raft.log_mut().take_wanted_capacity()
-    }
-
     /// Runs the timers and the background work. Call it in every turn, and by
     /// [`deadline`](Node::deadline) at the latest.
     pub fn tick(&mut self, now: &Now) {
         // Health comes first, because Raft's timers act on it: an unfit leader hands over.
-        if self.machine.raft.health().is_due(now.monotonic) {
-            self.probe.run(&mut self.machine, &mut self.shards);
-            let is_stalled = self.requests.forwarding.is_stalled(&self.machine);
-            self.machine.raft.health_mut().set_cause(Condition::ForwardingStalled, is_stalled);
-            self.requests.refuse_stalled_reads(&self.machine);
+        if self.replicated.raft.health().is_due(now.monotonic) {
+            self.probe.run(&mut self.replicated, &mut self.shards);
+            let is_stalled = self.requests.forwarding.is_stalled(&self.replicated);
+            self.replicated.raft.health_mut().set_cause(Condition::ForwardingStalled, is_stalled);
+            self.requests.refuse_stalled_reads(&self.replicated);
         }
-        self.machine.raft.tick(now);
+        self.replicated.raft.tick(now);
         self.follow_raft();
         let refusal = Refusal::QuorumTimeout;
-        inject_bug!(self.machine, TimeoutMeansRefused, refusal = Refusal::Busy);
-        self.requests.time_out(&self.machine, refusal);
+        inject_bug!(self.replicated, TimeoutMeansRefused, refusal = Refusal::Busy);
+        self.requests.time_out(&self.replicated, refusal);
         // The leader's duties follow the timers, which may have changed the role.
-        self.machine.update_read_time(now);
-        inject_bug!(self.machine, OwnClockEndsKeys, self.machine.expire_keys_by(now.wall_ms));
+        self.replicated.update_read_time(now);
+        inject_bug!(self.replicated, OwnClockEndsKeys, self.replicated.expire_keys_by(now.wall_ms));
         if Tier::is_enabled(self.store()) {
             self.maintain_values();
         }
         // Leases pause while tiering lags, so this must see the progress of this turn.
-        self.expiry.remove_expired(&mut self.machine, now);
+        self.expiry.remove_expired(&mut self.replicated, now);
         let has_indexes = Indexing::of(self.store()).is_active();
         if has_indexes {
-            self.machine.maintain_indexes();
+            self.replicated.maintain_indexes();
         }
-        self.evictor.evict(&mut self.machine);
+        self.evictor.evict(&mut self.replicated);
         if has_indexes {
-            self.machine.throttle_indexes(self.evictor.is_running(&self.machine));
+            self.replicated.throttle_indexes(self.evictor.is_running(&self.replicated));
         }
-        self.compactor.compact_etcd(&mut self.machine);
-        self.documents.delete_documents(&mut self.machine);
-        self.shards.tick(&mut self.machine);
-        self.requests.append_queued_writes(&mut self.machine, &mut self.shards, now);
-        self.requests.submit_decided((&mut self.machine, &mut self.shards), now);
-        self.machine.state.store.do_maintenance();
+        self.compactor.compact_etcd(&mut self.replicated);
+        self.documents.delete_documents(&mut self.replicated);
+        self.shards.tick(&mut self.replicated);
+        self.requests.append_queued_writes(&mut self.replicated, &mut self.shards, now);
+        self.requests.submit_decided((&mut self.replicated, &mut self.shards), now);
+        self.replicated.state.store.do_maintenance();
         // Applying yields after each slice, so that a long backlog does not starve the clients.
-        self.machine.applying.resume();
-        if self.requests.waits.deadline() <= self.machine.raft.now() {
-            self.requests.answer_waits(&self.machine, Some(self.machine.raft.now()));
+        self.replicated.applying.resume();
+        if self.requests.waits.deadline() <= self.replicated.raft.now() {
+            self.requests.answer_waits(&self.replicated, Some(self.replicated.raft.now()));
         }
     }
 
@@ -191,10 +181,10 @@ impl Node {
         if self.config().fsync.may_confirm() {
             let (rules, demands_sync) =
                 (self.state().metadata.rules(), self.store().demands_sync());
-            self.machine.raft.sync_state_mut().set_rules(rules, demands_sync);
-            self.requests.request_syncs(&mut self.machine);
+            self.replicated.raft.sync_state_mut().set_rules(rules, demands_sync);
+            self.requests.request_syncs(&mut self.replicated);
         }
-        self.machine.raft.decide();
+        self.replicated.raft.decide();
         self.follow_raft();
     }
 
@@ -202,44 +192,44 @@ impl Node {
     /// then deliver `out` and poll again.
     pub fn poll(&mut self, out: &mut Output) -> bool {
         self.requests.report_appended(out);
-        self.requests.answer_waits(&self.machine, None);
+        self.requests.answer_waits(&self.replicated, None);
         self.requests.replies.drain_replies(out);
         self.decide();
         // A write whose W is not a majority can be completed by an acknowledgement or by applying,
         // so these writes are answered on both sides of that step.
-        self.requests.answer_other_writes(&self.machine, out);
-        self.requests.settle_queries(&self.machine);
+        self.requests.answer_other_writes(&self.replicated, out);
+        self.requests.settle_queries(&self.replicated);
         let mut more = self.apply_committed(out);
-        self.requests.answer_other_writes(&self.machine, out);
-        self.requests.forwards.answer_forwards(&self.machine, out);
+        self.requests.answer_other_writes(&self.replicated, out);
+        self.requests.forwards.answer_forwards(&self.replicated, out);
         // A removed leader steps down only now, when it has answered its committed writes.
-        self.machine.raft.leave_as_nonvoter();
+        self.replicated.raft.leave_as_nonvoter();
         self.follow_raft();
-        self.machine.raft.update_throttle();
-        self.requests.submit_forwarded(&mut self.machine);
-        if self.machine.raft.is_leader() {
+        self.replicated.raft.update_throttle();
+        self.requests.submit_forwarded(&mut self.replicated);
+        if self.replicated.raft.is_leader() {
             // One heartbeat round confirms all reads that have arrived so far.
-            self.requests.begin_round(&mut self.machine);
-            more |= self.requests.release_reads(&mut self.machine, out);
-            self.machine.raft.continue_transfer();
-            self.requests.admission.announce_users(&mut self.machine);
-            self.machine.raft.replicate(self.machine.state.metadata.rules());
-            self.hashes.request_hashes(&mut self.machine);
+            self.requests.begin_round(&mut self.replicated);
+            more |= self.requests.release_reads(&mut self.replicated, out);
+            self.replicated.raft.continue_transfer();
+            self.requests.admission.announce_users(&mut self.replicated);
+            self.replicated.raft.replicate(self.replicated.state.metadata.rules());
+            self.hashes.request_hashes(&mut self.replicated);
         } else {
-            self.requests.send_queries(&mut self.machine);
-            self.machine.raft.acknowledge();
+            self.requests.send_queries(&mut self.replicated);
+            self.replicated.raft.acknowledge();
             self.follow_raft();
-            self.hashes.send_state_hash(&mut self.machine);
+            self.hashes.send_state_hash(&mut self.replicated);
         }
         // The output is collected last, because every step above can add replies and messages.
         self.requests.replies.drain_replies(out);
-        more |= self.requests.forwarding.answer_forwarded(&mut self.machine, out);
-        more |= self.requests.answer_dry_runs((&mut self.machine, &self.shards), out);
-        out.take_peer_output(self.machine.raft.ready());
-        self.machine.applying.report_reads(&mut out.timed);
+        more |= self.requests.forwarding.answer_forwarded(&mut self.replicated, out);
+        more |= self.requests.answer_dry_runs((&mut self.replicated, &self.shards), out);
+        out.take_peer_output(self.replicated.raft.ready());
+        self.replicated.applying.report_reads(&mut out.timed);
         out.steps.append(&mut self.shards.requests);
-        if !self.machine.is_loading() {
-            self.machine.reported_users = ReportedUsers::of(&self.machine.state.store);
+        if !self.replicated.is_loading() {
+            self.replicated.reported_users = ReportedUsers::of(&self.replicated.state.store);
         }
         more
     }
@@ -247,15 +237,15 @@ impl Node {
     /// Batches the writes admitted since the last call, replicates the batch, starts the quorum
     /// checks for this turn's reads, and outputs the records for the local log.
     pub fn seal(&mut self, now: &Now, out: &mut Output) {
-        self.machine.seal_open(now);
-        if self.machine.raft.is_leader() {
-            self.requests.begin_round(&mut self.machine);
-            self.requests.admission.announce_users(&mut self.machine);
-            self.machine.raft.replicate(self.machine.state.metadata.rules());
+        self.replicated.seal_open(now);
+        if self.replicated.raft.is_leader() {
+            self.requests.begin_round(&mut self.replicated);
+            self.requests.admission.announce_users(&mut self.replicated);
+            self.replicated.raft.replicate(self.replicated.state.metadata.rules());
         } else {
-            self.requests.send_queries(&mut self.machine);
+            self.requests.send_queries(&mut self.replicated);
         }
-        let ready = self.machine.raft.ready();
+        let ready = self.replicated.raft.ready();
         out.take_peer_output(ready);
         out.records.append(&mut ready.records);
     }
@@ -263,35 +253,35 @@ impl Node {
     /// When the shell should call [`tick`](Node::tick) next, if nothing else happens.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        if self.machine.state.store.needs_maintenance()
+        if self.replicated.state.store.needs_maintenance()
             || Indexing::of(self.store()).has_work()
-            || self.machine.applying.is_due()
+            || self.replicated.applying.is_due()
             || Tier::of(self.store()).is_some_and(Tier::has_work)
-            || self.evictor.is_due(&self.machine)
-            || self.requests.has_answerable_read(&self.machine)
+            || self.evictor.is_due(&self.replicated)
+            || self.requests.has_answerable_read(&self.replicated)
         {
-            return self.machine.raft.now();
+            return self.replicated.raft.now();
         }
         let requests = self
             .requests
-            .deadline(self.machine.raft.is_leader(), self.machine.config.query_timeout());
+            .deadline(self.replicated.raft.is_leader(), self.replicated.config.query_timeout());
         let first = requests
-            .min(self.requests.forwarding_deadline(&self.machine))
-            .min(self.machine.raft.deadline());
-        if !self.machine.raft.is_leader() {
+            .min(self.requests.forwarding_deadline(&self.replicated))
+            .min(self.replicated.raft.deadline());
+        if !self.replicated.raft.is_leader() {
             return first;
         }
         let duties =
-            self.expiry.deadline(&self.machine).min(self.compactor.deadline(&self.machine));
+            self.expiry.deadline(&self.replicated).min(self.compactor.deadline(&self.replicated));
         first
             .min(duties)
-            .min(self.documents.deadline(&self.machine))
-            .min(self.shards.deadline(&self.machine))
+            .min(self.documents.deadline(&self.replicated))
+            .min(self.shards.deadline(&self.replicated))
     }
 
     /// Takes the last jump of the local clock, if log time follows that clock.
     pub fn take_clock_jump(&mut self) -> Option<ClockJump> {
-        self.machine.raft.clocks_mut().take_jump()
+        self.replicated.raft.clocks_mut().take_jump()
     }
 
     /// Reports that commands have kept the node busy for `took`, until `now`. No waiting request
@@ -299,13 +289,7 @@ impl Node {
     /// still be applying the same entry.
     pub fn note_long_command(&mut self, now: &Now, took: Duration) {
         self.requests.suspend_timeouts(now.monotonic.after(took));
-        self.machine.raft.note_long_command(now.monotonic, took);
-    }
-
-    /// Changes the eviction policy.
-    #[inline]
-    pub fn set_eviction(&mut self, policy: Evict) {
-        self.evictor.set_eviction(&mut self.machine, policy)
+        self.replicated.raft.note_long_command(now.monotonic, took);
     }
 
     /// Delays the removal of expired keys, which stay invisible. Leases still expire.

@@ -17,33 +17,33 @@ impl Node {
     /// Replaces the state and the log with a snapshot whose file is durable. Returns the old state,
     /// which must be dropped before loading the snapshot, or `None` if the snapshot is obsolete.
     pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
-        self.machine.raft.set_now(now);
+        self.replicated.raft.set_now(now);
         let SnapshotHead { end, terms, members, members_index, .. } = head;
-        if !self.machine.raft.install(end, terms, (members_index, members)) {
+        if !self.replicated.raft.install(end, terms, (members_index, members)) {
             inject_bug!(
-                self.machine,
+                self.replicated,
                 LateSnapshotReplacesState
-                    && end.term <= self.machine.raft.term()
-                    && !self.machine.raft.is_leader(),
-                return Some(self.machine.unload())
+                    && end.term <= self.replicated.raft.term()
+                    && !self.replicated.raft.is_leader(),
+                return Some(self.replicated.unload())
             );
             return None;
         }
         self.follow_raft();
         self.requests.forwarding.fail_overtaken(&mut self.requests.replies, end.term);
-        Some(self.machine.unload())
+        Some(self.replicated.unload())
     }
 
     /// Reports that the process of `member` is dead: its connection broke and reconnecting was
     /// refused. Must not be called for possible network failures.
     pub fn member_lost(&mut self, now: &Now, member: NodeId) {
-        self.machine.raft.member_lost(now, member);
+        self.replicated.raft.member_lost(now, member);
         self.follow_raft();
     }
 
     /// Reports a new connection to `member`. Messages sent earlier may have been lost.
     pub fn member_connected(&mut self, now: &Now, member: NodeId) {
-        self.machine.raft.member_connected(now, member);
+        self.replicated.raft.member_connected(now, member);
         self.follow_raft();
     }
 
@@ -54,7 +54,7 @@ impl Node {
     /// # Errors
     /// When no correct node would send the message. The shell must close the connection.
     pub fn receive(&mut self, now: &Now, from: NodeId, message: Message) -> Result<(), Violation> {
-        let is_current = self.machine.raft.accept(now, from, &message)?;
+        let is_current = self.replicated.raft.accept(now, from, &message)?;
         self.follow_raft();
         if !is_current {
             return Ok(());
@@ -69,8 +69,8 @@ impl Node {
         match message {
             Message::ReadIndexRequest { id, .. } => {
                 // The read index depends on the log time, and the last tick may be long ago.
-                self.machine.update_read_time(now);
-                self.requests.on_read_index_request(&mut self.machine, from, id);
+                self.replicated.update_read_time(now);
+                self.requests.on_read_index_request(&mut self.replicated, from, id);
             }
             Message::ReadIndexReply { term, id, index } => {
                 self.requests.queries.answer(id, from, term, index)
@@ -79,43 +79,56 @@ impl Node {
                 self.requests.queries.answer(id, from, last_term, last);
             }
             Message::StateHashRequest { index, .. } => {
-                self.machine.raft.follow(from)?;
+                self.replicated.raft.follow(from)?;
                 self.hashes.on_state_hash_request(index);
             }
             Message::StateHashReply { index, hash, .. } => {
-                self.hashes.on_state_hash_reply(&mut self.machine, from, index, hash);
+                self.hashes.on_state_hash_reply(&mut self.replicated, from, index, hash);
             }
             Message::StateDiffers { index, hash, is_majority, .. } => {
-                self.machine.raft.follow(from)?;
+                self.replicated.raft.follow(from)?;
                 self.hashes.on_state_differs(index, hash, is_majority)?;
             }
             Message::KeysRead { hashes, .. } => {
-                self.machine.state.store.eviction().note_reported_reads(&hashes)
+                self.replicated.state.store.eviction().note_reported_reads(&hashes)
             }
             Message::PublishReply { id, index, .. } => {
                 self.requests.forwards.on_publish_reply(&mut self.requests.replies, id, index)
             }
             Message::PublishRequest { id, call, .. } => {
-                on_publish_request(&mut self.machine, from, id, &call, |machine, command| {
-                    let (shards, options) = (&mut self.shards, Options::default());
-                    self.requests.write_as(machine, shards, now, NOBODY, (command, None), &options)
-                })?;
+                on_publish_request(
+                    &mut self.replicated,
+                    from,
+                    id,
+                    &call,
+                    |replicated, command| {
+                        let (shards, options) = (&mut self.shards, Options::default());
+                        self.requests.write_as(
+                            replicated,
+                            shards,
+                            now,
+                            NOBODY,
+                            (command, None),
+                            &options,
+                        )
+                    },
+                )?;
             }
             Message::Forward(forward) => {
-                self.requests.on_forward(&mut self.machine, &mut self.shards, now, from, forward)
+                self.requests.on_forward(&mut self.replicated, &mut self.shards, now, from, forward)
             }
             Message::ForwardReport(report) => {
-                self.requests.forwarding.on_forward_report(&mut self.machine, from, report)
+                self.requests.forwarding.on_forward_report(&mut self.replicated, from, report)
             }
-            Message::Append(append) if replaces_committed(&self.machine.raft, &append) => {
-                self.machine.raft.follow(from)?;
+            Message::Append(append) if replaces_committed(&self.replicated.raft, &append) => {
+                self.replicated.raft.follow(from)?;
                 // If the leader is the only voter, it is the old copy, and the shell rejects it.
-                if self.machine.raft.voters() != [from] {
-                    self.hashes.on_fork(from, self.machine.raft.log().committed());
+                if self.replicated.raft.voters() != [from] {
+                    self.hashes.on_fork(from, self.replicated.raft.log().committed());
                 }
                 return Err(Violation("it contradicts committed entries"));
             }
-            other => self.machine.raft.step(from, other)?,
+            other => self.replicated.raft.step(from, other)?,
         }
         Ok(())
     }
@@ -123,7 +136,7 @@ impl Node {
     /// Reacts to the transitions that the last call of Raft has made.
     #[inline]
     pub(super) fn follow_raft(&mut self) {
-        while let Some(transition) = self.machine.raft.next_transition() {
+        while let Some(transition) = self.replicated.raft.next_transition() {
             self.on_transition(transition);
         }
     }
@@ -138,22 +151,22 @@ impl Node {
             }
             Transition::LeaderLost => self.requests.queries.repeat(),
             Transition::Connected => {
-                self.requests.forwarding.probe_now(&self.machine);
+                self.requests.forwarding.probe_now(&self.replicated);
                 self.requests.queries.repeat();
             }
             Transition::Elected => {
-                let first_index = self.machine.push_first_entry();
-                self.machine.subscribers.begin_leadership();
+                let first_index = self.replicated.push_first_entry();
+                self.replicated.subscribers.begin_leadership();
                 self.expiry.begin_leadership();
-                self.evictor.begin_leadership(&mut self.machine);
+                self.evictor.begin_leadership(&mut self.replicated);
                 self.compactor.begin_leadership();
                 self.documents = DocumentDeleter::default();
-                self.shards.begin_leadership(&mut self.machine, first_index);
-                self.requests.begin_leadership(&self.machine);
+                self.shards.begin_leadership(&mut self.replicated, first_index);
+                self.requests.begin_leadership(&self.replicated);
             }
             Transition::SteppedDown { term, open } => {
                 self.hashes.end_leadership();
-                self.requests.hand_over_requests(&self.machine, term, open);
+                self.requests.hand_over_requests(&self.replicated, term, open);
             }
             Transition::Members { majority } => self.requests.writes.set_majority(majority),
         }

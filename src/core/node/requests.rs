@@ -46,7 +46,7 @@ impl Node {
         now: &Now,
         to: ReplyTo,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        self.requests.etcd_barrier(&mut self.machine, &mut self.shards, now, to)
+        self.requests.etcd_barrier(&mut self.replicated, &mut self.shards, now, to)
     }
 
     /// Like [`etcd_barrier`](Node::etcd_barrier), and also waits until the keys that have expired
@@ -79,7 +79,7 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn awaits_user_change(&self) -> bool {
-        self.requests.admission.awaits_user_change(&self.machine)
+        self.requests.admission.awaits_user_change(&self.replicated)
     }
 
     /// Refuses the pending reads for which `is_denied` returns true. The shell calls this after a
@@ -98,7 +98,7 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn is_forwarding_full(&self) -> bool {
-        self.requests.forwarding.is_forwarding_full(&self.machine)
+        self.requests.forwarding.is_forwarding_full(&self.replicated)
     }
 
     /// Returns the number of writes that this node has yet to forward or to see applied.
@@ -112,7 +112,7 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn has_queued_writes(&self) -> bool {
-        self.requests.has_queued_writes(&self.machine)
+        self.requests.has_queued_writes(&self.replicated)
     }
 
     /// Whether the caller may execute a read of named keys on the [state](Node::state) itself,
@@ -120,16 +120,16 @@ impl Node {
     #[inline(always)]
     #[must_use]
     pub fn may_read_now(&self, quorum: Option<Quorum>, after: LogIndex) -> bool {
-        !self.shards.checks_slots(&self.machine)
-            && self.requests.may_read_now(&self.machine, quorum, after)
+        !self.shards.checks_slots(&self.replicated)
+            && self.requests.may_read_now(&self.replicated, quorum, after)
     }
 
     /// Like [`may_read_now`](Node::may_read_now) for keys of one slot, even in a sharded store.
     #[inline]
     pub fn admit_read_now(&mut self, slot: u16, quorum: Option<Quorum>, after: LogIndex) -> bool {
-        let Node { machine, requests, shards, .. } = self;
-        requests.may_read_now(machine, quorum, after)
-            && (!shards.checks_slots(machine) || shards.admit_read_now(machine, slot))
+        let Node { replicated, requests, shards, .. } = self;
+        requests.may_read_now(replicated, quorum, after)
+            && (!shards.checks_slots(replicated) || shards.admit_read_now(replicated, slot))
     }
 
     /// Executes a GET that [need not wait](Node::may_read_now).
@@ -138,7 +138,7 @@ impl Node {
     /// The key holds a collection.
     #[inline(always)]
     pub fn get_now(&mut self, hash: KeyHash, key: &[u8]) -> Result<Option<&Item>, Refusal> {
-        let found = as_string(self.machine.state.found(hash, key))?;
+        let found = as_string(self.replicated.state.found(hash, key))?;
         self.requests.read_counts.count(found.is_some());
         Ok(found)
     }
@@ -157,18 +157,18 @@ impl Node {
         read: &Read<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Result<ReadOutcome<'a>, Refusal> {
-        self.requests.read(&mut self.machine, &mut self.shards, now, context, read, scratch)
+        self.requests.read(&mut self.replicated, &mut self.shards, now, context, read, scratch)
     }
 
     /// Returns the start time of a read, unless timing is disabled.
     #[must_use]
     pub fn begin_read(&self) -> Option<Instant> {
-        self.machine.applying.stopwatch.now()
+        self.replicated.applying.stopwatch.now()
     }
 
     /// Reports the duration of a read that was answered at once, like that of a deferred one.
     pub fn end_read(&self, read: &Read<'_>, to: ReplyTo, began: Instant) {
-        self.machine.applying.end_request(&Request::Read(*read), to, began);
+        self.replicated.applying.end_request(&Request::Read(*read), to, began);
     }
 
     /// Whether the limit on pending reads would make [`read`](Node::read) return
@@ -176,14 +176,14 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn is_full_of_reads(&self, after: LogIndex) -> bool {
-        self.requests.is_full_of_reads(&self.machine, after)
+        self.requests.is_full_of_reads(&self.replicated, after)
     }
 
     /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
     #[must_use]
     #[inline]
     pub fn write_capacity_bytes(&self) -> usize {
-        write_capacity_bytes(&self.machine)
+        write_capacity_bytes(&self.replicated)
     }
 
     /// Admits a write into the log, or returns why it was not admitted. The caller has authorized
@@ -198,7 +198,7 @@ impl Node {
         principal: Option<Principal<'_>>,
     ) -> WriteOutcome {
         self.requests.write_as(
-            &mut self.machine,
+            &mut self.replicated,
             &mut self.shards,
             now,
             to,
@@ -214,8 +214,8 @@ impl Node {
     /// This node neither leads nor forwards, or too many waits are pending.
     #[inline]
     pub fn wait(&mut self, now: &Now, to: ReplyTo, wait: Wait) -> Result<Option<Copies>, Refusal> {
-        let copies = self.requests.wait(&self.machine, now, to, wait);
-        self.requests.request_syncs(&mut self.machine);
+        let copies = self.requests.wait(&self.replicated, now, to, wait);
+        self.requests.request_syncs(&mut self.replicated);
         copies
     }
 }

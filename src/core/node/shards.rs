@@ -18,21 +18,21 @@ impl Node {
     /// Reports the outcome of a [`StepRequest`](crate::StepRequest).
     #[inline]
     pub fn step_replied(&mut self, now: &Now, id: u64, outcome: Result<(), StepError>) {
-        self.shards.step_replied(&mut self.machine, now, id, outcome)
+        self.shards.step_replied(&mut self.replicated, now, id, outcome)
     }
 
     /// Returns the additions to [`shard_status`](Node::shard_status).
     #[must_use]
     #[inline]
     pub fn shard_status_extension(&self) -> StatusExtension {
-        self.shards.shard_status_extension(&self.machine)
+        self.shards.shard_status_extension(&self.replicated)
     }
 
     /// Returns the node's report, without the fields that the server fills in.
     #[must_use]
     #[inline]
     pub fn shard_status(&self) -> Status {
-        self.shards.shard_status(&self.machine)
+        self.shards.shard_status(&self.replicated)
     }
 
     /// Returns the handle that takes the answers of the other groups.
@@ -43,17 +43,17 @@ impl Node {
     /// Returns the answers of the other groups, if they suspend this node.
     #[must_use]
     pub fn evidence(&self) -> Option<&Evidence> {
-        self.shards.evidence(&self.machine)
+        self.shards.evidence(&self.replicated)
     }
 
     /// Makes this node serve no key until it is sharded.
     pub fn await_store(&mut self) {
-        self.shards.await_store(&mut self.machine);
+        self.shards.await_store(&mut self.replicated);
     }
 
     /// Makes the requests for keys and users wait for the first machines of a store, or ends that.
     pub fn set_awaits_machines(&mut self, awaits: bool) {
-        self.shards.set_awaits_machines(&mut self.machine, awaits);
+        self.shards.set_awaits_machines(&mut self.replicated, awaits);
     }
 
     /// Whether requests wait for the first machines.
@@ -65,20 +65,20 @@ impl Node {
     /// Reports whether a store expects one of its groups at this node, which is not sharded.
     #[inline]
     pub fn set_lost(&mut self, is_lost: bool) {
-        self.shards.set_lost(&mut self.machine, is_lost)
+        self.shards.set_lost(&mut self.replicated, is_lost)
     }
 
     /// Whether the store has gone on without this node's data.
     #[must_use]
     #[inline]
     pub fn is_superseded(&self) -> bool {
-        self.shards.is_superseded(&self.machine)
+        self.shards.is_superseded(&self.replicated)
     }
 
     /// Makes the requests for slots wait while the other groups are first asked.
     #[inline]
     pub fn set_asking(&mut self, is_asking: bool) {
-        self.shards.set_asking(&mut self.machine, is_asking)
+        self.shards.set_asking(&mut self.replicated, is_asking)
     }
 
     /// Whether the requests for slots wait for the first answers.
@@ -105,20 +105,20 @@ impl Node {
     #[must_use]
     #[inline]
     pub fn suspension(&self) -> Option<&'static str> {
-        self.shards.suspension(&self.machine)
+        self.shards.suspension(&self.replicated)
     }
 
     /// Whether this node is about to rotate the secret, and needs a new one.
     #[must_use]
     #[inline]
     pub fn wants_secret(&self) -> bool {
-        self.shards.wants_secret(&self.machine)
+        self.shards.wants_secret(&self.replicated)
     }
 
     /// Supplies a random secret for the next rotation.
     #[inline]
     pub fn propose_secret(&mut self, secret: String) {
-        self.shards.propose_secret(&self.machine, secret)
+        self.shards.propose_secret(&self.replicated, secret)
     }
 }
 
@@ -129,28 +129,28 @@ impl Answers<'_> {
     /// Reports the cluster id and the map of the server at the address of a group's member; `None`
     /// if it is not sharded. Returns whether it is that member.
     pub fn witness(self, group: u32, address: &str, found: Option<(u64, &Map)>) -> Trust {
-        self.0.shards.witness(&mut self.0.machine, group, address, found)
+        self.0.shards.witness(&mut self.0.replicated, group, address, found)
     }
 
     /// Reports the root's index at which a member of another group has received the users.
     pub fn witness_users(self, version: LogIndex) {
-        self.0.shards.witness_users(&mut self.0.machine, version)
+        self.0.shards.witness_users(&mut self.0.replicated, version)
     }
 
     /// Reports that the member at an address rejects a store's secret with some version.
     pub fn note_rejection(self, address: &str, rejection: Rejection, secret: (u64, u64)) {
-        self.0.shards.note_rejection(&mut self.0.machine, address, rejection, secret)
+        self.0.shards.note_rejection(&mut self.0.replicated, address, rejection, secret)
     }
 
     /// Reports the last time at which this group is known to have had no subscriber, or `None` if
     /// it has one.
     #[inline]
     pub fn note_audience(self, now: Instant, empty_at: Option<Instant>) {
-        self.0.shards.note_audience(&self.0.machine, now, empty_at);
+        self.0.shards.note_audience(&self.0.replicated, now, empty_at);
     }
 
     /// Takes over the answers that an earlier process has received.
     pub fn restore_evidence(self, evidence: Evidence) {
-        self.0.shards.restore_evidence(&mut self.0.machine, evidence);
+        self.0.shards.restore_evidence(&mut self.0.replicated, evidence);
     }
 }

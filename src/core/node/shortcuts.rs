@@ -30,17 +30,17 @@ impl Shortcuts<'_> {
         write: (&Command<'_>, Option<Principal<'_>>),
         scratch: &'s mut Vec<u8>,
     ) -> DryRunOutcome<'s> {
-        let Node { requests, machine, shards, .. } = self.0;
-        requests.dry_run((machine, shards), now, context, write, scratch)
+        let Node { requests, replicated, shards, .. } = self.0;
+        requests.dry_run((replicated, shards), now, context, write, scratch)
     }
 
     /// Submits a connection's undecided writes, and raises `last_write` to their entries. Returns
     /// false if some remain for lack of capacity: only reads and dry runs may follow those.
     #[inline]
     pub fn submit_dry_runs(self, now: &Now, connection: u64, last_write: &mut LogIndex) -> bool {
-        let Node { requests, machine, shards, .. } = self.0;
+        let Node { requests, replicated, shards, .. } = self.0;
         !requests.dry_runs.has(connection) || {
-            let appended = requests.submit_dry_runs((machine, shards), now, (connection, None));
+            let appended = requests.submit_dry_runs((replicated, shards), now, (connection, None));
             *last_write = appended.max(*last_write);
             !requests.dry_runs.has(connection)
         }
@@ -49,6 +49,6 @@ impl Shortcuts<'_> {
     /// Makes the pending reads of a connection, from `first` on, execute right before the entry of
     /// its next write, which must follow at once. Returns false if that is not possible.
     pub fn pin_reads(self, first: ReplyTo) -> bool {
-        self.0.requests.pin_reads(&self.0.machine, first)
+        self.0.requests.pin_reads(&self.0.replicated, first)
     }
 }

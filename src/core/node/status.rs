@@ -6,9 +6,9 @@ use kvorum_state::State;
 use kvorum_state::store::Store;
 
 use crate::config::NodeConfig;
-use crate::machine::Machine;
 use crate::node::Node;
 use crate::raft::{Raft, RaftRole};
+use crate::replicated::ReplicatedState;
 
 /// The figures that STATUS and INFO show.
 #[derive(Clone, Copy, Debug)]
@@ -59,27 +59,27 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        self.machine.raft.leader()
+        self.replicated.raft.leader()
     }
 
     /// The keys of the state, for prefetching and for counting them.
     #[inline]
     #[must_use]
     pub fn store(&self) -> &Store {
-        &self.machine.state.store
+        &self.replicated.state.store
     }
 
     /// Returns the state machine.
     #[must_use]
     pub fn state(&self) -> &State {
-        &self.machine.state
+        &self.replicated.state
     }
 
     /// Whether this node is the leader, ready or not.
     #[inline]
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.machine.raft.is_leader()
+        self.replicated.raft.is_leader()
     }
 
     /// Returns the counts of writes in flight.
@@ -87,7 +87,7 @@ impl Node {
     #[must_use]
     pub fn writers(&self) -> Writers {
         let (open, open_bytes) =
-            (self.machine.raft.log().open_entries(), self.machine.raft.log().open_bytes());
+            (self.replicated.raft.log().open_entries(), self.replicated.raft.log().open_bytes());
         Writers { waiting: self.requests.writes.count(), open, open_bytes }
     }
 
@@ -95,7 +95,7 @@ impl Node {
     /// becomes durable.
     #[must_use]
     pub fn awaits_only_acks(&self) -> bool {
-        let raft = &self.machine.raft;
+        let raft = &self.replicated.raft;
         raft.sync_state().awaits_first_ack()
             && !raft.has_records()
             && !self.requests.writes.has_others()
@@ -104,25 +104,25 @@ impl Node {
     /// Returns the configuration.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
-        &self.machine.config
+        &self.replicated.config
     }
 
     /// The figures that STATUS and INFO show.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
-            role: self.machine.raft.election().role(),
-            term: self.machine.raft.term(),
-            leader: self.machine.raft.leader(),
-            committed: self.machine.raft.log().committed(),
-            applied: self.machine.raft.log().applied(),
-            last: self.machine.raft.log().end().index,
-            durable: self.machine.raft.log().durable(),
-            keys: self.machine.state.store.keys(),
-            sessions: self.machine.state.sessions.len(),
-            memory_bytes: self.machine.state.bytes(),
-            ended: self.machine.state.ended,
-            evicted: self.machine.state.evicted,
+            role: self.replicated.raft.election().role(),
+            term: self.replicated.raft.term(),
+            leader: self.replicated.raft.leader(),
+            committed: self.replicated.raft.log().committed(),
+            applied: self.replicated.raft.log().applied(),
+            last: self.replicated.raft.log().end().index,
+            durable: self.replicated.raft.log().durable(),
+            keys: self.replicated.state.store.keys(),
+            sessions: self.replicated.state.sessions.len(),
+            memory_bytes: self.replicated.state.bytes(),
+            ended: self.replicated.state.ended,
+            evicted: self.replicated.state.evicted,
             reads_found: self.requests.read_counts.hits,
             reads_missed: self.requests.read_counts.misses,
         }
@@ -132,53 +132,41 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn raft(&self) -> &Raft {
-        &self.machine.raft
-    }
-
-    /// Returns the node's Raft state, for the events that concern nothing else.
-    #[inline]
-    pub fn raft_mut(&mut self) -> &mut Raft {
-        &mut self.machine.raft
+        &self.replicated.raft
     }
 
     /// Returns the etcd keyspace as far as it is applied, or `None` while a snapshot is loaded.
     #[inline]
     #[must_use]
     pub fn etcd(&self) -> Option<View<'_>> {
-        self.machine.etcd()
+        self.replicated.etcd()
     }
 
     /// Returns the cluster version that is in effect.
     #[must_use]
     #[inline]
     pub fn cluster_version(&self) -> u16 {
-        self.machine.cluster_version()
+        self.replicated.cluster_version()
     }
 
     /// Whether this node is the leader and has applied the first entry of its term.
     #[must_use]
     #[inline]
     pub fn is_ready(&self) -> bool {
-        self.machine.is_ready()
+        self.replicated.is_ready()
     }
 
     /// Returns the index of the last applied entry.
     #[inline]
     #[must_use]
     pub fn applied(&self) -> LogIndex {
-        self.machine.applied()
+        self.replicated.applied()
     }
 
     /// Returns the replicated state machine.
     #[inline]
     #[must_use]
-    pub fn machine(&self) -> &Machine {
-        &self.machine
-    }
-
-    /// Returns the replicated state machine, for snapshots and local settings.
-    #[inline]
-    pub fn machine_mut(&mut self) -> &mut Machine {
-        &mut self.machine
+    pub fn replicated(&self) -> &ReplicatedState {
+        &self.replicated
     }
 }

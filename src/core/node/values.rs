@@ -10,7 +10,7 @@ use kvorum_state::store::tier::{self, Tier, Waiter};
 use kvorum_state::store::{Wanted, needed_items};
 
 use super::Node;
-use crate::machine::limits::admission::needs_no_memory;
+use crate::replicated::limits::admission::needs_no_memory;
 
 /// The values that are fetched ahead of the applied index. More could be spilled before their use.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
@@ -31,7 +31,7 @@ impl Node {
     /// Does the tiering work of a tick.
     #[inline(never)]
     pub(super) fn maintain_values(&mut self) {
-        let State { store, metadata, .. } = &mut self.machine.state;
+        let State { store, metadata, .. } = &mut self.replicated.state;
         tier::maintain(store, |store| {
             let (mut keys, mut args) = (Vec::new(), Args::new());
             let mut keep = |wanted: Wanted<'_>| {
@@ -52,7 +52,7 @@ impl Node {
 
     fn fetch_ahead(&mut self) {
         let (state, log, ahead) =
-            (&self.machine.state, self.machine.raft.log(), &mut self.lookahead);
+            (&self.replicated.state, self.replicated.raft.log(), &mut self.lookahead);
         let Some(tier) = Tier::of(&state.store) else { return };
         if ahead.next <= log.applied().next() {
             let (batch, next) = (log.next_to_apply(), log.applied().next());
@@ -82,9 +82,10 @@ impl Node {
     /// Pauses applying if an entry must wait for values or for memory, and returns whether it must.
     #[inline(never)]
     pub(super) fn awaits_values(&mut self, entry: &Entry<'_>, time: LogTimeMs) -> bool {
-        let (machine, state) = (&self.machine, &self.machine.state);
+        let (replicated, state) = (&self.replicated, &self.replicated.state);
         // On a full disk, deletions are the way out, and a leader admits no other writes.
-        let must_apply = || machine.raft.is_leader() || needs_no_memory(machine, &entry.command);
+        let must_apply =
+            || replicated.raft.is_leader() || needs_no_memory(replicated, &entry.command);
         let lacks_memory = Tier::of(&state.store).is_some_and(|tier| {
             tier.holds_entries()
                 && !(tier.files().has_failed() && (tier.can_overflow() || must_apply()))
@@ -95,9 +96,9 @@ impl Node {
                 state.needed_items(&Request::Write(entry.command), each);
             })
         };
-        let waits = !machine.is_midway() && (lacks_memory || !has_values());
+        let waits = !replicated.is_midway() && (lacks_memory || !has_values());
         if waits {
-            self.machine.applying.await_values();
+            self.replicated.applying.await_values();
         }
         waits
     }

@@ -9,12 +9,12 @@ use kvorum_state::import::is_following;
 use kvorum_state::store::tier::Pressure;
 
 use crate::delays::Delay;
-use crate::machine::Machine;
-use crate::machine::limits::admission::{Sender, check_limits, disk_refusal};
-use crate::machine::limits::full_log;
 use crate::options::Options;
 use crate::raft::{Needed, majority};
 use crate::refusal::{NotAdmitted, Refusal, Verdict};
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::admission::{Sender, check_limits, disk_refusal};
+use crate::replicated::limits::full_log;
 use crate::requests::authorization::{
     Principal, authorize_again, changes_users, last_user_change_in,
 };
@@ -49,24 +49,24 @@ impl Admission {
 
     /// Whether this leader holds the writes of clients until it has applied a user change.
     #[inline]
-    pub(crate) fn awaits_user_change(&self, machine: &Machine) -> bool {
-        inject_bug!(machine, WritesPassUserChange, return false);
-        (self.last_user_change > machine.raft.log().applied() || machine.is_loading())
-            && machine.raft.is_leader()
+    pub(crate) fn awaits_user_change(&self, replicated: &ReplicatedState) -> bool {
+        inject_bug!(replicated, WritesPassUserChange, return false);
+        (self.last_user_change > replicated.raft.log().applied() || replicated.is_loading())
+            && replicated.raft.is_leader()
     }
 
     /// Finds the user changes that earlier leaders have left in the log of a new one.
-    pub(super) fn find_user_changes(&mut self, machine: &Machine) {
+    pub(super) fn find_user_changes(&mut self, replicated: &ReplicatedState) {
         self.announced_users = None;
-        let batches = machine.raft.log().batches_from(machine.raft.log().applied().next());
+        let batches = replicated.raft.log().batches_from(replicated.raft.log().applied().next());
         self.last_user_change = batches.filter_map(last_user_change_in).last().unwrap_or_default();
     }
 
     /// Lets all members apply a change of users at once, because each authorizes its own clients.
-    pub(crate) fn announce_users(&mut self, machine: &mut Machine) {
-        let users = machine.users_print();
+    pub(crate) fn announce_users(&mut self, replicated: &mut ReplicatedState) {
+        let users = replicated.users_print();
         if self.announced_users.replace(users).is_some_and(|former| former != users) {
-            machine.raft.await_commit(None, machine.raft.log().committed());
+            replicated.raft.await_commit(None, replicated.raft.log().committed());
         }
     }
 
@@ -74,52 +74,52 @@ impl Admission {
     #[inline(always)]
     pub(super) fn append_write(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         shards: &mut Shards,
         now: &Now,
         command: &Command<'_>,
         principal: Option<Principal<'_>>,
         sender: Sender,
     ) -> Verdict<LogIndex> {
-        if let Some(delay) = delay_of_log(machine) {
+        if let Some(delay) = delay_of_log(replicated) {
             return Err(delay.into());
         }
         if let Some(principal) = principal {
-            Delay::UserChange.wait_if(self.awaits_user_change(machine))?;
-            if principal.users != machine.users_print() {
-                authorize_again(machine, principal, command)?;
+            Delay::UserChange.wait_if(self.awaits_user_change(replicated))?;
+            if principal.users != replicated.users_print() {
+                authorize_again(replicated, principal, command)?;
             }
         }
-        if shards.checks_slots(machine) {
-            shards.admit_to_slots(machine, now, command)?;
+        if shards.checks_slots(replicated) {
+            shards.admit_to_slots(replicated, now, command)?;
         }
-        machine.log_subscribers_for(command);
+        replicated.log_subscribers_for(command);
         // Seal before checking the capacity: each record needs its own header and padding.
-        if machine.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
-            machine.seal_open(now);
+        if replicated.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
+            replicated.seal_open(now);
         }
-        let open_bytes = machine.raft.log().open_bytes();
-        if !machine.raft.log_mut().request_capacity(open_bytes + command.encoded_len()) {
-            return Err(verdict_without_capacity(machine, command));
+        let open_bytes = replicated.raft.log().open_bytes();
+        if !replicated.raft.log_mut().request_capacity(open_bytes + command.encoded_len()) {
+            return Err(verdict_without_capacity(replicated, command));
         }
-        Delay::LogDisk.wait_if(unsynced_capacity(machine) == 0)?;
-        Delay::Replication.wait_if(uncommitted_capacity(machine) == 0)?;
-        let raised = machine.need_version(|| match command.session {
+        Delay::LogDisk.wait_if(unsynced_capacity(replicated) == 0)?;
+        Delay::Replication.wait_if(uncommitted_capacity(replicated) == 0)?;
+        let raised = replicated.need_version(|| match command.session {
             Some(name) if name.is_forwarded() => FORWARDING.max(cluster_version_of(&command.op)),
             _ => cluster_version_of(&command.op),
         });
         if let Err(refusal) = raised {
             // An entry of an earlier leader may still raise the version.
-            Delay::LeaderChange.wait_if(!machine.is_ready())?;
+            Delay::LeaderChange.wait_if(!replicated.is_ready())?;
             return Err(refusal.into());
         }
         // After the version is raised, which changes the rule for scripts.
-        if machine.gauges().are_checked() {
-            check_limits(machine, sender, command)?;
+        if replicated.gauges().are_checked() {
+            check_limits(replicated, sender, command)?;
         }
-        let index = machine.push(command);
-        if !machine.state.store.limits.is_empty() {
-            machine.limits.databases.add(&machine.state.store.limits, index, command);
+        let index = replicated.push(command);
+        if !replicated.state.store.limits.is_empty() {
+            replicated.limits.databases.add(&replicated.state.store.limits, index, command);
         }
         if changes_users(command) {
             self.last_user_change = index;
@@ -131,56 +131,56 @@ impl Admission {
     }
 
     /// Finds the import entries that earlier leaders have left in the log of a new one.
-    pub(super) fn find_last_import(&mut self, machine: &Machine) {
-        let entries = machine
+    pub(super) fn find_last_import(&mut self, replicated: &ReplicatedState) {
+        let entries = replicated
             .raft
             .log()
-            .batches_from(machine.raft.log().applied().next())
+            .batches_from(replicated.raft.log().applied().next())
             .flat_map(|it| it.entries());
         let last = entries.filter(|(_, command)| may_begin_import(&command.op)).last();
         self.last_import = last.map(|(index, _)| index).unwrap_or_default();
     }
 
     /// Returns whether an import may follow a Redis when the next entry is applied.
-    fn may_be_read_only(&self, machine: &Machine) -> bool {
-        self.last_import > machine.raft.log().applied()
-            || machine.is_loading()
-            || is_following(&machine.state.store)
+    fn may_be_read_only(&self, replicated: &ReplicatedState) -> bool {
+        self.last_import > replicated.raft.log().applied()
+            || replicated.is_loading()
+            || is_following(&replicated.state.store)
     }
 
     /// Validates a write and returns the number of durable copies that it waits for.
     #[inline]
     pub(super) fn admit(
         &self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         command: &Command<'_>,
         options: &Options,
     ) -> Result<Needed, Refusal> {
-        if !machine.raft.is_leader() {
+        if !replicated.raft.is_leader() {
             inject_bug!(
-                machine,
-                RefusedButLogged && machine.raft.election().role() == crate::RaftRole::Candidate,
-                machine.push(command)
+                replicated,
+                RefusedButLogged && replicated.raft.election().role() == crate::RaftRole::Candidate,
+                replicated.push(command)
             );
-            return Err(machine.raft.election().not_leader());
+            return Err(replicated.raft.election().not_leader());
         }
-        let quorum = options.quorum.unwrap_or(machine.config.write_quorum);
-        let voters = machine.quorum_size(quorum)?;
+        let quorum = options.quorum.unwrap_or(replicated.config.write_quorum);
+        let voters = replicated.quorum_size(quorum)?;
         if !command.fits_in_entry() {
             return Err(Refusal::RequestTooLarge);
         }
         if command.session.is_some_and(SessionSequence::is_forwarded) {
             return Err(Refusal::SessionExpired);
         }
-        let majority = majority(machine.raft.voters().len());
+        let majority = majority(replicated.raft.voters().len());
         // A session write that is lost with its leader and retried is applied at a later index.
         let may_be_retried = command.session.is_some();
-        inject_bug!(machine, SessionAnswersBeforeCommit, may_be_retried = false);
+        inject_bug!(replicated, SessionAnswersBeforeCommit, may_be_retried = false);
         // An entry of an earlier leader may give the write's slot away.
-        let may_be_moved = || machine.state.store.slots.is_sharded() && !machine.is_ready();
-        let may_be_refused = || may_be_moved() || self.may_be_read_only(machine);
+        let may_be_moved = || replicated.state.store.slots.is_sharded() && !replicated.is_ready();
+        let may_be_refused = || may_be_moved() || self.may_be_read_only(replicated);
         let waits_for_commit = may_be_retried || command.op.answer_depends_on_state();
-        inject_bug!(machine, AnswersAtMajority && voters > majority, quorum = Quorum::Majority);
+        inject_bug!(replicated, AnswersAtMajority && voters > majority, quorum = Quorum::Majority);
         Ok(match quorum {
             _ if voters < majority && (waits_for_commit || may_be_refused()) => Needed::Majority,
             Quorum::Majority => Needed::Majority,
@@ -194,8 +194,8 @@ impl Admission {
 
 /// Returns the reason why the log takes no write now, however short.
 #[inline(always)]
-fn delay_of_log(machine: &Machine) -> Option<Delay> {
-    let raft = &machine.raft;
+fn delay_of_log(replicated: &ReplicatedState) -> Option<Delay> {
+    let raft = &replicated.raft;
     if raft.is_transferring() {
         Some(Delay::LeaderChange)
     } else if raft.log().is_backlogged() {
@@ -206,10 +206,10 @@ fn delay_of_log(machine: &Machine) -> Option<Delay> {
 }
 
 #[cold]
-fn verdict_without_capacity(machine: &Machine, command: &Command<'_>) -> NotAdmitted {
-    if full_log::is_lasting(machine, command) {
-        disk_refusal(machine).into()
-    } else if machine.raft.log().capacity().is_last() {
+fn verdict_without_capacity(replicated: &ReplicatedState, command: &Command<'_>) -> NotAdmitted {
+    if full_log::is_lasting(replicated, command) {
+        disk_refusal(replicated).into()
+    } else if replicated.raft.log().capacity().is_last() {
         Delay::Snapshot.into()
     } else {
         Delay::LogDisk.into()
@@ -217,24 +217,24 @@ fn verdict_without_capacity(machine: &Machine, command: &Command<'_>) -> NotAdmi
 }
 
 #[inline(always)]
-fn unsynced_capacity(machine: &Machine) -> usize {
-    let log = machine.raft.log();
+fn unsynced_capacity(replicated: &ReplicatedState) -> usize {
+    let log = replicated.raft.log();
     LOG_BACKLOG_BYTES_MAX.saturating_sub(log.staged_bytes() + log.open_bytes())
 }
 
 #[inline(always)]
-fn uncommitted_capacity(machine: &Machine) -> usize {
-    let log = machine.raft.log();
+fn uncommitted_capacity(replicated: &ReplicatedState) -> usize {
+    let log = replicated.raft.log();
     UNCOMMITTED_BYTES_MAX.saturating_sub(log.uncommitted_bytes() + log.open_bytes())
 }
 
 /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
-pub(crate) fn write_capacity_bytes(machine: &Machine) -> usize {
-    if delay_of_log(machine).is_some() {
+pub(crate) fn write_capacity_bytes(replicated: &ReplicatedState) -> usize {
+    if delay_of_log(replicated).is_some() {
         return 0;
     }
-    let memory = machine.gauges().window_bytes().try_into().unwrap_or(usize::MAX);
-    unsynced_capacity(machine).min(uncommitted_capacity(machine)).min(memory)
+    let memory = replicated.gauges().window_bytes().try_into().unwrap_or(usize::MAX);
+    unsynced_capacity(replicated).min(uncommitted_capacity(replicated)).min(memory)
 }
 
 /// The inputs of admission. A write that waits would get the same verdict until they change.
@@ -252,11 +252,11 @@ pub struct AdmissionState {
 impl AdmissionState {
     /// Returns the present state of a node.
     #[must_use]
-    pub fn of(machine: &Machine, has_full_queue: bool) -> AdmissionState {
-        let log = machine.raft.log();
+    pub fn of(replicated: &ReplicatedState, has_full_queue: bool) -> AdmissionState {
+        let log = replicated.raft.log();
         AdmissionState {
-            delay: delay_of_log(machine),
-            pressure: machine.tier_pressure(),
+            delay: delay_of_log(replicated),
+            pressure: replicated.tier_pressure(),
             applied: log.applied(),
             durable: log.durable_lsn(),
             log_capacity: (log.capacity().bytes(), log.capacity().is_last()),

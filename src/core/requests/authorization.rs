@@ -15,9 +15,9 @@ use kvorum_protocol::limits::USERS;
 use kvorum_protocol::shards::{Envelope, Step};
 use kvorum_protocol::{Batch, Command, LogIndex, Op, Read, Request};
 
-use crate::machine::Machine;
 use crate::output::{Answer, Output, Reply, ReplyTo};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::read_queue::OwnedRead;
 use crate::shards::envelope_of;
@@ -145,7 +145,7 @@ impl Requests {
 /// The reason for refusing it.
 #[cold]
 pub(super) fn authorize_again(
-    machine: &Machine,
+    replicated: &ReplicatedState,
     principal: Principal<'_>,
     command: &Command<'_>,
 ) -> Result<(), Refusal> {
@@ -155,7 +155,7 @@ pub(super) fn authorize_again(
     }
     let is_default = name == DEFAULT.as_bytes();
     let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
-    let is_permitted = match machine.state.store.item(USERS, name) {
+    let is_permitted = match replicated.state.store.item(USERS, name) {
         None => is_default,
         // A role may have changed, which the member checks as below.
         Some(item) if is_etcd && !User::parse(item.value()).etcd().roles().is_empty() => false,

@@ -7,9 +7,9 @@ use kvorum_protocol::{KeyList, LogIndex, Read, Request, Response, ValueList, Val
 use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
 
-use crate::machine::Machine;
 use crate::output::{Answer, ReplyTo, Values};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 
 /// Looks up each key as MGET does: a collection counts as absent.
 fn get_each<'a>(
@@ -135,15 +135,15 @@ fn run_into(
 /// hash of its first argument, if known.
 #[inline]
 pub fn look_up_into(
-    machine: &Machine,
+    replicated: &ReplicatedState,
     read: &Read<'_>,
     to: ReplyTo,
     hash: Option<KeyHash>,
     values: &mut Values,
 ) -> Answer {
-    let applying = &machine.applying;
+    let applying = &replicated.applying;
     let began = to.is_timed.then(|| applying.stopwatch.now()).flatten();
-    let answer = answer_into(&machine.state, read, to.connection, hash, values);
+    let answer = answer_into(&replicated.state, read, to.connection, hash, values);
     if let Some(began) = began {
         applying.end_request(&Request::Read(*read), to, began);
     }

@@ -30,9 +30,9 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;
 
 use crate::legacy::forwards::Forwards;
-use crate::machine::Machine;
 use crate::output::{Answer, Replies, ReplyTo};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::admission::Admission;
 use crate::requests::dry_runs::DryRuns;
 use crate::requests::forwarding::{Forwarding, Origins};
@@ -102,8 +102,8 @@ impl Requests {
 
     /// Fails the reads and writes that have exceeded their timeout, the writes with `refusal`.
     #[inline]
-    pub(crate) fn time_out(&mut self, machine: &Machine, refusal: Refusal) {
-        let now = machine.raft.now();
+    pub(crate) fn time_out(&mut self, replicated: &ReplicatedState, refusal: Refusal) {
+        let now = replicated.raft.now();
         if now < self.timeouts_resume_at {
             return;
         }
@@ -111,7 +111,7 @@ impl Requests {
         self.writes.time_out(now, |to| replies.refuse(to, refusal));
         self.reads.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
         self.queries.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
-        self.forwarding.time_out(machine, replies);
+        self.forwarding.time_out(replicated, replies);
         self.rounds.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
     }
 
@@ -128,17 +128,17 @@ impl Requests {
     }
 
     /// Prepares for the requests of a new leadership.
-    pub(crate) fn begin_leadership(&mut self, machine: &Machine) {
+    pub(crate) fn begin_leadership(&mut self, replicated: &ReplicatedState) {
         self.times = WatchTimes::default();
-        self.admission.find_user_changes(machine);
-        self.admission.find_last_import(machine);
+        self.admission.find_user_changes(replicated);
+        self.admission.find_last_import(replicated);
         // A read still waiting for the previous leader's read index could observe this leader's
         // writes.
         self.queries.fail_all(|to| self.replies.refuse(to, Refusal::NoLeader));
         self.forwarding
-            .fail_reads_with_own_quorum(machine.config.barrier_quorum(), &mut self.replies);
+            .fail_reads_with_own_quorum(replicated.config.barrier_quorum(), &mut self.replies);
         inject_bug!(
-            machine,
+            replicated,
             ReadsSurviveLeadership,
             self.rounds = std::mem::take(&mut self.kept_rounds)
         );

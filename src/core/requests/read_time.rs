@@ -14,9 +14,9 @@ use kvorum_protocol::{LogIndex, Read};
 use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
 
-use crate::machine::Machine;
 use crate::output::ReplyTo;
 use crate::raft::RaftRole;
+use crate::replicated::ReplicatedState;
 
 /// The entries for which the `WATCH` commands of connections wait.
 ///
@@ -34,12 +34,12 @@ impl WatchTimes {
     #[inline]
     pub(super) fn of(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         to: ReplyTo,
         read: &Read<'_>,
         hash: Option<KeyHash>,
     ) -> Option<LogIndex> {
-        let (time, applied) = (time_for(machine, read, hash)?, machine.applied());
+        let (time, applied) = (time_for(replicated, read, hash)?, replicated.applied());
         if time == LogIndex(0) && self.by_connection.is_empty() {
             return Some(time);
         }
@@ -68,30 +68,30 @@ pub(super) fn watched_keys<'a>(
 /// is the hash of its key, if known.
 #[inline]
 pub(super) fn time_for(
-    machine: &mut Machine,
+    replicated: &mut ReplicatedState,
     read: &Read<'_>,
     hash: Option<KeyHash>,
 ) -> Option<LogIndex> {
-    let (store, time) = (&machine.state.store, machine.state.read_time);
+    let (store, time) = (&replicated.state.store, replicated.state.read_time);
     let sees_expired = match read {
         _ if !store.expiry().has_deadlines() => false,
         _ if store.field_expiry.has_expired(time) => true,
         Read::Get(key) | Read::Length(key) => {
             let hash = hash.unwrap_or_else(|| store.table.hash(key));
-            let deadline = machine.state.item_hashed(hash, key).and_then(Item::deadline);
+            let deadline = replicated.state.item_hashed(hash, key).and_then(Item::deadline);
             deadline.is_some_and(|deadline| deadline <= time)
         }
         _ if !store.expiry().ends_by(time) => false,
-        Read::GetMany(keys) | Read::Exists(keys) => has_expired(&machine.state, 0, keys.iter()),
+        Read::GetMany(keys) | Read::Exists(keys) => has_expired(&replicated.state, 0, keys.iter()),
         Read::Call(call) => {
             let mut args = Args::new();
             let args = args.load(*call);
             PlainCommand::of(args)
-                .is_none_or(|it| has_expired(&machine.state, call.database(), it.keys(args)))
+                .is_none_or(|it| has_expired(&replicated.state, call.database(), it.keys(args)))
         }
         Read::Transaction(_) => true,
     };
-    entry_for_time(machine, sees_expired)
+    entry_for_time(replicated, sees_expired)
 }
 
 /// Whether one of the keys exists at log time, but has expired by the leader's clock.
@@ -102,37 +102,37 @@ fn has_expired<'k>(state: &State, database: u8, keys: impl Iterator<Item = &'k [
 }
 
 /// Like `time_for`, for reads on followers, which may access any key.
-pub(super) fn time_for_any(machine: &mut Machine) -> Option<LogIndex> {
-    entry_for_time(machine, machine.state.store.expiry().ends_by(machine.state.read_time))
+pub(super) fn time_for_any(replicated: &mut ReplicatedState) -> Option<LogIndex> {
+    entry_for_time(replicated, replicated.state.store.expiry().ends_by(replicated.state.read_time))
 }
 
 #[inline]
-fn entry_for_time(machine: &mut Machine, sees_expired: bool) -> Option<LogIndex> {
-    let may_see_expired = sees_expired || has_unapplied_entries(machine);
-    inject_bug!(machine, EndsWithoutEntry, may_see_expired = false);
-    inject_bug!(machine, ShowsDueKeys, may_see_expired = false);
-    if may_see_expired { bring_time_forward(machine) } else { Some(LogIndex(0)) }
+fn entry_for_time(replicated: &mut ReplicatedState, sees_expired: bool) -> Option<LogIndex> {
+    let may_see_expired = sees_expired || has_unapplied_entries(replicated);
+    inject_bug!(replicated, EndsWithoutEntry, may_see_expired = false);
+    inject_bug!(replicated, ShowsDueKeys, may_see_expired = false);
+    if may_see_expired { bring_time_forward(replicated) } else { Some(LogIndex(0)) }
 }
 
 /// Whether the leader has yet to apply committed entries or those of earlier leaders. Reads
 /// wait for these, and their TTLs are not known in advance. The oldest cluster version has no
 /// TTLs.
 #[inline]
-fn has_unapplied_entries(machine: &Machine) -> bool {
-    let RaftRole::Leader { first_index } = machine.raft.election().role() else { return false };
-    (machine.is_between_slices() || machine.raft.log().applied().next() < first_index)
-        && machine.state.metadata.rules().has_commands
+fn has_unapplied_entries(replicated: &ReplicatedState) -> bool {
+    let RaftRole::Leader { first_index } = replicated.raft.election().role() else { return false };
+    (replicated.is_between_slices() || replicated.raft.log().applied().next() < first_index)
+        && replicated.state.metadata.rules().has_commands
 }
 
 /// Returns an entry whose log time will be at least the current time: the last one of the open
 /// batch, or a new empty one. Returns `None` while the log has no capacity. On a full disk,
 /// which may last, returns 0, so that the read is served at the existing log time.
-fn bring_time_forward(machine: &mut Machine) -> Option<LogIndex> {
-    machine.raft.clocks_mut().promise(machine.state.read_time);
-    if machine.raft.log().open_bytes() > 0 {
-        return Some(LogIndex(machine.raft.log().next_index().0 - 1));
+fn bring_time_forward(replicated: &mut ReplicatedState) -> Option<LogIndex> {
+    replicated.raft.clocks_mut().promise(replicated.state.read_time);
+    if replicated.raft.log().open_bytes() > 0 {
+        return Some(LogIndex(replicated.raft.log().next_index().0 - 1));
     }
-    machine
+    replicated
         .push_expiry(None)
-        .or_else(|| machine.raft.log().capacity().is_last().then_some(LogIndex(0)))
+        .or_else(|| replicated.raft.log().capacity().is_last().then_some(LogIndex(0)))
 }

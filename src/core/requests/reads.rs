@@ -6,11 +6,11 @@ use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read, Response};
 
 use crate::conditions;
-use crate::machine::Machine;
 use crate::options::{Options, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Reply, ReplyTo, value_response};
 use crate::raft::{Condition, EntryId, Needed, RaftRole, majority};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::forwarding::{empty_read, last_entry_up_to};
 use crate::requests::lookup::{as_string, look_up, look_up_into, value_bytes};
@@ -46,10 +46,11 @@ impl ReadCounts {
 /// Returns the quorum of a read. A member without data would deny keys that exist, so it needs at
 /// least a majority.
 #[inline]
-fn sufficient_quorum(machine: &Machine, wanted: Option<Quorum>) -> Quorum {
-    let is_weak = |count| count == 1 || usize::from(count) < majority(machine.raft.voters().len());
-    match wanted.unwrap_or(machine.config.read_quorum) {
-        Quorum::Count(count) if !machine.raft.has_data() && is_weak(count) => Quorum::Majority,
+fn sufficient_quorum(replicated: &ReplicatedState, wanted: Option<Quorum>) -> Quorum {
+    let is_weak =
+        |count| count == 1 || usize::from(count) < majority(replicated.raft.voters().len());
+    match wanted.unwrap_or(replicated.config.read_quorum) {
+        Quorum::Count(count) if !replicated.raft.has_data() && is_weak(count) => Quorum::Majority,
         quorum => quorum,
     }
 }
@@ -57,8 +58,8 @@ fn sufficient_quorum(machine: &Machine, wanted: Option<Quorum>) -> Quorum {
 /// Whether a read is a `WATCH` that needs no confirmation. `EXEC` is confirmed, and compares the
 /// versions, which never repeat. So the stale version of a deposed leader can only fail the
 /// transaction. That is not true of a missing key, which may be missing again by then.
-fn watches_existing_keys(machine: &Machine, quorum: Quorum, read: &Read<'_>) -> bool {
-    let (Some((database, mut keys)), state) = (watched_keys(read), &machine.state) else {
+fn watches_existing_keys(replicated: &ReplicatedState, quorum: Quorum, read: &Read<'_>) -> bool {
+    let (Some((database, mut keys)), state) = (watched_keys(read), &replicated.state) else {
         return false;
     };
     quorum == Quorum::Majority
@@ -70,39 +71,39 @@ fn watches_existing_keys(machine: &Machine, quorum: Quorum, read: &Read<'_>) -> 
 
 /// Returns the reason why a follower's requests would only wait for their timeout.
 #[inline]
-pub(super) fn lasting_refusal(machine: &Machine) -> Option<Refusal> {
-    let health = machine.raft.health();
-    match machine.raft.leader() {
-        _ if health.conditions().is_empty() || machine.raft.is_leader() => None,
+pub(super) fn lasting_refusal(replicated: &ReplicatedState) -> Option<Refusal> {
+    let health = replicated.raft.health();
+    match replicated.raft.leader() {
+        _ if health.conditions().is_empty() || replicated.raft.is_leader() => None,
         _ if health.conditions().has(conditions::Condition::Behind) => Some(Refusal::Behind),
         None if health.is_evacuating() => Some(Refusal::NoLeader),
         _ => None,
     }
 }
 
-fn answer_query(machine: &mut Machine, FollowerQuery { by, id, index }: FollowerQuery) {
+fn answer_query(replicated: &mut ReplicatedState, FollowerQuery { by, id, index }: FollowerQuery) {
     // The follower cannot apply the read index until it learns that it is committed.
-    machine.raft.await_commit(Some(by), index);
-    machine.raft.send(by, Message::ReadIndexReply { term: machine.raft.term(), id, index });
+    replicated.raft.await_commit(Some(by), index);
+    replicated.raft.send(by, Message::ReadIndexReply { term: replicated.raft.term(), id, index });
 }
 
 impl Requests {
     /// Starts a linearizable read of nothing.
     pub(crate) fn etcd_barrier(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         shards: &mut Shards,
         now: &Now,
         to: ReplyTo,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        if shards.checks_slots(machine) && !shards.check_superseded(machine)? {
+        if shards.checks_slots(replicated) && !shards.check_superseded(replicated)? {
             return Ok(ReadOutcome::Later);
         }
-        let quorum = machine.config.barrier_quorum();
-        inject_bug!(machine, EtcdReadIsLocal, quorum = kvorum_protocol::Quorum::Count(1));
+        let quorum = replicated.config.barrier_quorum();
+        inject_bug!(replicated, EtcdReadIsLocal, quorum = kvorum_protocol::Quorum::Count(1));
         let options = Options { quorum: Some(quorum), timeout: None };
         let context = ReadContext { to, after: LogIndex(0), hash: None, options };
-        let deferred = self.defer(machine, now, &context, &empty_read());
+        let deferred = self.defer(replicated, now, &context, &empty_read());
         deferred.unwrap_or(Ok(ReadOutcome::Ready(Response::Ok, None)))
     }
 
@@ -111,36 +112,36 @@ impl Requests {
     #[inline(always)]
     pub(crate) fn read<'a>(
         &mut self,
-        machine: &'a mut Machine,
+        replicated: &'a mut ReplicatedState,
         shards: &mut Shards,
         now: &Now,
         context: &ReadContext,
         read: &Read<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Result<ReadOutcome<'a>, Refusal> {
-        if shards.checks_slots(machine) && !shards.admit_read_to_slots(machine, read)? {
+        if shards.checks_slots(replicated) && !shards.admit_read_to_slots(replicated, read)? {
             return Ok(ReadOutcome::Later);
         }
         if self.dry_runs.has(context.to.connection) {
-            return Ok(self.hold_after_dry_run(machine, now, context, read));
+            return Ok(self.hold_after_dry_run(replicated, now, context, read));
         }
-        let is_immediate = self.may_read_now(machine, context.options.quorum, context.after);
-        if !(is_immediate && machine.has_order_for(read))
-            && let Some(deferred) = self.defer(machine, now, context, read)
+        let is_immediate = self.may_read_now(replicated, context.options.quorum, context.after);
+        if !(is_immediate && replicated.has_order_for(read))
+            && let Some(deferred) = self.defer(replicated, now, context, read)
         {
             return deferred;
         }
         if let Read::Get(key) = read {
-            let hash = context.hash.unwrap_or_else(|| machine.state.store.table.hash(key));
-            let found = machine.state.found(hash, key);
+            let hash = context.hash.unwrap_or_else(|| replicated.state.store.table.hash(key));
+            let found = replicated.state.found(hash, key);
             self.read_counts.count(found.is_some());
             let found = as_string(found)?;
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();
-        match look_up(&machine.state, read, context.to.connection, context.hash, scratch)? {
+        match look_up(&replicated.state, read, context.to.connection, context.hash, scratch)? {
             Some(response) => Ok(ReadOutcome::Ready(response, None)),
-            None => Ok(self.defer_long_reply(machine, now, context, read)),
+            None => Ok(self.defer_long_reply(replicated, now, context, read)),
         }
     }
 
@@ -149,56 +150,56 @@ impl Requests {
     #[cold]
     fn defer_long_reply(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         now: &Now,
         context: &ReadContext,
         read: &Read<'_>,
     ) -> ReadOutcome<'static> {
-        let deadline = now.monotonic.after(machine.config.quorum_timeout);
+        let deadline = now.monotonic.after(replicated.config.quorum_timeout);
         let (to, read, arrival) =
-            (context.to, OwnedRead::new(read), machine.raft.log().next_index());
-        let after = machine.raft.log().applied();
+            (context.to, OwnedRead::new(read), replicated.raft.log().next_index());
+        let after = replicated.raft.log().applied();
         self.reads.push(after, PendingRead { to, read, condition: None, after, deadline, arrival });
         ReadOutcome::Waiting { value_bytes: LONG_REPLY_BYTES_MIN }
     }
 
     /// Whether the next poll can answer a pending read.
     #[inline]
-    pub(crate) fn has_answerable_read(&self, machine: &Machine) -> bool {
-        self.reads.first_index().is_some_and(|index| index <= machine.raft.log().applied())
-            && !machine.is_loading()
+    pub(crate) fn has_answerable_read(&self, replicated: &ReplicatedState) -> bool {
+        self.reads.first_index().is_some_and(|index| index <= replicated.raft.log().applied())
+            && !replicated.is_loading()
     }
 
     /// Whether a read that must see entry `after` need not wait. The fast path around `defer`.
     #[inline(always)]
     pub(crate) fn may_read_now(
         &self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         quorum: Option<Quorum>,
         after: LogIndex,
     ) -> bool {
-        let expiry = machine.state.store.expiry();
-        let is_local = match quorum.unwrap_or(machine.config.read_quorum) {
-            Quorum::Count(1) => !machine.raft.voters().is_empty() && machine.raft.has_data(),
+        let expiry = replicated.state.store.expiry();
+        let is_local = match quorum.unwrap_or(replicated.config.read_quorum) {
+            Quorum::Count(1) => !replicated.raft.voters().is_empty() && replicated.raft.has_data(),
             Quorum::Majority => {
-                machine.raft.election().is_lone_voter()
-                    && machine.is_ready()
-                    && !(expiry.has_deadlines() && expiry.ends_by(machine.state.read_time))
+                replicated.raft.election().is_lone_voter()
+                    && replicated.is_ready()
+                    && !(expiry.has_deadlines() && expiry.ends_by(replicated.state.read_time))
             }
             Quorum::All | Quorum::Count(_) => false,
         };
-        let is_applied = after.max(machine.first_readable()) <= machine.raft.log().applied()
-            && !machine.applying.is_paused();
+        let is_applied = after.max(replicated.first_readable()) <= replicated.raft.log().applied()
+            && !replicated.applying.is_paused();
         let is_idle = self.forwarding.is_idle() && self.dry_runs.is_empty();
-        is_local && is_applied && !machine.is_loading() && is_idle
+        is_local && is_applied && !replicated.is_loading() && is_idle
     }
 
     /// Refuses the pending reads of a follower that is behind or cut off. Their clients may have
     /// set a long timeout, and can use another node.
-    pub(crate) fn refuse_stalled_reads(&mut self, machine: &Machine) {
-        if let Some(refusal) = lasting_refusal(machine) {
+    pub(crate) fn refuse_stalled_reads(&mut self, replicated: &ReplicatedState) {
+        if let Some(refusal) = lasting_refusal(replicated) {
             let mut refused = Vec::new();
-            let applied = machine.raft.log().applied();
+            let applied = replicated.raft.log().applied();
             // A local read with a long reply only waits for the next poll.
             if self.reads.first_index().is_none_or(|index| index > applied) {
                 self.retain_reads(|to, _| {
@@ -213,81 +214,83 @@ impl Requests {
     /// Defers or rejects a read. Returns `None` if it can be answered now.
     pub(super) fn defer(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         context: &ReadContext,
         read: &Read<'_>,
     ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
-        let quorum = sufficient_quorum(machine, context.options.quorum);
-        if let Some(refusal) = lasting_refusal(machine).filter(|_| quorum != Quorum::Count(1)) {
+        let quorum = sufficient_quorum(replicated, context.options.quorum);
+        if let Some(refusal) = lasting_refusal(replicated).filter(|_| quorum != Quorum::Count(1)) {
             return Some(Err(refusal));
         }
-        if machine.is_loading() || !machine.has_order_for(read) {
+        if replicated.is_loading() || !replicated.has_order_for(read) {
             return Some(Ok(ReadOutcome::Later));
         }
-        let voters = match machine.quorum_size(quorum) {
+        let voters = match replicated.quorum_size(quorum) {
             Ok(voters) => voters,
             Err(refusal) => return Some(Err(refusal)),
         };
         let mut after = context.after;
         if context.to.forwards {
-            if let Some(outcome) = self.forwarding.hold_read(machine, now, context, read, quorum) {
+            if let Some(outcome) = self.forwarding.hold_read(replicated, now, context, read, quorum)
+            {
                 return Some(Ok(outcome));
             }
-            after = last_entry_up_to(machine, after);
+            after = last_entry_up_to(replicated, after);
         }
         let is_local = quorum == Quorum::Count(1);
         // A leader that is the only voter needs no confirmation.
         let is_confirmed =
-            is_local || (machine.raft.election().is_lone_voter() && machine.raft.is_leader());
-        after = after.max(machine.first_readable());
+            is_local || (replicated.raft.election().is_lone_voter() && replicated.raft.is_leader());
+        after = after.max(replicated.first_readable());
         // Another member may already have applied and returned later entries.
-        if !is_local && machine.is_between_slices() {
-            after = after.max(machine.raft.log().committed());
+        if !is_local && replicated.is_between_slices() {
+            after = after.max(replicated.raft.log().committed());
         }
-        if !is_confirmed || (!is_local && !machine.is_ready()) {
-            let timeout = context.options.timeout.unwrap_or(machine.config.quorum_timeout);
+        if !is_confirmed || (!is_local && !replicated.is_ready()) {
+            let timeout = context.options.timeout.unwrap_or(replicated.config.quorum_timeout);
             let deadline = now.monotonic.after(timeout);
-            let RaftRole::Leader { first_index } = machine.raft.election().role() else {
+            let RaftRole::Leader { first_index } = replicated.raft.election().role() else {
                 return Some(
-                    self.queue_on_follower(machine, quorum, voters, context, read, deadline),
+                    self.queue_on_follower(replicated, quorum, voters, context, read, deadline),
                 );
             };
-            inject_bug!(machine, ReadsBeforeNoop, first_index = LogIndex(0));
+            inject_bug!(replicated, ReadsBeforeNoop, first_index = LogIndex(0));
             after = after.max(first_index);
             if quorum != Quorum::Majority {
                 // Every entry on a voter that still follows this leader came from this log.
-                after = after.max(LogIndex(machine.raft.log().next_index().0 - 1));
+                after = after.max(LogIndex(replicated.raft.log().next_index().0 - 1));
             }
-            inject_bug!(machine, ReadsWithoutRound, is_confirmed = true);
+            inject_bug!(replicated, ReadsWithoutRound, is_confirmed = true);
             if !is_confirmed {
                 let needed = match quorum {
                     Quorum::Majority => Needed::Majority,
                     Quorum::All | Quorum::Count(_) => Needed::Count(voters),
                 };
-                inject_bug!(machine, ReadsOneVoterLess, needed = Needed::Count(voters - 1));
-                let Some(time) = self.times.of(machine, context.to, read, context.hash) else {
+                inject_bug!(replicated, ReadsOneVoterLess, needed = Needed::Count(voters - 1));
+                let Some(time) = self.times.of(replicated, context.to, read, context.hash) else {
                     return Some(Ok(ReadOutcome::Later));
                 };
                 after = after.max(time);
-                let condition = machine.raft.leadership().condition(needed, after);
-                let executes_now = after.max(condition.announced) <= machine.raft.log().applied();
-                if executes_now && watches_existing_keys(machine, quorum, read) {
+                let condition = replicated.raft.leadership().condition(needed, after);
+                let executes_now =
+                    after.max(condition.announced) <= replicated.raft.log().applied();
+                if executes_now && watches_existing_keys(replicated, quorum, read) {
                     return None;
                 }
-                return Some(self.hold(machine, condition, after, context, read, deadline));
+                return Some(self.hold(replicated, condition, after, context, read, deadline));
             }
         }
         if !is_local {
-            let Some(time) = self.times.of(machine, context.to, read, context.hash) else {
+            let Some(time) = self.times.of(replicated, context.to, read, context.hash) else {
                 return Some(Ok(ReadOutcome::Later));
             };
             after = after.max(time);
         }
-        if after > machine.raft.log().applied() {
-            let timeout = context.options.timeout.unwrap_or(machine.config.quorum_timeout);
+        if after > replicated.raft.log().applied() {
+            let timeout = context.options.timeout.unwrap_or(replicated.config.quorum_timeout);
             return Some(self.wait_for(
-                machine,
+                replicated,
                 after,
                 context,
                 read,
@@ -300,18 +303,18 @@ impl Requests {
 
     fn wait_for(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         after: LogIndex,
         context: &ReadContext,
         read: &Read<'_>,
         deadline: Instant,
         condition: Option<Condition>,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        if self.is_full_of_reads(machine, after) {
+        if self.is_full_of_reads(replicated, after) {
             return Ok(ReadOutcome::Later);
         }
-        let (to, arrival) = (context.to, machine.raft.log().next_index());
-        let (value_bytes, read) = (value_bytes(&machine.state, read), OwnedRead::new(read));
+        let (to, arrival) = (context.to, replicated.raft.log().next_index());
+        let (value_bytes, read) = (value_bytes(&replicated.state, read), OwnedRead::new(read));
         let announced = condition.filter(|it| it.announced > after);
         announced.inspect(|it| self.rounds.await_commits(*it));
         let index = announced.map_or(after, |it| it.announced);
@@ -323,25 +326,26 @@ impl Requests {
     /// confirmed the leadership.
     fn hold(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         condition: Condition,
         after: LogIndex,
         context: &ReadContext,
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        if after.max(condition.announced) > machine.raft.log().applied() {
-            return self.wait_for(machine, after, context, read, deadline, Some(condition));
+        if after.max(condition.announced) > replicated.raft.log().applied() {
+            return self.wait_for(replicated, after, context, read, deadline, Some(condition));
         }
-        if self.is_full_of_reads(machine, after) {
+        if self.is_full_of_reads(replicated, after) {
             return Ok(ReadOutcome::Later);
         }
         let before = self.rounds.value_bytes();
-        let take = |values: &mut _| look_up_into(machine, read, context.to, context.hash, values);
+        let take =
+            |values: &mut _| look_up_into(replicated, read, context.to, context.hash, values);
         let answer = self.rounds.hold(
             condition,
             (context.to, read),
-            (deadline, machine.raft.log().next_index()),
+            (deadline, replicated.raft.log().next_index()),
             take,
         );
         if let Read::Get(_) = read {
@@ -354,36 +358,36 @@ impl Requests {
     /// Queues a read on a follower until the leader, or R voters, report the index to wait for.
     fn queue_on_follower(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         quorum: Quorum,
         voters: usize,
         context: &ReadContext,
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        inject_bug!(machine, ReadsOneVoterLess, voters = voters - 1);
+        inject_bug!(replicated, ReadsOneVoterLess, voters = voters - 1);
         let kind = match quorum {
             Quorum::Majority => Kind::Leader,
             Quorum::All | Quorum::Count(_) => Kind::Voters(voters),
         };
-        if kind == Kind::Leader && machine.raft.leader().is_none() {
-            return Err(machine.raft.election().not_leader());
+        if kind == Kind::Leader && replicated.raft.leader().is_none() {
+            return Err(replicated.raft.election().not_leader());
         }
-        if self.is_full_of_reads(machine, context.after) {
+        if self.is_full_of_reads(replicated, context.after) {
             return Ok(ReadOutcome::Later);
         }
         self.queries.push(kind, context.to, read, (context.after, deadline));
-        Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&machine.state, read) })
+        Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&replicated.state, read) })
     }
 
     /// Whether the limit on pending reads would make [`read`](crate::Node::read) return
     /// [`Later`](ReadOutcome::Later) for a read that waits for `after`.
     #[inline]
-    pub(crate) fn is_full_of_reads(&self, machine: &Machine, after: LogIndex) -> bool {
-        if machine.is_loading() {
+    pub(crate) fn is_full_of_reads(&self, replicated: &ReplicatedState, after: LogIndex) -> bool {
+        if replicated.is_loading() {
             return true;
         }
-        if machine.raft.membership().is_alone() && after <= machine.raft.log().applied() {
+        if replicated.raft.membership().is_alone() && after <= replicated.raft.log().applied() {
             return false;
         }
         let len = self.reads.len() + self.queries.len() + self.rounds.len();
@@ -393,27 +397,31 @@ impl Requests {
     }
 
     /// Starts a heartbeat round if reads are waiting for one.
-    pub(crate) fn begin_round(&self, machine: &mut Machine) {
-        let raft = &machine.raft;
+    pub(crate) fn begin_round(&self, replicated: &mut ReplicatedState) {
+        let raft = &replicated.raft;
         let writer = || self.writes.last_connection_after(raft.log().end().index);
         let demand = self.rounds.demand(
             raft.leadership().round(),
             |it| raft.leadership().is_confirmed(it),
             writer,
         );
-        machine.raft.confirm_reads(demand);
+        replicated.raft.confirm_reads(demand);
     }
 
     /// Releases the confirmed reads. Returns true if `out` fills up first.
-    pub(crate) fn release_reads(&mut self, machine: &mut Machine, out: &mut Output) -> bool {
+    pub(crate) fn release_reads(
+        &mut self,
+        replicated: &mut ReplicatedState,
+        out: &mut Output,
+    ) -> bool {
         if self.rounds.is_empty() {
             return false;
         }
-        let (committed, mut answers) = (machine.raft.log().committed(), Vec::new());
+        let (committed, mut answers) = (replicated.raft.log().committed(), Vec::new());
         let more = self.rounds.release(
             out,
             POLL_VALUES_BYTES_SOFT,
-            |condition| machine.raft.leadership().is_confirmed(condition),
+            |condition| replicated.raft.leadership().is_confirmed(condition),
             |condition, queries| {
                 if condition.announced > committed {
                     self.reads.skip_announced(condition, committed);
@@ -424,25 +432,30 @@ impl Requests {
         for (mut query, announced) in answers {
             if announced > LogIndex(0) {
                 // Those entries may have set TTLs that have passed by now.
-                let Some(time) = time_for_any(machine) else { continue };
+                let Some(time) = time_for_any(replicated) else { continue };
                 query.index = query.index.max(announced.min(committed)).max(time);
             }
-            answer_query(machine, query);
+            answer_query(replicated, query);
         }
         more
     }
 
-    pub(crate) fn on_read_index_request(&mut self, machine: &mut Machine, from: NodeId, id: u64) {
-        let RaftRole::Leader { first_index } = machine.raft.election().role() else { return };
+    pub(crate) fn on_read_index_request(
+        &mut self,
+        replicated: &mut ReplicatedState,
+        from: NodeId,
+        id: u64,
+    ) {
+        let RaftRole::Leader { first_index } = replicated.raft.election().role() else { return };
         // All entries committed by earlier leaders precede the no-op.
-        let index = machine.raft.log().committed().max(first_index);
-        inject_bug!(machine, ReadsBeforeNoop, index = machine.raft.log().committed());
+        let index = replicated.raft.log().committed().max(first_index);
+        inject_bug!(replicated, ReadsBeforeNoop, index = replicated.raft.log().committed());
         // The follower retries if it gets no reply.
-        let Some(time) = time_for_any(machine) else { return };
+        let Some(time) = time_for_any(replicated) else { return };
         let query = FollowerQuery { by: from, id, index: index.max(time) };
-        let condition = machine.raft.leadership().condition_of_query(from, query.index);
-        match machine.raft.leadership().is_confirmed(condition) {
-            true => answer_query(machine, query),
+        let condition = replicated.raft.leadership().condition_of_query(from, query.index);
+        match replicated.raft.leadership().is_confirmed(condition) {
+            true => answer_query(replicated, query),
             false => self.rounds.hold_query(condition, query),
         }
     }
@@ -451,39 +464,39 @@ impl Requests {
     /// `steps` reach `steps_end`.
     pub(crate) fn answer_reads(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         steps_end: u64,
         out: &mut Output,
     ) -> bool {
-        if self.has_answerable_read(machine)
-            && machine.reported_users.are_stale(&machine.state.store)
+        if self.has_answerable_read(replicated)
+            && replicated.reported_users.are_stale(&replicated.state.store)
         {
             return true;
         }
-        while machine.steps() < steps_end
-            && let Some(waiting) = self.reads.take(machine.raft.log().applied())
+        while replicated.steps() < steps_end
+            && let Some(waiting) = self.reads.take(replicated.raft.log().applied())
         {
-            let Some(waiting) = self.postpone_if_expired(machine, waiting) else { continue };
+            let Some(waiting) = self.postpone_if_expired(replicated, waiting) else { continue };
             let read = waiting.read.borrow();
             if let Some(condition) = waiting.condition
-                && !machine.raft.leadership().is_confirmed(condition)
+                && !replicated.raft.leadership().is_confirmed(condition)
             {
-                assert!(machine.raft.is_leader(), "conditions end with leadership");
+                assert!(replicated.raft.is_leader(), "conditions end with leadership");
                 self.rounds.hold(
                     condition,
                     (waiting.to, &read),
                     (waiting.deadline, waiting.arrival),
-                    |values| look_up_into(machine, &read, waiting.to, None, values),
+                    |values| look_up_into(replicated, &read, waiting.to, None, values),
                 );
                 continue;
             }
-            let answer = look_up_into(machine, &read, waiting.to, None, &mut out.values);
+            let answer = look_up_into(replicated, &read, waiting.to, None, &mut out.values);
             out.replies.push(Reply { to: waiting.to, answer });
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
                 return true;
             }
         }
-        machine.steps() >= steps_end
+        replicated.steps() >= steps_end
     }
 
     /// Returns a read, unless it has waited for announced entries and would see a key whose TTL
@@ -491,14 +504,14 @@ impl Requests {
     #[inline]
     fn postpone_if_expired(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         read: PendingRead,
     ) -> Option<PendingRead> {
         let Some(condition) = read.condition.filter(|it| it.announced > read.after) else {
             return Some(read);
         };
-        let applied = machine.raft.log().applied();
-        let time = self.times.of(machine, read.to, &read.read.borrow(), None);
+        let applied = replicated.raft.log().applied();
+        let time = self.times.of(replicated, read.to, &read.read.borrow(), None);
         // The read must not see its connection's later writes.
         let before_writes = |time: LogIndex| {
             let first = self.writes.first_of(read.to.connection, read.arrival);
@@ -512,25 +525,25 @@ impl Requests {
     }
 
     /// See [`Shortcuts::pin_reads`](crate::Shortcuts::pin_reads).
-    pub(crate) fn pin_reads(&mut self, machine: &Machine, first: ReplyTo) -> bool {
-        if !machine.raft.is_leader() {
-            inject_bug!(machine, ReadNotPinned, return true);
+    pub(crate) fn pin_reads(&mut self, replicated: &ReplicatedState, first: ReplyTo) -> bool {
+        if !replicated.raft.is_leader() {
+            inject_bug!(replicated, ReadNotPinned, return true);
             return self.forwarding.pin_reads(first);
         }
-        let next = machine.raft.log().next_index();
+        let next = replicated.raft.log().next_index();
         let is_pinned = self.reads.awaits_exactly(first, LogIndex(next.0 - 1))
-            || machine.applied().next() == next && self.rounds.holds_latest(first, next);
-        while self.pins.pop_front_if(|(_, index)| *index <= machine.applied()).is_some() {}
+            || replicated.applied().next() == next && self.rounds.holds_latest(first, next);
+        while self.pins.pop_front_if(|(_, index)| *index <= replicated.applied()).is_some() {}
         self.pins.extend(is_pinned.then_some((first, next)));
         is_pinned
     }
 
     /// Sends the queries of this turn.
-    pub(crate) fn send_queries(&mut self, machine: &mut Machine) {
+    pub(crate) fn send_queries(&mut self, replicated: &mut ReplicatedState) {
         let (timeout, term, leader) =
-            (machine.config.query_timeout(), machine.raft.term(), machine.raft.leader());
+            (replicated.config.query_timeout(), replicated.raft.term(), replicated.raft.leader());
         let mut sent = Vec::new();
-        self.queries.send(machine.raft.now(), timeout, |kind, id| {
+        self.queries.send(replicated.raft.now(), timeout, |kind, id| {
             let can_send = kind != Kind::Leader || leader.is_some();
             if can_send {
                 sent.push((kind, id));
@@ -540,15 +553,15 @@ impl Requests {
         for (kind, id) in sent {
             if kind == Kind::Leader {
                 let leader = leader.expect("it was checked");
-                machine.raft.send(leader, Message::ReadIndexRequest { term, id });
+                replicated.raft.send(leader, Message::ReadIndexRequest { term, id });
                 continue;
             }
-            for voter in machine.raft.voters().to_vec() {
-                if voter != machine.config.id {
-                    machine.raft.send(voter, Message::DurableRequest { term, id });
-                } else if !machine.raft.sync_state().is_uncertain() {
+            for voter in replicated.raft.voters().to_vec() {
+                if voter != replicated.config.id {
+                    replicated.raft.send(voter, Message::DurableRequest { term, id });
+                } else if !replicated.raft.sync_state().is_uncertain() {
                     let EntryId { term: last_term, index: last } =
-                        machine.raft.log().durable_claim();
+                        replicated.raft.log().durable_claim();
                     self.queries.answer(id, voter, last_term, last);
                 }
             }
@@ -556,13 +569,13 @@ impl Requests {
     }
 
     /// Moves the reads of completed queries to the queue of reads that wait for an index.
-    pub(crate) fn settle_queries(&mut self, machine: &Machine) {
+    pub(crate) fn settle_queries(&mut self, replicated: &ReplicatedState) {
         loop {
-            let applied = machine.raft.log().applied();
+            let applied = replicated.raft.log().applied();
             let applied_term =
-                machine.raft.log().terms().term_at(applied).expect("it is in the log");
+                replicated.raft.log().terms().term_at(applied).expect("it is in the log");
             inject_bug!(
-                machine,
+                replicated,
                 FollowerReadsAtOnce,
                 applied_term = kvorum_protocol::Term(u64::MAX)
             );
@@ -575,9 +588,9 @@ impl Requests {
                 return;
             };
             let index = if kind == Kind::Leader { index } else { applied };
-            inject_bug!(machine, FollowerReadsAtOnce, index = applied);
+            inject_bug!(replicated, FollowerReadsAtOnce, index = applied);
             for read in reads {
-                let at = read.after.max(index).max(machine.first_readable());
+                let at = read.after.max(index).max(replicated.first_readable());
                 let (to, deadline) = (read.to, read.deadline);
                 let read = PendingRead {
                     to,

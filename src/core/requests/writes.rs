@@ -8,15 +8,15 @@
 use kvorum_commands::is_forwardable;
 use kvorum_commands::reach::uses_data;
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Request};
-use kvorum_state::outcome::Outcome;
+use kvorum_state::outcome::ApplyResult;
 
 use crate::delays::Delay;
 use crate::legacy::forwards::NOBODY;
-use crate::machine::Machine;
-use crate::machine::limits::admission::Sender;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Reply, ReplyTo};
 use crate::refusal::{NotAdmitted, Refusal};
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::admission::Sender;
 use crate::requests::Requests;
 use crate::requests::authorization::{Principal, changes_users};
 use crate::requests::forwarding::last_entry_up_to;
@@ -33,16 +33,16 @@ impl Requests {
     #[inline]
     pub(crate) fn answer_write(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         index: LogIndex,
-        outcome: Outcome,
+        outcome: ApplyResult,
         out: &mut Output,
     ) {
         let (values, kept) = (&mut out.values.bytes, &mut self.kept_replies);
         let due = self.writes.applied(
             index,
             #[inline(always)]
-            |is_due| match machine.answer(outcome, values) {
+            |is_due| match replicated.answer(outcome, values) {
                 Answer::Reply { version, start, .. } if !is_due => {
                     kept.keep(index, version, values.split_off(start))
                 }
@@ -58,7 +58,7 @@ impl Requests {
     #[inline]
     pub(crate) fn write_as(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         shards: &mut Shards,
         now: &Now,
         to: ReplyTo,
@@ -66,7 +66,7 @@ impl Requests {
         options: &Options,
     ) -> WriteOutcome {
         assert!(!self.dry_runs.has(to.connection), "a write does not overtake a dry run");
-        let needed = match self.admission.admit(machine, command, options) {
+        let needed = match self.admission.admit(replicated, command, options) {
             Ok(needed) => needed,
             // The leader would hold a forwarded write, which would then have an open outcome.
             Err(_)
@@ -74,11 +74,11 @@ impl Requests {
                     && shards.awaits_machines()
                     && uses_data(&Request::Write(*command)) =>
             {
-                return machine.delay(Delay::Forming);
+                return replicated.delay(Delay::Forming);
             }
             Err(refusal) => {
                 return self.forward_or_refuse(
-                    machine,
+                    replicated,
                     now,
                     to,
                     (command, principal),
@@ -87,22 +87,22 @@ impl Requests {
                 );
             }
         };
-        if self.has_queued_writes(machine) && changes_users(command) {
+        if self.has_queued_writes(replicated) && changes_users(command) {
             // A series of user changes must not starve the writes that the previous one has held.
-            self.append_queued_writes(machine, shards, now);
+            self.append_queued_writes(replicated, shards, now);
         }
         if to.forwards && !self.forwarding.is_idle() {
-            return machine.delay(Delay::LeaderChange);
+            return replicated.delay(Delay::LeaderChange);
         }
         let is_legacy = to.connection == NOBODY.connection;
         let sender = if is_legacy { Sender::Legacy } else { Sender::Client };
-        match self.admission.append_write(machine, shards, now, command, principal, sender) {
+        match self.admission.append_write(replicated, shards, now, command, principal, sender) {
             Ok(index) => {
-                let timeout = options.timeout.unwrap_or(machine.config.quorum_timeout);
+                let timeout = options.timeout.unwrap_or(replicated.config.quorum_timeout);
                 self.writes.push(index, needed, to, now.monotonic.after(timeout));
                 WriteOutcome::Waiting(index)
             }
-            Err(NotAdmitted::Wait(delay)) => machine.delay(delay),
+            Err(NotAdmitted::Wait(delay)) => replicated.delay(delay),
             Err(NotAdmitted::Refuse(refusal)) => WriteOutcome::Refused(refusal),
         }
     }
@@ -112,40 +112,41 @@ impl Requests {
     #[inline(never)]
     fn forward_or_refuse(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         to: ReplyTo,
         (command, principal): (&Command<'_>, Option<Principal<'_>>),
         options: &Options,
         refusal: Refusal,
     ) -> WriteOutcome {
-        if machine.raft.is_leader() || command.session.is_some() {
+        if replicated.raft.is_leader() || command.session.is_some() {
             return WriteOutcome::Refused(refusal);
         }
-        if let Some(refusal) = lasting_refusal(machine).filter(|_| to.forwards) {
+        if let Some(refusal) = lasting_refusal(replicated).filter(|_| to.forwards) {
             // The reply needs the applied entry, so the write would time out with an open outcome.
             return WriteOutcome::Refused(refusal);
         }
         let is_for_all = || matches!(command.op, Op::Call(call) if is_forwardable(call));
-        let has_version =
-            || machine.state.metadata.rules().forwards_writes && machine.raft.leader().is_some();
-        if machine.forwards_writes() && (to.forwards || has_version() && is_for_all()) {
-            return self.forwarding.forward_write(machine, now, to, command, options, principal);
+        let has_version = || {
+            replicated.state.metadata.rules().forwards_writes && replicated.raft.leader().is_some()
+        };
+        if replicated.forwards_writes() && (to.forwards || has_version() && is_for_all()) {
+            return self.forwarding.forward_write(replicated, now, to, command, options, principal);
         }
         self.forwards
-            .forward(machine, now, to, command, options)
+            .forward(replicated, now, to, command, options)
             .unwrap_or(WriteOutcome::Refused(refusal))
     }
 
     /// Answers the writes whose W is not a majority.
-    pub(crate) fn answer_other_writes(&mut self, machine: &Machine, out: &mut Output) {
-        if !self.writes.has_others() || !machine.raft.is_leader() {
+    pub(crate) fn answer_other_writes(&mut self, replicated: &ReplicatedState, out: &mut Output) {
+        if !self.writes.has_others() || !replicated.raft.is_leader() {
             self.kept_replies.clear();
             return;
         }
-        let all = machine.raft.voters().len();
+        let all = replicated.raft.voters().len();
         let held: Vec<_> =
-            (1..=all).map(|voters| machine.raft.sync_state().held_by(voters)).collect();
+            (1..=all).map(|voters| replicated.raft.sync_state().held_by(voters)).collect();
         // A W above the current number of voters cannot be reached.
         let held_by = |voters| match voters {
             ALL_VOTERS => held[all - 1],
@@ -160,67 +161,67 @@ impl Requests {
     /// Returns the durable copies of an entry if they satisfy `wait`.
     pub(crate) fn wait(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         now: &Now,
         to: ReplyTo,
         wait: Wait,
     ) -> Result<Option<Copies>, Refusal> {
-        if !(machine.raft.is_leader() || to.forwards && machine.forwards_writes()) {
-            return Err(machine.raft.election().not_leader());
+        if !(replicated.raft.is_leader() || to.forwards && replicated.forwards_writes()) {
+            return Err(replicated.raft.election().not_leader());
         }
         if self.waits.count() >= PENDING_WAITS_MAX {
             return Err(Refusal::Busy);
         }
-        let members = machine
+        let members = replicated
             .raft
             .membership()
             .list()
             .members()
             .iter()
-            .filter(|it| it.id != machine.config.id);
+            .filter(|it| it.id != replicated.config.id);
         let mut wait = Wait { others: wait.others.min(members.count()), ..wait };
         if to.forwards {
-            wait.index = last_entry_up_to(machine, wait.index);
+            wait.index = last_entry_up_to(replicated, wait.index);
         }
         if let Some(number) = self.forwarding.awaited_write(to.connection) {
             self.waits.admit_after(now.monotonic, to, wait, number);
             return Ok(None);
         }
-        self.forwarding.poll_soon(machine);
-        let (own, others) = (machine.raft.log().synced(), self.durable_elsewhere(machine));
+        self.forwarding.poll_soon(replicated);
+        let (own, others) = (replicated.raft.log().synced(), self.durable_elsewhere(replicated));
         Ok(self.waits.admit(now.monotonic, to, wait, own, &others))
     }
 
     /// Answers the waits that are satisfied or have timed out at `now`.
-    pub(crate) fn answer_waits(&mut self, machine: &Machine, now: Option<Instant>) {
+    pub(crate) fn answer_waits(&mut self, replicated: &ReplicatedState, now: Option<Instant>) {
         if self.waits.count() == 0 {
             return;
         }
-        if !machine.raft.is_leader() && !machine.forwards_writes() {
+        if !replicated.raft.is_leader() && !replicated.forwards_writes() {
             let waits = self.waits.take_all();
             return waits.for_each(|to| self.replies.refuse(to, Refusal::LeaderChanged));
         }
-        self.forwarding.locate_awaited_writes(machine, &mut self.waits);
-        let own = machine.raft.log().synced();
-        let others = self.durable_elsewhere(machine);
+        self.forwarding.locate_awaited_writes(replicated, &mut self.waits);
+        let own = replicated.raft.log().synced();
+        let others = self.durable_elsewhere(replicated);
         self.waits.answer(now, own, &others, |to, copies| {
             self.replies.reply(to, Answer::Copies(copies));
         });
     }
 
     /// Makes the members sync, if a request waits for more copies than a commit needs.
-    pub(crate) fn request_syncs(&self, machine: &mut Machine) {
+    pub(crate) fn request_syncs(&self, replicated: &mut ReplicatedState) {
         if self.waits.count() > 0 || self.forwarding.awaits_replication() {
-            machine.raft.sync_state_mut().want_sync();
+            replicated.raft.sync_state_mut().want_sync();
         }
     }
 
-    fn durable_elsewhere(&self, machine: &Machine) -> Vec<LogIndex> {
+    fn durable_elsewhere(&self, replicated: &ReplicatedState) -> Vec<LogIndex> {
         let others = self
             .forwarding
-            .durable_on_members(machine)
+            .durable_on_members(replicated)
             .into_iter()
-            .filter(|it| it.0 != machine.config.id);
+            .filter(|it| it.0 != replicated.config.id);
         others.map(|(_, durable)| durable).collect()
     }
 }

@@ -12,9 +12,9 @@ use kvorum_state::store::extension::{ExtraEnvelope, ExtraStep};
 
 use super::throttle::Gate;
 use crate::delays::Delay;
-use crate::machine::Machine;
-use crate::machine::limits::Resource;
 use crate::refusal::{Refusal, Verdict};
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::Resource;
 use crate::shards::Shards;
 use crate::time::Now;
 
@@ -37,24 +37,24 @@ impl Shards {
     #[inline(never)]
     pub(crate) fn admit_to_slots(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         command: &Command<'_>,
     ) -> Verdict {
         if let Some(envelope) = envelope_of(command) {
             return self.admit_step(
-                machine,
+                replicated,
                 now,
                 &envelope,
                 &envelope_of(command).unwrap_or_default(),
             );
         }
         self.client_requests += 1;
-        let is_ready = machine.is_ready();
+        let is_ready = replicated.is_ready();
         let gate = self.leader.as_mut().and_then(|leader| leader.mover.gate());
         let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
         let (mut is_gated, mut is_held, mut has_keys, mut has_users) = (false, false, false, false);
-        let state = &mut machine.state;
+        let state = &mut replicated.state;
         let scratch = (state.metadata.version, state.read_args.get_mut());
         let route = route(&state.store, &Request::Write(*command), scratch, |target| {
             *(if target == Target::Users { &mut has_users } else { &mut has_keys }) = true;
@@ -66,9 +66,9 @@ impl Shards {
                 other => other == Target::Flush,
             });
         });
-        if !self.is_serving(machine)
+        if !self.is_serving(replicated)
             && !self.admit_if_suspended(
-                machine,
+                replicated,
                 has_keys,
                 has_users || is_etcd,
                 &Request::Write(*command),
@@ -77,10 +77,10 @@ impl Shards {
             return Err(Delay::Forming.into());
         }
         let has_session = command.session.is_some();
-        inject_bug!(machine, MovedBeforeSession, has_session = false);
+        inject_bug!(replicated, MovedBeforeSession, has_session = false);
         let is_forwarded = command.session.is_some_and(SessionSequence::is_forwarded);
         let is_source =
-            machine.state.store.slots.record().is_some_and(|record| record.departure.is_some());
+            replicated.state.store.slots.record().is_some_and(|record| record.departure.is_some());
         match route {
             // A member's forwarded writes are one queue, which has the writes to other slots too.
             Route::Serve if is_held && is_forwarded => Err(Refusal::Busy.into()),
@@ -106,14 +106,14 @@ impl Shards {
     #[cold]
     fn admit_if_suspended(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         has_keys: bool,
         has_root_data: bool,
         request: &Request<'_>,
     ) -> Result<bool, Refusal> {
         match has_keys {
-            true => self.check_suspension(machine),
-            false if has_root_data || uses_data(request) => self.check_superseded(machine),
+            true => self.check_suspension(replicated),
+            false if has_root_data || uses_data(request) => self.check_superseded(replicated),
             false => Ok(true),
         }
     }
@@ -121,7 +121,7 @@ impl Shards {
     /// Checks that the group may take a step, and skips the log past the sender's.
     fn admit_step(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         envelope: &Envelope,
         extra: &ExtraEnvelope,
@@ -132,8 +132,8 @@ impl Shards {
             matches!(envelope.step, Some(Open(_) | Piece(_) | Plan(_) | Remove(_) | Reserve(_)))
                 || matches!(extra.step, Some(ExtraStep::Abandon(_)))
                 || matches!(envelope.step, Some(Step::Announce(_))) && envelope.to == ROOT;
-        Delay::Forming.wait_if(is_new_work && !self.check_superseded(machine)?)?;
-        let record = machine.state.store.slots.record();
+        Delay::Forming.wait_if(is_new_work && !self.check_superseded(replicated)?)?;
+        let record = replicated.state.store.slots.record();
         let Some(record) =
             record.filter(|it| (envelope.store, envelope.to) == (it.map.store, it.map.own))
         else {
@@ -147,20 +147,22 @@ impl Shards {
                 return Err(Refusal::Sharded(cause).into());
             }
         }
-        if let Some(unread) = extra.backlog.and_then(|it| self.unread(machine, now.monotonic, it)) {
+        if let Some(unread) =
+            extra.backlog.and_then(|it| self.unread(replicated, now.monotonic, it))
+        {
             return Err(Refusal::Unread(unread).into());
         }
-        check_capacity(machine, envelope, record.arrival.is_some())?;
-        inject_bug!(machine, VersionsNotRaised, return Ok(()));
-        skip_past(machine, now, envelope.index)
+        check_capacity(replicated, envelope, record.arrival.is_some())?;
+        inject_bug!(replicated, VersionsNotRaised, return Ok(()));
+        skip_past(replicated, now, envelope.index)
     }
 
     /// Admits a read of one slot, if it is known to be served. Otherwise `admit_read_to_slots`
     /// decides.
     #[inline]
-    pub(crate) fn admit_read_now(&mut self, machine: &Machine, slot: u16) -> bool {
+    pub(crate) fn admit_read_now(&mut self, replicated: &ReplicatedState, slot: u16) -> bool {
         self.client_requests += 1;
-        self.is_serving(machine) && machine.state.store.slots.state(slot).is_owned()
+        self.is_serving(replicated) && replicated.state.store.slots.state(slot).is_owned()
     }
 
     /// Returns whether a read may go on now. If not, it must be retried.
@@ -170,20 +172,20 @@ impl Shards {
     #[inline(never)]
     pub(crate) fn admit_read_to_slots(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         read: &Read<'_>,
     ) -> Result<bool, Refusal> {
         self.client_requests += 1;
         let mut has_keys = false;
-        let route = machine.state.route_read(read, |target| has_keys |= target != Target::Users);
-        if !self.is_serving(machine)
-            && !self.admit_if_suspended(machine, has_keys, false, &Request::Read(*read))?
+        let route = replicated.state.route_read(read, |target| has_keys |= target != Target::Users);
+        if !self.is_serving(replicated)
+            && !self.admit_if_suspended(replicated, has_keys, false, &Request::Read(*read))?
         {
             return Ok(false);
         }
         match route {
             Route::Awaited(_) => Ok(false),
-            Route::Moved(_) if machine.raft.is_leader() && !machine.is_ready() => Ok(false),
+            Route::Moved(_) if replicated.raft.is_leader() && !replicated.is_ready() => Ok(false),
             other => Refusal::of_route(other).map_or(Ok(true), Err),
         }
     }
@@ -191,16 +193,16 @@ impl Shards {
 
 /// Fails if the slots of an offer or a piece do not fit into the group.
 fn check_capacity(
-    machine: &Machine,
+    replicated: &ReplicatedState,
     envelope: &Envelope,
     has_arrival: bool,
 ) -> Result<(), Refusal> {
     if let Some(Step::Open(offer)) = &envelope.step
-        && let Some(max) = machine.config.memory_for_move(offer.source)
+        && let Some(max) = replicated.config.memory_for_move(offer.source)
     {
         // The keys of an earlier attempt are deleted first, and the offer is then repeated.
-        let is_clean = !has_arrival && machine.state.store.slots.leftovers() == 0;
-        if is_clean && offer.memory_bytes.saturating_add(machine.state.bytes() as u64) > max {
+        let is_clean = !has_arrival && replicated.state.store.slots.leftovers() == 0;
+        if is_clean && offer.memory_bytes.saturating_add(replicated.state.bytes() as u64) > max {
             return Err(Refusal::Sharded(
                 "the slots do not fit into its --memory-max; raise it, or move fewer slots",
             ));
@@ -209,8 +211,8 @@ fn check_capacity(
     // An offer does not show how much of its data can be cold. The move fails before the
     // group's own writes would.
     let is_nearly_full = |resource| {
-        machine.gauges().get(resource).is_some_and(|gauge| {
-            gauge.percent() >= 90 && !machine.config.evicts_any() || gauge.is_exhausted()
+        replicated.gauges().get(resource).is_some_and(|gauge| {
+            gauge.percent() >= 90 && !replicated.config.evicts_any() || gauge.is_exhausted()
         })
     };
     match envelope.step {
@@ -230,17 +232,17 @@ fn check_capacity(
 }
 
 /// Skips the log past the sender's `index`, so that the versions of moved keys never go back.
-fn skip_past(machine: &mut Machine, now: &Now, index: u64) -> Verdict {
+fn skip_past(replicated: &mut ReplicatedState, now: &Now, index: u64) -> Verdict {
     if index >= VERSION_END.0 / 2 {
         return Err(Refusal::Sharded("the sender's log index is too high").into());
     }
-    while let missing @ 1.. = (index + 1).saturating_sub(machine.raft.log().next_index().0) {
-        machine.seal_open(now);
-        if !machine.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
-            Delay::LogDisk.wait_if(!machine.raft.log().capacity().is_last())?;
+    while let missing @ 1.. = (index + 1).saturating_sub(replicated.raft.log().next_index().0) {
+        replicated.seal_open(now);
+        if !replicated.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
+            Delay::LogDisk.wait_if(!replicated.raft.log().capacity().is_last())?;
             return Err(Refusal::DiskFull.into());
         }
-        machine.raft.skip(missing.try_into().unwrap_or(u32::MAX));
+        replicated.raft.skip(missing.try_into().unwrap_or(u32::MAX));
     }
     Ok(())
 }

@@ -21,8 +21,8 @@ use kvorum_state::store::Store;
 
 use super::news::News;
 use super::{Backoff, Leader, Outgoing};
-use crate::machine::Machine;
 use crate::output::Lane;
+use crate::replicated::ReplicatedState;
 use crate::shards::Shards;
 use crate::time::Instant;
 
@@ -56,10 +56,10 @@ impl Description {
     }
 
     /// Starts a new revision with the same members, for groups that are waiting for one.
-    pub(super) fn renew(&mut self, machine: &Machine, waiting: BTreeSet<u32>) {
+    pub(super) fn renew(&mut self, replicated: &ReplicatedState, waiting: BTreeSet<u32>) {
         self.urgent.extend(waiting);
         // `kvorum shard add` may have stored a later one.
-        let stored = machine.state.store.slots.record().and_then(|it| it.map.group(it.map.own));
+        let stored = replicated.state.store.slots.record().and_then(|it| it.map.group(it.map.own));
         if self.revision > 0 {
             self.revision = stored.map_or(0, |it| it.revision).max(self.revision).saturating_add(1);
         }
@@ -173,16 +173,16 @@ impl Shards {
     /// only when it takes part in no other move, or can set that aside.
     fn order_for<'r>(
         &self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         announcer: &Announcer,
         record: &'r Record,
         to: u32,
     ) -> Option<&'r Move> {
         let users = Some(self.description.users.0);
         let is_busy = to == ROOT
-            && !machine.state.metadata.rules().repairs_shards
+            && !replicated.state.metadata.rules().repairs_shards
             && (record.departure.is_some() || record.arrival.is_some())
-            || machine.state.store.slots.extension().is_rebuilt;
+            || replicated.state.store.slots.extension().is_rebuilt;
         record.schedule.moves.iter().filter(|it| it.source == to).find(|it| match it.state() {
             MoveState::Running if is_busy => false,
             MoveState::Running => {
@@ -193,16 +193,16 @@ impl Shards {
     }
 
     /// Returns the groups that have not acknowledged their current announcement, with its stamp.
-    fn outdated(&self, machine: &Machine, announcer: &Announcer) -> Vec<(u32, Stamp)> {
-        let Some(record) = machine.state.store.slots.record() else { return Vec::new() };
+    fn outdated(&self, replicated: &ReplicatedState, announcer: &Announcer) -> Vec<(u32, Stamp)> {
+        let Some(record) = replicated.state.store.slots.record() else { return Vec::new() };
         let (map, description) = (&record.map, &self.description);
         let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
         let roster = (others.clone().count(), map.removed.len());
-        let gains = (record.last_taken, machine.state.store.slots.extension().gains);
-        let is_root_upgraded = machine.state.store.slots.extension().upgraded.contains(&ROOT);
-        let version = (machine.state.metadata.version, is_root_upgraded);
+        let gains = (record.last_taken, replicated.state.store.slots.extension().gains);
+        let is_root_upgraded = replicated.state.store.slots.extension().upgraded.contains(&ROOT);
+        let version = (replicated.state.metadata.version, is_root_upgraded);
         let at_root = announcer.acknowledged(ROOT);
-        let is_relayed = machine.state.store.slots.extension().has_relay
+        let is_relayed = replicated.state.store.slots.extension().has_relay
             && (at_root.revision, at_root.gains) == (description.revision, gains);
         let others = others.filter(|it| {
             !is_relayed || it.number == ROOT || description.urgent.contains(&it.number)
@@ -215,9 +215,9 @@ impl Shards {
                 cluster_version: if to == ROOT || is_from_root { version } else { (0, false) },
                 verdict: if to == ROOT { record.verdict.number } else { 0 },
                 order: self
-                    .order_for(machine, announcer, record, to)
+                    .order_for(replicated, announcer, record, to)
                     .map(|it| (it.number, it.state())),
-                users: is_from_root.then(|| machine.state.store.databases.fingerprint(USERS)),
+                users: is_from_root.then(|| replicated.state.store.databases.fingerprint(USERS)),
                 roster: is_from_root.then_some(roster),
                 round: if is_from_root { announcer.news.round } else { 0 },
             };
@@ -227,18 +227,22 @@ impl Shards {
     }
 
     /// Returns the groups that have not acknowledged their current announcement.
-    pub(super) fn uninformed(&self, machine: &Machine, announcer: &Announcer) -> Vec<u32> {
-        self.outdated(machine, announcer).into_iter().map(|(group, _)| group).collect()
+    pub(super) fn uninformed(
+        &self,
+        replicated: &ReplicatedState,
+        announcer: &Announcer,
+    ) -> Vec<u32> {
+        self.outdated(replicated, announcer).into_iter().map(|(group, _)| group).collect()
     }
 
     fn announcement(
         &self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         announcer: &Announcer,
         to: u32,
         stamp: &Stamp,
     ) -> Outgoing {
-        let record = machine.state.store.slots.record().expect("the store is sharded");
+        let record = replicated.state.store.slots.record().expect("the store is sharded");
         let (whole, description) = (&record.map, &self.description);
         let known = announcer.acknowledged(to);
         let mut map = match stamp.roster == known.roster {
@@ -248,17 +252,18 @@ impl Shards {
         let group = Group {
             number: whole.own,
             cluster: description.cluster,
-            term: machine.raft.term().0,
+            term: replicated.raft.term().0,
             revision: description.revision,
-            leader: machine.config.id.0.into(),
+            leader: replicated.config.id.0.into(),
             members: description.members.clone(),
         };
         map.merge(&Map { groups: vec![group], ..Map::default() });
-        let users = || Users { version: machine.applied().0, users: description.users.1.clone() };
+        let users =
+            || Users { version: replicated.applied().0, users: description.users.1.clone() };
         let mut step = Outgoing::from(Step::Announce(Announcement {
             map,
             verdict: (to == ROOT).then(|| record.verdict.clone()),
-            order: self.order_for(machine, announcer, record, to).cloned(),
+            order: self.order_for(replicated, announcer, record, to).cloned(),
             users: (stamp.users != known.users).then(users),
         }));
         step.extra.cluster_version = stamp.cluster_version.0.into();
@@ -269,31 +274,31 @@ impl Shards {
     }
 
     /// Sends the announcements that are due, and ends the root's hold when its time is over.
-    pub(super) fn announce(&mut self, machine: &mut Machine, leader: &mut Leader) {
-        let Some(record) = machine.state.store.slots.record() else { return };
-        let (now, own, schedule) = (machine.raft.now(), record.map.own, &record.schedule);
+    pub(super) fn announce(&mut self, replicated: &mut ReplicatedState, leader: &mut Leader) {
+        let Some(record) = replicated.state.store.slots.record() else { return };
+        let (now, own, schedule) = (replicated.raft.now(), record.map.own, &record.schedule);
         let groups = u32::try_from(record.map.groups.len()).expect("groups are few");
         leader.announcer.follow(&record.map);
-        if own == ROOT && machine.state.metadata.rules().relays_announcements {
+        if own == ROOT && replicated.state.metadata.rules().relays_announcements {
             let next_round_at = leader.announcer.news.follow(now, &record.map);
             leader.wake(next_round_at);
         }
         let is_waiting = schedule.moves.iter().any(|it| it.state() == MoveState::Waiting);
         if is_waiting && schedule.held_until_ms > 0 {
-            match schedule.held_until_ms.saturating_sub(machine.state.read_time.0) {
-                0 => _ = leader.append_step(machine, Step::Hold(0)),
-                left_ms => leader.wake(machine.raft.now().after(Duration::from_millis(left_ms))),
+            match schedule.held_until_ms.saturating_sub(replicated.state.read_time.0) {
+                0 => _ = leader.append_step(replicated, Step::Hold(0)),
+                left_ms => leader.wake(replicated.raft.now().after(Duration::from_millis(left_ms))),
             }
         }
         if self.description.revision == 0 {
             return;
         }
-        let has_relay = machine.state.store.slots.extension().has_relay;
+        let has_relay = replicated.state.store.slots.extension().has_relay;
         let Description { urgent, revision, .. } = &mut self.description;
         urgent.retain(|group| leader.announcer.acknowledged(*group).revision != *revision);
         let urgent = urgent.clone();
         let is_direct = |to| has_relay && ![ROOT, own].contains(&to) && !urgent.contains(&to);
-        let mut outdated = self.outdated(machine, &leader.announcer);
+        let mut outdated = self.outdated(replicated, &leader.announcer);
         let Announcer { recipients, direct_at, .. } = &mut leader.announcer;
         let has_direct = outdated.iter().any(|(to, _)| is_direct(*to));
         *direct_at = has_direct.then(|| direct_at.unwrap_or(now.after(groups * ROOT_WAIT)));
@@ -307,11 +312,11 @@ impl Shards {
                 leader.wake(due_at);
             } else if self.is_lane_free(to, Lane::Announce) {
                 turn.into_iter().for_each(|at| *at = now.after(groups * DIRECT_INTERVAL));
-                let step = self.announcement(machine, &leader.announcer, to, &stamp);
+                let step = self.announcement(replicated, &leader.announcer, to, &stamp);
                 if to != own {
-                    self.send_step(machine, to, Lane::Announce, step, &[]);
+                    self.send_step(replicated, to, Lane::Announce, step, &[]);
                     leader.announcer.recipients.entry(to).or_default().note_sent(stamp);
-                } else if leader.append_step(machine, step) {
+                } else if leader.append_step(replicated, step) {
                     // The entry is committed unless this leadership ends.
                     leader.announcer.recipients.entry(to).or_default().acknowledged = stamp;
                 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_state::store::extension::Backlog;
 
-use crate::machine::Machine;
 use crate::refusal::Unread;
+use crate::replicated::ReplicatedState;
 use crate::shards::Shards;
 use crate::time::Instant;
 
@@ -37,7 +37,7 @@ impl Shards {
     #[inline]
     pub(crate) fn note_audience(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         now: Instant,
         empty_at: Option<Instant>,
     ) {
@@ -45,9 +45,9 @@ impl Shards {
         audience.empty_at = audience.empty_at.max(empty_at);
         if empty_at.is_none() {
             audience.pauses_from = now.after(PAUSE_AFTER);
-            inject_bug!(machine, SubscriberNotAnnounced, return);
+            inject_bug!(replicated, SubscriberNotAnnounced, return);
             if !audience.paused.is_empty() {
-                self.description.renew(machine, std::mem::take(&mut audience.paused));
+                self.description.renew(replicated, std::mem::take(&mut audience.paused));
             }
         }
     }
@@ -55,16 +55,16 @@ impl Shards {
     /// Returns the refusal of a sender's messages, unless the oldest one may have a subscriber.
     pub(super) fn unread(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         now: Instant,
         backlog: Backlog,
     ) -> Option<Unread> {
         // A deposed leader could not end the pause.
-        let may_refuse = machine.state.metadata.rules().refuses_unread_messages
-            && backlog.term <= machine.raft.term().0;
+        let may_refuse = replicated.state.metadata.rules().refuses_unread_messages
+            && backlog.term <= replicated.raft.term().0;
         let age_us = micros(now.since(self.audience.empty_at.filter(|_| may_refuse)?));
         let pauses = now >= self.audience.pauses_from;
-        let sender = machine.state.store.slots.record()?.map.group(backlog.sender)?;
+        let sender = replicated.state.store.slots.record()?.map.group(backlog.sender)?;
         self.audience.paused.extend(pauses.then_some(sender.number));
         (pauses || backlog.age_us >= age_us).then_some(Unread { age_us, pauses })
     }

@@ -44,7 +44,7 @@ use kvorum_state::store::published::Published;
 use kvorum_state::store::tier::{Tier, Waiter};
 
 use crate::conditions::Condition;
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 use crate::shards::announcer::{Announcer, Description};
 use crate::shards::mover::Mover;
 use crate::shards::purger::Purger;
@@ -158,17 +158,17 @@ impl Leader {
 
     /// Appends a step to this group's log. Returns false if it has to wait; the leader is then
     /// woken again.
-    fn append_step(&mut self, machine: &mut Machine, step: impl Into<Outgoing>) -> bool {
+    fn append_step(&mut self, replicated: &mut ReplicatedState, step: impl Into<Outgoing>) -> bool {
         if self.own_entry.is_some() {
             return false;
         }
-        let own = machine.state.store.slots.record().map_or(0, |record| record.map.own);
-        let call = encode_step(machine, own, step, &[]);
-        if !machine.raft.is_transferring() {
-            self.own_entry = machine.push_own(&Command::new(Op::Call(Call::trusted(&call))));
+        let own = replicated.state.store.slots.record().map_or(0, |record| record.map.own);
+        let call = encode_step(replicated, own, step, &[]);
+        if !replicated.raft.is_transferring() {
+            self.own_entry = replicated.push_own(&Command::new(Op::Call(Call::trusted(&call))));
         }
         if self.own_entry.is_none() {
-            self.wake(machine.raft.now().after(RETRY_MAX / 10));
+            self.wake(replicated.raft.now().after(RETRY_MAX / 10));
         }
         self.own_entry.is_some()
     }
@@ -183,27 +183,27 @@ impl Shards {
     /// Reports the outcome of a [`StepRequest`].
     pub(crate) fn step_replied(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         id: u64,
         outcome: Result<(), StepError>,
     ) {
-        machine.raft.set_now(now);
+        replicated.raft.set_now(now);
         let found = self.in_flight.extract_if(.., |_, (own, _)| *own == id).next();
         let Some(mut leader) = self.leader.take() else { return };
-        leader.wake(machine.raft.now());
+        leader.wake(replicated.raft.now());
         match found {
             Some(((group, Lane::Announce), (_, true))) => {
-                leader.announcer.on_reply(machine.raft.now(), group, &outcome);
+                leader.announcer.on_reply(replicated.raft.now(), group, &outcome);
             }
             Some(((group, Lane::Upkeep), (_, true))) => {
-                leader.upkeep.on_reply(machine.raft.now(), group, &outcome);
+                leader.upkeep.on_reply(replicated.raft.now(), group, &outcome);
             }
             Some(((group, Lane::Publish), (_, true))) => {
-                leader.relay.on_reply(machine.raft.now(), group, &outcome)
+                leader.relay.on_reply(replicated.raft.now(), group, &outcome)
             }
             Some(((_, Lane::Move), (_, true))) => {
-                self.on_move_reply(machine, &mut leader.mover, outcome)
+                self.on_move_reply(replicated, &mut leader.mover, outcome)
             }
             _ => {}
         }
@@ -211,80 +211,80 @@ impl Shards {
     }
 
     /// Discards the state of an earlier leadership.
-    fn end_leadership(&mut self, machine: &mut Machine) {
+    fn end_leadership(&mut self, replicated: &mut ReplicatedState) {
         if let Some(mut leader) = self.leader.take() {
-            leader.mover.end_attempt(&mut machine.state);
+            leader.mover.end_attempt(&mut replicated.state);
             self.in_flight.values_mut().for_each(|(_, is_current)| *is_current = false);
         }
-        machine.state.store.published = Published::default();
+        replicated.state.store.published = Published::default();
     }
 
     /// Starts a leadership whose first entry has this index.
-    pub(crate) fn begin_leadership(&mut self, machine: &mut Machine, first: LogIndex) {
-        self.end_leadership(machine);
+    pub(crate) fn begin_leadership(&mut self, replicated: &mut ReplicatedState, first: LogIndex) {
+        self.end_leadership(replicated);
         self.leader = Some(Box::default());
-        machine.state.store.published = Published::after(first);
+        replicated.state.store.published = Published::after(first);
     }
 
     /// Returns when the leader must next tick for sharding.
     #[inline]
-    pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
-        let leader = self.leader.as_ref().filter(|_| machine.state.store.slots.is_sharded());
-        leader.map_or(Instant::NEVER, |leader| self.deadline_of(machine, leader))
+    pub(crate) fn deadline(&self, replicated: &ReplicatedState) -> Instant {
+        let leader = self.leader.as_ref().filter(|_| replicated.state.store.slots.is_sharded());
+        leader.map_or(Instant::NEVER, |leader| self.deadline_of(replicated, leader))
     }
 
-    fn deadline_of(&self, machine: &Machine, leader: &Leader) -> Instant {
-        if !self.may_work(machine) {
+    fn deadline_of(&self, replicated: &ReplicatedState, leader: &Leader) -> Instant {
+        if !self.may_work(replicated) {
             return Instant::NEVER;
         }
-        let tier = Tier::of(&machine.state.store);
-        let has_news = leader.seen != self.shard_versions(machine)
+        let tier = Tier::of(&replicated.state.store);
+        let has_news = leader.seen != self.shard_versions(replicated)
             || tier.is_some_and(|tier| tier.ready_waiters().contains(&Waiter::Move))
-            || leader.own_entry.is_some_and(|index| index <= machine.applied())
-            || self.description.has_other_users(&machine.state.store)
-            || !machine.state.store.published.is_empty();
-        if has_news { machine.raft.now() } else { leader.wake_at }
+            || leader.own_entry.is_some_and(|index| index <= replicated.applied())
+            || self.description.has_other_users(&replicated.state.store)
+            || !replicated.state.store.published.is_empty();
+        if has_news { replicated.raft.now() } else { leader.wake_at }
     }
 
     /// Whether the leader may act on its state. An outdated one would spread old users and keys.
-    fn may_work(&self, machine: &Machine) -> bool {
-        machine.is_ready()
-            && !machine.is_midway()
+    fn may_work(&self, replicated: &ReplicatedState) -> bool {
+        replicated.is_ready()
+            && !replicated.is_midway()
             && !self.is_asking()
-            && !self.is_superseded(machine)
+            && !self.is_superseded(replicated)
     }
 
-    fn shard_versions(&self, machine: &Machine) -> (LogIndex, u64, u16) {
-        let state = &machine.state;
+    fn shard_versions(&self, replicated: &ReplicatedState) -> (LogIndex, u64, u16) {
+        let state = &replicated.state;
         (state.store.slots.record_version(), self.description.revision, state.metadata.version)
     }
 
     /// Takes the steps that are due.
     #[inline]
-    pub(crate) fn tick(&mut self, machine: &mut Machine) {
-        if self.leader.is_some() && !machine.raft.is_leader() {
-            self.end_leadership(machine);
+    pub(crate) fn tick(&mut self, replicated: &mut ReplicatedState) {
+        if self.leader.is_some() && !replicated.raft.is_leader() {
+            self.end_leadership(replicated);
         }
-        if machine.state.store.slots.is_sharded() {
-            self.take_due_steps(machine);
+        if replicated.state.store.slots.is_sharded() {
+            self.take_due_steps(replicated);
         }
     }
 
     #[inline(never)]
-    fn take_due_steps(&mut self, machine: &mut Machine) {
-        self.update_suspension(machine);
-        let is_due = self.deadline(machine) <= machine.raft.now();
-        let has_new_users = self.description.follow_users(&machine.state.store);
-        let may_work = self.may_work(machine) && (is_due || has_new_users);
+    fn take_due_steps(&mut self, replicated: &mut ReplicatedState) {
+        self.update_suspension(replicated);
+        let is_due = self.deadline(replicated) <= replicated.raft.now();
+        let has_new_users = self.description.follow_users(&replicated.state.store);
+        let may_work = self.may_work(replicated) && (is_due || has_new_users);
         let Some(mut leader) = self.leader.take_if(|_| may_work) else { return };
-        (leader.seen, leader.wake_at) = (self.shard_versions(machine), Instant::NEVER);
-        leader.own_entry.take_if(|index| *index <= machine.applied());
+        (leader.seen, leader.wake_at) = (self.shard_versions(replicated), Instant::NEVER);
+        leader.own_entry.take_if(|index| *index <= replicated.applied());
         // In the order of their urgency, because only one appends to the own log at a time.
-        self.drive_move(machine, &mut leader);
-        self.announce(machine, &mut leader);
-        self.keep_up(machine, &mut leader);
-        self.purge(machine, &mut leader);
-        self.relay(machine, &mut leader);
+        self.drive_move(replicated, &mut leader);
+        self.announce(replicated, &mut leader);
+        self.keep_up(replicated, &mut leader);
+        self.purge(replicated, &mut leader);
+        self.relay(replicated, &mut leader);
         self.leader = Some(leader);
     }
 
@@ -295,13 +295,13 @@ impl Shards {
     /// Sends a step on a free lane. Only a piece has `items`.
     fn send_step(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         group: u32,
         lane: Lane,
         step: impl Into<Outgoing>,
         items: &[u8],
     ) {
-        let call = encode_step(machine, group, step, items);
+        let call = encode_step(replicated, group, step, items);
         let shards = self;
         shards.last_id += 1;
         let id = shards.last_id;
@@ -311,48 +311,52 @@ impl Shards {
 
     /// Returns when background work may go on after a step that `began` with this count of client
     /// requests. While clients are active, it pauses for as long as the step has taken.
-    fn yield_until(&self, machine: &Machine, began: (Instant, u64)) -> Instant {
+    fn yield_until(&self, replicated: &ReplicatedState, began: (Instant, u64)) -> Instant {
         match self.client_requests == began.1 {
-            true => machine.raft.now(),
-            false => machine.raft.now().after(machine.raft.now().since(began.0).min(YIELD_MAX)),
+            true => replicated.raft.now(),
+            false => {
+                replicated.raft.now().after(replicated.raft.now().since(began.0).min(YIELD_MAX))
+            }
         }
     }
 
     /// Returns the argument for a later `yield_until`.
-    fn begin_work(&self, machine: &Machine) -> (Instant, u64) {
-        (machine.raft.now(), self.client_requests)
+    fn begin_work(&self, replicated: &ReplicatedState) -> (Instant, u64) {
+        (replicated.raft.now(), self.client_requests)
     }
 
     /// Returns the additions to [`shard_status`](crate::Node::shard_status).
-    pub(crate) fn shard_status_extension(&self, machine: &Machine) -> StatusExtension {
+    pub(crate) fn shard_status_extension(&self, replicated: &ReplicatedState) -> StatusExtension {
         let (record, extension) =
-            (machine.state.store.slots.record(), machine.state.store.slots.extension());
-        let leader = self.leader.as_ref().filter(|_| machine.raft.is_leader());
-        let (end, commit) = (machine.raft.log().end(), machine.raft.log().committed_end());
+            (replicated.state.store.slots.record(), replicated.state.store.slots.extension());
+        let leader = self.leader.as_ref().filter(|_| replicated.raft.is_leader());
+        let (end, commit) = (replicated.raft.log().end(), replicated.raft.log().committed_end());
         StatusExtension {
-            node: machine.config.id.0.into(),
-            cluster_version: machine.state.metadata.version.into(),
+            node: replicated.config.id.0.into(),
+            cluster_version: replicated.state.metadata.version.into(),
             last_term: end.term.0,
             last_index: end.index.0,
             commit_index: commit.index.0,
             commit_time_ms: commit.time.0,
             copies: record.map(|record| extension.all_copies(record)).unwrap_or_default(),
-            suspension: self.suspension(machine).map(str::to_owned),
-            index: machine.applied().0,
+            suspension: self.suspension(replicated).map(str::to_owned),
+            index: replicated.applied().0,
             secret_version: extension.secret_version,
             is_rotating: extension.is_rotating(),
-            lacking_secret: leader.map(|it| it.upkeep.lacking_secret(machine)).unwrap_or_default(),
+            lacking_secret: leader
+                .map(|it| it.upkeep.lacking_secret(replicated))
+                .unwrap_or_default(),
             join_token: None,
-            awaits_voters: machine.raft.health().conditions().has(Condition::AwaitingVoters),
+            awaits_voters: replicated.raft.health().conditions().has(Condition::AwaitingVoters),
             users_version: record.map_or(0, |record| record.users_version),
         }
     }
 
     /// Returns the node's report, without the fields that the server fills in.
-    pub(crate) fn shard_status(&self, machine: &Machine) -> Status {
-        let store = &machine.state.store;
+    pub(crate) fn shard_status(&self, replicated: &ReplicatedState) -> Status {
+        let store = &replicated.state.store;
         let (record, leader) =
-            (store.slots.record(), self.leader.as_ref().filter(|_| machine.raft.is_leader()));
+            (store.slots.record(), self.leader.as_ref().filter(|_| replicated.raft.is_leader()));
         let departure = record.and_then(|record| record.departure.clone());
         let totals = match record.filter(|_| !store.slots.is_counting()) {
             Some(record) => store.slots.totals(record.map.slots_of(record.map.own).iter()),
@@ -371,13 +375,13 @@ impl Shards {
             map: record.map(|record| record.map.clone()),
             schedule: record.map(|record| record.schedule.clone()).unwrap_or_default(),
             departure,
-            progress: mover.map(|mover| mover.progress(&machine.state)),
-            time_ms: store.time().max(machine.state.read_time).0,
+            progress: mover.map(|mover| mover.progress(&replicated.state)),
+            time_ms: store.time().max(replicated.state.read_time).0,
             totals,
-            memory_bytes: machine.state.bytes() as u64,
-            memory_max: machine.config.memory_total(),
+            memory_bytes: replicated.state.bytes() as u64,
+            memory_max: replicated.config.memory_total(),
             uninformed: leader
-                .map(|leader| self.uninformed(machine, &leader.announcer))
+                .map(|leader| self.uninformed(replicated, &leader.announcer))
                 .unwrap_or_default(),
             holds_data: holds_data(store),
             ..Status::default()
@@ -386,9 +390,14 @@ impl Shards {
 }
 
 /// Returns the call of a step for a group. Only a piece has `items`.
-fn encode_step(machine: &Machine, to: u32, step: impl Into<Outgoing>, items: &[u8]) -> Vec<u8> {
+fn encode_step(
+    replicated: &ReplicatedState,
+    to: u32,
+    step: impl Into<Outgoing>,
+    items: &[u8],
+) -> Vec<u8> {
     let Outgoing { mut envelope, mut extra } = step.into();
-    if let Some(Record { map, .. }) = machine.state.store.slots.record() {
+    if let Some(Record { map, .. }) = replicated.state.store.slots.record() {
         (envelope.store, envelope.to) = (map.store, to);
         extra.cluster = map.group(to).filter(|_| to != map.own).map_or(0, |it| it.cluster);
     }

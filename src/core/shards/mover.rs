@@ -18,8 +18,8 @@ use kvorum_state::store::extension::ExtraStep;
 use super::copier::{Copier, Pinned};
 use super::throttle::Gate;
 use super::{Backoff, Leader, Outgoing, RETRY_MAX, outcome_of};
-use crate::machine::Machine;
 use crate::output::Lane;
+use crate::replicated::ReplicatedState;
 use crate::shards::Shards;
 use crate::time::Instant;
 
@@ -129,12 +129,12 @@ impl Mover {
 
     /// Reports the outcome to the target. Returns `Finish` once it is confirmed, and the leftovers
     /// are deleted.
-    fn conclude(&mut self, machine: &mut Machine, outcome: Step) -> Option<Outgoing> {
-        self.end_attempt(&mut machine.state);
+    fn conclude(&mut self, replicated: &mut ReplicatedState, outcome: Step) -> Option<Outgoing> {
+        self.end_attempt(&mut replicated.state);
         if !self.is_confirmed && self.pending.is_none() {
             (self.pending, self.backoff) = (Some(Pending::new(outcome)), Backoff::default());
         }
-        let (store, number) = (&machine.state.store, self.number);
+        let (store, number) = (&replicated.state.store, self.number);
         if !self.is_confirmed {
             None
         } else if store.slots.extension().copies.iter().any(|copy| copy.number == number) {
@@ -145,14 +145,14 @@ impl Mover {
     }
 
     /// Starts an attempt if the table allows it. Otherwise returns when to try again.
-    fn open_attempt(&mut self, machine: &mut Machine, order: &Move) -> Instant {
-        let store = &mut machine.state.store;
+    fn open_attempt(&mut self, replicated: &mut ReplicatedState, order: &Move) -> Instant {
+        let store = &mut replicated.state.store;
         if !store.table.is_settled() || store.slots.is_counting() {
-            return machine.raft.now().after(RETRY_MAX);
+            return replicated.raft.now().after(RETRY_MAX);
         }
         store.tracking.begin(&store.table, order.slots.clone());
         self.attempts += 1;
-        let (number, term) = (order.number, machine.raft.term().0);
+        let (number, term) = (order.number, replicated.raft.term().0);
         let id = shards::Attempt { number, term, count: self.attempts };
         self.attempt = Some(Attempt {
             id,
@@ -170,15 +170,15 @@ impl Mover {
             source: order.source,
             slots: order.slots.clone(),
             memory_bytes: store.slots.totals(order.slots.iter()).bytes,
-            cluster_version: machine.state.metadata.version.into(),
+            cluster_version: replicated.state.metadata.version.into(),
         })));
-        machine.raft.now()
+        replicated.raft.now()
     }
 
     /// Starts the next round if one has ended. Returns true if the fence is due instead.
-    fn end_round(&mut self, machine: &mut Machine) -> bool {
+    fn end_round(&mut self, replicated: &mut ReplicatedState) -> bool {
         let attempt = self.attempt.as_mut().expect("an attempt runs");
-        if !attempt.copier.has_ended_round(&machine.state) || !attempt.items.is_empty() {
+        if !attempt.copier.has_ended_round(&replicated.state) || !attempt.items.is_empty() {
             return false;
         }
         let start = (attempt.pieces, attempt.copier.keys);
@@ -191,19 +191,19 @@ impl Mover {
             attempt.gate.tighten(keys, pieces);
         }
         (attempt.round_start, attempt.last_round_pieces) = (start, pieces);
-        attempt.copier.begin_round(&mut machine.state);
+        attempt.copier.begin_round(&mut replicated.state);
         false
     }
 
     /// Adds items to the next piece, and makes it the pending step once it is complete.
     fn encode_piece(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         order: &Move,
         fence: Option<u64>,
     ) -> Result<(), Pinned> {
         let Attempt { id, copier, items, pieces, .. } = self.attempt.as_mut().expect("it runs");
-        let (state, piece_bytes) = (&mut machine.state, machine.config.piece_bytes);
+        let (state, piece_bytes) = (&mut replicated.state, replicated.config.piece_bytes);
         if fence.is_some() && copier.has_ended_round(state) {
             copier.begin_round(state);
         }
@@ -228,16 +228,16 @@ impl Mover {
 
 impl Shards {
     /// Takes the next step of the move, if one is due.
-    pub(super) fn drive_move(&mut self, machine: &mut Machine, leader: &mut Leader) {
+    pub(super) fn drive_move(&mut self, replicated: &mut ReplicatedState, leader: &mut Leader) {
         let departure =
-            machine.state.store.slots.record().and_then(|record| record.departure.clone());
+            replicated.state.store.slots.record().and_then(|record| record.departure.clone());
         let number = departure.as_ref().map_or(0, |it| it.order.number);
         if number != leader.mover.number {
-            leader.mover.end_attempt(&mut machine.state);
+            leader.mover.end_attempt(&mut replicated.state);
             leader.mover = Mover { number, ..Mover::default() };
         }
         let Some(departure) = departure else { return };
-        let map = machine.state.store.slots.record().map(|record| &record.map);
+        let map = replicated.state.store.slots.record().map(|record| &record.map);
         if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
             // Below cluster version 9 the departure stays. Only `Drop` can be pending, so skip it.
             (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
@@ -245,40 +245,44 @@ impl Shards {
         let step = match departure.phase() {
             // The entry may be a step of this move, which the state does not show yet.
             _ if leader.own_entry.is_some() => None,
-            Phase::Copying | Phase::Fenced => copy(machine, leader, &departure).map(Outgoing::from),
-            Phase::Given | Phase::Aborted => leader.mover.conclude(machine, outcome_of(&departure)),
+            Phase::Copying | Phase::Fenced => {
+                copy(replicated, leader, &departure).map(Outgoing::from)
+            }
+            Phase::Given | Phase::Aborted => {
+                leader.mover.conclude(replicated, outcome_of(&departure))
+            }
         };
         if let Some(step) = step {
             let is_fence = matches!(step.envelope.step, Some(Step::Fence(_)));
-            let is_closed = leader.append_step(machine, step) && is_fence;
+            let is_closed = leader.append_step(replicated, step) && is_fence;
             leader.mover.gate().into_iter().for_each(|gate| gate.is_closed = is_closed);
         }
-        self.send_pending(machine, leader, departure.order.target);
+        self.send_pending(replicated, leader, departure.order.target);
     }
 
     /// Sends the pending step, unless it is in flight or has to wait.
-    fn send_pending(&mut self, machine: &Machine, leader: &mut Leader, target: u32) {
+    fn send_pending(&mut self, replicated: &ReplicatedState, leader: &mut Leader, target: u32) {
         let mover = &mut leader.mover;
         let Some(pending) = &mut mover.pending else { return };
         if let Some((sent_at, _)) = pending.began {
             let stalled_at = sent_at.after(PAUSE_MAX);
             match mover.gate().filter(|gate| gate.is_throttling()) {
-                Some(gate) if stalled_at <= machine.raft.now() => gate.open(),
+                Some(gate) if stalled_at <= replicated.raft.now() => gate.open(),
                 Some(_) => leader.wake(stalled_at),
                 None => {}
             }
-        } else if !mover.backoff.delay.is_zero() && mover.backoff.until > machine.raft.now() {
+        } else if !mover.backoff.delay.is_zero() && mover.backoff.until > replicated.raft.now() {
             let retry_at = mover.backoff.until;
             leader.wake(retry_at);
         } else if self.is_lane_free(target, Lane::Move) {
-            pending.began = Some(self.begin_work(machine));
-            let (index, time_ms) = (machine.applied().0, machine.state.read_time.0);
+            pending.began = Some(self.begin_work(replicated));
+            let (index, time_ms) = (replicated.applied().0, replicated.state.read_time.0);
             let step = Some(pending.step.clone());
             let envelope = Envelope { index, time_ms, step, ..Envelope::default() };
             let outgoing = Outgoing { envelope, ..Outgoing::default() };
-            self.send_step(machine, target, Lane::Move, outgoing, &pending.items);
+            self.send_step(replicated, target, Lane::Move, outgoing, &pending.items);
             if mover.gate().is_some_and(|gate| gate.is_throttling()) {
-                leader.wake(machine.raft.now().after(PAUSE_MAX));
+                leader.wake(replicated.raft.now().after(PAUSE_MAX));
             }
         }
     }
@@ -286,33 +290,38 @@ impl Shards {
     /// Takes the target's reply to the last step sent.
     pub(super) fn on_move_reply(
         &self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         mover: &mut Mover,
         outcome: Result<(), StepError>,
     ) {
         // The step may have been replaced by one that waits for the lane.
         let Some(began) = mover.pending.as_mut().and_then(|it| it.began.take()) else { return };
-        let Err(error) = outcome else { return self.on_acknowledged(machine, mover, began) };
-        mover.backoff.fail(machine.raft.now());
+        let Err(error) = outcome else { return self.on_acknowledged(replicated, mover, began) };
+        mover.backoff.fail(replicated.raft.now());
         mover.gate().into_iter().for_each(Gate::open);
         let departure =
-            machine.state.store.slots.record().and_then(|record| record.departure.as_ref());
+            replicated.state.store.slots.record().and_then(|record| record.departure.as_ref());
         let target = departure.map_or(0, |departure| departure.order.target);
         let cause = format!("group {target}: {}", error.cause());
         match error {
             // The outcome of a move is final, so the target gets it until it acknowledges it.
             _ if mover.attempt.is_none() => {}
             StepError::Retry(_) => {}
-            StepError::Restart(_) => mover.restart(&mut machine.state, &cause),
+            StepError::Restart(_) => mover.restart(&mut replicated.state, &cause),
             StepError::Refused(_) => {
-                mover.end_attempt(&mut machine.state);
+                mover.end_attempt(&mut replicated.state);
                 mover.failure = Some(cause.clone());
             }
         }
         mover.waits_for = Some(cause);
     }
 
-    fn on_acknowledged(&self, machine: &mut Machine, mover: &mut Mover, began: (Instant, u64)) {
+    fn on_acknowledged(
+        &self,
+        replicated: &mut ReplicatedState,
+        mover: &mut Mover,
+        began: (Instant, u64),
+    ) {
         let pending = mover.pending.take().expect("a step was in flight");
         (mover.backoff, mover.waits_for) = (Backoff::default(), None);
         let Some(attempt) = &mut mover.attempt else {
@@ -324,24 +333,31 @@ impl Shards {
         attempt.ready_for = pending.fence;
         if attempt.gate.is_throttling() {
             attempt.gate.refill();
-            machine.state.store.advance_slots_generation();
+            replicated.state.store.advance_slots_generation();
         } else if attempt.last_round_pieces == u64::MAX {
             // Later rounds do not yield, because they race with the writers.
-            mover.backoff.until = self.yield_until(machine, began);
+            mover.backoff.until = self.yield_until(replicated, began);
         }
     }
 }
 
 /// Advances an uncommitted move. Returns the step for the own log, if one is due.
-fn copy(machine: &mut Machine, leader: &mut Leader, departure: &Departure) -> Option<Step> {
+fn copy(
+    replicated: &mut ReplicatedState,
+    leader: &mut Leader,
+    departure: &Departure,
+) -> Option<Step> {
     let (number, mover) = (departure.order.number, &mut leader.mover);
     let fence = (departure.phase() == Phase::Fenced).then_some(departure.index);
     if fence != mover.fence.map(|(index, _)| index) {
-        mover.fence = fence.map(|index| (index, machine.raft.now().after(PAUSE_MAX)));
+        mover.fence = fence.map(|index| (index, replicated.raft.now().after(PAUSE_MAX)));
     }
     mover.gate().into_iter().for_each(|gate| gate.is_closed = false);
-    if mover.attempt.is_some() && machine.state.store.tracking.tracker().is_none() {
-        mover.restart(&mut machine.state, "the source was flushed, or too many keys have changed");
+    if mover.attempt.is_some() && replicated.state.store.tracking.tracker().is_none() {
+        mover.restart(
+            &mut replicated.state,
+            "the source was flushed, or too many keys have changed",
+        );
     }
     if mover.failure.is_some() {
         return Some(Step::Abort(Verdict { number, failure: mover.failure.clone() }));
@@ -349,7 +365,7 @@ fn copy(machine: &mut Machine, leader: &mut Leader, departure: &Departure) -> Op
     if let Some((index, lifted_at)) = mover.fence {
         let ready_for = mover.attempt.as_ref().map(|attempt| attempt.ready_for);
         if ready_for == Some(fence) {
-            inject_bug!(machine, TakeWithoutGive, {
+            inject_bug!(replicated, TakeWithoutGive, {
                 let take = Pending::new(Step::Take(departure.handover()));
                 mover.pending.get_or_insert(take);
             });
@@ -358,7 +374,7 @@ fn copy(machine: &mut Machine, leader: &mut Leader, departure: &Departure) -> Op
         // The other slots must not wait while a large key is sent again.
         let attempt = mover.attempt.as_mut();
         let is_heavy = attempt.is_some_and(|it| it.gate.hold(&it.copier.heavy_slots));
-        if ready_for.is_none() || is_heavy || lifted_at <= machine.raft.now() {
+        if ready_for.is_none() || is_heavy || lifted_at <= replicated.raft.now() {
             return Some(Step::Lift(number));
         }
         leader.wake(lifted_at);
@@ -368,20 +384,20 @@ fn copy(machine: &mut Machine, leader: &mut Leader, departure: &Departure) -> Op
         return None;
     }
     let next_at = match mover.attempt {
-        _ if mover.backoff.until > machine.raft.now() && fence.is_none() => mover.backoff.until,
-        None => mover.open_attempt(machine, &departure.order),
+        _ if mover.backoff.until > replicated.raft.now() && fence.is_none() => mover.backoff.until,
+        None => mover.open_attempt(replicated, &departure.order),
         Some(_) => {
-            if fence.is_none() && mover.end_round(machine) {
+            if fence.is_none() && mover.end_round(replicated) {
                 return Some(Step::Fence(number));
             }
-            let encoded = mover.encode_piece(machine, &departure.order, fence);
+            let encoded = mover.encode_piece(replicated, &departure.order, fence);
             encoded.unwrap_or_else(|pinned| mover.refuse(pinned));
             match &mover.attempt {
                 // The values wake the leader earlier, unless it cannot work when they arrive.
                 Some(attempt) if attempt.copier.awaits_values => {
-                    machine.raft.now().after(RETRY_MAX)
+                    replicated.raft.now().after(RETRY_MAX)
                 }
-                _ => machine.raft.now(),
+                _ => replicated.raft.now(),
             }
         }
     };

@@ -9,7 +9,7 @@ use kvorum_state::store::{BUCKETS, name_of};
 
 use super::copier::VISITED_SOFT;
 use super::{Leader, RETRY_MAX};
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 use crate::shards::Shards;
 use crate::time::Instant;
 
@@ -31,8 +31,8 @@ pub(super) struct Purger {
 
 impl Shards {
     /// Searches some more of the table, and appends an entry once it has enough leftovers.
-    pub(super) fn purge(&self, machine: &mut Machine, leader: &mut Leader) {
-        let (store, purger) = (&machine.state.store, &mut leader.purger);
+    pub(super) fn purge(&self, replicated: &mut ReplicatedState, leader: &mut Leader) {
+        let (store, purger) = (&replicated.state.store, &mut leader.purger);
         if store.slots.leftovers() == 0 {
             return *purger = Purger::default();
         }
@@ -40,16 +40,18 @@ impl Shards {
             return;
         }
         if let Some(began) = purger.began.take() {
-            purger.next_at = self.yield_until(machine, began);
+            purger.next_at = self.yield_until(replicated, began);
         }
         // The held copy of a hash has a name of its own, which may be in a foreign slot.
         if !store.table.is_settled() || is_holding(store, store.time()) {
-            purger.next_at = machine.raft.now().after(RETRY_MAX);
+            purger.next_at = replicated.raft.now().after(RETRY_MAX);
         }
-        let (bytes_max, mut visited) = (machine.config.piece_bytes / NAMES_PART, 0);
+        let (bytes_max, mut visited) = (replicated.config.piece_bytes / NAMES_PART, 0);
         let has_enough =
             |it: &Purger| it.bytes > bytes_max || it.part == BUCKETS && !it.names.is_empty();
-        while purger.next_at <= machine.raft.now() && visited < VISITED_SOFT && !has_enough(purger)
+        while purger.next_at <= replicated.raft.now()
+            && visited < VISITED_SOFT
+            && !has_enough(purger)
         {
             let part = purger.part % BUCKETS;
             let (items, count) =
@@ -66,12 +68,12 @@ impl Shards {
             visited += count.max(1);
         }
         if !has_enough(purger) {
-            let next_at = purger.next_at.max(machine.raft.now());
+            let next_at = purger.next_at.max(replicated.raft.now());
             return leader.wake(next_at);
         }
         let names = std::mem::take(&mut purger.names);
-        (purger.bytes, purger.began) = (0, Some(self.begin_work(machine)));
+        (purger.bytes, purger.began) = (0, Some(self.begin_work(replicated)));
         // If the log is full, the next pass over the table finds these names again.
-        leader.append_step(machine, Step::Purge(Purge { names }));
+        leader.append_step(replicated, Step::Purge(Purge { names }));
     }
 }

@@ -18,9 +18,9 @@ use kvorum_state::store::published::{QUEUE_BYTES_MAX, size_of};
 
 use super::audience::micros;
 use super::{Backoff, Leader, Outgoing};
-use crate::machine::Machine;
 use crate::output::Lane;
 use crate::refusal::Unread;
+use crate::replicated::ReplicatedState;
 use crate::shards::Shards;
 use crate::time::Instant;
 
@@ -102,24 +102,24 @@ impl Relay {
 
 impl Shards {
     /// Queues the new messages, and sends those whose lane is free.
-    pub(super) fn relay(&mut self, machine: &mut Machine, leader: &mut Leader) {
+    pub(super) fn relay(&mut self, replicated: &mut ReplicatedState, leader: &mut Leader) {
         let Relay { queue, end, recipients } = &mut leader.relay;
-        let (now, start) = (machine.raft.now(), *end);
-        for message in machine.state.store.published.take() {
+        let (now, start) = (replicated.raft.now(), *end);
+        for message in replicated.state.store.published.take() {
             let offset = std::mem::replace(end, *end + size_of(&message) as u64);
             queue.push_back(Queued { offset, published_at: now, message });
         }
         if queue.is_empty() {
             return;
         }
-        let map = &machine.state.store.slots.record().expect("the store is sharded").map;
+        let map = &replicated.state.store.slots.record().expect("the store is sharded").map;
         let pause = PAUSE_PER_GROUP * map.groups.len().try_into().expect("groups are few");
         let mut needed = *end;
         for group in map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty()) {
             let new = || Recipient { next: start, ..Recipient::default() };
             let Recipient { next, sent, state, backoff } =
                 recipients.entry(group.number).or_insert_with(new);
-            inject_bug!(machine, PausedRelayDrops && *state == State::Paused, {
+            inject_bug!(replicated, PausedRelayDrops && *state == State::Paused, {
                 *next = start.max(*next)
             });
             needed = needed.min(*next);
@@ -146,7 +146,7 @@ impl Shards {
             let mut step = Outgoing::from(Step::Publish(Publications { all }));
             let age_us = micros(now.since(queue[first].published_at));
             step.extra.backlog = Some(Backlog { age_us, term: group.term, sender: map.own });
-            self.send_step(machine, group.number, Lane::Publish, step, &[]);
+            self.send_step(replicated, group.number, Lane::Publish, step, &[]);
             let step_end = queue.get(first + count).map_or(*end, |it| it.offset);
             *sent = Sent { at: now, end: step_end, queue_end: *end, description };
         }

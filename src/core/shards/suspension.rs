@@ -20,8 +20,8 @@ use kvorum_state::store::{SlotState, Store};
 use super::evidence::{Denial, Evidence};
 use super::reconcile::owners;
 use crate::conditions::Condition;
-use crate::machine::Machine;
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::shards::Shards;
 
 /// The error of a restored group.
@@ -139,8 +139,8 @@ impl Findings {
 }
 
 /// Whether this node's log has never had a member with this id.
-fn is_new(machine: &Machine, id: u32) -> bool {
-    let list = machine.raft.membership().list();
+fn is_new(replicated: &ReplicatedState, id: u32) -> bool {
+    let list = replicated.raft.membership().list();
     u16::try_from(id).is_ok_and(|id| list.get(NodeId(id)).is_none() && !list.is_retired(NodeId(id)))
 }
 
@@ -149,17 +149,17 @@ impl Shards {
     /// if it is not sharded.
     pub(crate) fn witness(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         group: u32,
         address: &str,
         found: Option<(u64, &Map)>,
     ) -> Trust {
-        let Some(Record { map: own, .. }) = machine.state.store.slots.record() else {
+        let Some(Record { map: own, .. }) = replicated.state.store.slots.record() else {
             return Trust::Down;
         };
         let (store, cluster) = (own.store, own.group(group).map(|it| it.cluster));
-        inject_bug!(machine, EmptyGroupTrusted && found.is_none(), return Trust::Member);
-        inject_bug!(machine, OtherStoreTrusted, store = found.map_or(store, |it| it.1.store));
+        inject_bug!(replicated, EmptyGroupTrusted && found.is_none(), return Trust::Member);
+        inject_bug!(replicated, OtherStoreTrusted, store = found.map_or(store, |it| it.1.store));
         // Two restores of one backup differ only in their cluster ids.
         let is_member = |(id, map): &(u64, &Map)| {
             (Some(*id), map.store, map.own) == (cluster, store, group) && map.is_valid()
@@ -180,86 +180,92 @@ impl Shards {
             *witnessed = Map { store: map.store, ..Map::default() };
         }
         witnessed.merge(&Map { groups: Vec::new(), ..map.clone() });
-        self.note_new_findings(machine);
+        self.note_new_findings(replicated);
         Trust::Member
     }
 
     /// Reports the root's index at which a member of another group has received the users.
-    pub(crate) fn witness_users(&mut self, machine: &mut Machine, version: LogIndex) {
-        if let Some(record) = machine.state.store.slots.record().filter(|it| it.map.own == ROOT) {
+    pub(crate) fn witness_users(&mut self, replicated: &mut ReplicatedState, version: LogIndex) {
+        if let Some(record) = replicated.state.store.slots.record().filter(|it| it.map.own == ROOT)
+        {
             let Evidence { users_store, users_version, .. } = &mut self.findings.evidence;
             if std::mem::replace(users_store, record.map.store) != record.map.store {
                 *users_version = 0;
             }
             *users_version = version.0.max(*users_version);
-            self.note_new_findings(machine);
+            self.note_new_findings(replicated);
         }
     }
 
     /// Whether this node of the root lacks entries whose users another group has.
     #[inline]
-    fn lacks_users(&self, machine: &Machine) -> bool {
+    fn lacks_users(&self, replicated: &ReplicatedState) -> bool {
         let Evidence { users_store: store, users_version, old_users, .. } = self.findings.evidence;
-        (machine.applied().0 < users_version
-            || old_users.is_some_and(|it| it == machine.users_print())
-            || self.findings.short_in == Some(machine.raft.term()))
-            && machine.state.store.slots.record().is_some_and(|record| record.map.store == store)
+        (replicated.applied().0 < users_version
+            || old_users.is_some_and(|it| it == replicated.users_print())
+            || self.findings.short_in == Some(replicated.raft.term()))
+            && replicated.state.store.slots.record().is_some_and(|record| record.map.store == store)
     }
 
     /// Whether this node's group has been rebuilt, and it has had no contact with the new one.
     #[inline]
-    fn predates_rebuild(&self, machine: &Machine) -> bool {
-        inject_bug!(machine, LostMembersServe, return false);
-        let (known, own) = (self.findings.evidence.term, machine.raft.term().0);
+    fn predates_rebuild(&self, replicated: &ReplicatedState) -> bool {
+        inject_bug!(replicated, LostMembersServe, return false);
+        let (known, own) = (self.findings.evidence.term, replicated.raft.term().0);
         known > own && generation(known) > generation(own)
     }
 
     /// Reports that the member at an address rejects a store's secret with some version.
     pub(crate) fn note_rejection(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         address: &str,
         rejection: Rejection,
         secret: (u64, u64),
     ) {
         self.findings.evidence.denials.insert(address.into(), Denial::new(rejection, secret));
-        self.note_new_findings(machine);
+        self.note_new_findings(replicated);
     }
 
     /// Records that the users of a root that has stayed outdated are old ones.
-    pub(crate) fn confirm_outdated(&mut self, machine: &Machine) {
-        if self.lacks_users(machine) {
-            self.findings.evidence.old_users = Some(machine.users_print());
+    pub(crate) fn confirm_outdated(&mut self, replicated: &ReplicatedState) {
+        if self.lacks_users(replicated) {
+            self.findings.evidence.old_users = Some(replicated.users_print());
         }
     }
 
     /// Returns the answers of the other groups, if they suspend this node.
-    pub(crate) fn evidence(&self, machine: &Machine) -> Option<&Evidence> {
-        matches!(self.suspension(machine)?, OUTDATED | REMOVED).then_some(&self.findings.evidence)
+    pub(crate) fn evidence(&self, replicated: &ReplicatedState) -> Option<&Evidence> {
+        matches!(self.suspension(replicated)?, OUTDATED | REMOVED)
+            .then_some(&self.findings.evidence)
     }
 
     /// Takes over the answers that an earlier process has received.
-    pub(crate) fn restore_evidence(&mut self, machine: &mut Machine, evidence: Evidence) {
+    pub(crate) fn restore_evidence(
+        &mut self,
+        replicated: &mut ReplicatedState,
+        evidence: Evidence,
+    ) {
         self.findings.evidence = evidence;
-        self.note_new_findings(machine);
+        self.note_new_findings(replicated);
     }
 
     /// Reports whether a store expects one of its groups at this node, which is not sharded.
-    pub(crate) fn set_lost(&mut self, machine: &mut Machine, is_lost: bool) {
+    pub(crate) fn set_lost(&mut self, replicated: &mut ReplicatedState, is_lost: bool) {
         self.findings.is_lost = is_lost;
-        self.note_new_findings(machine);
+        self.note_new_findings(replicated);
     }
 
     /// Makes this node serve no key until it is sharded.
-    pub(crate) fn await_store(&mut self, machine: &mut Machine) {
+    pub(crate) fn await_store(&mut self, replicated: &mut ReplicatedState) {
         self.findings.awaits_store = true;
-        self.note_new_findings(machine);
+        self.note_new_findings(replicated);
     }
 
     /// Makes the requests for keys and users wait for the first machines of a store, or ends that.
-    pub(crate) fn set_awaits_machines(&mut self, machine: &mut Machine, awaits: bool) {
+    pub(crate) fn set_awaits_machines(&mut self, replicated: &mut ReplicatedState, awaits: bool) {
         self.findings.awaits_machines = awaits;
-        self.note_new_findings(machine);
+        self.note_new_findings(replicated);
     }
 
     /// Whether requests wait for the first machines.
@@ -269,30 +275,30 @@ impl Shards {
 
     /// Whether requests need the admission of a sharded store.
     #[inline]
-    pub(crate) fn checks_slots(&self, machine: &Machine) -> bool {
-        machine.state.store.slots.is_sharded()
+    pub(crate) fn checks_slots(&self, replicated: &ReplicatedState) -> bool {
+        replicated.state.store.slots.is_sharded()
             || self.findings.is_lost
             || self.findings.awaits_store
             || self.findings.awaits_machines
     }
 
     /// Whether the store has gone on without this node's data.
-    pub(crate) fn is_superseded(&self, machine: &Machine) -> bool {
-        self.suspension(machine).is_some_and(|cause| ![RESTORED, REBUILT].contains(&cause))
+    pub(crate) fn is_superseded(&self, replicated: &ReplicatedState) -> bool {
+        self.suspension(replicated).is_some_and(|cause| ![RESTORED, REBUILT].contains(&cause))
     }
 
     /// Makes the requests for slots wait while the other groups are first asked.
-    pub(crate) fn set_asking(&mut self, machine: &mut Machine, is_asking: bool) {
+    pub(crate) fn set_asking(&mut self, replicated: &mut ReplicatedState, is_asking: bool) {
         if std::mem::replace(&mut self.findings.is_asking, is_asking) != is_asking {
-            self.note_new_findings(machine);
+            self.note_new_findings(replicated);
         }
     }
 
-    fn note_new_findings(&mut self, machine: &mut Machine) {
+    fn note_new_findings(&mut self, replicated: &mut ReplicatedState) {
         self.findings.cached = None;
-        self.update_suspension(machine);
-        self.leader.iter_mut().for_each(|leader| leader.wake(machine.raft.now()));
-        machine.state.store.advance_slots_generation();
+        self.update_suspension(replicated);
+        self.leader.iter_mut().for_each(|leader| leader.wake(replicated.raft.now()));
+        replicated.state.store.advance_slots_generation();
     }
 
     /// Whether the requests for slots wait for the first answers.
@@ -317,16 +323,16 @@ impl Shards {
     }
 
     /// Returns the error with which this node refuses all slots, if it does.
-    pub(crate) fn suspension(&self, machine: &Machine) -> Option<&'static str> {
+    pub(crate) fn suspension(&self, replicated: &ReplicatedState) -> Option<&'static str> {
         let mut new_members = self.findings.evidence.new_members.iter();
-        let lacks_entries = self.lacks_users(machine)
-            || self.predates_rebuild(machine)
-            || new_members.any(|id| is_new(machine, *id));
-        self.suspension_by_record(machine).or(lacks_entries.then_some(OUTDATED))
+        let lacks_entries = self.lacks_users(replicated)
+            || self.predates_rebuild(replicated)
+            || new_members.any(|id| is_new(replicated, *id));
+        self.suspension_by_record(replicated).or(lacks_entries.then_some(OUTDATED))
     }
 
-    fn suspension_by_record(&self, machine: &Machine) -> Option<&'static str> {
-        let (findings, store) = (&self.findings, &machine.state.store);
+    fn suspension_by_record(&self, replicated: &ReplicatedState) -> Option<&'static str> {
+        let (findings, store) = (&self.findings, &replicated.state.store);
         match findings.cached {
             Some((version, cause)) if version == store.slots.record_version() => cause,
             _ => findings.suspension(store),
@@ -335,42 +341,48 @@ impl Shards {
 
     /// Keeps the [suspension](crate::Node::suspension) for later calls, and returns it.
     #[inline]
-    pub(super) fn update_suspension(&mut self, machine: &Machine) -> Option<&'static str> {
+    pub(super) fn update_suspension(
+        &mut self,
+        replicated: &ReplicatedState,
+    ) -> Option<&'static str> {
         let (cause, version) =
-            (self.suspension_by_record(machine), machine.state.store.slots.record_version());
+            (self.suspension_by_record(replicated), replicated.state.store.slots.record_version());
         self.findings.cached = Some((version, cause));
         // The users may return to that state later.
         self.findings
             .evidence
             .old_users
-            .take_if(|it| machine.raft.state_age().is_some() && *it != machine.users_print());
-        self.findings.evidence.new_members.retain(|id| is_new(machine, *id));
-        if self.lacks_users(machine) && machine.is_ready() {
-            self.findings.short_in = Some(machine.raft.term());
+            .take_if(|it| replicated.raft.state_age().is_some() && *it != replicated.users_print());
+        self.findings.evidence.new_members.retain(|id| is_new(replicated, *id));
+        if self.lacks_users(replicated) && replicated.is_ready() {
+            self.findings.short_in = Some(replicated.raft.term());
         }
-        self.suspension(machine)
+        self.suspension(replicated)
     }
 
     /// Like `check_suspension`, for the users and the etcd keyspace. At a
     /// restored or rebuilt root, these do not depend on the other groups.
-    pub(crate) fn check_superseded(&mut self, machine: &Machine) -> Result<bool, Refusal> {
-        if matches!(self.suspension(machine), Some(RESTORED | REBUILT)) {
+    pub(crate) fn check_superseded(
+        &mut self,
+        replicated: &ReplicatedState,
+    ) -> Result<bool, Refusal> {
+        if matches!(self.suspension(replicated), Some(RESTORED | REBUILT)) {
             Ok(true)
         } else {
-            self.check_suspension(machine)
+            self.check_suspension(replicated)
         }
     }
 
     /// Whether the last result still applies, and lets the requests for slots go on.
     #[inline]
-    pub(crate) fn is_serving(&self, machine: &Machine) -> bool {
-        let version = machine.state.store.slots.record_version();
+    pub(crate) fn is_serving(&self, replicated: &ReplicatedState) -> bool {
+        let version = replicated.state.store.slots.record_version();
         matches!(self.findings.cached, Some((cached, None)) if cached == version)
             && !self.findings.is_asking
             && !self.findings.awaits_machines
             && self.findings.evidence.new_members.is_empty()
-            && !self.lacks_users(machine)
-            && !self.predates_rebuild(machine)
+            && !self.lacks_users(replicated)
+            && !self.predates_rebuild(replicated)
     }
 
     /// Returns whether a request for slots may go on now. If not, it must be retried.
@@ -378,16 +390,19 @@ impl Shards {
     /// # Errors
     /// The node is suspended.
     #[inline]
-    pub(super) fn check_suspension(&mut self, machine: &Machine) -> Result<bool, Refusal> {
-        if self.is_serving(machine) {
+    pub(super) fn check_suspension(
+        &mut self,
+        replicated: &ReplicatedState,
+    ) -> Result<bool, Refusal> {
+        if self.is_serving(replicated) {
             return Ok(true);
         }
-        match self.update_suspension(machine) {
+        match self.update_suspension(replicated) {
             None => Ok(!self.findings.is_asking && !self.findings.awaits_machines),
             // Any node but a ready leader may merely be catching up with its own group.
             Some(OUTDATED)
-                if !machine.is_ready()
-                    && !machine.raft.health().conditions().has(Condition::Outdated) =>
+                if !replicated.is_ready()
+                    && !replicated.raft.health().conditions().has(Condition::Outdated) =>
             {
                 Ok(false)
             }

@@ -12,8 +12,8 @@ use kvorum_protocol::shards::{MoveState, ROOT, Schedule, StepError};
 use kvorum_state::store::extension::{ExtraStep, Secret, is_complete};
 
 use super::{Backoff, Leader, Outgoing, outcome_of};
-use crate::machine::Machine;
 use crate::output::Lane;
+use crate::replicated::ReplicatedState;
 use crate::shards::Shards;
 use crate::time::Instant;
 
@@ -27,7 +27,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// The outcome of the move with this number.
-    Outcome(u64),
+    ApplyResult(u64),
     /// The secret with this version.
     Secret(u64),
     /// The end of the secrets before this version.
@@ -76,7 +76,7 @@ impl Upkeep {
         } else {
             recipient.backoff = Backoff::default();
             match sent {
-                Some(Purpose::Outcome(number)) => _ = self.confirmed.insert(number),
+                Some(Purpose::ApplyResult(number)) => _ = self.confirmed.insert(number),
                 Some(Purpose::Secret(version)) => recipient.secret_version = Some(version),
                 Some(Purpose::Forget(version)) => recipient.only_version = Some(version),
                 Some(Purpose::Probe) | None => {}
@@ -85,14 +85,18 @@ impl Upkeep {
     }
 
     /// Returns the groups that have yet to confirm the secret, while the root is replacing it.
-    pub(super) fn lacking_secret(&self, machine: &Machine) -> Vec<u32> {
-        self.groups_behind(machine, |recipient| recipient.secret_version)
+    pub(super) fn lacking_secret(&self, replicated: &ReplicatedState) -> Vec<u32> {
+        self.groups_behind(replicated, |recipient| recipient.secret_version)
     }
 
     /// Returns the groups whose `version` is not that of the secret, during a rotation.
-    fn groups_behind(&self, machine: &Machine, version: fn(&Recipient) -> Option<u64>) -> Vec<u32> {
+    fn groups_behind(
+        &self,
+        replicated: &ReplicatedState,
+        version: fn(&Recipient) -> Option<u64>,
+    ) -> Vec<u32> {
         let (record, extension) =
-            (machine.state.store.slots.record(), machine.state.store.slots.extension());
+            (replicated.state.store.slots.record(), replicated.state.store.slots.extension());
         let root = record.filter(|it| it.map.own == ROOT && extension.is_rotating());
         let groups = root.iter().flat_map(|it| &it.map.groups).map(|group| group.number);
         let version = |group| self.recipients.get(&group).and_then(version);
@@ -101,13 +105,13 @@ impl Upkeep {
 
     /// Returns the root's next step in a rotation. It waits for the groups that may refuse secrets,
     /// because a rotation would lock them out, and not for others that are down.
-    fn rotation_step(&self, machine: &Machine, lacking: &[u32]) -> Option<ExtraStep> {
+    fn rotation_step(&self, replicated: &ReplicatedState, lacking: &[u32]) -> Option<ExtraStep> {
         let (record, extension) =
-            (machine.state.store.slots.record()?, machine.state.store.slots.extension());
+            (replicated.state.store.slots.record()?, replicated.state.store.slots.extension());
         let version = extension.secret_version;
         if !extension.is_rotation_due {
             let is_over =
-                self.groups_behind(machine, |recipient| recipient.only_version).is_empty();
+                self.groups_behind(replicated, |recipient| recipient.only_version).is_empty();
             let has_former = record.map.own == ROOT && extension.is_rotating();
             return (is_over && has_former).then_some(ExtraStep::ForgetSecrets(version));
         }
@@ -129,39 +133,40 @@ fn blockers(schedule: &Schedule) -> BTreeSet<u32> {
 
 impl Shards {
     /// Whether this node is about to rotate the secret, and needs a new one.
-    pub(crate) fn wants_secret(&self, machine: &Machine) -> bool {
+    pub(crate) fn wants_secret(&self, replicated: &ReplicatedState) -> bool {
         let leader = self.leader.as_ref().filter(|it| it.upkeep.proposal.is_none());
-        leader.is_some() && machine.state.store.slots.extension().is_rotation_due
+        leader.is_some() && replicated.state.store.slots.extension().is_rotation_due
     }
 
     /// Supplies a random secret for the next rotation.
-    pub(crate) fn propose_secret(&mut self, machine: &Machine, secret: String) {
+    pub(crate) fn propose_secret(&mut self, replicated: &ReplicatedState, secret: String) {
         if let Some(leader) = &mut self.leader {
             leader.upkeep.proposal = Some(secret);
-            leader.wake(machine.raft.now());
+            leader.wake(replicated.raft.now());
         }
     }
 
     /// Takes the steps that are due.
-    pub(super) fn keep_up(&mut self, machine: &mut Machine, leader: &mut Leader) {
-        let Some(record) = machine.state.store.slots.record() else { return };
-        if !machine.state.metadata.rules().repairs_shards || !is_complete(&record.map) {
+    pub(super) fn keep_up(&mut self, replicated: &mut ReplicatedState, leader: &mut Leader) {
+        let Some(record) = replicated.state.store.slots.record() else { return };
+        if !replicated.state.metadata.rules().repairs_shards || !is_complete(&record.map) {
             return;
         }
-        let (extension, upkeep) = (machine.state.store.slots.extension(), &mut leader.upkeep);
+        let (extension, upkeep) = (replicated.state.store.slots.extension(), &mut leader.upkeep);
         let departures = extension.departures.iter().map(|it| &it.order);
         upkeep.confirmed.retain(|number| departures.clone().any(|it| it.number == *number));
-        let (mut blockers, lacking) = (blockers(&record.schedule), upkeep.lacking_secret(machine));
+        let (mut blockers, lacking) =
+            (blockers(&record.schedule), upkeep.lacking_secret(replicated));
         blockers.remove(&ROOT);
         // A later purpose of a group replaces an earlier one.
         let mut purposes: BTreeMap<_, _> =
             blockers.iter().map(|it| (*it, Purpose::Probe)).collect();
         let unconfirmed = departures.filter(|it| !upkeep.confirmed.contains(&it.number));
-        purposes.extend(unconfirmed.map(|it| (it.target, Purpose::Outcome(it.number))));
+        purposes.extend(unconfirmed.map(|it| (it.target, Purpose::ApplyResult(it.number))));
         purposes.extend(lacking.iter().map(|it| (*it, Purpose::Secret(extension.secret_version))));
         if lacking.is_empty() && !extension.is_rotation_due {
             let groups =
-                upkeep.groups_behind(machine, |recipient| recipient.only_version).into_iter();
+                upkeep.groups_behind(replicated, |recipient| recipient.only_version).into_iter();
             purposes.extend(groups.map(|it| (it, Purpose::Forget(extension.secret_version))));
         }
         for (_, recipient) in upkeep.recipients.iter_mut().filter(|it| !purposes.contains_key(it.0))
@@ -170,21 +175,21 @@ impl Shards {
         }
         purposes
             .into_iter()
-            .for_each(|(group, purpose)| self.send_upkeep(machine, leader, group, purpose));
+            .for_each(|(group, purpose)| self.send_upkeep(replicated, leader, group, purpose));
 
         let mut step = leader.upkeep.confirmed.first().map(|number| ExtraStep::Confirm(*number));
         for group in blockers {
             let since = leader.upkeep.recipients.get(&group).and_then(|it| it.silent_since);
             match since.map_or(Instant::NEVER, |since| since.after(SILENCE_MAX)) {
-                stalled_at if stalled_at <= machine.raft.now() => {
+                stalled_at if stalled_at <= replicated.raft.now() => {
                     step = Some(ExtraStep::Stall(group))
                 }
                 stalled_at => leader.wake(stalled_at),
             }
         }
-        if let Some(step) = step.or_else(|| leader.upkeep.rotation_step(machine, &lacking)) {
+        if let Some(step) = step.or_else(|| leader.upkeep.rotation_step(replicated, &lacking)) {
             let is_rotation = matches!(step, ExtraStep::SetSecret(_));
-            if leader.append_step(machine, step) && is_rotation {
+            if leader.append_step(replicated, step) && is_rotation {
                 leader.upkeep.proposal = None;
             }
         }
@@ -192,13 +197,13 @@ impl Shards {
 
     fn send_upkeep(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         leader: &mut Leader,
         group: u32,
         purpose: Purpose,
     ) {
         let recipient = leader.upkeep.recipients.entry(group).or_default();
-        if recipient.backoff.until > machine.raft.now() {
+        if recipient.backoff.until > replicated.raft.now() {
             let retry_at = recipient.backoff.until;
             return leader.wake(retry_at);
         }
@@ -206,8 +211,8 @@ impl Shards {
             return;
         }
         (recipient.sent, recipient.silent_since) =
-            (Some(purpose), recipient.silent_since.or(Some(machine.raft.now())));
-        let store = &machine.state.store;
+            (Some(purpose), recipient.silent_since.or(Some(replicated.raft.now())));
+        let store = &replicated.state.store;
         let step: Outgoing = match purpose {
             Purpose::Probe => ExtraStep::Probe(()).into(),
             Purpose::Forget(version) => ExtraStep::ForgetSecrets(version).into(),
@@ -215,14 +220,14 @@ impl Shards {
                 let text = store.slots.record().expect("the store is sharded").secret.clone();
                 ExtraStep::SetSecret(Secret { version, text }).into()
             }
-            Purpose::Outcome(number) => {
+            Purpose::ApplyResult(number) => {
                 let mut departures = store.slots.extension().departures.iter();
                 let departure = departures.find(|it| it.order.number == number);
                 let mut step = Outgoing::from(outcome_of(departure.expect("it was just found")));
-                step.envelope.index = machine.applied().0;
+                step.envelope.index = replicated.applied().0;
                 step
             }
         };
-        self.send_step(machine, group, Lane::Upkeep, step, &[]);
+        self.send_step(replicated, group, Lane::Upkeep, step, &[]);
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use kvorum_client::{CallOptions, Client};
 use kvorum_commands::consul::{Operation, Verb};
-use kvorum_core::state::consul::{Failure, Outcome};
+use kvorum_core::state::consul::{Failure, TxnResult};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::Limits;
 use serde::{Deserialize, Deserializer};
@@ -251,7 +251,7 @@ fn write(
     while !operations.is_empty() {
         let call = Operation::encode_all(database, &operations);
         let (_, reply) = client.with(CallOptions::default()).run_call(Call::written(&call))?;
-        let Outcome { failures, .. } = decode(&reply)?;
+        let TxnResult { failures, .. } = decode(&reply)?;
         if failures.is_empty() || options.is_dry_run {
             break;
         }

@@ -32,7 +32,7 @@ pub use connection::Endpoint;
 pub use copy::copy;
 pub use export::Destination;
 pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export};
-pub use follow::{HOLD, Outcome, Phase, Status, finish, follow};
+pub use follow::{FollowEnd, HOLD, Phase, Status, finish, follow};
 pub use indexes::Indexes;
 pub use switch::{Switched, drain, switch};
 pub use verify::{Summary, verify};

@@ -59,7 +59,7 @@ pub struct BlockRequest<'a, C = ()> {
 
 /// The result of [`Waiters::block`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum BlockResult {
     /// The command is a waiter, until [`Waiters::on_reply`] or [`Waiters::take_ended`] returns it.
     Waiting,
     /// The command does not wait, or fails like any other write. The caller submits it as one.
@@ -74,17 +74,23 @@ pub enum Admission {
 
 impl<C: Credentials> Waiters<C> {
     /// Makes a blocking command a waiter, if it can wait at this node.
-    pub fn block(&mut self, now: &Now, node: &mut Node, request: BlockRequest<'_, C>) -> Admission {
+    pub fn block(
+        &mut self,
+        now: &Now,
+        node: &mut Node,
+        request: BlockRequest<'_, C>,
+    ) -> BlockResult {
         let BlockRequest { to, call, session, credentials, options, after, .. } = request;
         let (mut args, is_read) = (Args::new(), is_read(call));
-        let forwards = to.forwards && (is_read || node.machine().forwards_writes());
-        let can_wait =
-            is_read || forwards || node.leads() && node.machine().versions().supports(COLLECTIONS);
+        let forwards = to.forwards && (is_read || node.replicated().forwards_writes());
+        let can_wait = is_read
+            || forwards
+            || node.leads() && node.replicated().versions().supports(COLLECTIONS);
         let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
-            return Admission::Write;
+            return BlockResult::Write;
         };
         if is_suspended(node) {
-            return Admission::Later;
+            return BlockResult::Later;
         }
         // On any other node, the read by which it catches up makes these checks.
         if !is_read
@@ -95,7 +101,7 @@ impl<C: Credentials> Waiters<C> {
         }
         let bytes = waiter_bytes(call, &blocking);
         if self.queues.bytes() + bytes > BYTES_MAX {
-            return Admission::OverLimit;
+            return BlockResult::OverLimit;
         }
         let wait_max = session.map_or(Duration::MAX, |name| wait_max(node, name));
         let wait = blocking.timeout_ms.map_or(Duration::MAX, Duration::from_millis).min(wait_max);
@@ -126,7 +132,7 @@ impl<C: Credentials> Waiters<C> {
             read_quorum,
         };
         if self.is_empty() {
-            (self.position, self.leaderless) = (Some(node.machine().here()), None);
+            (self.position, self.leaderless) = (Some(node.replicated().here()), None);
         }
         let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(now, node));
         let slot = self.queues.add(blocked, to.connection, ticket, deadline, bytes);
@@ -146,12 +152,12 @@ impl<C: Credentials> Waiters<C> {
             Err(refusal) => {
                 self.queues.remove(slot);
                 return match refusal {
-                    Refusal::Busy => Admission::Later,
-                    _ => Admission::Refused(refusal),
+                    Refusal::Busy => BlockResult::Later,
+                    _ => BlockResult::Refused(refusal),
                 };
             }
         }
-        Admission::Waiting
+        BlockResult::Waiting
     }
 
     /// Enqueues a waiter that has caught up, and runs it if it need not wait.
@@ -225,14 +231,14 @@ impl<C: Credentials> Waiters<C> {
 }
 
 /// Returns the admission of a write that cannot wait at the leader now.
-fn check_at_leader(blocking: &Blocking<'_>, node: &Node) -> Option<Admission> {
+fn check_at_leader(blocking: &Blocking<'_>, node: &Node) -> Option<BlockResult> {
     // The applied state must include the entries of earlier terms.
     if !node.is_ready() {
-        return Some(Admission::Later);
+        return Some(BlockResult::Later);
     }
     foreign_slot(node, blocking.keys()).map(|slot| match place(node, slot) {
-        Place::Arriving => Admission::Later,
-        _ => Admission::Write,
+        Place::Arriving => BlockResult::Later,
+        _ => BlockResult::Write,
     })
 }
 
@@ -272,7 +278,7 @@ fn waiter_bytes(call: Call<'_>, blocking: &Blocking<'_>) -> usize {
 /// Returns how long a write of a session may wait.
 fn wait_max(node: &Node, name: SessionSequence) -> Duration {
     match node
-        .machine()
+        .replicated()
         .sessions()
         .get(LogIndex(name.session))
         .filter(|it| it.is_new(name.sequence))

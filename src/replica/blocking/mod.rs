@@ -93,7 +93,7 @@ use kvorum_state::history::{Notification, Position, Step};
 use crate::origin::{Origin, barrier_read};
 use crate::slots::{foreign_slot, is_fenced};
 
-pub use admission::{Admission, BlockRequest, may_wait};
+pub use admission::{BlockRequest, BlockResult, may_wait};
 pub use queues::End;
 use queues::{Queues, State};
 
@@ -291,8 +291,8 @@ impl<C: Credentials> Waiters<C> {
             queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && !blocked.forwards);
         }
         inject_bug!(self, WakeUpLost, return);
-        while !node.machine().is_loading() {
-            node.machine().skip_sets(position, |key| queues.has_key(key));
+        while !node.replicated().is_loading() {
+            node.replicated().skip_sets(position, |key| queues.has_key(key));
             let step = node.state().read_history_keys(position, node.applied(), |notification| {
                 match *notification {
                     Notification::Event(event) | Notification::Collection(event, _) => {
@@ -318,9 +318,9 @@ impl<C: Credentials> Waiters<C> {
                 // A small history drops a batch even if the position is at its end.
                 Step::Lost => {
                     *position =
-                        node.machine().position(position.delivered()).unwrap_or_else(|| {
+                        node.replicated().position(position.delivered()).unwrap_or_else(|| {
                             queues.note_unknown_changes();
-                            node.machine().here()
+                            node.replicated().here()
                         });
                 }
             }
@@ -499,7 +499,7 @@ impl<C: Credentials> Waiters<C> {
             WriteOutcome::Waiting(index) => {
                 blocked.index = index;
                 if blocked.is_timed {
-                    node.machine_mut().time_entry(index);
+                    node.clients().time_entry(index);
                 }
             }
             WriteOutcome::Forwarded => {}
@@ -549,7 +549,7 @@ impl<C: Credentials> Waiters<C> {
     /// Submits a waiter's command out of turn, or refuses it if the log has no capacity.
     fn submit_now(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) {
         if !self.submit(slot, State::Running { is_speculative: false }, now, node, stamp) {
-            let delay = node.machine().delays().current(now.monotonic);
+            let delay = node.replicated().delays().current(now.monotonic);
             self.queues.finish(slot, End::Refused(delay.map_or(Refusal::Busy, Refusal::Delayed)));
         }
     }
@@ -613,7 +613,7 @@ impl<C: Credentials> Waiters<C> {
         if !self.queues.is_consistent() {
             return Err("a waiter is in the queues of its keys, and in no others");
         }
-        let has_seen_all = node.machine().is_readable() && !self.have_slots_changed;
+        let has_seen_all = node.replicated().is_readable() && !self.have_slots_changed;
         if has_seen_all && self.queues.has_missed_element(|source| source.supply(node)) {
             return Err("a waiter whose key has an element is woken");
         }
@@ -623,7 +623,7 @@ impl<C: Credentials> Waiters<C> {
 
 /// Whether the core cannot run commands for a short while, during which waiters do not advance.
 fn is_suspended(node: &Node) -> bool {
-    node.machine().is_loading()
+    node.replicated().is_loading()
         || node.raft().is_transferring()
         || node.is_forwarding_full()
         || node.awaits_user_change()

@@ -83,7 +83,7 @@ impl Snapshots {
             None => limit,
         };
         let limit = self.catch_up.claimed().map_or(limit, |claimed| limit.min(claimed));
-        let upto = node.raft_mut().compact(limit, has_space);
+        let upto = node.storage().compact(limit, has_space);
         if upto <= self.compaction.released {
             return None;
         }

@@ -42,7 +42,7 @@ impl Snapshots {
     pub(crate) fn usage(&self, node: &Node, open_segments: u64) -> Usage {
         let databases = &node.store().databases;
         // The limit depends on the floor, so a member that lacks data expects the leader's.
-        let leader = node.leader().map(|id| node.machine().report_of(id).capacity);
+        let leader = node.leader().map(|id| node.replicated().report_of(id).capacity);
         let floor = databases.size(Size::Floor).max(leader.map_or(0, |it| it.floor_size));
         let status = self.incremental.possible_tier(node).map(Tier::status);
         Usage {
@@ -152,7 +152,7 @@ impl Snapshots {
         let members = node.raft().progress().filter(|member| {
             member.spares >= node.raft().log().floor()
                 && !self.space.is_short()
-                && !node.machine().report_of(member.id).conditions.lack_space()
+                && !node.replicated().report_of(member.id).conditions.lack_space()
         });
         self.catch_up.update(now, figures, members);
     }

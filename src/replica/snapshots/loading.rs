@@ -49,7 +49,7 @@ impl Loading {
             return loaded.ok();
         };
         match loaded {
-            Ok(state) => node.machine_mut().loaded(state),
+            Ok(state) => node.storage().loaded(state),
             Err(error) => {
                 log::error!(
                     "cannot load the snapshot: {error}; retrying, and serving no reads until then"

@@ -337,7 +337,7 @@ impl Snapshots {
                 log::debug!("ignoring an error of the aborted snapshot at index {index}: {error}");
             }
             SnapshotDone::Kept { index, file, offset } => {
-                node.raft_mut().snapshot_kept(index, file, offset)
+                node.storage().snapshot_kept(index, file, offset)
             }
             SnapshotDone::Loaded(index, loaded) => {
                 let surplus =
@@ -432,7 +432,7 @@ impl Snapshots {
         };
         (self.incremental.has_changed(node) || frees_much())
             && !self.kept.is_empty()
-            && !node.machine().is_loading()
+            && !node.replicated().is_loading()
     }
 
     fn begin(&mut self, now: &Now, node: &mut Node, replies: &mut Vec<Reply>) {
@@ -451,14 +451,14 @@ impl Snapshots {
             self.succeed(now);
             return;
         }
-        let Some(head) = node.machine_mut().snapshot_walk().begin() else { return };
+        let Some(head) = node.storage().snapshot_walk().begin() else { return };
         self.undo = Undo::new(node);
         let bytes = self.expected_bytes;
         let index = head.end.index;
         let secret = node.store().secret();
         let is_incremental = self.incremental.on_begin(node);
         if is_incremental {
-            node.machine_mut().snapshot_walk().write_back();
+            node.storage().snapshot_walk().write_back();
         }
         self.jobs.push(SnapshotJob::Begin { head: Box::new(head), bytes, secret, is_incremental });
         self.waiting = std::mem::take(&mut self.wanted);
@@ -489,7 +489,7 @@ impl Snapshots {
         {
             self.chunks += send_strays(&mut self.jobs, node);
         }
-        if let Some(items) = node.machine_mut().snapshot_walk().take_cold_items() {
+        if let Some(items) = node.storage().snapshot_walk().take_cold_items() {
             self.chunks += 1;
             return self.jobs.push(SnapshotJob::ColdItems(items));
         }
@@ -506,13 +506,13 @@ impl Snapshots {
         walking.slice_at = ended.after(ended.since(begun) * pause_factor);
         if walking.is_complete() {
             self.chunks += send_strays(&mut self.jobs, node);
-            while let Some(items) = node.machine_mut().snapshot_walk().take_cold_items() {
+            while let Some(items) = node.storage().snapshot_walk().take_cold_items() {
                 self.chunks += 1;
                 self.jobs.push(SnapshotJob::ColdItems(items));
             }
             let index = walking.index;
             self.jobs.push(SnapshotJob::Finish);
-            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().snapshot_walk().end())));
+            self.jobs.push(SnapshotJob::Drop(Box::new(node.storage().snapshot_walk().end())));
             self.phase = Phase::Finishing(index);
         }
     }
@@ -523,7 +523,7 @@ impl Snapshots {
             self.jobs.push(SnapshotJob::Abort);
         }
         if matches!(self.phase, Phase::Walking(_)) {
-            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().snapshot_walk().end())));
+            self.jobs.push(SnapshotJob::Drop(Box::new(node.storage().snapshot_walk().end())));
         }
         self.phase = Phase::Idle;
     }
@@ -577,7 +577,7 @@ impl Snapshots {
 /// Submits the items that changed before the walk reached them. Returns the number of chunks.
 fn send_strays(jobs: &mut Vec<SnapshotJob>, node: &mut Node) -> usize {
     let mut chunks = 0;
-    while let Some((items, strays)) = node.machine_mut().snapshot_walk().take_strays() {
+    while let Some((items, strays)) = node.storage().snapshot_walk().take_strays() {
         jobs.push(SnapshotJob::Items(items, strays));
         chunks += 1;
     }

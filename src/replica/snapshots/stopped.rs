@@ -47,11 +47,11 @@ impl StoppedMembers {
                 && is_recent(member.heard_at)
                 && !is_recent(member.acked_at);
             let (report, attempts) =
-                (node.machine().report_of(member.id), before.remove(&member.id));
+                (node.replicated().report_of(member.id), before.remove(&member.id));
             if !report.conditions.lack_space() {
                 // It has ignored the last snapshot, and Raft's next attempt may be a minute away.
                 if attempts.is_some() && is_stuck && member.matched < node.raft().log().floor() {
-                    node.raft_mut().send_snapshot(member.id);
+                    node.storage().send_snapshot(member.id);
                 }
                 continue;
             }
@@ -60,7 +60,7 @@ impl StoppedMembers {
             let mut attempts = attempts.filter(|_| fits).unwrap_or_default();
             if fits && is_stuck && now >= attempts.next_at {
                 if newest.is_some_and(|it| it.index > member.matched && it.bytes <= limit) {
-                    node.raft_mut().send_snapshot(member.id);
+                    node.storage().send_snapshot(member.id);
                     attempts.pause = (2 * attempts.pause).clamp(STALL_TIME, PAUSE_MAX);
                     attempts.next_at = now.after(attempts.pause);
                 } else {

@@ -147,7 +147,7 @@ fn the_old_state_is_freed_before_a_load_which_is_retried_until_it_succeeds() {
     assert!(matches!(stage.snapshots.jobs[..], [SnapshotJob::Drop(_), SnapshotJob::Load(..)]));
     stage.send(SnapshotDone::Arrived(info(9), Box::new(of_term_0(9))));
     stage.send(loaded(5));
-    assert!(stage.node.machine().is_loading(), "that state is too old");
+    assert!(stage.node.replicated().is_loading(), "that state is too old");
 
     let error = SnapshotError::NotSnapshot { path: "snapshot".into() };
     stage.send(SnapshotDone::Loaded(LogIndex(9), Err(error)));
@@ -156,7 +156,7 @@ fn the_old_state_is_freed_before_a_load_which_is_retried_until_it_succeeds() {
     let later = Now { monotonic: loading.deadline(), ..Now::default() };
     assert!(loading.next_job(&later, &stage.node).is_some());
     stage.send(loaded(9));
-    assert!(!stage.node.machine().is_loading());
+    assert!(!stage.node.replicated().is_loading());
 }
 
 #[test]

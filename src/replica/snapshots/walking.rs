@@ -48,7 +48,7 @@ impl Walking {
         let body = &mut self.body;
         match self.part {
             Part::Sessions(before) => {
-                let slice = node.machine_mut().snapshot_walk().next_sessions(
+                let slice = node.storage().snapshot_walk().next_sessions(
                     sizes.slice_sessions,
                     sizes.slice_bytes,
                     body,
@@ -62,7 +62,7 @@ impl Walking {
                 Some(SnapshotJob::Sessions(count, std::mem::replace(body, sizes.body())))
             }
             Part::Table(before) => {
-                let slice = node.machine_mut().snapshot_walk().next_items(
+                let slice = node.storage().snapshot_walk().next_items(
                     sizes.slice_buckets * factor,
                     sizes.slice_bytes * factor,
                     body,

@@ -143,7 +143,8 @@ impl Watchers {
     pub fn open(&mut self, node: &Node) -> LogIndex {
         node.state().history.expect_watches();
         node.state().history.set_watched(true);
-        let live = self.live.filter(|_| !self.is_empty()).unwrap_or_else(|| node.machine().here());
+        let live =
+            self.live.filter(|_| !self.is_empty()).unwrap_or_else(|| node.replicated().here());
         self.live = Some(live);
         live.delivered()
     }
@@ -302,12 +303,12 @@ impl Watchers {
         let Some(mut live) = self.live.filter(|_| !self.is_empty()) else { return };
         let (mut events, mut gaps) = (Vec::new(), Vec::new());
         loop {
-            node.machine().skip_sets(&mut live, |key| self.index.has(0, key));
+            node.replicated().skip_sets(&mut live, |key| self.index.has(0, key));
             let before = live;
             events.clear();
             let mut handover = None;
             let wants = |database, key: &[u8]| self.index.has(database, key);
-            let step = node.machine().read_whole_history(&mut live, wants, |item| match *item {
+            let step = node.replicated().read_whole_history(&mut live, wants, |item| match *item {
                 Notification::Handover(encoded) => handover = Some(encoded),
                 Notification::Skipped { version, database, key } => {
                     gaps.push((version, database, key))
@@ -323,7 +324,7 @@ impl Watchers {
                 Step::End => break,
                 Step::Lost => {
                     self.on_history_lost(before.delivered(), node.applied());
-                    live = node.machine().here();
+                    live = node.replicated().here();
                 }
             }
             if let Some(encoded) = handover {
@@ -332,7 +333,12 @@ impl Watchers {
         }
         self.live = Some(live);
         self.catch_up(node, live.delivered(), listeners);
-        self.send_progress(now, live.delivered(), node.machine().has_reported_expiry(), listeners);
+        self.send_progress(
+            now,
+            live.delivered(),
+            node.replicated().has_reported_expiry(),
+            listeners,
+        );
     }
 
     /// Sends one entry's events to the live watches.
@@ -460,7 +466,7 @@ impl Watchers {
         let (connection, tag) = (watch.connection, watch.tag);
         let position = match watch.state {
             State::Lagging { at: ResumeAt::At(position), .. } => Some(position),
-            State::Lagging { at: ResumeAt::Entry(from), .. } => node.machine().position(from),
+            State::Lagging { at: ResumeAt::Entry(from), .. } => node.replicated().position(from),
             State::Live { .. } => unreachable!("the watch is in the lagging set"),
         };
         let Some(mut position) = position else { return self.cancel(id, live, listeners) };
@@ -472,7 +478,7 @@ impl Watchers {
             let (mut is_replaced, mut has_gap, mut handover) = (false, false, None);
             let (watch, target) = (&self.watches[id], &self.watches[id].target);
             let wants = |database, key: &[u8]| target.contains(database, key);
-            let step = node.machine().read_whole_history(&mut position, wants, |item| {
+            let step = node.replicated().read_whole_history(&mut position, wants, |item| {
                 if let Notification::Skipped { database, key, .. } = *item {
                     has_gap |= target.contains(database, key);
                 } else if let Notification::Handover(encoded) = *item {

@@ -1,6 +1,6 @@
 //! The Lua 5.1 interpreter, reset to the same state before every script.
 //!
-//! [`Machine::new`] opens the libraries and saves an image of the interpreter's memory. Every
+//! [`Interpreter::new`] opens the libraries and saves an image of the interpreter's memory. Every
 //! script starts from that image, so it sees nothing of earlier scripts, and sees the same memory
 //! on every node (see [`arena`] and [`images`]). A script's result therefore depends only on its
 //! source, its arguments and the state.
@@ -100,7 +100,7 @@ pub enum Ended {
 }
 
 /// An interpreter and the memory image that each script starts from.
-pub struct Machine {
+pub struct Interpreter {
     arena: Arena,
     /// The cluster version that `lua` and the images were made for.
     cluster_version: u16,
@@ -112,14 +112,14 @@ pub struct Machine {
 }
 
 // SAFETY: the pointers in `lua` are into the arena, which moves to another thread as a whole.
-unsafe impl Send for Machine {}
+unsafe impl Send for Interpreter {}
 
-impl Machine {
+impl Interpreter {
     /// Maps an arena, and creates an interpreter in it.
-    pub fn new() -> Result<Machine, Errno> {
+    pub fn new() -> Result<Interpreter, Errno> {
         let mut arena = Arena::map()?;
         let lua = create(&mut arena, NEWEST);
-        Ok(Machine {
+        Ok(Interpreter {
             images: Images::new(&mut arena),
             arena,
             cluster_version: NEWEST,

@@ -191,7 +191,7 @@ impl StatusResponder {
 
     /// Answers the query for a linearizable read.
     pub fn send_read(&self, node: &Node, result: Result<(), Refusal>) {
-        let is_loading_indexes = node.machine().is_loading_indexes();
+        let is_loading_indexes = node.replicated().is_loading_indexes();
         self.send(QueryAnswer::Read(result.map(|()| ServedRead { is_loading_indexes })));
     }
 

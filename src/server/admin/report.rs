@@ -14,7 +14,7 @@ use kvorum_protocol::{NodeId, Role, shards};
 
 use crate::discovery::client_address;
 use crate::request::facts::{index_facts, stats_facts, tiering_stats};
-use crate::request::{Baseline, Turn};
+use crate::request::{Baseline, TurnContext};
 use crate::service::ServiceReport;
 use crate::stats::latencies::Latencies;
 use crate::stats::process::ProcessUse;
@@ -34,7 +34,7 @@ pub struct Report {
     pub holds_read_lease: Option<bool>,
     /// The duration of its recent syncs of the log.
     pub sync_time: Option<Duration>,
-    /// See [`Turn::round_trip`].
+    /// See [`TurnContext::round_trip`].
     pub round_trip: Option<Duration>,
     /// All members, including this node.
     pub members: Vec<MemberReport>,
@@ -139,7 +139,7 @@ pub struct CopyReport {
 
 impl Report {
     /// Captures the current status.
-    pub fn new(turn: &Turn<'_>, services: ServiceReport) -> Report {
+    pub fn new(turn: &TurnContext<'_>, services: ServiceReport) -> Report {
         let (node, server) = (&turn.node, &turn.server);
         let state = node.state();
         let stats = stats_facts(turn, &ProcessUse::default(), &Baseline::default());
@@ -160,15 +160,15 @@ impl Report {
             sync_time: server.sync_times.recent(),
             round_trip: turn.round_trip(),
             members: members(turn),
-            versions: node.machine().versions().facts(),
+            versions: node.replicated().versions().facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),
             stats,
             latencies: server.latencies.clone(),
             memory: bytes.map(|(kind, bytes)| (kind, bytes as u64)),
             memory_max: server.config.memory_bytes_max,
-            limits: node.machine().gauges().own().collect(),
-            databases: node.machine().gauges().databases().collect(),
-            cache_bytes: node.machine().gauges().cache_bytes(),
+            limits: node.replicated().gauges().own().collect(),
+            databases: node.replicated().gauges().databases().collect(),
+            cache_bytes: node.replicated().gauges().cache_bytes(),
             has_other_limits: node.leader().is_some()
                 && node.config().database_limits != node.store().target_limits,
             disk_space: turn.group.disk.map(|disk| (disk.free, disk.size)),
@@ -181,8 +181,8 @@ impl Report {
             watches: turn.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
-            delays: *node.machine().delays(),
-            lasting_delays: node.machine().delays().lasting(turn.now.monotonic).collect(),
+            delays: *node.replicated().delays(),
+            lasting_delays: node.replicated().delays().lasting(turn.now.monotonic).collect(),
             throttled_time: turn.node.raft().throttle().closed_total(),
             search_throttled_total: turn.index_pause.held_total(),
             services,
@@ -197,7 +197,7 @@ impl Report {
     }
 }
 
-fn members(turn: &Turn<'_>) -> Vec<MemberReport> {
+fn members(turn: &TurnContext<'_>) -> Vec<MemberReport> {
     let node = &turn.node;
     let clocks: Vec<(NodeId, i64)> = node.raft().clocks().clock_offsets(turn.now).collect();
     let members = node.members().members().iter().map(|member| {

@@ -32,7 +32,7 @@ pub const TOO_MANY_OF_USER: &str =
 
 /// Admission control for new connections and logins.
 #[derive(Debug)]
-pub struct Admission {
+pub struct ConnectionLimits {
     /// The connection limit.
     pub connections_max: usize,
     /// The highest connection limit for which the process has file descriptors.
@@ -41,10 +41,10 @@ pub struct Admission {
     by_user: Quotas<Box<str>>,
 }
 
-impl Admission {
+impl ConnectionLimits {
     /// Creates the state for a process with descriptors for `connections_max` clients.
-    pub fn new(config: &Config, connections_max: usize) -> Admission {
-        Admission {
+    pub fn new(config: &Config, connections_max: usize) -> ConnectionLimits {
+        ConnectionLimits {
             connections_max,
             connections_ceiling: connections_max,
             by_address: Quotas::new(config.address_limits),

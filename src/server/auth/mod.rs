@@ -268,8 +268,8 @@ impl Users {
     #[inline]
     pub fn are_outdated(&self, node: &Node) -> bool {
         // While loading, the state has no users, which would grant every client full access.
-        !node.machine().is_loading()
-            && (self.seen != Some(node.machine().users_print())
+        !node.replicated().is_loading()
+            && (self.seen != Some(node.replicated().users_print())
                 || self.awaited > LogIndex(0) && self.is_decided(node))
     }
 
@@ -282,7 +282,7 @@ impl Users {
 
     /// Reloads the users from the state.
     pub fn reload(&mut self, node: &Node) {
-        let (store, users) = (node.store(), node.machine().users_print());
+        let (store, users) = (node.store(), node.replicated().users_print());
         self.seen = Some(users);
         self.generation += 1;
         if self.is_decided(node) {

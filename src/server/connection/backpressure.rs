@@ -15,7 +15,7 @@ use super::handshake::TlsState;
 use super::{CloseState, Connection, Next};
 use crate::frontends::{Frontend, Protocol as _};
 use crate::output::{OUTBOX_BYTES_SOFT, OutboxPool};
-use crate::request::{Pause, ServerContext, Turn};
+use crate::request::{Pause, ServerContext, TurnContext};
 
 /// A client counts as stalled after this many checks without progress.
 const STALL_CHECKS_MAX: u8 = 2;
@@ -107,7 +107,7 @@ impl Connection {
 
     /// Buffers the input of a stalled client, which may be blocked on sending a long pipeline. Its
     /// requests are served while the replies take less memory than the buffered input.
-    pub(super) fn buffer_input(&mut self, turn: &Turn<'_>, read_buffer: &mut [u8]) -> Next {
+    pub(super) fn buffer_input(&mut self, turn: &TurnContext<'_>, read_buffer: &mut [u8]) -> Next {
         if turn.server.buffers.has_no_capacity_for(self.client.memory_left()) {
             self.awaits_capacity = true;
             return Next::AwaitClient;
@@ -132,7 +132,7 @@ impl Connection {
     pub(super) fn reject(
         &mut self,
         reason: &str,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         read_buffer: &mut [u8],
         pool: &mut OutboxPool,
     ) -> Next {

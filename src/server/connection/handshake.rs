@@ -11,7 +11,7 @@ use super::{CloseState, Connection, Next};
 use crate::admission::TOO_MANY_OF_USER;
 use crate::frontends::{Frontend, Port};
 use crate::output::OutboxPool;
-use crate::request::{Login, Pause, Served, Turn};
+use crate::request::{Login, Pause, Served, TurnContext};
 use crate::stats::observers::DONE;
 
 /// How TLS begins: with a handshake record of major version 3 (RFC 8446, section 5.1).
@@ -36,7 +36,7 @@ impl Connection {
     #[cold]
     pub(super) fn detect_tls(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         first: &[u8],
         pool: &mut OutboxPool,
     ) -> Option<Served> {
@@ -81,7 +81,7 @@ impl Connection {
     #[cold]
     pub(super) fn continue_handshake(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         read_buffer: &mut [u8],
     ) -> Option<Next> {
         let now = turn.now.monotonic;
@@ -124,7 +124,7 @@ impl Connection {
     }
 
     /// Authenticates the user that a trusted certificate names, if that user exists.
-    fn log_in_by_certificate(&mut self, turn: &mut Turn<'_>) {
+    fn log_in_by_certificate(&mut self, turn: &mut TurnContext<'_>) {
         let Some(name) = self.stream.session().and_then(Session::user) else { return };
         let Some(access) = turn.server.users.admit(&name) else { return };
         let login = self.client.switch_user(turn.server, access, turn.now.monotonic);

@@ -30,7 +30,8 @@ use crate::auth::{Answer, Users};
 use crate::frontends::{Frontend, Port, Protocol as _};
 use crate::output::{Outbox, OutboxPool};
 use crate::request::{
-    ClientState, ClientView, PasswordCheck, Pause, Served, ServerContext, Turn, is_group_login,
+    ClientState, ClientView, PasswordCheck, Pause, Served, ServerContext, TurnContext,
+    is_group_login,
 };
 
 pub use push_sender::PushSender;
@@ -240,7 +241,7 @@ impl Connection {
     /// ahead](Connection::read_ahead).
     pub fn serve(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         mut ahead: &[u8],
         read_buffer: &mut [u8],
         pool: &mut OutboxPool,
@@ -319,7 +320,12 @@ impl Connection {
 
     /// Passes input to the frontend, after detecting TLS and the protocol if they are still
     /// unknown.
-    fn dispatch(&mut self, turn: &mut Turn<'_>, input: &[u8], pool: &mut OutboxPool) -> Served {
+    fn dispatch(
+        &mut self,
+        turn: &mut TurnContext<'_>,
+        input: &[u8],
+        pool: &mut OutboxPool,
+    ) -> Served {
         if self.tls_state == TlsState::Unknown
             && let Some(served) = self.detect_tls(turn, input, pool)
         {
@@ -353,7 +359,7 @@ impl Connection {
     }
 
     /// Sends or defers the replies after input was served, and returns the next step.
-    fn after_serving(&mut self, turn: &Turn<'_>, pool: &mut OutboxPool) -> Next {
+    fn after_serving(&mut self, turn: &TurnContext<'_>, pool: &mut OutboxPool) -> Next {
         let now = turn.now.monotonic;
         self.client.served_at = now;
         let waits_for_input =
@@ -514,7 +520,7 @@ impl Connection {
 }
 
 /// Whether the first input of a connection is the login of another group.
-fn opens_link(first: &[u8], turn: &Turn<'_>) -> bool {
+fn opens_link(first: &[u8], turn: &TurnContext<'_>) -> bool {
     let frame = first.strip_prefix(&PREFACE[..]).map(|rest| decode_request(rest, &Limits::MAX));
     let Some(Ok(Some((frame, _)))) = frame else { return false };
     let Ok(Request::Auth { user, password }) = frame.request else { return false };

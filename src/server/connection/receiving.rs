@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 use super::{Connection, TlsState};
 use crate::frontends::Protocol as _;
 use crate::output::OutboxPool;
-use crate::request::{Pause, ServerContext, Turn};
+use crate::request::{Pause, ServerContext, TurnContext};
 
 /// Bytes of one large request that are read per turn, so that other connections are served.
 const LARGE_READ_BYTES: usize = 1 << 20;
@@ -119,7 +119,7 @@ impl Connection {
     pub(super) fn abandon_request(
         &mut self,
         error: io::Error,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         pool: &mut OutboxPool,
     ) -> io::Result<Filled<'static>> {
         if error.kind() != ErrorKind::OutOfMemory {

@@ -21,7 +21,7 @@ pub(super) fn agree(recorder: &mut Recorder<'_>) {
         let is_common = |list: &&str| 2 * lists().filter(|it| it == list).count() > voters.len();
         lists().find(is_common)?.parse().ok()
     });
-    recorder.node.machine_mut().set_agreed_limits(agreed.flatten());
+    recorder.node.settings().set_agreed_limits(agreed.flatten());
     warn_if_overruled(recorder);
 }
 
@@ -29,7 +29,7 @@ fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>) {
     let (own, logged) = (&node.config().database_limits, &node.store().target_limits);
     let warn_at = &mut discovery.limits_warning_at;
     // A new member does not know the list of the cluster yet.
-    if own == logged || node.applied().0 == 0 || node.machine().is_loading() {
+    if own == logged || node.applied().0 == 0 || node.replicated().is_loading() {
         *warn_at = None;
     } else if now.monotonic >= *warn_at.get_or_insert(now.monotonic.after(WARNING_DELAY)) {
         *warn_at = Some(Instant::NEVER);

@@ -65,7 +65,7 @@ impl<'a> Addresses<&'a str> {
             database_limits: directory.discovery.own.database_limits.as_deref(),
             check_runner: directory.discovery.own.check_runner,
             has_stalled: directory.node.raft().health().is_on_probation(),
-            is_full: etcd.is_some() && directory.node.machine().gauges().is_full(),
+            is_full: etcd.is_some() && directory.node.replicated().gauges().is_full(),
         }
     }
 
@@ -191,7 +191,7 @@ pub(super) fn execute_transfer(recorder: &mut Recorder<'_>) {
     let is_new = version > recorder.discovery.executed_transfer;
     if is_new && recorder.node.leads() && term == recorder.node.status().term.to_string() {
         recorder.discovery.executed_transfer = version;
-        if recorder.node.raft_mut().transfer(recorder.now, None).is_err() {
+        if recorder.node.cluster().transfer(recorder.now, None).is_err() {
             log::warn!("cannot execute SENTINEL FAILOVER: no other voter is reachable");
         }
     }
@@ -204,7 +204,7 @@ pub fn etcd_address<'t>(directory: Directory<'t>, member: NodeId) -> Option<&'t 
 
 /// Whether balancing may make a member the leader.
 pub fn may_lead(directory: Directory<'_>, member: NodeId) -> bool {
-    directory.node.machine().report_of(member).conditions.is_fit()
+    directory.node.replicated().report_of(member).conditions.is_fit()
         && !Addresses::of(directory, member).has_stalled
 }
 
@@ -284,7 +284,7 @@ pub(super) fn write(
     text: &str,
     principal: Option<Principal<'_>>,
 ) -> bool {
-    let has_records = recorder.node.machine().forwards_writes();
+    let has_records = recorder.node.replicated().forwards_writes();
     if has_records {
         with_command(recorder, record, text, |recorder, command| {
             recorder.node.write_as(recorder.now, RECORDS, command, &Options::default(), principal)

@@ -85,7 +85,7 @@ impl Disks {
         let members = node.members().members().iter().filter(|it| it.id != node.config().id);
         let others = members.filter_map(|member| {
             let HostLimits { data_files, value_files, .. } =
-                node.machine().report_of(member.id).capacity.host;
+                node.replicated().report_of(member.id).capacity.host;
             [data_files, value_files].into_iter().find(|it| own != 0 && it.file_system == own)
         });
         self.sharing[at].divide(clock::monotonic(), system, &Vec::from_iter(others))

@@ -14,8 +14,8 @@ use kvorum_state::store::{Item, KeyHash};
 use super::Protocol;
 use crate::output::Replies;
 use crate::request::{
-    ClientState, Lifecycle, Outcome, Pause, RequestOptions, Served, ServerContext, Submitted, Turn,
-    WAITING_MAX, is_node_command,
+    ClientState, Execution, Lifecycle, Pause, RequestOptions, Served, ServerContext, Submitted,
+    TurnContext, WAITING_MAX, is_node_command,
 };
 
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
@@ -47,7 +47,7 @@ impl Protocol for BinaryFrontend {
     fn serve(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {
@@ -143,7 +143,7 @@ impl BinaryFrontend {
     fn execute(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         next: &Ahead<'_>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
@@ -183,12 +183,12 @@ impl BinaryFrontend {
         };
         let outcome = client.execute(turn, head.id, request, &options, emit);
         match outcome {
-            Outcome::Answered => {}
-            Outcome::Waiting => self.waiting += 1,
-            Outcome::Password => return Err(Pause::Password),
-            Outcome::Later => {
+            Execution::Answered => {}
+            Execution::Waiting => self.waiting += 1,
+            Execution::Password => return Err(Pause::Password),
+            Execution::Later => {
                 let Request::Read(read) = request else { return Err(Pause::Backlog) };
-                if turn.node.machine_mut().has_order_for(read) {
+                if turn.node.clients().has_order_for(read) {
                     return Err(Pause::Backlog);
                 }
                 // Refuse instead of pausing: sorting millions of keys takes seconds, and other
@@ -199,7 +199,7 @@ impl BinaryFrontend {
                 encode_response(out, head.id, &response);
             }
         }
-        let waits = outcome == Outcome::Waiting;
+        let waits = outcome == Execution::Waiting;
         lifecycle.finish(turn, client, Submitted { protocol: "binary", request, waits });
         Ok(())
     }
@@ -219,7 +219,7 @@ impl BinaryFrontend {
 #[cold]
 fn fetch_values<'a>(
     client: &ClientState,
-    turn: &Turn<'_>,
+    turn: &TurnContext<'_>,
     frames: impl Iterator<Item = &'a Ahead<'a>>,
 ) {
     if !turn.has_tiering() {
@@ -257,7 +257,7 @@ fn reply(
 /// the input ends, or `None` if there may be more frames.
 #[inline]
 fn prefetch_frames<'a>(
-    turn: &Turn<'_>,
+    turn: &TurnContext<'_>,
     limits: &Limits,
     input: &'a [u8],
     offset: usize,
@@ -270,7 +270,7 @@ fn prefetch_frames<'a>(
 
 #[inline]
 fn decode_frames<'a>(
-    turn: &Turn<'_>,
+    turn: &TurnContext<'_>,
     limits: &Limits,
     input: &'a [u8],
     mut offset: usize,

@@ -10,7 +10,7 @@ use super::inline::continues_as_redis;
 use super::piped::{Lines, Verdict};
 use super::text::refuse_redis_commands;
 use super::{BinaryFrontend, Frontend, Port, TextFrontend};
-use crate::request::{ClientState, Pause, Served, Turn};
+use crate::request::{ClientState, Pause, Served, TurnContext};
 
 /// Inline commands that load balancers send to probe a Redis server, alone or after a PING.
 const PROBES: [&[u8]; 3] = [b"PING", b"INFO", b"ROLE"];
@@ -42,7 +42,7 @@ impl Frontend {
         &mut self,
         client: &ClientState,
         socket: &TcpStream,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         (input, has_ended): (&[u8], bool),
         out: &mut Vec<u8>,
     ) -> Result<usize, Served> {
@@ -102,7 +102,7 @@ impl Frontend {
         &mut self,
         client: &ClientState,
         socket: &TcpStream,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         input: &[u8],
     ) -> bool {
         let Frontend::Text(text) = self else { return false };

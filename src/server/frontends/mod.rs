@@ -26,7 +26,7 @@ use mio::net::TcpStream;
 
 use crate::listener::addresses_of;
 use crate::output::{Fanout, Frames, Replies};
-use crate::request::{ClientState, Served, ServerContext, Turn};
+use crate::request::{ClientState, Served, ServerContext, TurnContext};
 use crate::service::{Client, Endpoint, Host, Service, ServiceHandle};
 use crate::shards::Routing;
 use binary::BinaryFrontend;
@@ -82,7 +82,7 @@ pub trait Protocol {
     fn serve(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served;
@@ -135,7 +135,13 @@ pub trait Protocol {
     }
 
     /// Replies to the [due commands](Protocol::has_due_command) of a connection that is closing.
-    fn end_due_commands(&mut self, _: &mut ClientState, _: &mut Turn<'_>, _out: &mut Vec<u8>) {}
+    fn end_due_commands(
+        &mut self,
+        _: &mut ClientState,
+        _: &mut TurnContext<'_>,
+        _out: &mut Vec<u8>,
+    ) {
+    }
 
     /// Whether to delay `unsent_bytes` of replies until the next one.
     fn delays_output(&self, _unsent_bytes: usize) -> bool {
@@ -192,7 +198,7 @@ impl Protocol for Frontend {
     fn serve(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {
@@ -249,7 +255,7 @@ impl Protocol for Frontend {
     fn end_due_commands(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         out: &mut Vec<u8>,
     ) {
         dispatch!(self, it => it.end_due_commands(client, turn, out), ())
@@ -437,7 +443,7 @@ impl Protocol for ServiceFrontend {
     fn serve(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {

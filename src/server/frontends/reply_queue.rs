@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use kvorum_commands::CommandNumber;
 
-use crate::request::{Outcome, Pause};
+use crate::request::{Execution, Pause};
 
 /// The capacity that an empty queue retains.
 const KEPT_SLOTS: usize = 256;
@@ -63,7 +63,7 @@ impl<S: Copy> ReplyQueue<S> {
     /// # Errors
     /// The pause after which the request must be retried.
     #[inline]
-    pub fn settle(&mut self, outcome: Outcome, shape: S) -> Result<(), Pause> {
+    pub fn settle(&mut self, outcome: Execution, shape: S) -> Result<(), Pause> {
         self.settle_command(outcome, shape, CommandNumber::default())
     }
 
@@ -71,15 +71,15 @@ impl<S: Copy> ReplyQueue<S> {
     #[inline]
     pub fn settle_command(
         &mut self,
-        outcome: Outcome,
+        outcome: Execution,
         shape: S,
         command: CommandNumber,
     ) -> Result<(), Pause> {
         match outcome {
-            Outcome::Answered => {}
-            Outcome::Waiting => self.queue.push_back(Slot::Waiting(shape, command)),
-            Outcome::Later => return Err(Pause::Backlog),
-            Outcome::Password => return Err(Pause::Password),
+            Execution::Answered => {}
+            Execution::Waiting => self.queue.push_back(Slot::Waiting(shape, command)),
+            Execution::Later => return Err(Pause::Backlog),
+            Execution::Password => return Err(Pause::Password),
         }
         Ok(())
     }
@@ -218,7 +218,7 @@ mod tests {
     fn a_queue_that_never_empties_keeps_few_bytes() {
         let (mut queue, mut out, mut expected) = (ReplyQueue::new(), Vec::new(), String::new());
         for tag in (0..2000_u32).step_by(2) {
-            queue.settle(Outcome::Waiting, ()).unwrap();
+            queue.settle(Execution::Waiting, ()).unwrap();
             queue.reply(&mut out, |out| out.extend(tag.to_string().bytes()));
             if let Some(oldest) = tag.checked_sub(10) {
                 queue.complete(oldest, &mut out, |(), out| out.push(b','));
@@ -238,10 +238,10 @@ mod tests {
         let emit = |text: &'static str| move |out: &mut Vec<u8>| out.extend(text.as_bytes());
         queue.reply(&mut out, emit("a"));
         let b = queue.next_tag();
-        queue.settle(Outcome::Waiting, 'b').unwrap();
+        queue.settle(Execution::Waiting, 'b').unwrap();
         queue.reply(&mut out, emit("c"));
         let d = queue.next_tag();
-        queue.settle(Outcome::Waiting, 'd').unwrap();
+        queue.settle(Execution::Waiting, 'd').unwrap();
         queue.reply(&mut out, emit("e"));
         assert_eq!(out, b"a");
         let shape = |shape: char, out: &mut Vec<u8>| out.push(shape as u8);

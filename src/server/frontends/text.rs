@@ -13,7 +13,7 @@ use super::{KEPT_LIST_BYTES, Protocol};
 use crate::frontends::reply_queue::ReplyQueue;
 use crate::output::Replies;
 use crate::request::{
-    ClientState, Lifecycle, Pause, RequestOptions, Served, Submitted, Turn, refusal_response,
+    ClientState, Lifecycle, Pause, RequestOptions, Served, Submitted, TurnContext, refusal_response,
 };
 
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
@@ -47,7 +47,7 @@ impl Protocol for TextFrontend {
     fn serve(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {
@@ -132,7 +132,7 @@ impl TextFrontend {
     fn serve_lines(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         scratch: &mut Vec<u8>,
         out: &mut Vec<u8>,
@@ -225,7 +225,7 @@ impl TextFrontend {
     /// begins with a line of this length. Returns whether it has refused.
     fn refuse_other_protocol(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         input: &[u8],
         length: usize,
         out: &mut Vec<u8>,
@@ -246,7 +246,7 @@ impl TextFrontend {
     fn must_pause(
         &self,
         client: &ClientState,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         request: Option<&Request<'_>>,
         out: &[u8],
     ) -> Option<Pause> {
@@ -272,7 +272,7 @@ impl TextFrontend {
     fn execute(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         request: &Request<'_>,
         mut options: RequestOptions,
         shape: Shape,

@@ -138,7 +138,7 @@ impl PoolMember {
     pub fn publish(&mut self, now: Instant, node: &Node) {
         let (bytes, slots) = (node.state().bytes() as u64, &node.state().store.slots);
         let current = Published { bytes, slots_version: slots.record_version() };
-        if current == self.published || node.machine().is_loading() {
+        if current == self.published || node.replicated().is_loading() {
             return self.publish_residency(node);
         }
         let have_slots_changed = current.slots_version != self.published.slots_version;
@@ -220,7 +220,7 @@ impl PoolMember {
         // Every follower stores what the leader admits, so the fullest machine decides.
         let lowest = self.followers_limit.into_iter().chain(own).min();
         let lowest = lowest.map(|it| it.saturating_add(self.uncounted()));
-        node.machine_mut().set_memory_pool(pool, lowest);
+        node.settings().set_memory_pool(pool, lowest);
         let used = members.iter().map(|it| it.1.total()).sum();
         let free = allowance.map_or(u64::MAX, |it| it.free);
         // The reported limit leaves no more headroom than the machine has free.
@@ -257,7 +257,7 @@ fn measure(node: &Node) -> Sizes {
         let bytes =
             scale(keys, store.databases.data_bytes_in(db_index), store.databases.key_bytes());
         if store.limits.get(number).is_some() {
-            caches += bytes / 100 * node.machine().gauges().evictable_percent(number);
+            caches += bytes / 100 * node.replicated().gauges().evictable_percent(number);
         } else {
             let (all, expiring) = store.database(db_index).count_with_expired();
             unlisted += bytes;

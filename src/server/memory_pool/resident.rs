@@ -26,7 +26,7 @@ pub(super) fn measure(node: &Node, uncounted: u64) -> Residency {
     let (store, bytes) = (node.store(), node.state().bytes() as u64);
     match Tier::of(store) {
         None => Residency::default(),
-        Some(_) if node.machine().is_loading() => LOADING,
+        Some(_) if node.replicated().is_loading() => LOADING,
         Some(tier) => {
             let floor = tier.floor_bytes() as u64;
             Residency {
@@ -59,6 +59,6 @@ pub(super) fn apply(
     let least = if node.config().evicts_any() { total / members.len() as u64 } else { 0 };
     let floor_max = u128::from(total.saturating_sub(others).max(least)) * bytes / counted;
     let resident_max = allowance.limit.try_into().unwrap_or(usize::MAX);
-    node.machine_mut().set_tier_limits(resident_max, floor_max.try_into().unwrap_or(usize::MAX));
+    node.settings().set_tier_limits(resident_max, floor_max.try_into().unwrap_or(usize::MAX));
     Some(allowance.has_surplus)
 }

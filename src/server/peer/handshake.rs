@@ -229,7 +229,7 @@ impl Peers {
         let (members_index, members) = self.roster.committed();
         Introduction {
             version,
-            cluster_version: node.machine().versions().accepted(),
+            cluster_version: node.replicated().versions().accepted(),
             http_port: self.http_port,
             from: self.id,
             to,
@@ -406,7 +406,7 @@ impl Peers {
         link.deadline = Instant::NEVER;
         link.origin = Origin::Accepted(Some(caller));
         self.end_older(&caller, now, node);
-        node.raft_mut().set_version_of(member, theirs.cluster_version);
+        node.cluster().set_version_of(member, theirs.cluster_version);
         let route = self.routes.get_mut(&member).expect("the route was inserted above");
         route.incoming[lane_index(caller.lane)] = Some(link.id);
         route.http_port = theirs.http_port;
@@ -478,7 +478,7 @@ impl Peers {
             let term = self.durable.term;
             link.outbox.append(|out| wire::encode_durable(term, LogIndex(0), out));
         }
-        node.raft_mut().set_version_of(member, theirs.cluster_version);
+        node.cluster().set_version_of(member, theirs.cluster_version);
         let Some(route) = self.routes.get_mut(&member) else { return Ok(()) };
         route.sent_durable = LogIndex(0);
         route.http_port = theirs.http_port;
@@ -506,7 +506,7 @@ fn check_cluster_version(theirs: &Introduction, node: &mut Node) -> Result<(), R
     if Rules::of(theirs.cluster_version).includes(node.cluster_version()) {
         return Ok(());
     }
-    node.raft_mut().set_version_of(theirs.from, theirs.cluster_version);
+    node.cluster().set_version_of(theirs.from, theirs.cluster_version);
     Err(Rejection::cluster_version(theirs, node.cluster_version()))
 }
 

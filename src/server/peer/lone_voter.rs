@@ -34,7 +34,7 @@ impl Peers {
         };
         let waits = node.raft().election().is_lone_voter() || node.raft().term().0 > 0;
         if let Some(delay) = delay.filter(|_| waits) {
-            node.raft_mut().set_election_delay(*self.election_at.insert(now.after(delay)), true);
+            node.cluster().set_election_delay(*self.election_at.insert(now.after(delay)), true);
         }
     }
 
@@ -54,7 +54,7 @@ impl Peers {
         let have_answered = !self.routes.is_empty() && self.routes.values().all(has_answered);
         if have_answered || now.monotonic >= deadline {
             self.election_at = None;
-            node.raft_mut().set_election_delay(deadline, false);
+            node.cluster().set_election_delay(deadline, false);
         }
     }
 

@@ -65,7 +65,7 @@ impl Peers {
             return;
         }
         let older = node
-            .machine()
+            .replicated()
             .versions()
             .oldest_members(version)
             .filter_map(|(id, known)| known.and(Some(id)));

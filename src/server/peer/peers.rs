@@ -459,7 +459,7 @@ impl Peers {
     /// Counts a partly received message as a sign that its sender is alive.
     fn on_partial_frame(&self, link: &Link, now: &Now, node: &mut Node) {
         if let (Stage::Open, Origin::Accepted(Some(caller))) = (&link.stage, &link.origin) {
-            node.raft_mut().note_contact(now, caller.member);
+            node.cluster().note_contact(now, caller.member);
         }
     }
 
@@ -561,7 +561,7 @@ impl Peers {
             _ => end.to_string(),
         };
         if std::mem::take(&mut route.is_joined) {
-            node.raft_mut().member_disconnected(member);
+            node.cluster().member_disconnected(member);
             log::warn!("member {member} ({address}): connection lost: {end}; reconnecting");
             // Do not also log the failed redials that follow.
             route.last_error = Some("unreachable".into());

@@ -194,7 +194,7 @@ impl Presence {
     pub fn report_subscribers(&mut self, node: &mut Node) {
         let hash = self.tables(true).fold(0, |sum, it| it.subscribers_hash.wrapping_add(sum));
         if std::mem::replace(&mut self.reported_hash, hash) != hash {
-            node.machine_mut().set_subscribers(self.encode_subscribers());
+            node.cluster().set_subscribers(self.encode_subscribers());
         }
     }
 
@@ -325,8 +325,9 @@ impl Presence {
     /// Follows the connections to the members, and applies the frames that they have sent.
     pub fn receive(&mut self, now: Instant, node: &Node, mut peers: Option<&mut Peers>) {
         let frames = peers.as_mut().map(|peers| peers.take_presence()).unwrap_or_default();
-        let is_old =
-            |id| node.machine().versions().oldest_members(RELEASE_0_1_3).any(|(old, _)| old == id);
+        let is_old = |id| {
+            node.replicated().versions().oldest_members(RELEASE_0_1_3).any(|(old, _)| old == id)
+        };
         let peers = peers.filter(|_| !is_old(node.config().id));
         let links = |id| peers.as_ref().map_or([None; 2], |peers| peers.presence_links(id));
         for member in node.members().members().iter().filter(|it| links(it.id) != [None; 2]) {

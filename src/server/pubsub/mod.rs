@@ -66,8 +66,8 @@ impl PubSub {
 
     /// Prepares for a new subscriber or tracking client, which sees entries applied from now on.
     pub fn hold_history(&mut self, node: &mut Node) {
-        let position = self.position.get_or_insert_with(|| node.machine().here());
-        node.machine_mut().hold_history(Some(position));
+        let position = self.position.get_or_insert_with(|| node.replicated().here());
+        node.clients().hold_history(Some(position));
     }
 
     /// Notifies subscribers and tracking clients of the entries applied since the last call. They
@@ -80,10 +80,10 @@ impl PubSub {
     ) {
         let is_needed = !self.subscribers.is_empty() || !self.trackers.is_empty();
         let Some(mut position) = self.position.take().filter(|_| is_needed) else {
-            return node.machine_mut().hold_history(None);
+            return node.clients().hold_history(None);
         };
         let PubSub { subscribers, trackers, .. } = self;
-        let notices = node.machine().notices();
+        let notices = node.replicated().notices();
         loop {
             let step = node.state().read_history_keys(&mut position, node.applied(), |item| {
                 subscribers.on_event(item, notices, sender);
@@ -107,13 +107,13 @@ impl PubSub {
                 Step::Lost => {
                     subscribers.on_gap(sender);
                     trackers.on_gap(sender);
-                    position = node.machine().here();
+                    position = node.replicated().here();
                 }
             }
         }
         trackers.send_broadcasts(sender);
         trackers.evict(tracked_keys_max, sender);
-        node.machine_mut().hold_history(Some(&position));
+        node.clients().hold_history(Some(&position));
         self.position = Some(position);
     }
 

@@ -36,7 +36,7 @@ impl Admin {
         if let Some(jump) = node.take_clock_jump() {
             log::warn!("{jump}");
         }
-        while let Some(event) = node.raft_mut().take_event() {
+        while let Some(event) = node.cluster().take_event() {
             log_cluster_event(&event);
             if let Some(responder) = &mut self.responder {
                 responder.note_event(now.wall_ms, event);

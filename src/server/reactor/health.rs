@@ -96,7 +96,7 @@ fn set_causes(now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
         (Condition::SettingsDiffer, conflicts.memcached || conflicts.consul),
     ];
     for (condition, is_present) in causes {
-        node.raft_mut().health_mut().set_cause(condition, is_present);
+        node.host().set_cause(condition, is_present);
     }
     if node.awaits_machines() && has_formed(node) {
         node.set_awaits_machines(false);
@@ -110,5 +110,5 @@ fn set_causes(now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
 pub fn has_formed(node: &Node) -> bool {
     let item = node.store().item(SETTINGS, PLACEMENT_RECORD);
     let placement = item.and_then(|item| Placement::decode(item.value()).ok());
-    !node.machine().is_blank() || placement.is_some_and(|it| it.policy.is_some())
+    !node.replicated().is_blank() || placement.is_some_and(|it| it.policy.is_some())
 }

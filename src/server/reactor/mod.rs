@@ -155,7 +155,7 @@ impl Reactor {
                 !node.raft().membership().is_alone() && node.status().durable > LogIndex(0);
             let is_delayed = self.group.peers.as_ref().is_some_and(|it| it.awaits_election(node));
             if node.is_ready() || is_member && !is_delayed {
-                if node.machine().is_blank() {
+                if node.replicated().is_blank() {
                     let opens_at = clock::monotonic().after(super::shards::CLUSTER_PORT_DELAY);
                     self.clients.acceptor.delay_cluster_port(opens_at);
                     self.clients.server.shards.logins.note_blank_start(clock::monotonic());

@@ -66,7 +66,7 @@ impl Reactor {
     fn transfer_leadership(&mut self, start: Instant) -> Result<(), Fatal> {
         let now = clock::now();
         if !self.group.is_leader()
-            || self.group.replica.node.raft_mut().transfer(&now, None).is_err()
+            || self.group.replica.node.cluster().transfer(&now, None).is_err()
         {
             return Ok(());
         }

@@ -30,8 +30,8 @@ impl StoredVersion {
     /// Logs a new version, and guards the directory against older releases.
     #[inline]
     pub fn follow(&mut self, node: &Node) {
-        if node.machine().versions().stored() > self.version {
-            self.version = node.machine().versions().stored();
+        if node.replicated().versions().stored() > self.version {
+            self.version = node.replicated().versions().stored();
             self.on_raise(node.config().held_version);
         }
         if node.state().metadata.history_id > self.history_id {

@@ -9,7 +9,7 @@ use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
 
 use super::client::ClientState;
-use super::turn::Turn;
+use super::turn::TurnContext;
 use crate::shards::refuse_if_superseded;
 use crate::stats::latencies::Group;
 use crate::workers::snapshots::{Format, SnapshotRequest};
@@ -46,7 +46,7 @@ pub enum SnapshotForm {
 
 impl ClientState {
     /// Starts `SNAPSHOT` and `BACKUP`.
-    pub(super) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
+    pub(super) fn take_snapshot(&mut self, turn: &mut TurnContext<'_>, tag: u32) {
         let to = self.reply_to(turn, tag, Group::Other);
         let version = match self.snapshot_form {
             SnapshotForm::Old(version) | SnapshotForm::Downgraded(version)
@@ -73,7 +73,7 @@ impl ClientState {
     /// The node's data is outdated.
     pub(super) fn read_snapshot(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         read: SnapshotRead,
     ) -> Result<(), Response<'static>> {
@@ -95,7 +95,7 @@ impl ClientState {
     #[cold]
     pub(super) fn export(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         call: Call<'_>,
     ) -> Result<(), Response<'static>> {

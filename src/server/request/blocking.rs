@@ -4,11 +4,11 @@ use kvorum_core::ReplyTo;
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, ErrorCode, Response};
-use kvorum_replica::blocking::{Admission, BlockRequest};
+use kvorum_replica::blocking::{BlockRequest, BlockResult};
 
 use super::client::ClientState;
-use super::execute::{Outcome, RequestOptions, waits};
-use super::turn::Turn;
+use super::execute::{Execution, RequestOptions, waits};
+use super::turn::TurnContext;
 use crate::stats::latencies::Group;
 
 /// The library of RQ and Celery, whose workers exit at `TRYAGAIN` but reconnect after a close.
@@ -31,7 +31,7 @@ impl ClientState {
     /// Whether a blocking command must wait until the leader has applied the connection's last
     /// write, which it answers earlier if W is below a majority. The wait ends at the quorum
     /// timeout.
-    pub fn awaits_own_writes(&mut self, turn: &Turn<'_>) -> bool {
+    pub fn awaits_own_writes(&mut self, turn: &TurnContext<'_>) -> bool {
         turn.node.leads() && self.await_own_writes(turn, None) == Ok(false)
     }
 
@@ -42,13 +42,13 @@ impl ClientState {
     /// The response to a refused command, which is not applied.
     pub(super) fn block<'t>(
         &mut self,
-        turn: &'t mut Turn<'_>,
+        turn: &'t mut TurnContext<'_>,
         tag: u32,
         (command, call): (&Command<'_>, Call<'_>),
         options: &RequestOptions,
-    ) -> Result<Outcome, Response<'t>> {
+    ) -> Result<Execution, Response<'t>> {
         if !self.submit_dry_runs(turn) {
-            return Ok(Outcome::Later);
+            return Ok(Execution::Later);
         }
         let (group, level) =
             if is_read(call) { (Group::Read, options.level) } else { (Group::Write, None) };
@@ -64,19 +64,19 @@ impl ClientState {
             is_timed: turn.server.control.slow_log.times(options.command, call.len()),
         };
         match turn.waiters.block(turn.now, turn.node, request) {
-            Admission::Waiting => {
+            BlockResult::Waiting => {
                 self.admission_deadline = None;
                 Ok(waits(turn))
             }
-            Admission::Write => self.write(turn, tag, command, options),
-            Admission::Later => match self.await_admission(turn, options.timeout) {
-                Ok(()) => Ok(Outcome::Later),
+            BlockResult::Write => self.write(turn, tag, command, options),
+            BlockResult::Later => match self.await_admission(turn, options.timeout) {
+                Ok(()) => Ok(Execution::Later),
                 Err(refusal) => Err(self.refused(turn, refusal)),
             },
-            Admission::OverLimit => {
+            BlockResult::OverLimit => {
                 Err(Response::Error { code: ErrorCode::Busy, message: OVER_LIMIT })
             }
-            Admission::Refused(refusal) => Err(self.refused(turn, refusal)),
+            BlockResult::Refused(refusal) => Err(self.refused(turn, refusal)),
         }
     }
 }

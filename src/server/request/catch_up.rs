@@ -9,8 +9,8 @@ use kvorum_protocol::{Quorum, Request, Response};
 use kvorum_replica::barrier_read;
 
 use super::client::ClientState;
-use super::execute::{Outcome, RequestOptions};
-use super::turn::Turn;
+use super::execute::{Execution, RequestOptions};
+use super::turn::TurnContext;
 
 /// The state of that read, for one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl CatchUp {
     pub fn advance(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         accepts_stale: bool,
     ) -> Step {
@@ -69,7 +69,7 @@ impl CatchUp {
             has_succeeded = is_success(response);
         };
         if turn.node.leader().is_some()
-            && client.execute(turn, tag, &read, &options, on_response) == Outcome::Waiting
+            && client.execute(turn, tag, &read, &options, on_response) == Execution::Waiting
         {
             *self = CatchUp::Reading(deadline);
             return Step::AwaitRead;

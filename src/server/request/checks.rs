@@ -16,8 +16,8 @@ use kvorum_protocol::{Request, Response};
 use kvorum_state::store::Item;
 
 use super::client::ClientState;
-use super::execute::{Outcome, RequestOptions};
-use super::turn::Turn;
+use super::execute::{Execution, RequestOptions};
+use super::turn::TurnContext;
 use crate::request::refusal_response;
 use crate::shards::{self, Routing};
 
@@ -63,12 +63,12 @@ impl ClientState {
     #[cold]
     pub(super) fn check_and_execute(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         request: &Request<'_>,
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
-    ) -> Outcome {
+    ) -> Execution {
         let needs_user =
             self.access.is_restricted || uses_leases(request) && self.user() != DEFAULT;
         let (mut message, mut scratch) = (String::new(), Vec::new());
@@ -85,13 +85,13 @@ impl ClientState {
             let reason = self.note_refusal(&response);
             emit(&response, None);
             turn.server.latencies.refuse(reason);
-            return Outcome::Answered;
+            return Execution::Answered;
         }
         let with_leases = match request {
             Request::Write(_) if needs_user && uses_leases(request) => {
-                match turn.node.machine().versions().for_writes() {
+                match turn.node.replicated().versions().for_writes() {
                     Some(version) => Rules::of(version).leases_have_owners,
-                    None => return Outcome::Later,
+                    None => return Execution::Later,
                 }
             }
             _ => true,
@@ -113,7 +113,7 @@ impl ClientState {
     /// Refuses a request that one group of a split store cannot answer completely. The core refuses
     /// keys of other groups.
     #[inline]
-    fn check_reach(&mut self, turn: &Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
+    fn check_reach(&mut self, turn: &TurnContext<'_>, request: &Request<'_>) -> Option<Refusal> {
         let is_split = turn.server.shards.is_split();
         if self.routing.is_aware() || self.has_used_data && !is_split {
             self.access.is_checked = self.access.is_restricted;
@@ -131,7 +131,12 @@ impl ClientState {
 
     /// Registers a call or transaction that runs on a later state, in which the store may be split.
     #[inline(never)]
-    pub(super) fn note_deferred(&self, turn: &mut Turn<'_>, tag: u32, request: &Request<'_>) {
+    pub(super) fn note_deferred(
+        &self,
+        turn: &mut TurnContext<'_>,
+        tag: u32,
+        request: &Request<'_>,
+    ) {
         if self.needs_all_keys(request) {
             turn.server.shards.note_keyspace_request(ReplyTo::new(self.id, tag));
         }

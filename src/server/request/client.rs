@@ -8,7 +8,7 @@ use kvorum_replica::index_pause::WriteWindow;
 
 use super::PasswordCheck;
 use super::backups::SnapshotForm;
-use super::turn::{Pause, Turn, WAITING_MAX};
+use super::turn::{Pause, TurnContext, WAITING_MAX};
 use super::window::Window;
 use crate::admission::QuotaHandle;
 use crate::auth::Access;
@@ -115,7 +115,7 @@ impl ClientState {
     #[inline]
     pub fn must_pause(
         &self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         out: &[u8],
         owed: usize,
         ready_bytes: usize,
@@ -146,7 +146,7 @@ impl ClientState {
     /// Holds its output until the other members have this node's subscribers. With
     /// `wants_clients`, they also list their named clients. An open round is not extended, so that
     /// a series of subscriptions cannot hold the output forever.
-    pub fn await_members(&mut self, turn: &mut Turn<'_>, wants_clients: bool) {
+    pub fn await_members(&mut self, turn: &mut TurnContext<'_>, wants_clients: bool) {
         if self.round.is_some() {
             return;
         }

@@ -13,7 +13,7 @@ use kvorum_protocol::shards::Message as _;
 use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
 
 use super::client::ClientState;
-use super::turn::Turn;
+use super::turn::TurnContext;
 use super::unaware;
 use crate::auth::Access;
 use crate::discovery::Directory;
@@ -37,7 +37,7 @@ impl ClientState {
     #[cold]
     pub(super) fn answer_node_command<'t>(
         &mut self,
-        turn: &'t mut Turn<'_>,
+        turn: &'t mut TurnContext<'_>,
         command: CommandNumber,
         call: Call<'_>,
     ) -> Response<'t> {
@@ -64,7 +64,7 @@ impl ClientState {
     /// The change is refused, and has no effect.
     pub(super) fn change_members(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         change: &Change,
         base: Option<LogIndex>,
@@ -79,7 +79,7 @@ impl ClientState {
 }
 
 /// Checks the order of a rebuild, which the node then executes in a restart.
-fn accept_rebuild(turn: &mut Turn<'_>, order: &[u8]) -> Result<(), String> {
+fn accept_rebuild(turn: &mut TurnContext<'_>, order: &[u8]) -> Result<(), String> {
     let order = str::from_utf8(order).ok().and_then(Order::parse);
     let order = order.ok_or("the order is malformed; use kvorum shard rebuild")?;
     let (recorder, shards) = turn.recorder();
@@ -96,11 +96,11 @@ fn accept_rebuild(turn: &mut Turn<'_>, order: &[u8]) -> Result<(), String> {
 }
 
 /// Transfers leadership.
-pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
+pub(super) fn transfer<'t>(turn: &'t mut TurnContext<'_>, to: Option<NodeId>) -> Response<'t> {
     let refuse = |message| Response::Error { code: ErrorCode::BadRequest, message };
     // The same request may succeed soon.
     let busy = |message| Response::Error { code: ErrorCode::Busy, message };
-    match turn.node.raft_mut().transfer(turn.now, to) {
+    match turn.node.cluster().transfer(turn.now, to) {
         Ok(()) => Response::Ok,
         Err(TransferError::NotLeader(leader)) => {
             let refusal = leader.map_or(Refusal::NoLeader, |leader| Refusal::NotLeader { leader });
@@ -120,10 +120,13 @@ pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Respon
 /// Returns the error for a command that needs a newer cluster version, naming the members that lack
 /// it.
 #[cold]
-pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
+pub(super) fn cluster_version_error<'t>(
+    turn: &'t mut TurnContext<'_>,
+    version: u16,
+) -> Response<'t> {
     let own = turn.node.config().id;
     let old =
-        turn.node.machine().versions().oldest_members(version).map(|(id, known)| match known {
+        turn.node.replicated().versions().oldest_members(version).map(|(id, known)| match known {
             Some(held) if id == own => format!("node {id} holds cluster version {held}"),
             Some(held) => {
                 format!("node {id} runs an older release or holds cluster version {held}")
@@ -131,7 +134,7 @@ pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) ->
             None => format!("node {id} has not reported its release"),
         });
     let old = old.collect::<Vec<_>>().join(", ");
-    let message = match !Rules::of(turn.node.machine().versions().accepted()).includes(version) {
+    let message = match !Rules::of(turn.node.replicated().versions().accepted()).includes(version) {
         true => format!(
             "not applied: this command needs cluster version {version}: {old}; restart the members \
              without --hold-cluster-version"
@@ -145,7 +148,10 @@ pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) ->
 }
 
 /// Returns the response to a refused membership change, built in the turn's scratch buffer.
-pub(super) fn change_refused<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal) -> Response<'t> {
+pub(super) fn change_refused<'t>(
+    turn: &'t mut TurnContext<'_>,
+    refusal: &ChangeRefusal,
+) -> Response<'t> {
     match refusal {
         ChangeRefusal::Refused(refusal) => refusal.response(turn.node.members()),
         other => {
@@ -156,7 +162,7 @@ pub(super) fn change_refused<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal
 }
 
 /// Returns this node's encoded [`Status`](kvorum_protocol::shards::Status) and its extensions.
-pub fn shard_status(turn: &mut Turn<'_>, access: &Access) -> Vec<u8> {
+pub fn shard_status(turn: &mut TurnContext<'_>, access: &Access) -> Vec<u8> {
     let (recorder, shards) = turn.recorder();
     let mut status = shards::status(shards, recorder.directory());
     let replication = shards::replication(recorder.directory(), recorder.now.monotonic);

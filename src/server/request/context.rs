@@ -17,7 +17,7 @@ use super::control::Control;
 use super::lookahead::Lookahead;
 use super::search::Searches;
 use super::unaware::ClosedClients;
-use crate::admission::{Admission, BufferTotals, ClientTls};
+use crate::admission::{BufferTotals, ClientTls, ConnectionLimits};
 use crate::auth::Users;
 use crate::discovery::Discovery;
 use crate::logging::AuditLog;
@@ -63,7 +63,7 @@ pub struct ServerContext {
     /// TLS for clients; `None` without a certificate.
     pub tls: Option<ClientTls>,
     /// The connection limit and the quotas.
-    pub admission: Admission,
+    pub admission: ConnectionLimits,
     /// The memory of all connections' buffers, and its limits.
     pub buffers: BufferTotals,
     /// The memory for the long responses of services.
@@ -113,7 +113,7 @@ impl ServerContext {
             sync_times: Arc::default(),
             closed_clients: ClosedClients::default(),
             tls: None,
-            admission: Admission::new(&config, connections_max),
+            admission: ConnectionLimits::new(&config, connections_max),
             buffers: BufferTotals::new(&config),
             output_memory: OutputMemory::new(config.limits.value_bytes_max),
             memory_pool: None,

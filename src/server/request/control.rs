@@ -11,7 +11,7 @@ use rustix::process::{Signal, getpid, getppid, kill_process};
 
 use super::client::ClientState;
 use super::context::ServerContext;
-use super::turn::{Pause, Turn};
+use super::turn::{Pause, TurnContext};
 use crate::logging;
 use crate::memory_pool::Update;
 use crate::pubsub::PubSub;
@@ -93,7 +93,7 @@ impl Control {
 pub fn apply_effect(
     client: &mut ClientState,
     mode: Mode,
-    turn: &mut Turn<'_>,
+    turn: &mut TurnContext<'_>,
     effect: ServerEffect,
 ) -> Result<(), Pause> {
     let changes_counts =
@@ -150,13 +150,13 @@ pub fn apply_effect(
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
             turn.pubsub.trackers.add(client.id, tracking, redirect);
-            turn.node.machine_mut().script_trace().keeps_calls = true;
+            turn.node.clients().script_trace().keeps_calls = true;
         }
         ServerEffect::Track(None) => turn.pubsub.trackers.disable(client.id),
         ServerEffect::Monitor => {
             turn.server.observers.monitors.add(client.id);
             turn.server.observers.reschedule();
-            turn.node.machine_mut().script_trace().keeps_calls = true;
+            turn.node.clients().script_trace().keeps_calls = true;
         }
         ServerEffect::StopPushes => {
             turn.server.observers.remove_monitor(client.id);
@@ -174,7 +174,7 @@ pub fn apply_effect(
 }
 
 /// Executes `CLIENT PAUSE`.
-fn pause_clients(turn: &mut Turn<'_>, for_ms: u64, writes_only: bool) {
+fn pause_clients(turn: &mut TurnContext<'_>, for_ms: u64, writes_only: bool) {
     let (now, control) = (turn.now.monotonic, &mut turn.server.control);
     let mut pause = ClientPause { until: now.after(Duration::from_millis(for_ms)), writes_only };
     match control.pause.filter(|active| now < active.until) {
@@ -190,7 +190,7 @@ fn pause_clients(turn: &mut Turn<'_>, for_ms: u64, writes_only: bool) {
 }
 
 /// Executes `CONFIG RESETSTAT`.
-fn reset_statistics(turn: &mut Turn<'_>) {
+fn reset_statistics(turn: &mut TurnContext<'_>) {
     let (server, status) = (&mut *turn.server, turn.node.status());
     server.control.baseline = Baseline {
         connections: server.counters.connections,
@@ -212,7 +212,7 @@ pub fn collect_script_calls(
     server: &mut ServerContext,
     pubsub: &mut PubSub,
 ) {
-    let (trace, observers) = (node.machine_mut().script_trace(), &mut server.observers);
+    let (trace, observers) = (node.clients().script_trace(), &mut server.observers);
     if trace.is_empty() {
         return;
     }
@@ -239,7 +239,7 @@ impl ServerContext {
     }
 }
 
-fn configure(turn: &mut Turn<'_>, setting: Setting) {
+fn configure(turn: &mut TurnContext<'_>, setting: Setting) {
     let effect = match setting {
         Setting::Tuning(..) => "accepted, but without effect in kvorum",
         _ if turn.server.memory_pool.is_some() => "in effect until this machine restarts",
@@ -259,23 +259,23 @@ fn apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {
         Setting::MemoryMax(bytes) => {
             if server.memory_pool.is_none() {
                 server.config.memory_bytes_max = bytes;
-                node.machine_mut().set_memory_max(bytes);
+                node.settings().set_memory_max(bytes);
             }
         }
-        Setting::Notices(notices) => node.machine_mut().set_notices(notices),
+        Setting::Notices(notices) => node.settings().set_notices(notices),
         Setting::ScriptStepsMax(_) => unreachable!("this setting changes only through the log"),
         Setting::ConnectionsMax(count) => {
             server.admission.connections_max = count.min(server.admission.connections_ceiling());
         }
         Setting::LogThreshold(kind, threshold) => {
             server.control.slow_log.set_threshold(kind, threshold);
-            node.machine_mut().set_slow_threshold(server.control.slow_log.threshold());
+            node.settings().set_slow_threshold(server.control.slow_log.threshold());
         }
         Setting::LatencyThreshold(ms) => server.control.slow_log.latency.threshold_ms = ms,
         Setting::TrackedKeysMax(count) => server.control.settings.tracked_keys_max = count,
         Setting::Tuning(name, value) => _ = server.control.settings.tuning.insert(name, value),
-        Setting::EvictionPolicy(policy) => node.set_eviction(policy),
-        Setting::DatabaseLimits(limits) => node.machine_mut().set_database_limits(limits),
+        Setting::EvictionPolicy(policy) => node.settings().set_eviction(policy),
+        Setting::DatabaseLimits(limits) => node.settings().set_database_limits(limits),
         Setting::LogLevel(level) => logging::set_level(match level {
             LogLevel::Debug => LevelFilter::Trace,
             LogLevel::Verbose => LevelFilter::Debug,

@@ -20,7 +20,7 @@ use kvorum_state::store::{Item, KeyHash};
 
 use super::backups::{SnapshotForm, version_of_old_client};
 use super::cluster::{change_refused, cluster_version_error, transfer};
-use super::turn::Turn;
+use super::turn::TurnContext;
 use crate::admission::TOO_MANY_OF_USER;
 use crate::request::{ClientState, Login, status};
 use crate::shards;
@@ -34,7 +34,7 @@ const BACKUP_NEEDS_ETCD: &str =
 
 /// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum Execution {
     /// The reply is encoded.
     Answered,
     /// The reply comes later, under its tag.
@@ -85,19 +85,19 @@ impl ClientState {
     #[inline]
     pub fn execute(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         request: &Request<'_>,
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
-    ) -> Outcome {
+    ) -> Execution {
         let outcome = match self.access.is_checked || self.user() != DEFAULT && uses_leases(request)
         {
             true => self.check_and_execute(turn, tag, request, options, emit),
             false => self.execute_authorized(turn, tag, request, options, emit),
         };
         // The next requests must not see the documents that are still being deleted.
-        let is_waiting = outcome == Outcome::Waiting;
+        let is_waiting = outcome == Execution::Waiting;
         if matches!(request, Request::Write(it) if is_waiting && drops_index(&it.op)) {
             self.awaits_deletion = true;
             self.pause_until_answered();
@@ -123,8 +123,8 @@ impl ClientState {
         outcome
     }
 
-    fn count_costly(&mut self, turn: &Turn<'_>) {
-        if self.window.add(turn.node.machine().steps()) {
+    fn count_costly(&mut self, turn: &TurnContext<'_>) {
+        if self.window.add(turn.node.replicated().steps()) {
             self.pause_until_answered();
         }
     }
@@ -132,14 +132,14 @@ impl ClientState {
     #[inline]
     pub(super) fn execute_authorized(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         request: &Request<'_>,
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
-    ) -> Outcome {
+    ) -> Execution {
         if turn.has_tiering() && !self.has_values(turn, request, options.command) {
-            return Outcome::Later;
+            return Execution::Later;
         }
         match request {
             Request::Read(read) => self.execute_read(turn, tag, read, options, emit),
@@ -151,19 +151,19 @@ impl ClientState {
     #[inline(always)]
     fn execute_read(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         read: &Read<'_>,
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
-    ) -> Outcome {
+    ) -> Execution {
         let response = match read {
             Read::Call(call) if options.is_node_command => {
                 self.answer_node_command(turn, options.command, *call)
             }
             Read::Call(call) if ExportCommand::is_named_by(*call) => {
                 match self.await_answered_writes(turn, options.timeout) {
-                    Ok(false) => return Outcome::Later,
+                    Ok(false) => return Execution::Later,
                     Ok(true) => match self.export(turn, tag, *call) {
                         Ok(()) => return waits(turn),
                         Err(response) => response,
@@ -185,7 +185,7 @@ impl ClientState {
                     // Most requests end here: the response goes straight to the frontend.
                     emit(&response, item);
                     turn.server.latencies.answer(Group::of_read(read));
-                    return Outcome::Answered;
+                    return Execution::Answered;
                 }
                 Ok(ReadOutcome::Waiting { .. }) => {
                     if matches!(read, Read::Call(_) | Read::Transaction(_)) {
@@ -195,11 +195,11 @@ impl ClientState {
                 }
                 Ok(ReadOutcome::Later) => {
                     // Building the ordered index may take longer than the quorum timeout.
-                    if !turn.node.machine_mut().has_order_for(read) {
-                        return Outcome::Later;
+                    if !turn.node.clients().has_order_for(read) {
+                        return Execution::Later;
                     }
                     match self.await_admission(turn, options.timeout) {
-                        Ok(()) => return Outcome::Later,
+                        Ok(()) => return Execution::Later,
                         Err(refusal) => self.refused(turn, refusal),
                     }
                 }
@@ -209,25 +209,25 @@ impl ClientState {
         let reason = self.note_refusal(&response);
         emit(&response, None);
         turn.server.latencies.refuse(reason);
-        Outcome::Answered
+        Execution::Answered
     }
 
     #[inline(always)]
     fn execute_write(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         command: &Command<'_>,
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
-    ) -> Outcome {
+    ) -> Execution {
         let outcome = match command.op {
             Op::Call(call) if options.command.blocks() => {
                 self.block(turn, tag, (command, call), options)
             }
             _ if ClientState::may_have_passwords(command) => {
                 match self.change_users(turn, tag, command, options) {
-                    Ok(Outcome::Waiting) => return self.await_users(turn, tag, command),
+                    Ok(Execution::Waiting) => return self.await_users(turn, tag, command),
                     outcome => outcome,
                 }
             }
@@ -238,7 +238,7 @@ impl ClientState {
                 DryRunOutcome::Ready(response) => {
                     emit(&response, None);
                     turn.server.latencies.answer(Group::of(command));
-                    return Outcome::Answered;
+                    return Execution::Answered;
                 }
                 DryRunOutcome::Waiting => {
                     self.note_deferred(turn, tag, &Request::Write(*command));
@@ -254,19 +254,19 @@ impl ClientState {
         let reason = self.note_refusal(&response);
         emit(&response, None);
         turn.server.latencies.refuse(reason);
-        Outcome::Answered
+        Execution::Answered
     }
 
     /// Executes a request that concerns the connection, the node or the cluster.
     #[inline(never)]
     fn execute_control(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         request: &Request<'_>,
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
-    ) -> Outcome {
+    ) -> Execution {
         let response = match request {
             Request::Read(_) | Request::Write(_) => unreachable!("the caller executes these"),
             Request::ChangeMembers { change, base } => {
@@ -277,7 +277,7 @@ impl ClientState {
                 }
             }
             Request::Snapshot => match self.await_answered_writes(turn, options.timeout) {
-                Ok(false) => return Outcome::Later,
+                Ok(false) => return Execution::Later,
                 Ok(true) => {
                     self.take_snapshot(turn, tag);
                     return waits(turn);
@@ -293,7 +293,7 @@ impl ClientState {
             },
             Request::Watch(watch) => match self.admit_watch(turn, watch, options.timeout) {
                 Ok(true) => self.watch(turn, tag, watch, options.with_collections),
-                Ok(false) => return Outcome::Later,
+                Ok(false) => return Execution::Later,
                 Err(refusal) => self.refused(turn, refusal),
             },
             Request::Unwatch(tag) => {
@@ -311,7 +311,7 @@ impl ClientState {
                 Some(Login::TooMany) => {
                     Response::Error { code: ErrorCode::Busy, message: TOO_MANY_OF_USER }
                 }
-                None => return Outcome::Password,
+                None => return Execution::Password,
             },
             Request::Quorum { write, read } => self.set_quorum(turn, *write, *read),
             Request::Transfer { to } => transfer(turn, *to),
@@ -323,7 +323,7 @@ impl ClientState {
         let reason = self.note_refusal(&response);
         emit(&response, None);
         turn.server.latencies.refuse(reason);
-        Outcome::Answered
+        Execution::Answered
     }
 
     /// Records an error code for the observers. Returns the refusal reason, if any.
@@ -336,7 +336,11 @@ impl ClientState {
     }
 
     /// Returns the response to a refusal of the core, built in the turn's scratch buffer.
-    pub(super) fn refused<'t>(&self, turn: &'t mut Turn<'_>, refusal: Refusal) -> Response<'t> {
+    pub(super) fn refused<'t>(
+        &self,
+        turn: &'t mut TurnContext<'_>,
+        refusal: Refusal,
+    ) -> Response<'t> {
         shards::refusal_response(refusal, self.routing, turn.node, turn.scratch)
     }
 
@@ -344,13 +348,13 @@ impl ClientState {
     /// [`execute`](ClientState::execute).
     pub fn wait(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         wait: &kvorum_commands::Wait,
         emit: impl FnOnce(&Response<'_>),
-    ) -> Outcome {
+    ) -> Execution {
         if !self.submit_dry_runs(turn) {
-            return Outcome::Later;
+            return Execution::Later;
         }
         let wait = Wait {
             // Without a write, wait for the first entry, which every replica has.
@@ -364,12 +368,12 @@ impl ClientState {
             Ok(Some(copies)) => emit(&Response::Copies(copies)),
             Err(refusal) => emit(&refusal.response(turn.node.members())),
         }
-        Outcome::Answered
+        Execution::Answered
     }
 
     /// Returns the reply address for a new request.
     #[inline]
-    pub(super) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
+    pub(super) fn reply_to(&self, turn: &TurnContext<'_>, tag: u32, group: Group) -> ReplyTo {
         let (stamp, forwards) = (turn.server.latencies.stamp(group), self.may_forward());
         ReplyTo { stamp, forwards, ..ReplyTo::new(self.id, tag) }
     }
@@ -384,7 +388,7 @@ impl ClientState {
     #[inline(always)]
     fn dry_run<'t>(
         &mut self,
-        turn: &'t mut Turn<'_>,
+        turn: &'t mut TurnContext<'_>,
         tag: u32,
         command: &Command<'_>,
         options: &RequestOptions,
@@ -407,7 +411,7 @@ impl ClientState {
     /// Submits the connection's undecided writes, which the next request must not overtake. Returns
     /// false if some remain.
     #[inline]
-    pub fn submit_dry_runs(&mut self, turn: &mut Turn<'_>) -> bool {
+    pub fn submit_dry_runs(&mut self, turn: &mut TurnContext<'_>) -> bool {
         turn.node.shortcuts().submit_dry_runs(turn.now, self.id, &mut self.last_write)
     }
 
@@ -418,19 +422,19 @@ impl ClientState {
     #[inline]
     pub(super) fn write<'t>(
         &mut self,
-        turn: &'t mut Turn<'_>,
+        turn: &'t mut TurnContext<'_>,
         tag: u32,
         command: &Command<'_>,
         options: &RequestOptions,
-    ) -> Result<Outcome, Response<'t>> {
+    ) -> Result<Execution, Response<'t>> {
         let options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
         // Its entry could follow the one that splits the store, and then miss keys.
         let is_fenced = is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command));
         let outcome = if is_fenced {
-            turn.node.machine_mut().delay(Delay::SlotMove)
+            turn.node.clients().delay(Delay::SlotMove)
         } else if !self.submit_dry_runs(turn) {
-            let delay = turn.node.machine().delays().current(turn.now.monotonic);
+            let delay = turn.node.replicated().delays().current(turn.now.monotonic);
             WriteOutcome::Later(delay.unwrap_or(Delay::Applying))
         } else if self.access.is_group && !turn.node.leads() {
             // The core forwards some commands for any client.
@@ -455,7 +459,7 @@ impl ClientState {
                 return Ok(waits(turn));
             }
             WriteOutcome::Later(delay) => match self.await_admission(turn, options.timeout) {
-                Ok(()) => return Ok(Outcome::Later),
+                Ok(()) => return Ok(Execution::Later),
                 Err(_) => Refusal::Delayed(delay),
             },
             WriteOutcome::Refused(refusal) => refusal,
@@ -481,7 +485,7 @@ impl ClientState {
     /// [`Refusal::Busy`] after the timeout.
     pub(super) fn await_admission(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         timeout: Option<Duration>,
     ) -> Result<(), Refusal> {
         let now = turn.now.monotonic;
@@ -499,7 +503,7 @@ impl ClientState {
     /// [`Refusal::Busy`] after the timeout.
     pub(super) fn await_own_writes(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         timeout: Option<Duration>,
     ) -> Result<bool, Refusal> {
         if turn.node.applied() < self.last_write || turn.node.has_forwarded_writes(self.id) {
@@ -514,7 +518,7 @@ impl ClientState {
     /// must work while their disks stall.
     fn await_answered_writes(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         timeout: Option<Duration>,
     ) -> Result<bool, Refusal> {
         let announced =
@@ -534,7 +538,7 @@ impl ClientState {
     #[inline(always)]
     pub(super) fn read<'t>(
         &mut self,
-        turn: &'t mut Turn<'_>,
+        turn: &'t mut TurnContext<'_>,
         tag: u32,
         read: &Read<'_>,
         options: &RequestOptions,
@@ -575,7 +579,7 @@ impl ClientState {
 
     /// Returns an upper bound on the length of any value in the connection's unapplied writes.
     #[inline(always)]
-    pub fn largest_unapplied_value(&mut self, turn: &Turn<'_>) -> usize {
+    pub fn largest_unapplied_value(&mut self, turn: &TurnContext<'_>) -> usize {
         if self.unapplied_value_bytes > 0
             && turn.node.applied() >= self.last_write
             && !turn.node.has_forwarded_writes(self.id)
@@ -591,7 +595,7 @@ impl ClientState {
     #[inline(always)]
     pub fn may_read_now(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         level: Option<Quorum>,
         slot: Option<u16>,
     ) -> bool {
@@ -605,12 +609,15 @@ impl ClientState {
     /// Sets W and R of this connection.
     fn set_quorum<'t>(
         &mut self,
-        turn: &'t Turn<'_>,
+        turn: &'t TurnContext<'_>,
         write: Option<Quorum>,
         read: Option<Quorum>,
     ) -> Response<'t> {
-        if let Err(refusal) =
-            turn.node.machine().check_quorum(write).and(turn.node.machine().check_quorum(read))
+        if let Err(refusal) = turn
+            .node
+            .replicated()
+            .check_quorum(write)
+            .and(turn.node.replicated().check_quorum(read))
         {
             return refusal.response(turn.node.members());
         }
@@ -622,7 +629,7 @@ impl ClientState {
 
 /// Counts a request whose reply comes later.
 #[inline]
-pub(super) fn waits(turn: &mut Turn<'_>) -> Outcome {
+pub(super) fn waits(turn: &mut TurnContext<'_>) -> Execution {
     turn.server.latencies.wait();
-    Outcome::Waiting
+    Execution::Waiting
 }

@@ -20,7 +20,7 @@ use log::LevelFilter;
 use crate::admission::READ_BUFFER_BYTES;
 use crate::discovery::{client_address, cluster_address, topology};
 use crate::logging;
-use crate::request::{Baseline, ClientState, Turn};
+use crate::request::{Baseline, ClientState, TurnContext};
 use crate::stats::process::ProcessUse;
 use crate::stats::tiering::TieringStats;
 use kvorum_config::{self as config, Relaxed};
@@ -34,7 +34,7 @@ pub fn with_facts<R>(
     client: &ClientState,
     mode: Mode,
     (addresses, socket): ([&str; 2], SocketFacts),
-    turn: &Turn<'_>,
+    turn: &TurnContext<'_>,
     login: Option<bool>,
     wants_process: bool,
     visit: impl FnOnce(&Facts<'_>) -> R,
@@ -52,7 +52,7 @@ pub fn with_facts<R>(
     let process = if wants_process { ProcessUse::read() } else { ProcessUse::default() };
     let data_dir = turn.server.config.data.to_string_lossy();
     let forwards = turn.server.config.follower_writes == config::FollowerWrites::Forward
-        && turn.node.machine().forwards_writes();
+        && turn.node.replicated().forwards_writes();
     let listen = turn.server.config.listen.as_ref().unwrap_or(&turn.server.address);
     let state = turn.node.state().view(0);
     let databases: Vec<KeyCount> =
@@ -77,7 +77,7 @@ pub fn with_facts<R>(
             each_subscription: &|kind, visit| presence.names(kind, is_one_server).for_each(visit),
             is_master: cluster.role == NodeRole::Leader || is_only_master && forwards,
             cluster: ClusterFacts { replicas, ..*cluster },
-            versions: &|| turn.node.machine().versions().facts(),
+            versions: &|| turn.node.replicated().versions().facts(),
             mode,
             topology: &|| topology(turn.directory(), mode),
             each_key: &|database, visit| state.of(database).each(visit),
@@ -88,7 +88,7 @@ pub fn with_facts<R>(
             delays: &|| delay_fields(turn),
             indexes: &|| index_facts(turn),
             databases: &databases,
-            database_use: &Vec::from_iter(turn.node.machine().gauges().databases()),
+            database_use: &Vec::from_iter(turn.node.replicated().gauges().databases()),
             database_limits: &turn.node.config().database_limits,
             users: UserFacts {
                 login,
@@ -108,15 +108,15 @@ pub fn with_facts<R>(
             executable: &EXECUTABLE,
             settings: &turn.server.control.settings,
             log_level: log_level(),
-            notices: turn.node.machine().notices(),
-            script_steps_max: turn.node.machine().versions().script_steps_max(),
+            notices: turn.node.replicated().notices(),
+            script_steps_max: turn.node.replicated().versions().script_steps_max(),
             subscription_room_bytes: turn.pubsub.subscribers.bytes_left(),
         })
     })
 }
 
 /// Calls `visit` for each RESP connection that has a name, except on Sentinel ports.
-pub fn each_named_client(turn: &Turn<'_>, mut visit: impl FnMut(NamedClient)) {
+pub fn each_named_client(turn: &TurnContext<'_>, mut visit: impl FnMut(NamedClient)) {
     for connection in turn.clients.others().filter(|connection| connection.is_open) {
         let Some((state, addresses)) = connection.resp.zip(connection.addresses) else { continue };
         if !state.name().is_empty() && state.mode() != Mode::Sentinel {
@@ -129,8 +129,8 @@ pub fn each_named_client(turn: &Turn<'_>, mut visit: impl FnMut(NamedClient)) {
 }
 
 /// Returns the current reason for which writes wait, and the count of each one that has occurred.
-fn delay_fields(turn: &Turn<'_>) -> Vec<(String, String)> {
-    let delays = turn.node.machine().delays();
+fn delay_fields(turn: &TurnContext<'_>) -> Vec<(String, String)> {
+    let delays = turn.node.replicated().delays();
     let current = delays.current(turn.now.monotonic).map_or("none", |it| it.row().name);
     let counts = Delay::ALL.into_iter().filter(|it| delays.count(*it) > 0);
     let counts =
@@ -149,7 +149,7 @@ fn log_level() -> LogLevel {
 
 /// Calls `visit` with this node's current cluster status, and the addresses for `mode`.
 pub fn with_cluster<R>(
-    turn: &Turn<'_>,
+    turn: &TurnContext<'_>,
     mode: Mode,
     visit: impl FnOnce(&ClusterFacts<'_>) -> R,
 ) -> R {
@@ -182,18 +182,18 @@ pub fn with_cluster<R>(
 }
 
 /// Returns a member's cluster port in cluster mode, if it has one, and otherwise its client port.
-fn data_address<'t>(turn: &'t Turn<'_>, mode: Mode, id: NodeId) -> Option<&'t str> {
+fn data_address<'t>(turn: &'t TurnContext<'_>, mode: Mode, id: NodeId) -> Option<&'t str> {
     let own_kind = (mode == Mode::Cluster).then(|| cluster_address(turn.directory(), id)).flatten();
     own_kind.or_else(|| client_address(turn.directory(), id))
 }
 
 /// Returns the guarantees that the configuration relaxes.
-fn relaxed(turn: &Turn<'_>) -> Vec<Relaxed> {
+fn relaxed(turn: &TurnContext<'_>) -> Vec<Relaxed> {
     turn.server.config.relaxed(turn.node.raft().voters().len())
 }
 
 /// Returns this node's replicas; empty unless it is the leader.
-fn replicas<'t>(turn: &'t Turn<'_>, mode: Mode) -> Vec<ReplicaFacts<'t>> {
+fn replicas<'t>(turn: &'t TurnContext<'_>, mode: Mode) -> Vec<ReplicaFacts<'t>> {
     let replicas = turn.node.raft().progress().filter_map(|member| {
         let silent = member.heard_at.map(|heard_at| turn.now.monotonic.since(heard_at));
         Some(ReplicaFacts {
@@ -210,7 +210,7 @@ fn client_facts<'a>(
     client: &'a ClientState,
     [address, local_address]: [&'a str; 2],
     socket: SocketFacts,
-    turn: &Turn<'_>,
+    turn: &TurnContext<'_>,
 ) -> ClientFacts<'a> {
     let now = turn.now.monotonic;
     ClientFacts {
@@ -225,7 +225,7 @@ fn client_facts<'a>(
     }
 }
 
-fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
+fn server_facts<'a>(turn: &'a TurnContext<'_>, data_dir: &'a str) -> ServerFacts<'a> {
     let config = &turn.server.config;
     let port = turn.server.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     ServerFacts {
@@ -245,12 +245,16 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
         memory_max: config.memory_bytes_max,
         memory_policy: turn.node.config().evict.word(),
         value_bytes_max: config.limits.value_bytes_max,
-        loading: turn.node.machine().is_loading(),
+        loading: turn.node.replicated().is_loading(),
     }
 }
 
 /// Returns the counters since `baseline`, and the current sizes.
-pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -> StatsFacts {
+pub fn stats_facts(
+    turn: &TurnContext<'_>,
+    process: &ProcessUse,
+    baseline: &Baseline,
+) -> StatsFacts {
     let status = turn.node.status();
     let Baseline { connections, rejected, requests, reads, traffic_bytes, lazy_freed } = *baseline;
     let [lazy_free_pending, lazy_freed_total] = turn.node.store().discarded.counts();
@@ -292,7 +296,7 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
     }
 }
 
-fn resource_facts(turn: &Turn<'_>) -> ResourceFacts {
+fn resource_facts(turn: &TurnContext<'_>) -> ResourceFacts {
     let (state, snapshots) = (turn.node.state(), &turn.group.snapshot_counts);
     let [libraries, functions] = function_counts(&state.view(0));
     ResourceFacts {
@@ -311,7 +315,7 @@ fn resource_facts(turn: &Turn<'_>) -> ResourceFacts {
 }
 
 /// Returns the figures of the search indexes.
-pub fn index_facts(turn: &Turn<'_>) -> Vec<IndexFacts> {
+pub fn index_facts(turn: &TurnContext<'_>) -> Vec<IndexFacts> {
     let statuses = Indexing::of(turn.node.store()).statuses();
     let indexes = statuses.map(|it| IndexFacts {
         label: IndexFacts::label_of(it.name),
@@ -327,6 +331,6 @@ pub fn index_facts(turn: &Turn<'_>) -> Vec<IndexFacts> {
 }
 
 /// Returns the statistics of tiering, or `None` without `--resident-max`.
-pub fn tiering_stats(turn: &Turn<'_>) -> Option<TieringStats> {
+pub fn tiering_stats(turn: &TurnContext<'_>) -> Option<TieringStats> {
     TieringStats::new(turn.node, &turn.server.values.read_times)
 }

@@ -9,7 +9,7 @@ use kvorum_core::Instant;
 use kvorum_protocol::{Command, ErrorCode, LogIndex, Op, Read, Request};
 
 use crate::clock;
-use crate::request::{ClientState, Turn, observe_request};
+use crate::request::{ClientState, TurnContext, observe_request};
 use crate::stats::latencies::Group;
 
 /// Describes a finished request on demand. Most requests are neither slow nor observed.
@@ -18,7 +18,7 @@ pub trait Description {
     fn waits(&self) -> bool;
 
     /// Reports the request to the observers.
-    fn observe(&self, turn: &mut Turn<'_>, client: &mut ClientState);
+    fn observe(&self, turn: &mut TurnContext<'_>, client: &mut ClientState);
 
     /// Returns its command for `SLOWLOG`, if it has one.
     fn slow_command(&self) -> Option<SlowCommand>;
@@ -42,7 +42,7 @@ impl Description for Submitted<'_> {
         self.waits
     }
 
-    fn observe(&self, turn: &mut Turn<'_>, client: &mut ClientState) {
+    fn observe(&self, turn: &mut TurnContext<'_>, client: &mut ClientState) {
         observe_request(turn, client, self.protocol, self.request, self.waits);
     }
 
@@ -67,7 +67,7 @@ impl Lifecycle {
     /// done later, which saves reading the clock.
     #[inline(always)]
     pub fn begin(
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         client: &ClientState,
         command: CommandNumber,
         words: usize,
@@ -81,7 +81,7 @@ impl Lifecycle {
     /// Begins a request that did not arrive as a RESP command.
     #[inline(always)]
     pub fn begin_request(
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         client: &ClientState,
         command: CommandNumber,
         request: &Request<'_>,
@@ -99,17 +99,22 @@ impl Lifecycle {
     /// Lets the core time the request's entry. Only a request that pauses after its write needs to
     /// call this itself.
     #[inline(always)]
-    pub fn time_entry(&self, turn: &mut Turn<'_>, client: &ClientState) {
+    pub fn time_entry(&self, turn: &mut TurnContext<'_>, client: &ClientState) {
         if self.is_timed
             && let Some(index) = self.entry(client)
         {
-            turn.node.machine_mut().time_entry(index);
+            turn.node.clients().time_entry(index);
         }
     }
 
     /// Counts, reports and times the request.
     #[inline(always)]
-    pub fn finish(self, turn: &mut Turn<'_>, client: &mut ClientState, request: impl Description) {
+    pub fn finish(
+        self,
+        turn: &mut TurnContext<'_>,
+        client: &mut ClientState,
+        request: impl Description,
+    ) {
         self.time_entry(turn, client);
         if turn.server.count_request(self.command) {
             request.observe(turn, client);
@@ -124,7 +129,7 @@ impl Lifecycle {
 
 #[inline(never)]
 fn record_duration(
-    turn: &mut Turn<'_>,
+    turn: &mut TurnContext<'_>,
     client: &ClientState,
     command: CommandNumber,
     began: Instant,
@@ -143,8 +148,8 @@ impl ClientState {
     #[inline(always)]
     pub fn read_now(
         &mut self,
-        turn: &mut Turn<'_>,
-        answer: impl FnOnce(&mut Turn<'_>) -> bool,
+        turn: &mut TurnContext<'_>,
+        answer: impl FnOnce(&mut TurnContext<'_>) -> bool,
     ) -> bool {
         let is_answered = answer(turn);
         if is_answered {
@@ -160,7 +165,7 @@ impl ClientState {
     }
 }
 
-impl Turn<'_> {
+impl TurnContext<'_> {
     /// Counts a request that stands for no command, such as an invalid one.
     pub fn count_without_command(&mut self) {
         self.server.counters.requests += 1;

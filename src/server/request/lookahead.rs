@@ -6,7 +6,7 @@ use kvorum_protocol::resp::{Args, Decoded, Decoder};
 use kvorum_state::store::tier::Tier;
 use kvorum_state::store::{KeyHash, Store};
 
-use crate::request::{ClientState, Turn};
+use crate::request::{ClientState, TurnContext};
 
 /// The most commands decoded ahead.
 const COMMANDS_MAX: usize = 16;
@@ -60,7 +60,7 @@ impl Lookahead {
     /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys
     /// and elements of reads. Those of writes are prefetched when their entries are applied.
     #[inline]
-    pub fn prefetch(&mut self, turn: &Turn<'_>, database: u8, input: &[u8]) {
+    pub fn prefetch(&mut self, turn: &TurnContext<'_>, database: u8, input: &[u8]) {
         if self.next == self.end && !input.is_empty() {
             self.fill(turn, turn.node.state().metadata.db_index(database), input);
         }
@@ -71,7 +71,7 @@ impl Lookahead {
     pub fn fetch_values(
         &self,
         client: &ClientState,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         database: u8,
         mut input: &[u8],
     ) {
@@ -92,7 +92,7 @@ impl Lookahead {
     }
 
     #[inline(never)]
-    fn fill(&mut self, turn: &Turn<'_>, db_index: u8, input: &[u8]) {
+    fn fill(&mut self, turn: &TurnContext<'_>, db_index: u8, input: &[u8]) {
         self.clear();
         self.commands.resize_with(COMMANDS_MAX, DecodedCommand::default);
         let (limits, store) = (turn.server.limits(), turn.node.store());

@@ -7,7 +7,7 @@
 //!    that need not wait may take the shorter [`ClientState::read_now`] instead.
 //! 3. [`Lifecycle::finish`] counts it, and reports it to `SLOWLOG` and the observers.
 //!
-//! All steps reach the node and the server through a [`Turn`].
+//! All steps reach the node and the server through a [`TurnContext`].
 
 mod backups;
 pub mod blocking;
@@ -38,10 +38,10 @@ pub use client::ClientState;
 pub use cluster::{is_node_command, shard_status};
 pub use context::{GroupContext, ServerContext};
 pub use control::{Baseline, apply_effect, collect_script_calls};
-pub use execute::{Outcome, RequestOptions};
+pub use execute::{Execution, RequestOptions};
 pub use lifecycle::{Description, Lifecycle, Submitted};
 pub use lookahead::DecodedCommand;
 pub use observation::{observe, observe_request};
 pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_response};
 pub use search::SEARCH_SLICE;
-pub use turn::{ClientList, ClientView, Pause, Served, Turn, WAITING_MAX};
+pub use turn::{ClientList, ClientView, Pause, Served, TurnContext, WAITING_MAX};

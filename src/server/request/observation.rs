@@ -4,11 +4,11 @@ use kvorum_commands::{AuditClass, Observed, Spelled};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request};
 
-use crate::request::{ClientState, Turn};
+use crate::request::{ClientState, TurnContext};
 use crate::stats::observers::{ACCEPTED, DONE, Executed};
 
 /// Reports an executed command to the observers.
-pub fn observe(turn: &mut Turn<'_>, client: &ClientState, executed: &Executed<'_>) {
+pub fn observe(turn: &mut TurnContext<'_>, client: &ClientState, executed: &Executed<'_>) {
     let (server, origin) = (&mut *turn.server, (client.user(), client.peer));
     server.observers.observe(turn.now, server.counters.requests, origin, executed);
 }
@@ -16,7 +16,7 @@ pub fn observe(turn: &mut Turn<'_>, client: &ClientState, executed: &Executed<'_
 /// Reports an executed request to the observers.
 #[cold]
 pub fn observe_request(
-    turn: &mut Turn<'_>,
+    turn: &mut TurnContext<'_>,
     client: &mut ClientState,
     protocol: &'static str,
     request: &Request<'_>,

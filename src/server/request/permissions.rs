@@ -14,7 +14,7 @@ use crate::auth::{
     Access, Answer, DELEGATION, Digest, EtcdNeed, Job, Target, Ticket, Verdict, check_modifier,
     is_same_secret,
 };
-use crate::request::{ClientState, ServerContext, Turn};
+use crate::request::{ClientState, ServerContext, TurnContext};
 use crate::shards::{self, Routing};
 
 /// A connection's request to the password hash thread.
@@ -85,7 +85,7 @@ impl ClientState {
     #[inline]
     pub fn authorize(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         database: u8,
         is_queued: bool,
@@ -115,7 +115,11 @@ impl ClientState {
     }
 
     /// Authorizes a request of any protocol. Returns the refusal, if any.
-    pub fn authorize_request(&self, turn: &mut Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
+    pub fn authorize_request(
+        &self,
+        turn: &mut TurnContext<'_>,
+        request: &Request<'_>,
+    ) -> Option<Refusal> {
         let user = match self.access.rules() {
             _ if matches!(request, Request::Auth { .. }) => return None,
             Some(user) => user,
@@ -129,7 +133,7 @@ impl ClientState {
     /// Checks that `access`, the user of one of this connection's calls, has all these permissions.
     pub fn authorize_etcd<'k>(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         access: &Access,
         needs: impl IntoIterator<Item = EtcdNeed<'k>>,
     ) -> bool {
@@ -145,7 +149,7 @@ impl ClientState {
     /// Checks that `access`, the user of one of this connection's calls, may make a request.
     pub fn authorize_as(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         access: &Access,
         request: &Request<'_>,
     ) -> bool {
@@ -156,12 +160,18 @@ impl ClientState {
 
     /// Whether the user may read snapshots, as far as the etcd keyspace in them is concerned.
     #[cold]
-    pub fn may_read_snapshots(&self, turn: &mut Turn<'_>) -> bool {
-        !turn.node.machine().has_etcd_data()
+    pub fn may_read_snapshots(&self, turn: &mut TurnContext<'_>) -> bool {
+        !turn.node.replicated().has_etcd_data()
             || self.authorize_etcd(turn, &self.access, [EtcdNeed::All(EtcdUse::Read)])
     }
 
-    fn note_denial(&self, turn: &mut Turn<'_>, user: &str, denial: &Denial, context: Context) {
+    fn note_denial(
+        &self,
+        turn: &mut TurnContext<'_>,
+        user: &str,
+        denial: &Denial,
+        context: Context,
+    ) {
         turn.server.users.denials.note(denial, context, user, &self.describe(), turn.now.wall_ms);
     }
 
@@ -172,7 +182,12 @@ impl ClientState {
 
     /// Authenticates a user. Returns `None` while the password is being checked; the caller must
     /// then retry the command.
-    pub fn log_in(&mut self, turn: &mut Turn<'_>, name: &[u8], password: &[u8]) -> Option<Login> {
+    pub fn log_in(
+        &mut self,
+        turn: &mut TurnContext<'_>,
+        name: &[u8],
+        password: &[u8],
+    ) -> Option<Login> {
         if name == GROUP_USER.as_bytes() {
             return Some(self.log_in_as_group(turn, password));
         }
@@ -233,7 +248,12 @@ impl ClientState {
     }
 
     /// Switches to a user whose password is correct.
-    fn finish_login(&mut self, turn: &mut Turn<'_>, name: &[u8], is_confirmed: bool) -> Login {
+    fn finish_login(
+        &mut self,
+        turn: &mut TurnContext<'_>,
+        name: &[u8],
+        is_confirmed: bool,
+    ) -> Login {
         let users = &mut turn.server.users;
         let access = str::from_utf8(name).ok().and_then(|name| users.admit(name));
         let mut access = access.expect("a correct password implies an enabled user");
@@ -243,7 +263,7 @@ impl ClientState {
 
     /// Authenticates another group, which no quota limits. The secret is too long to guess, so
     /// failures need no throttling, which would delay the clients at the same address.
-    fn log_in_as_group(&mut self, turn: &mut Turn<'_>, password: &[u8]) -> Login {
+    fn log_in_as_group(&mut self, turn: &mut TurnContext<'_>, password: &[u8]) -> Login {
         if self.access.is_group && password.starts_with(DELEGATION.as_bytes()) {
             let access = turn.server.users.delegate(&self.access, password);
             return access.map(|it| self.access = it).map_or(Login::Denied, |()| Login::Done);
@@ -297,7 +317,7 @@ impl ClientState {
     /// The passwords are being hashed, or one of them is unusable.
     pub fn hash_passwords<'s>(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         call: Call<'_>,
         scratch: &'s mut Vec<u8>,
     ) -> Result<Option<Call<'s>>, Unhashed> {
@@ -355,7 +375,7 @@ impl ClientState {
 }
 
 /// Whether these are the credentials of a group or a machine of this node's store.
-pub fn is_group_login(turn: &Turn<'_>, name: &[u8], password: &[u8]) -> bool {
+pub fn is_group_login(turn: &TurnContext<'_>, name: &[u8], password: &[u8]) -> bool {
     let secret =
         turn.node.store().slots.record().map_or(&b""[..], |record| record.secret.as_bytes());
     let is_group = !secret.is_empty() && is_same_secret(secret, password);

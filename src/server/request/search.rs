@@ -17,7 +17,7 @@ use kvorum_state::store::search::{Caller, Progress, Search};
 
 use super::cursors::{Cursors, free};
 use super::execute::waits;
-use super::{ClientState, Outcome, RequestOptions, Turn};
+use super::{ClientState, Execution, RequestOptions, TurnContext};
 use crate::clock;
 use crate::output::OUTBOX_BYTES_SOFT;
 use crate::stats::latencies::Group;
@@ -93,7 +93,7 @@ impl Running {
             cursors.open(&mut self.search, began);
         }
         loop {
-            self.progress = node.machine_mut().search(&mut self.search, caller);
+            self.progress = node.clients().search(&mut self.search, caller);
             let now = clock::monotonic();
             if self.progress != Progress::Running || now >= end {
                 self.took += now.since(began);
@@ -259,12 +259,12 @@ impl ClientState {
     #[inline(never)]
     pub(super) fn search(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         read: &Read<'_>,
         options: &RequestOptions,
         emit: Box<dyn FnOnce(&Response<'_>) + '_>,
-    ) -> Outcome {
+    ) -> Execution {
         self.has_used_data = true;
         // Unlike a read of no keys, a transaction waits until expired keys are invisible.
         let mut empty = Vec::new();
@@ -273,7 +273,7 @@ impl ClientState {
         let options = RequestOptions { is_timed: false, hash: None, ..*options };
         let is_recent = match self.read(turn, tag, &empty, &options) {
             Ok(ReadOutcome::Later) => match self.await_admission(turn, options.timeout) {
-                Ok(()) => return Outcome::Later,
+                Ok(()) => return Execution::Later,
                 Err(refusal) => Err(refusal),
             },
             outcome => outcome.map(|it| matches!(it, ReadOutcome::Ready(..))),
@@ -296,7 +296,7 @@ impl ClientState {
                 let reason = self.note_refusal(&response);
                 emit(&response);
                 turn.server.latencies.refuse(reason);
-                return Outcome::Answered;
+                return Execution::Answered;
             }
             Ok(true)
                 if running.since < end
@@ -304,7 +304,7 @@ impl ClientState {
             {
                 emit(&running.response(turn.node));
                 turn.server.latencies.answer(Group::Read);
-                return Outcome::Answered;
+                return Execution::Answered;
             }
             Ok(true) => turn.server.searches.queue.push_back(running),
             Ok(false) => _ = turn.server.searches.waiting.insert((self.id, tag), running),

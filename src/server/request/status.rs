@@ -13,23 +13,23 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::facts::{with_cluster, with_facts};
 use crate::discovery::{Addresses, client_address};
 use crate::peer::Peers;
-use crate::request::{ClientState, Turn};
+use crate::request::{ClientState, TurnContext};
 use crate::stats::tiering;
 
 /// Answers WHO_IS_LEADER with the leader's client address, if known.
-pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {
+pub fn leader<'t>(turn: &'t TurnContext<'_>) -> Response<'t> {
     let leader = turn.node.status().leader;
     Response::Leader(leader.and_then(|leader| client_address(turn.directory(), leader)))
 }
 
 /// Answers STATUS, using the turn's scratch buffer.
-pub fn status<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
+pub fn status<'t>(turn: &'t mut TurnContext<'_>) -> Response<'t> {
     let line = line(turn);
     Response::Status(in_scratch(turn, &line))
 }
 
 /// Answers MEMBERS, using the turn's scratch buffer.
-pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
+pub fn members<'t>(turn: &'t mut TurnContext<'_>) -> Response<'t> {
     let mut members = turn.node.members().members().to_vec();
     for member in &mut members {
         if let Some(address) = client_address(turn.directory(), member.id) {
@@ -52,7 +52,7 @@ pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
 }
 
 /// Returns the mark that identifies this cluster. It omits members that this node has not met.
-fn mark(turn: &Turn<'_>) -> ClusterMark {
+fn mark(turn: &TurnContext<'_>) -> ClusterMark {
     let mut incarnations = turn.group.incarnations.clone();
     incarnations.extend(turn.peers.map(Peers::incarnations).unwrap_or_default());
     ClusterMark { cluster: turn.group.cluster_id, incarnations }
@@ -64,7 +64,11 @@ pub const ABOUT_NODE: [CommandNumber; 2] =
 
 /// Answers a command in `ABOUT_NODE`, using the turn's scratch buffer.
 #[cold]
-pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) -> Response<'t> {
+pub fn answer<'t>(
+    client: &ClientState,
+    turn: &'t mut TurnContext<'_>,
+    call: Call<'_>,
+) -> Response<'t> {
     let mut reply = Vec::new();
     with_facts(client, Mode::Standalone, Default::default(), turn, None, true, |facts| {
         describe_node(call, facts, &mut reply)
@@ -74,13 +78,13 @@ pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) 
 }
 
 /// Copies a line to the turn's scratch buffer, where it lives until the reply is encoded.
-pub fn in_scratch<'t>(turn: &'t mut Turn<'_>, line: &str) -> &'t str {
+pub fn in_scratch<'t>(turn: &'t mut TurnContext<'_>, line: &str) -> &'t str {
     turn.scratch.clear();
     turn.scratch.extend_from_slice(line.as_bytes());
     str::from_utf8(turn.scratch).expect("copied from a string")
 }
 
-fn line(turn: &Turn<'_>) -> String {
+fn line(turn: &TurnContext<'_>) -> String {
     let status = turn.node.status();
     let limits = turn.server.limits();
     let leader = status.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
@@ -170,7 +174,7 @@ fn line(turn: &Turn<'_>) -> String {
         line += &format!(" conditions={}", list(conditions.iter().map(|it| it.row().name)));
     }
     line += concat!(" release=", env!("CARGO_PKG_VERSION"));
-    for (name, value) in turn.node.machine().versions().facts().fields() {
+    for (name, value) in turn.node.replicated().versions().facts().fields() {
         line += &format!(" {name}={value}");
     }
     line += &limit_fields(turn);
@@ -180,11 +184,13 @@ fn line(turn: &Turn<'_>) -> String {
 }
 
 /// Formats the fields of the memory and disk limits, each after a space.
-fn limit_fields(turn: &Turn<'_>) -> String {
+fn limit_fields(turn: &TurnContext<'_>) -> String {
     let mut line = String::new();
-    let (machine, id) = (turn.node.machine(), turn.node.config().id);
-    line.extend(machine.report_of(id).capacity.host.disk_free.map(|it| format!(" disk_free={it}")));
-    let gauges = machine.gauges();
+    let (replicated, id) = (turn.node.replicated(), turn.node.config().id);
+    line.extend(
+        replicated.report_of(id).capacity.host.disk_free.map(|it| format!(" disk_free={it}")),
+    );
+    let gauges = replicated.gauges();
     // A cache is meant to be full.
     let of_setting = |(number, limit, gauge): (u8, _, Gauge)| {
         let max = gauges.database(number).limit.bytes_max.unwrap_or(gauge.max);

@@ -75,7 +75,7 @@ pub trait ClientList {
 }
 
 /// The node and server state that a connection borrows while it is served.
-pub struct Turn<'a> {
+pub struct TurnContext<'a> {
     /// The clocks of this turn.
     pub now: &'a Now,
     /// The core.
@@ -104,7 +104,7 @@ pub struct Turn<'a> {
     pub scratch: &'a mut Vec<u8>,
 }
 
-impl Turn<'_> {
+impl TurnContext<'_> {
     /// Returns whether this node holds the read lease, if it is a leader with that setting.
     pub fn holds_read_lease(&self) -> Option<bool> {
         (self.node.leads() && self.node.config().read_lease.is_some())
@@ -116,8 +116,8 @@ impl Turn<'_> {
         self.peers?.round_trips.of_requests(self.node)
     }
 
-    pub fn reborrow(&mut self) -> Turn<'_> {
-        Turn {
+    pub fn reborrow(&mut self) -> TurnContext<'_> {
+        TurnContext {
             node: self.node,
             group: self.group,
             server: self.server,

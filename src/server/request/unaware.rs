@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvorum_core::Instant;
 
-use crate::request::{ClientView, Turn};
+use crate::request::{ClientView, TurnContext};
 use crate::shards::Routing;
 
 /// How long a client is listed after its last request.
@@ -70,7 +70,7 @@ impl ClosedClients {
 }
 
 /// Returns one line for each client: `addr=10.0.0.7 name=shop kind=resp`.
-pub(super) fn list(turn: &Turn<'_>) -> Vec<String> {
+pub(super) fn list(turn: &TurnContext<'_>) -> Vec<String> {
     let is_recent = |last: Instant| turn.now.monotonic.since(last) < LISTED_FOR;
     let open = turn.clients.others().filter(|connection| {
         is_recent(connection.client.served_at)

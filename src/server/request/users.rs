@@ -5,8 +5,8 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Command, ErrorCode, Op, Response};
 
 use super::client::ClientState;
-use super::execute::{Outcome, RequestOptions, waits};
-use super::turn::Turn;
+use super::execute::{Execution, RequestOptions, waits};
+use super::turn::TurnContext;
 use crate::request::Unhashed;
 use crate::shards::refuse_if_superseded;
 use crate::stats::latencies::Group;
@@ -17,11 +17,11 @@ impl ClientState {
     #[cold]
     pub(super) fn change_users<'t>(
         &mut self,
-        turn: &'t mut Turn<'_>,
+        turn: &'t mut TurnContext<'_>,
         tag: u32,
         command: &Command<'_>,
         options: &RequestOptions,
-    ) -> Result<Outcome, Response<'t>> {
+    ) -> Result<Execution, Response<'t>> {
         if turn.node.is_ready() && !ClientState::runs_as_user(command) {
             refuse_if_superseded(turn.node, self.routing)?;
         }
@@ -31,7 +31,7 @@ impl ClientState {
             match self.hash_passwords(turn, call, &mut scratch) {
                 Ok(None) => {}
                 Ok(Some(call)) => command.op = Op::Call(call),
-                Err(Unhashed::Pending) => return Ok(Outcome::Password),
+                Err(Unhashed::Pending) => return Ok(Execution::Password),
                 Err(Unhashed::Unusable(message)) => {
                     return Err(Response::Error { code: ErrorCode::BadRequest, message });
                 }
@@ -43,7 +43,7 @@ impl ClientState {
                 if is_root(turn.node) && turn.node.leader().is_none() {
                     let admission = self.await_admission(turn, options.timeout);
                     let refusal = Refusal::NoLeader.response(turn.node.members());
-                    admission.map(|()| Outcome::Later).map_err(|_| refusal)
+                    admission.map(|()| Execution::Later).map_err(|_| refusal)
                 } else if turn.server.shards.users.relay(to, call, &self.access) {
                     self.admission_deadline = None;
                     Ok(waits(turn))
@@ -53,7 +53,7 @@ impl ClientState {
             }
             _ => self.write(turn, tag, &command, options),
         };
-        if !matches!(outcome, Ok(Outcome::Later)) {
+        if !matches!(outcome, Ok(Execution::Later)) {
             self.password_check = None;
         }
         outcome
@@ -63,10 +63,10 @@ impl ClientState {
     #[cold]
     pub(super) fn await_users(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         command: &Command<'_>,
-    ) -> Outcome {
+    ) -> Execution {
         if !ClientState::runs_as_user(command) {
             // The connection's next request must be authorized against the changed users.
             self.pause_until_answered();
@@ -74,7 +74,7 @@ impl ClientState {
                 turn.server.shards.users.note_admitted(self.id, tag);
             }
         }
-        Outcome::Waiting
+        Execution::Waiting
     }
 
     /// Whether a user change goes to the root's leader over a link. A follower of the root uses one

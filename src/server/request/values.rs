@@ -8,9 +8,9 @@ use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{Command, Op, Request};
 use kvorum_state::store::tier::{self, Demand, Tier, Waiter};
 
-use super::{ClientState, Turn};
+use super::{ClientState, TurnContext};
 
-impl Turn<'_> {
+impl TurnContext<'_> {
     /// Whether any value can be cold.
     #[inline]
     pub fn has_tiering(&self) -> bool {
@@ -24,7 +24,7 @@ impl ClientState {
     #[inline(never)]
     pub(super) fn has_values(
         &self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         request: &Request<'_>,
         command: CommandNumber,
     ) -> bool {
@@ -49,7 +49,7 @@ impl ClientState {
     /// Returns whether the values of a read without a request are in memory, and
     /// fetches them otherwise.
     #[inline]
-    pub fn fetch(&self, turn: &Turn<'_>, demand: Demand<'_, '_>) -> bool {
+    pub fn fetch(&self, turn: &TurnContext<'_>, demand: Demand<'_, '_>) -> bool {
         tier::fetch(turn.node.store(), Waiter::Connection(self.id), demand)
     }
 
@@ -57,7 +57,7 @@ impl ClientState {
     /// Returns false if no further command should be fetched for now.
     pub fn fetch_ahead(
         &self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         command: Arguments<'_>,
         database: u8,
         demand: Demand<'_, '_>,

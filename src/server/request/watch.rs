@@ -9,7 +9,7 @@ use kvorum_replica::slots::{Place, place};
 use kvorum_replica::watch::{Target, TooMany, WatchRequest};
 
 use super::client::ClientState;
-use super::turn::Turn;
+use super::turn::TurnContext;
 
 impl ClientState {
     /// Whether a watch can begin now. It waits while the slot of its key is arriving.
@@ -18,7 +18,7 @@ impl ClientState {
     /// Another group has the key, and the client would wait for its events in vain.
     pub(super) fn admit_watch(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         watch: &Watch<'_>,
         timeout: Option<Duration>,
     ) -> Result<bool, Refusal> {
@@ -34,7 +34,7 @@ impl ClientState {
     /// Another group serves it, or the request has waited for too long.
     pub fn await_slot(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         slot: u16,
         timeout: Option<Duration>,
     ) -> Result<bool, Refusal> {
@@ -50,7 +50,7 @@ impl ClientState {
     /// Begins a watch, whose events come under `tag`.
     pub(super) fn watch(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         tag: u32,
         watch: &Watch<'_>,
         with_collections: bool,

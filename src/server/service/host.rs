@@ -14,7 +14,7 @@ use kvorum_replica::Origin;
 use super::{Access, EtcdNeed, Histogram, Login, OutputMemory, Unhashed};
 use crate::auth::Users;
 use crate::discovery::{self, Recorder, member_changes};
-use crate::request::{ClientState, Turn};
+use crate::request::{ClientState, TurnContext};
 use crate::stats::latencies::Group;
 use crate::workers::snapshots::SnapshotRequest;
 
@@ -23,12 +23,12 @@ use crate::workers::snapshots::SnapshotRequest;
 /// A request takes a `tag`, under which [`on_reply`](super::Service::on_reply) gets its outcome. A
 /// write returns false if the core has no capacity now, and a refusal if it is not applied.
 pub struct Host<'a> {
-    turn: Turn<'a>,
+    turn: TurnContext<'a>,
     service: u8,
 }
 
 impl<'a> Host<'a> {
-    pub fn new(turn: Turn<'a>, service: u8) -> Host<'a> {
+    pub fn new(turn: TurnContext<'a>, service: u8) -> Host<'a> {
         Host { turn, service }
     }
 
@@ -71,14 +71,14 @@ impl<'a> Host<'a> {
         self.turn.server.shards.is_split()
     }
 
-    /// See [`kvorum_core::Machine::retain_etcd_history`].
+    /// See [`kvorum_core::ClientEvents::retain_etcd_history`].
     pub fn retain_etcd_history(&mut self, revision: i64) -> bool {
-        self.turn.node.machine_mut().retain_etcd_history(revision)
+        self.turn.node.clients().retain_etcd_history(revision)
     }
 
-    /// See [`kvorum_core::Machine::orders_keys`].
+    /// See [`kvorum_core::ClientEvents::orders_keys`].
     pub fn orders_keys(&mut self, database: u8) -> bool {
-        self.turn.node.machine_mut().orders_keys(database)
+        self.turn.node.clients().orders_keys(database)
     }
 
     // Requests
@@ -98,7 +98,7 @@ impl<'a> Host<'a> {
         principal: Option<Principal<'_>>,
     ) -> Result<bool, Refusal> {
         let to = ReplyTo { is_timed: true, ..self.address(tag, false) };
-        let Turn { node, now, scratch, .. } = &mut self.turn;
+        let TurnContext { node, now, scratch, .. } = &mut self.turn;
         let context =
             ReadContext { to, after: LogIndex(0), hash: None, options: Options::default() };
         match node.shortcuts().dry_run(now, &context, (command, principal), scratch) {
@@ -124,7 +124,7 @@ impl<'a> Host<'a> {
             principal,
         ) {
             WriteOutcome::Waiting(index) => {
-                recorder.node.machine_mut().time_entry(index);
+                recorder.node.clients().time_entry(index);
                 Ok(true)
             }
             WriteOutcome::Forwarded => Ok(true),
@@ -135,7 +135,11 @@ impl<'a> Host<'a> {
 
     /// Returns the refusal of a write that has waited for its admission until its timeout.
     pub fn timeout_of_admission(&self) -> Refusal {
-        self.node().machine().delays().current(self.now()).map_or(Refusal::Busy, Refusal::Delayed)
+        self.node()
+            .replicated()
+            .delays()
+            .current(self.now())
+            .map_or(Refusal::Busy, Refusal::Delayed)
     }
 
     /// Whether a stale read may use this node's state, which is then an earlier state of the store.
@@ -168,7 +172,7 @@ impl<'a> Host<'a> {
 
     /// Starts a transfer of leadership.
     pub fn transfer(&mut self, to: NodeId) -> Result<(), TransferError> {
-        self.turn.node.raft_mut().transfer(self.turn.now, Some(to)).map(drop)
+        self.turn.node.cluster().transfer(self.turn.now, Some(to)).map(drop)
     }
 
     /// Submits the write that passes the membership change with this `id` to the leader.
@@ -336,7 +340,7 @@ impl<'a> Client<'a> {
     /// Reports the execution time of a read to `SLOWLOG`, under these words. The core times writes.
     pub fn note_read(&self, host: &mut Host<'_>, took: Duration, words: &[&str]) {
         let described = || Some(SlowCommand::named(words.iter().map(|word| word.as_bytes())));
-        let Turn { now, server, .. } = &mut host.turn;
+        let TurnContext { now, server, .. } = &mut host.turn;
         server
             .control
             .slow_log
@@ -352,7 +356,7 @@ impl<'a> Client<'a> {
         names: &[&[u8]],
         outcome: &str,
     ) {
-        let Turn { now, server, .. } = &mut host.turn;
+        let TurnContext { now, server, .. } = &mut host.turn;
         server.observers.note_call(now, (user, self.state.peer), call, names, outcome);
     }
 }

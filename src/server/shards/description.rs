@@ -131,13 +131,13 @@ pub fn replication(directory: Directory<'_>, now: Instant) -> Replication {
             report.current.extend(is_current.then_some(u32::from(member.id.0)));
         }
     }
-    let machine = directory.node.machine();
+    let replicated = directory.node.replicated();
     report.space.data_bytes = directory.node.store().databases.data_bytes();
-    report.space.floor_bytes = machine.gauges().floor_bytes();
+    report.space.floor_bytes = replicated.gauges().floor_bytes();
     report.space.evicts = config.evict != kvorum_core::Evict::None;
     for id in list.members().iter().map(|member| member.id) {
-        report.space.hosts.insert(id.0.into(), machine.report_of(id).capacity.host);
-        let (number, conditions) = (u32::from(id.0), machine.report_of(id).conditions);
+        report.space.hosts.insert(id.0.into(), replicated.report_of(id).capacity.host);
+        let (number, conditions) = (u32::from(id.0), replicated.report_of(id).conditions);
         report.conditions.extend((!conditions.is_empty()).then_some((number, conditions.0)));
         report.stalled.extend((!may_lead(directory, id)).then_some(number));
         report.current.retain(|it| *it != number || conditions.is_fit());

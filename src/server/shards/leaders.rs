@@ -53,7 +53,7 @@ pub(super) fn spread(spreading: &mut Spreading, recorder: &mut Recorder<'_>) {
     let Some(to) = successor(recorder.directory(), recorder.now.wall_ms) else { return };
     spreading.backoff = (2 * spreading.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
     spreading.next_check = now.after(spreading.backoff);
-    if recorder.node.raft_mut().transfer(recorder.now, Some(to)).is_ok() {
+    if recorder.node.cluster().transfer(recorder.now, Some(to)).is_ok() {
         log::info!("transferring leadership to node {to}, whose host has fewer leaders");
     }
 }

@@ -197,7 +197,7 @@ pub fn check_login(
         return Some(node.store().slots.extension().secret_version);
     }
     let Some(record) = node.store().slots.record() else {
-        let token = users.join_token().filter(|_| node.machine().is_blank())?;
+        let token = users.join_token().filter(|_| node.replicated().is_blank())?;
         return is_same_secret(token.as_bytes(), password).then_some(0);
     };
     let version = node.store().slots.extension().secret_version;
@@ -224,7 +224,8 @@ pub fn note_denied(
     let (query, now) = (parse_query(password)?, recorder.now.monotonic);
     let logins = &mut shards.logins;
     let was_blank = logins.lost_until.is_some() || now < logins.blank_until;
-    if recorder.node.machine().is_blank() || was_blank && !recorder.node.store().slots.is_sharded()
+    if recorder.node.replicated().is_blank()
+        || was_blank && !recorder.node.store().slots.is_sharded()
     {
         let is_forming = recorder.node.suspension() == Some(FORMING);
         if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() && !is_forming {

@@ -30,12 +30,12 @@ const RELAYED_MAX: usize = 1024;
 
 /// The reply to a change, or its error.
 #[derive(Debug)]
-pub struct Outcome(Result<Vec<u8>, (ErrorCode, String)>);
+pub struct ChangeResult(Result<Vec<u8>, (ErrorCode, String)>);
 
-impl Outcome {
+impl ChangeResult {
     /// Converts the result of a relayed change.
-    fn of(result: Result<client::Reply, Undelivered>) -> Outcome {
-        Outcome(match result {
+    fn of(result: Result<client::Reply, Undelivered>) -> ChangeResult {
+        ChangeResult(match result {
             Ok(client::Reply::Value { value, .. }) => Ok(value),
             Ok(client::Reply::Error { code, message }) => Err((code, message)),
             Ok(_) => Err((ErrorCode::QuorumTimeout, "group 1 has sent an invalid reply".into())),
@@ -68,7 +68,7 @@ enum Submitted {
     /// The write, at the root's leader.
     Write,
     /// The read by which the client's node catches up.
-    CatchUp(Outcome),
+    CatchUp(ChangeResult),
 }
 
 /// The user changes that this node has yet to answer.
@@ -81,8 +81,8 @@ pub struct UserChanges {
     /// By connection and tag.
     submitted: HashMap<(u64, u32), Submitted>,
     /// The replies that wait for the copies, each with the time of its change, oldest first.
-    held: Vec<(Instant, ReplyTo, Outcome)>,
-    ready: Vec<(ReplyTo, Outcome)>,
+    held: Vec<(Instant, ReplyTo, ChangeResult)>,
+    ready: Vec<(ReplyTo, ChangeResult)>,
     /// The connections that wait for a reply from here, and whether each must be closed after it.
     connections: HashMap<u64, bool>,
     /// Those of them that have their reply.
@@ -128,7 +128,7 @@ impl UserChanges {
         catch_up: impl FnOnce() -> bool,
     ) {
         self.relayed -= 1;
-        let outcome = Outcome::of(result);
+        let outcome = ChangeResult::of(result);
         if outcome.0.is_ok() && catch_up() {
             self.submitted.insert((to.connection, to.tag), Submitted::CatchUp(outcome));
         } else {
@@ -148,7 +148,7 @@ impl UserChanges {
             Some(Submitted::CatchUp(outcome)) => self.ready.push((reply.to, outcome)),
             Some(Submitted::Write) => match out.response(&reply.answer, node.members()) {
                 Response::Reply { reply: bytes, .. } if !bytes.starts_with(b"-") => {
-                    self.held.push((now, reply.to, Outcome(Ok(bytes.to_vec()))));
+                    self.held.push((now, reply.to, ChangeResult(Ok(bytes.to_vec()))));
                 }
                 _ => {
                     self.answered.push(reply.to.connection);
@@ -172,11 +172,11 @@ impl UserChanges {
         now: Instant,
         node: &Node,
         links: &mut Links,
-    ) -> Vec<(ReplyTo, Outcome)> {
+    ) -> Vec<(ReplyTo, ChangeResult)> {
         self.unsent.drain(..).for_each(|(to, call)| links.send_user_change(now, node, to, call));
         if !self.held.is_empty() {
             let uninformed = node.shard_status().uninformed;
-            let is_settled = |(since, ..): &mut (Instant, ReplyTo, Outcome)| {
+            let is_settled = |(since, ..): &mut (Instant, ReplyTo, ChangeResult)| {
                 now.since(*since) >= COPIES_WAIT_MAX
                     || uninformed.iter().all(|group| links.is_unreachable(*group, *since))
             };

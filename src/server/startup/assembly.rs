@@ -198,9 +198,9 @@ fn configure(node: &mut Node, settings: &Settings, credentials: &Credentials) {
     if settings.reduces_history {
         node.state().history.reduce();
     }
-    node.machine_mut().set_notices(settings.base.notices);
-    node.machine_mut().set_local_password(!credentials.passwords.is_empty());
-    node.machine_mut().time_writes(clock::monotonic);
+    node.settings().set_notices(settings.base.notices);
+    node.settings().set_local_password(!credentials.passwords.is_empty());
+    node.settings().time_writes(clock::monotonic);
 }
 
 /// Joins the memory pool of the node's machine, if it has one.

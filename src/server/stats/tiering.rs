@@ -53,9 +53,9 @@ impl TieringStats {
 
 /// Returns the value of `tiering_state`.
 pub fn state(node: &Node) -> &'static str {
-    let gauges = node.machine().gauges();
+    let gauges = node.replicated().gauges();
     let is_full = |resource| gauges.get(resource).is_some_and(|gauge| gauges.refuses(gauge));
-    match node.machine().tier_pressure() {
+    match node.replicated().tier_pressure() {
         _ if is_full(Resource::Floor) => "memory_full",
         None => "ok",
         Some(Pressure::Lag) => "throttled",

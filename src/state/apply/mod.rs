@@ -24,7 +24,7 @@ use crate::history::History;
 use crate::import::{is_holding, is_read_only};
 use crate::keyspace::{KeyspaceWriter, Steps};
 use crate::metadata::StateMetadata;
-use crate::outcome::{Applied, Outcome};
+use crate::outcome::{Applied, ApplyResult};
 use crate::replies::Replies;
 use crate::sessions::{Known, Sessions};
 use crate::shards::{Route, route};
@@ -38,7 +38,7 @@ use limits::{refuses_for_memory, refuses_growth};
 /// Applies `entry`, whose log time is `time`. A command leaves its reply in [`State::reply`]. The
 /// outcome is meaningless while [`State::slice`] is midway.
 #[inline(always)]
-pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
+pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> ApplyResult {
     state.store.clock.advance(entry.index, time);
     if state.store.field_expiry.has_expired(state.store.time()) && !state.slice.is_midway() {
         return execute_after_field_expiry(state, time, entry);
@@ -47,7 +47,11 @@ pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
 }
 
 #[cold]
-fn execute_after_field_expiry(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
+fn execute_after_field_expiry(
+    state: &mut State,
+    time: LogTimeMs,
+    entry: &Entry<'_>,
+) -> ApplyResult {
     Parts::of(state).1.writer(entry.index).expire_fields();
     let outcome = execute(state, time, entry);
     // A hash that has lost its last field frees its name as a lock, even if the entry is a retry.
@@ -56,7 +60,7 @@ fn execute_after_field_expiry(state: &mut State, time: LogTimeMs, entry: &Entry<
 }
 
 #[inline(always)]
-fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
+fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> ApplyResult {
     let version = entry.index;
     inject_bug!(return seeded::apply(state, time, entry));
     if let Some(name) = entry.command.session
@@ -66,11 +70,11 @@ fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     }
     if let Op::OpenSession { window } = entry.command.op {
         state.sessions.open(version, time, window);
-        return Outcome { version, applied: Applied::Written };
+        return ApplyResult { version, applied: Applied::Written };
     }
     let (_, mut parts) = Parts::of(state);
     let applied = refusal(&mut parts, entry).unwrap_or_else(|| change(&mut parts, entry));
-    Outcome { version, applied }
+    ApplyResult { version, applied }
 }
 
 /// Returns the outcome of an entry that must not be executed.
@@ -99,7 +103,7 @@ fn apply_once(
     time: LogTimeMs,
     entry: &Entry<'_>,
     name: SessionSequence,
-) -> Outcome {
+) -> ApplyResult {
     let version = entry.index;
     let (Memory { sessions, replies }, mut parts) = Parts::of(state);
     sessions.release_replies(time, parts.metadata.version);
@@ -108,7 +112,7 @@ fn apply_once(
         Ok(known) => known,
         Err(applied) => {
             parts.history.note_nothing(version);
-            return Outcome { version, applied };
+            return ApplyResult { version, applied };
         }
     };
     if let Some(outcome) = known.outcome() {
@@ -130,7 +134,7 @@ fn apply_once(
         return apply_pop(&mut parts, entry, known, pop);
     }
     let applied = refusal.unwrap_or_else(|| change(&mut parts, entry));
-    let outcome = Outcome { version, applied };
+    let outcome = ApplyResult { version, applied };
     // A refused write may be sent again with the same sequence number.
     let is_refused = matches!(applied, Applied::MemoryFull | Applied::Fenced | Applied::ReadOnly);
     if parts.slice.is_midway() || is_refused {
@@ -144,8 +148,13 @@ fn apply_once(
 }
 
 /// Applies a pop whose reply its session keeps.
-fn apply_pop(parts: &mut Parts<'_>, entry: &Entry<'_>, known: Known<'_>, pop: Pop<'_>) -> Outcome {
-    let mut outcome = Outcome { version: entry.index, applied: Applied::MemoryFull };
+fn apply_pop(
+    parts: &mut Parts<'_>,
+    entry: &Entry<'_>,
+    known: Known<'_>,
+    pop: Pop<'_>,
+) -> ApplyResult {
+    let mut outcome = ApplyResult { version: entry.index, applied: Applied::MemoryFull };
     if !refuses_for_memory(parts, entry) {
         let (capacity, refusal) = known.reply_limit(parts.metadata.version);
         outcome.applied = parts.run(entry, |writer, args, reply| {

@@ -9,20 +9,20 @@ use kvorum_protocol::{LogIndex, LogTimeMs, Op, SessionSequence};
 
 use super::{Entry, Memory, Parts, change, remove};
 use crate::State;
-use crate::outcome::{Applied, Outcome};
+use crate::outcome::{Applied, ApplyResult};
 use crate::sessions::Known;
 use crate::store::Item;
 use crate::store::leases::id_of;
 
 /// Applies an entry with the injected bug. Returns `None`, leaving the state unchanged, if the bug
 /// does not affect it.
-pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Option<Outcome> {
+pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Option<ApplyResult> {
     let bug = state.bug?;
     match entry.command.session.filter(|name| !name.is_forwarded()) {
         Some(name) => apply_again(bug, state, time, entry, name),
         None => {
             let applied = apply_oddly(bug, state, entry)?;
-            Some(Outcome { version: entry.index, applied })
+            Some(ApplyResult { version: entry.index, applied })
         }
     }
 }
@@ -87,7 +87,7 @@ fn apply_again(
     time: LogTimeMs,
     entry: &Entry<'_>,
     name: SessionSequence,
-) -> Option<Outcome> {
+) -> Option<ApplyResult> {
     let version = entry.index;
     let (Memory { sessions, replies }, mut parts) = Parts::of(state);
     let known = sessions.outcome_of(name, version, time);
@@ -105,11 +105,11 @@ fn apply_again(
             replies.recall(first.version, first.applied, parts.reply);
             Some(first)
         }
-        (Bug::RetryTellsItself, _, Some(first)) => Some(Outcome { version, ..first }),
+        (Bug::RetryTellsItself, _, Some(first)) => Some(ApplyResult { version, ..first }),
         (Bug::ExpiredSessionWrites, Err(Applied::SessionExpired), _)
         | (Bug::TooOldRunsAgain, Err(Applied::SequenceTooOld), _) => {
             let applied = change(&mut parts, entry);
-            Some(Outcome { version, applied })
+            Some(ApplyResult { version, applied })
         }
         _ => None,
     }

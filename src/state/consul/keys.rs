@@ -16,7 +16,7 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use super::{Checked, Entry, Facts, Failure, Outcome, Writer, check_limit};
+use super::{Checked, Entry, Facts, Failure, TxnResult, Writer, check_limit};
 use crate::settings::last_swap;
 use crate::store::registry::Lock;
 use crate::store::{Item, Store, may_equal};
@@ -96,12 +96,16 @@ impl<'s> Keys<'s> {
     ///
     /// # Errors
     /// The text of an error reply, if they exceed a limit.
-    pub fn read(self, operations: &[Operation<'_>]) -> Checked<Outcome> {
+    pub fn read(self, operations: &[Operation<'_>]) -> Checked<TxnResult> {
         self.draft(operations, self.store.applied()).map(|draft| draft.outcome)
     }
 
     /// Returns the outcome of operations that would change nothing in an entry at `time`.
-    pub(crate) fn dry_run(self, operations: &[Operation<'_>], time: LogTimeMs) -> Option<Outcome> {
+    pub(crate) fn dry_run(
+        self,
+        operations: &[Operation<'_>],
+        time: LogTimeMs,
+    ) -> Option<TxnResult> {
         let Keys { store, db_index, .. } = self;
         let has_passed = |end: LogTimeMs| store.time() < end && end <= time;
         let needs_entry = |it: &Operation<'_>| {
@@ -136,7 +140,7 @@ impl<'s> Keys<'s> {
             version,
             changes: BTreeMap::new(),
             names: has_trees.then(|| names.into_iter().collect()),
-            outcome: Outcome::default(),
+            outcome: TxnResult::default(),
             result_bytes: 0,
         };
         for (position, operation) in (0..).zip(operations) {
@@ -175,7 +179,7 @@ struct Draft<'s, 'o> {
     changes: BTreeMap<&'s str, Option<Contents<'o>>>,
     /// Includes the keys that its operations on trees would find now, if it has such operations.
     names: Option<BTreeSet<&'s str>>,
-    outcome: Outcome,
+    outcome: TxnResult,
     result_bytes: usize,
 }
 
@@ -332,7 +336,7 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
 }
 
 impl Writer<'_, '_> {
-    pub(super) fn transact(&mut self, operations: &[Operation<'_>]) -> Checked<Outcome> {
+    pub(super) fn transact(&mut self, operations: &[Operation<'_>]) -> Checked<TxnResult> {
         let db_index = Some(self.keys.db_index())
             .filter(|it| *it < DATABASES)
             .ok_or("ERR invalid database")?;

@@ -111,7 +111,7 @@ pub struct Catalog {
 
 /// The reply of `CONSUL TXN`.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Outcome {
+pub struct TxnResult {
     /// The keys that the operations return, unless one has failed.
     #[prost(message, repeated, tag = 1)]
     pub results: Vec<Entry>,
@@ -120,7 +120,7 @@ pub struct Outcome {
     pub failures: Vec<Failure>,
 }
 
-/// A key in an [`Outcome`].
+/// A key in an [`TxnResult`].
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Entry {
     /// The key.

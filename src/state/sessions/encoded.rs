@@ -20,7 +20,7 @@ use kvorum_protocol::limits::{SESSION_SLOTS_MAX, SESSION_WINDOW_MAX, SESSIONS_MA
 use kvorum_protocol::shards::SLOTS;
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
-use crate::outcome::{Applied, Outcome};
+use crate::outcome::{Applied, ApplyResult};
 use crate::sessions::Session;
 use crate::sessions::pops::STORED_BYTES_MAX;
 
@@ -62,7 +62,7 @@ impl Session {
             out.extend_from_slice(&number.to_le_bytes());
         }
         for outcome in &self.outcomes {
-            let Some(Outcome { version, applied }) = outcome else {
+            let Some(ApplyResult { version, applied }) = outcome else {
                 out.push(NONE);
                 continue;
             };
@@ -132,7 +132,7 @@ impl Session {
 fn decode_outcome(
     rest: &mut &[u8],
     reply: &mut Option<Arc<[u8]>>,
-) -> Result<Option<Outcome>, DecodeError> {
+) -> Result<Option<ApplyResult>, DecodeError> {
     let [kind] = take(rest)?;
     if kind == NONE {
         return Ok(None);
@@ -162,7 +162,7 @@ fn decode_outcome(
         SEQUENCE_TOO_OLD => Applied::SequenceTooOld,
         _ => return Err(DecodeError::Invalid("outcome of a session")),
     };
-    Ok(Some(Outcome { version, applied }))
+    Ok(Some(ApplyResult { version, applied }))
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], DecodeError> {
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     fn session() -> Session {
-        let outcome = |applied| Some(Outcome { version: LogIndex(8), applied });
+        let outcome = |applied| Some(ApplyResult { version: LogIndex(8), applied });
         let outcomes = [
             outcome(Applied::Written),
             None,

@@ -22,7 +22,7 @@ use kvorum_protocol::limits::{SESSION_IDLE_MAX_MS, SESSION_SLOTS_MAX, SESSIONS_M
 use kvorum_protocol::{LogIndex, LogTimeMs, SessionSequence};
 
 use crate::digest::{self, Sum};
-use crate::outcome::{Applied, Outcome};
+use crate::outcome::{Applied, ApplyResult};
 
 use table::{Slot, Table};
 use walk::{AtCut, Walk};
@@ -71,7 +71,7 @@ pub struct Session {
     pub first: u64,
     /// The outcomes from `first` to the highest sequence number seen; `None` for writes not
     /// received. Length and capacity are at most `window`.
-    pub outcomes: VecDeque<Option<Outcome>>,
+    pub outcomes: VecDeque<Option<ApplyResult>>,
     /// The reply of the only outcome, if the session [keeps pops](Session::keeps_pops) and that
     /// write is one.
     pub reply: Option<Arc<[u8]>>,
@@ -221,13 +221,13 @@ impl Known<'_> {
     /// Returns the outcome, if the write has been applied before.
     #[inline]
     #[must_use]
-    pub fn outcome(&self) -> Option<Outcome> {
+    pub fn outcome(&self) -> Option<ApplyResult> {
         self.session.outcomes[self.at]
     }
 
     /// Records the outcome of the write's first application.
     #[inline]
-    pub fn note(self, outcome: Outcome) {
+    pub fn note(self, outcome: ApplyResult) {
         debug_assert!(self.outcome().is_none(), "a write has one outcome");
         self.sums.digest.add(digest::outcome(self.name, &outcome));
         self.session.outcomes[self.at] = Some(outcome);
@@ -266,7 +266,7 @@ impl Sessions {
     pub fn bytes(&self) -> usize {
         self.table.bytes()
             + self.by_use.capacity() * size_of::<Use>()
-            + self.sums.outcome_capacity * size_of::<Option<Outcome>>()
+            + self.sums.outcome_capacity * size_of::<Option<ApplyResult>>()
             + self.sums.reply_bytes
             + self.walk.as_ref().map_or(0, Walk::bytes)
     }

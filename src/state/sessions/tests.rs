@@ -15,7 +15,7 @@ struct Remembered {
     last_used: LogIndex,
     last_time: LogTimeMs,
     highest: u64,
-    outcomes: BTreeMap<u64, Outcome>,
+    outcomes: BTreeMap<u64, ApplyResult>,
 }
 
 /// The rules, word for word, without a thought for speed.
@@ -41,8 +41,8 @@ impl Model {
         self.sessions.insert(index, session);
     }
 
-    fn write(&mut self, name: SessionSequence, index: LogIndex, time: LogTimeMs) -> Outcome {
-        let nothing = |applied| Outcome { version: index, applied };
+    fn write(&mut self, name: SessionSequence, index: LogIndex, time: LogTimeMs) -> ApplyResult {
+        let nothing = |applied| ApplyResult { version: index, applied };
         let id = LogIndex(name.session);
         let Some(session) = self.sessions.get_mut(&id) else {
             return nothing(Applied::SessionExpired);
@@ -88,14 +88,19 @@ fn step() -> impl Strategy<Value = (Step, u64)> {
 }
 
 /// Applies a write whose effect is [`Applied::Written`].
-fn write(sessions: &mut Sessions, name: SessionSequence, index: LogIndex, time: u64) -> Outcome {
+fn write(
+    sessions: &mut Sessions,
+    name: SessionSequence,
+    index: LogIndex,
+    time: u64,
+) -> ApplyResult {
     match sessions.outcome_of(name, index, LogTimeMs(time)) {
         Ok(known) => known.outcome().unwrap_or_else(|| {
-            let outcome = Outcome { version: index, applied: Applied::Written };
+            let outcome = ApplyResult { version: index, applied: Applied::Written };
             known.note(outcome);
             outcome
         }),
-        Err(applied) => Outcome { version: index, applied },
+        Err(applied) => ApplyResult { version: index, applied },
     }
 }
 
@@ -177,7 +182,7 @@ fn a_full_window_needs_no_more_memory() {
         bytes.push(sessions.bytes());
     }
     assert!(bytes[1000..].iter().all(|now| *now == bytes[999]));
-    let outcomes = 1000 * size_of::<Outcome>();
+    let outcomes = 1000 * size_of::<ApplyResult>();
     assert!((outcomes..outcomes + 1000).contains(&bytes[999]), "{} bytes", bytes[999]);
 }
 

@@ -74,14 +74,14 @@ fn time_without_a_leader_does_not_count_against_a_lease() {
 #[test]
 fn the_slow_log_gets_no_keys_or_values() {
     let mut world = World::new();
-    world.node.machine_mut().time_writes(Instant::default);
-    world.node.machine_mut().set_slow_threshold(Some(Duration::ZERO));
+    world.node.settings().time_writes(Instant::default);
+    world.node.settings().set_slow_threshold(Some(Duration::ZERO));
     let (mut scratch, now) = (Vec::new(), Now::default());
     let secret = Write::Put(put("k", "secret")).command(&mut scratch);
     for command in [secret, Command::new(Op::Set { key: b"k", value: b"v" })] {
         let outcome = world.node.write(&now, ReplyTo::new(1, 1), &command, &Options::default());
         let WriteOutcome::Waiting(index) = outcome else { panic!("{outcome:?}") };
-        world.node.machine_mut().time_entry(index);
+        world.node.clients().time_entry(index);
         world.settle();
     }
     let expected = [&[&b"etcd.put"[..]][..], &[b"SET", b"k", b"v"]];
@@ -133,7 +133,7 @@ fn leases_are_listed_in_the_order_of_their_expiry() {
 #[test]
 fn memory_pressure_compacts_the_history_before_writes_fail() {
     let (mut world, value) = (World::new(), "v".repeat(20_000));
-    world.node.machine_mut().set_memory_max(Some(4 << 20));
+    world.node.settings().set_memory_max(Some(4 << 20));
     for _ in 0..500 {
         world.put("k", &value).unwrap();
     }
@@ -143,13 +143,13 @@ fn memory_pressure_compacts_the_history_before_writes_fail() {
 #[test]
 fn a_full_keyspace_refuses_to_grow_and_recovers_by_deletion_and_compaction() {
     for (mut world, compacts) in [(World::new(), true), (with_retention(None), false)] {
-        world.node.machine_mut().set_memory_max(Some(1 << 20));
+        world.node.settings().set_memory_max(Some(1 << 20));
         let value = "v".repeat(20_000);
         world.grant_lease(1, 60).unwrap();
         world.grant_lease(2, 60).unwrap();
         let refused = (0..100).find_map(|number| world.put(&number.to_string(), &value).err());
         assert_eq!(refused, Some(Error::NoSpace));
-        assert!(world.node.machine().gauges().is_full());
+        assert!(world.node.replicated().gauges().is_full());
         assert_eq!(world.grant_lease(3, 60), Err(Error::NoSpace));
         world.revision_after(&Write::Revoke(LeaseRevokeRequest { id: 2 })).unwrap();
         let request = Some(Operation::DeleteRange(delete("\0", "\0")));

@@ -172,7 +172,7 @@ impl Machine {
             name,
             authentication: Authentication::Confirmed,
             version: self.node.store().item(USERS, name).expect("the user exists").version(),
-            users: self.node.machine().users_print(),
+            users: self.node.replicated().users_print(),
         });
         let to = self.next_request(client);
         let request = words::command(command);
@@ -252,7 +252,7 @@ impl Machine {
 
     /// Hands leadership over.
     pub fn transfer(&mut self, to: Option<NodeId>) -> Result<(), TransferError> {
-        self.node.raft_mut().transfer(&self.now, to)
+        self.node.cluster().transfer(&self.now, to)
     }
 
     /// Changes the members.
@@ -294,7 +294,7 @@ impl Machine {
     /// The disk has synced up to `upto`, or all that it was given.
     pub fn durable(&mut self, upto: Option<Lsn>) -> String {
         let durable = self.disk.sync(upto);
-        self.node.raft_mut().log_mut().mark_durable(durable);
+        self.node.storage().mark_durable(durable);
         format!("durable lsn={durable}\n")
     }
 
@@ -305,19 +305,19 @@ impl Machine {
     /// A connection to a member stands.
     pub fn member_connected(&mut self, member: NodeId) {
         let version = self.known.get(&member).copied().or(self.setup.knows);
-        self.node.raft_mut().set_version_of(member, version.unwrap_or(cluster_version::OLDEST));
+        self.node.cluster().set_version_of(member, version.unwrap_or(cluster_version::OLDEST));
         self.node.member_connected(&self.now, member);
     }
 
     /// The program of a member knows this cluster version.
     pub fn hear_of(&mut self, member: NodeId, version: u16) {
         self.known.insert(member, version);
-        self.node.raft_mut().set_version_of(member, version);
+        self.node.cluster().set_version_of(member, version);
     }
 
     /// The connection to a member broke.
     pub fn member_disconnected(&mut self, member: NodeId) {
-        self.node.raft_mut().member_disconnected(member);
+        self.node.cluster().member_disconnected(member);
     }
 
     /// A member's process is known to be gone.
@@ -334,12 +334,12 @@ impl Machine {
         }
         for fetch in std::mem::take(&mut self.snapshots.fetches) {
             let part = self.snapshots.part(&fetch, self.setup.part_bytes);
-            self.node.raft_mut().snapshot_fetched(&self.now, fetch.member, part);
+            self.node.storage().snapshot_fetched(&self.now, fetch.member, part);
             has_served = true;
         }
         for (_, chunk) in std::mem::take(&mut self.snapshots.parts) {
             if let Some(offset) = self.snapshots.keep(&chunk) {
-                self.node.raft_mut().snapshot_kept(chunk.index, chunk.file, offset);
+                self.node.storage().snapshot_kept(chunk.index, chunk.file, offset);
             }
             has_served = true;
         }
@@ -352,7 +352,7 @@ impl Machine {
             batch.header().last_index() >= fetch.from && batch.header().first_index < fetch.end
         };
         let wanted = self.batches().into_values().filter(is_wanted).cloned().collect();
-        self.node.raft_mut().fetched(&self.now, fetch.member, fetch.from, wanted);
+        self.node.storage().fetched(&self.now, fetch.member, fetch.from, wanted);
     }
 
     // Snapshots
@@ -370,7 +370,7 @@ impl Machine {
     /// Gives up what the newest snapshot covers.
     pub fn compact(&mut self, retains_for_members: bool) -> String {
         let Some(newest) = self.snapshots.newest() else { return "no snapshot\n".to_owned() };
-        let upto = self.node.raft_mut().compact(newest.head.end.index, retains_for_members);
+        let upto = self.node.storage().compact(newest.head.end.index, retains_for_members);
         self.disk.release(upto);
         format!("log given up to {upto}\n")
     }
@@ -388,7 +388,7 @@ impl Machine {
         let state = snapshot.load(self.setup.sessions);
         let before = self.node.status().committed;
         if self.node.install(&self.now, snapshot.head).is_some() {
-            self.node.machine_mut().loaded(state);
+            self.node.storage().loaded(state);
         }
         match before < index && self.node.applied() == index {
             true => format!("goes on from snapshot {index}\n"),
@@ -398,13 +398,13 @@ impl Machine {
 
     /// Its state is damaged: a key is gone.
     pub fn lose(&mut self, key: &[u8]) {
-        self.node.machine_mut().lose_key(key);
+        self.node.lose_key(key);
     }
 
     /// That nodes have different states.
     /// Takes the cluster events, one line each.
     pub fn events(&mut self) -> String {
-        let events = std::iter::from_fn(|| self.node.raft_mut().take_event());
+        let events = std::iter::from_fn(|| self.node.cluster().take_event());
         let level = |is_warning| if is_warning { "WARN" } else { "INFO" };
         events.map(|it| format!("{} {} {it}\n", level(it.is_warning()), it.kind.name())).collect()
     }
@@ -420,11 +420,11 @@ impl Machine {
 
     pub fn room(&mut self, bytes: u64, behind: Option<Lsn>, next: NextSegment) {
         let behind = behind.unwrap_or_else(|| self.disk.written());
-        self.node.set_log_capacity(behind, bytes, next);
+        self.node.storage().set_log_capacity(behind, bytes, next);
     }
 
     pub fn wanted_room(&mut self) -> String {
-        let wanted = self.node.take_wanted_capacity();
+        let wanted = self.node.storage().take_wanted_capacity();
         wanted.map_or_else(String::new, |bytes| format!("wants room for {bytes} bytes\n"))
     }
 
@@ -509,7 +509,7 @@ impl Machine {
 
     /// What its history tells behind an entry, as the text protocol has it.
     pub fn watch(&self, from: LogIndex) -> String {
-        let Some(mut position) = self.node.machine().position(from) else {
+        let Some(mut position) = self.node.replicated().position(from) else {
             return "BEHIND\n".to_owned();
         };
         let mut told = String::new();
@@ -568,9 +568,9 @@ fn start(setup: &Setup, snapshot: Option<&Snapshot>, disk: &Disk) -> Node {
     let mut node = Node::new(config, recovery, setup.log_capacity_bytes);
     let version = setup.knows.unwrap_or(cluster_version::OLDEST);
     (1..=setup.voters + setup.learners)
-        .for_each(|id| node.raft_mut().set_version_of(NodeId(id), version));
+        .for_each(|id| node.cluster().set_version_of(NodeId(id), version));
     if let Some(bug) = setup.bug {
-        node.machine_mut().seed_bug(bug);
+        node.seed_bug(bug);
     }
     node
 }

@@ -159,10 +159,10 @@ impl Snapshots {
     // Making one
 
     pub fn begin(&mut self, node: &mut Node) -> String {
-        let Some(head) = node.machine_mut().snapshot_walk().begin() else {
+        let Some(head) = node.storage().snapshot_walk().begin() else {
             return "no snapshot now\n".to_owned();
         };
-        let (index, count) = (head.end.index, node.machine().sessions().len());
+        let (index, count) = (head.end.index, node.replicated().sessions().len());
         self.making = Some(Making { head, sessions: None, items: Vec::new() });
         format!("snapshot of {index} begins: sessions={count}\n")
     }
@@ -174,7 +174,7 @@ impl Snapshots {
         making.sessions.get_or_insert_with(|| {
             let mut sessions = Vec::new();
             while !node
-                .machine_mut()
+                .storage()
                 .snapshot_walk()
                 .next_sessions(1, usize::MAX, &mut sessions)
                 .is_last
@@ -182,9 +182,9 @@ impl Snapshots {
             sessions
         });
         let slice =
-            node.machine_mut().snapshot_walk().next_items(buckets, usize::MAX, &mut making.items);
+            node.storage().snapshot_walk().next_items(buckets, usize::MAX, &mut making.items);
         let mut copied_aside = 0;
-        while let Some((items, strays)) = node.machine_mut().snapshot_walk().take_strays() {
+        while let Some((items, strays)) = node.storage().snapshot_walk().take_strays() {
             copied_aside += items;
             making.items.extend_from_slice(&strays);
         }
@@ -192,7 +192,7 @@ impl Snapshots {
         if !slice.is_last {
             return said;
         }
-        node.machine_mut().snapshot_walk().end();
+        node.storage().snapshot_walk().end();
         let snapshot = self.making.take().expect("it was there").finish();
         let words = snapshot.words();
         self.add(snapshot);
@@ -202,7 +202,7 @@ impl Snapshots {
     /// Another state takes the place of the one that is being walked.
     pub fn give_up(&mut self, node: &mut Node) {
         if self.making.take().is_some() {
-            node.machine_mut().snapshot_walk().end();
+            node.storage().snapshot_walk().end();
         }
     }
 

@@ -114,9 +114,9 @@ fn a_full_disk_ends_no_lease() {
         let mut world = World::new();
         let id = world.lease();
         let written = world.records.last().expect("the grant").0;
-        world.node.set_log_capacity(written, left_bytes, NextSegment::Lacking);
+        world.node.storage().set_log_capacity(written, left_bytes, NextSegment::Lacking);
         world.run(10_000);
-        world.node.set_log_capacity(written, 1 << 30, NextSegment::Ready);
+        world.node.storage().set_log_capacity(written, 1 << 30, NextSegment::Ready);
         world.run(500);
         assert_eq!(world.call(&format!("LEASE KEEPALIVE {id}")), "*1 :1000", "{left_bytes} bytes");
     }
@@ -126,9 +126,9 @@ fn a_full_disk_ends_no_lease() {
 fn a_log_that_waits_for_a_snapshot_ends_no_lease() {
     let mut world = World::new();
     let id = world.lease();
-    world.node.raft_mut().log_mut().set_paused(true);
+    world.node.storage().set_log_paused(true);
     world.run(3000);
-    world.node.raft_mut().log_mut().set_paused(false);
+    world.node.storage().set_log_paused(false);
     world.run(500);
     assert_eq!(world.call(&format!("LEASE KEEPALIVE {id}")), "*1 :1000");
 }
@@ -138,7 +138,7 @@ fn a_pause_survives_a_restart_although_keys_were_removed_meanwhile() {
     let mut world = World::new();
     let id = world.lease_of(60_000);
     assert_eq!(world.call("SET key value PX 20000"), "+OK");
-    world.node.raft_mut().log_mut().set_paused(true);
+    world.node.storage().set_log_paused(true);
     world.run(30_000);
     world.restart();
     world.run(100);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
-use kvorum::core::state::outcome::{Applied, Outcome};
+use kvorum::core::state::outcome::{Applied, ApplyResult};
 use kvorum::core::state::store::tier;
 use kvorum::core::state::store::{ColdItems, Fields, HashSecret, Size};
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
@@ -48,7 +48,7 @@ type Key = (u8, Vec<u8>, LogIndex, Fields, Vec<u8>);
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
     index: LogIndex,
-    outcome: Outcome,
+    outcome: ApplyResult,
     hash: u64,
     sizes: [u64; 3],
     keys: Vec<Key>,

@@ -95,7 +95,7 @@ impl Cache {
         let Some((search, start)) = &mut self.search else { return };
         let elapsed_ms = self.now.monotonic.since(start.monotonic).as_millis().try_into().unwrap();
         let caller = Caller { connection: 1, user: None, elapsed_ms };
-        if self.node.machine_mut().search(search, caller) == Progress::Ready {
+        if self.node.clients().search(search, caller) == Progress::Ready {
             (self.found, self.search) = (reply_of(search, Version::Resp2), None);
         }
     }
@@ -217,7 +217,7 @@ fn a_build_does_not_outpace_eviction() {
     cache.write_until_indexed(1);
     assert_eq!(cache.keys(0), 220);
     for delay in [Delay::Applying, Delay::Eviction] {
-        assert!(cache.node.machine().delays().count(delay) > 0, "{delay:?}");
+        assert!(cache.node.replicated().delays().count(delay) > 0, "{delay:?}");
     }
 }
 
@@ -279,7 +279,7 @@ fn a_full_log_leaves_no_write_or_search_waiting_for_eviction() {
     cache.fill(1, LIMIT / 16 * 15);
     cache.store_documents(0..60);
     // This holds a short write, but no eviction.
-    cache.node.set_log_capacity(cache.durable, 8192 + 100, NextSegment::Lacking);
+    cache.node.storage().set_log_capacity(cache.durable, 8192 + 100, NextSegment::Lacking);
     cache.start_search();
     while cache.search.is_some() {
         cache.turn();
@@ -287,7 +287,7 @@ fn a_full_log_leaves_no_write_or_search_waiting_for_eviction() {
     assert_eq!(cache.found, "*1 :60");
     let outcome = cache.try_append(1, "SET small value");
     assert!(matches!(outcome, WriteOutcome::Refused(_)), "{outcome:?}");
-    cache.node.set_log_capacity(cache.durable, 1 << 30, NextSegment::Ready);
+    cache.node.storage().set_log_capacity(cache.durable, 1 << 30, NextSegment::Ready);
     cache.settle();
     assert_eq!(cache.append(1, "SET small value"), 0);
 }

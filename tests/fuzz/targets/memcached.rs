@@ -5,7 +5,7 @@
 use kvorum_fuzz::cluster::Cluster;
 use kvorum_fuzz::{LIMITS, bounded, choice, decoder_bytes};
 use kvorum_memcached::{
-    Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Outcome, Request, Statistics,
+    Action, Context, Decoded, Decoder, Encoder, Failure, Kind, RequestResult, Request, Statistics,
 };
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::{MEMCACHED_KEY_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX};
@@ -52,7 +52,7 @@ fn serve(stream: &[u8], step: usize, mut context: Context) -> Vec<Vec<u8>> {
 
         let mut refusal = Vec::new();
         Encoder { style: request.style, echo: request.echo, out: &mut refusal }
-            .finish(Outcome::Failed(Failure::Refused(ErrorCode::NoLeader, REFUSAL)));
+            .finish(RequestResult::Failed(Failure::Refused(ErrorCode::NoLeader, REFUSAL)));
         assert_eq!(count(&refusal), usize::from(!request.style.hides_errors()));
 
         let (reply, count_max) = answer(&request, &mut cluster, &statistics);
@@ -86,7 +86,7 @@ fn answer(request: &Request<'_>, cluster: &mut Cluster, counts: &Statistics) -> 
             let reply = cluster.ask(0, &command);
             assert!(matches!(reply[..], [b'+' | b'*', ..]), "{}", reply.escape_ascii());
             let outcome =
-                Outcome::of(&Response::Reply { version: LogIndex(1), reply: &reply }, |item| {
+                RequestResult::of(&Response::Reply { version: LogIndex(1), reply: &reply }, |item| {
                     assert!({ operation.keys }.any(|key| key == item.key));
                     encoder.item(item, counts);
                     count_max += 1;
@@ -100,9 +100,9 @@ fn answer(request: &Request<'_>, cluster: &mut Cluster, counts: &Statistics) -> 
                 encoder.statistic(name, count);
                 count_max += 1;
             });
-            encoder.finish(Outcome::Done(0));
+            encoder.finish(RequestResult::Done(0));
         }
-        Action::LogIn(..) => encoder.finish(Outcome::Done(0)),
+        Action::LogIn(..) => encoder.finish(RequestResult::Done(0)),
         Action::Reply(outcome) | Action::Close(outcome) => encoder.finish(outcome),
     }
     (out, count_max)

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use kvorum::core::{Now, Options, Reply, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, LogIndex, Op};
-use kvorum_replica::blocking::{Admission, BlockRequest, End};
+use kvorum_replica::blocking::{BlockRequest, BlockResult, End};
 use kvorum_replica::{Origin, Replica};
 
 use super::commands::{encode_line, is_gone};
@@ -167,7 +167,7 @@ impl World {
         };
         let (place, admission) =
             (consumer.place, replica.waiters.block(now, &mut replica.node, request));
-        if admission == Admission::Waiting {
+        if admission == BlockResult::Waiting {
             consumer.state = State::Blocked;
         }
         self.note_node(place, || format!("{line}, forwards={forwards}: {admission:?}"));

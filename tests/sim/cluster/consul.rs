@@ -29,7 +29,7 @@ impl World {
     pub fn serve_consul(&mut self, node: &mut Node, now: &Now) {
         let Some(rng) = self.test.consul.as_mut() else { return };
         if !self.test.clients.are_quiet
-            && node.machine().is_readable()
+            && node.replicated().is_readable()
             && rng.random_bool(WRITE_CHANCE)
         {
             assert_consistent(node.state(), &node.applied().to_string());

@@ -100,7 +100,7 @@ impl World {
             }
             if status.durable != status.last
                 || status.applied != status.last
-                || node.machine().is_loading()
+                || node.replicated().is_loading()
             {
                 return None;
             }
@@ -127,7 +127,7 @@ impl World {
             ensure(state.hash() == state.hash_from_scratch(), "the state hash is kept", || {
                 format!("n{}: {:016x}", machine.id, state.hash())
             })?;
-            let sessions = node.machine().sessions();
+            let sessions = node.replicated().sessions();
             ensure(effects.are_sessions(sessions), "equal logs make equal sessions", || {
                 format!("n{}: {:?}", machine.id, sessions.in_order())
             })?;

@@ -97,7 +97,7 @@ impl World {
         let serve =
             |world: &mut World, node: &mut Node, number| world.serve(place, node, now, number);
         for (number, reply) in self.serve_requests(place, node, serve) {
-            let is_whole = !node.machine().is_midway() || matches!(reply, Outcome::Refused(_));
+            let is_whole = !node.replicated().is_midway() || matches!(reply, Outcome::Refused(_));
             self.machines[place].ensure(is_whole, "no read sees a partly applied entry", number)?;
             self.answer(place, node, number, reply)?;
         }

@@ -209,7 +209,7 @@ impl Test for Cluster {
             Observation::Clock(node, now) => {
                 checks.clocks.is_read(place, world.now, world.machines[place].clock.wall_offset_ms);
                 if node.leads() {
-                    leader_times.note(world.now, node.machine().log_time_now(now));
+                    leader_times.note(world.now, node.replicated().log_time_now(now));
                     world.check_read_lease(place, node, now)?;
                 }
             }
@@ -325,8 +325,8 @@ impl World {
         checks.shows(place, &status)?;
         // The nodes must detect this bug themselves.
         if self.bug != Some(Bug::DeleteSkipped)
-            && !node.machine().is_loading()
-            && !node.machine().is_midway()
+            && !node.replicated().is_loading()
+            && !node.replicated().is_midway()
         {
             checks.hashes(place, status.applied, node.state().hash())?;
         }

@@ -59,7 +59,7 @@ fn write_as_user(core: &mut Node, now: &Now) {
     let has = |rule: &str| rules.contains(&rule.as_bytes());
     if has("on") && has("+@all") && !has("-set") {
         let (name, authentication) = (NAME.as_bytes(), Authentication::Confirmed);
-        let (version, users) = (item.version(), core.machine().users_print());
+        let (version, users) = (item.version(), core.replicated().users_print());
         let line = format!("SET k {}", item.created());
         submit(core, now, &line, Some(Principal { name, authentication, version, users }));
     }

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::history::{Notification, Step as HistoryStep};
-use kvorum::core::state::outcome::{Applied, Outcome};
+use kvorum::core::state::outcome::{Applied, ApplyResult};
 use kvorum::core::{LogEnd, Node, Record, Refusal, SessionBounds};
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_collections::Kind;
@@ -239,7 +239,7 @@ impl Observer {
         for batch in batches.iter().rev() {
             self.apply_batch(number, batch, note)?;
         }
-        if node.machine().is_loading() || node.machine().is_midway() {
+        if node.replicated().is_loading() || node.replicated().is_midway() {
             return Ok(());
         }
         self.check_hash(number, node.applied(), node.state())
@@ -285,7 +285,7 @@ impl Observer {
         &mut self,
         number: u32,
         (index, time, op): (LogIndex, LogTimeMs, Op<'_>),
-        execute: impl FnOnce(&mut State) -> Outcome,
+        execute: impl FnOnce(&mut State) -> ApplyResult,
         note: &mut Note<'_>,
     ) -> Checked {
         let (step, tags) = (step_of(op), self.tags(number));
@@ -403,7 +403,7 @@ impl Observer {
         number: u32,
         index: LogIndex,
         op: Op<'_>,
-        outcome: Outcome,
+        outcome: ApplyResult,
         reply: Vec<u8>,
     ) -> Checked {
         let operation = Operation::write(None, op);

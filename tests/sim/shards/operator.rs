@@ -211,7 +211,7 @@ impl World {
         // Without clients, all leases expire.
         self.wait_for_nodes("no lease or key is left over", |node| {
             let map = &node.store().slots.record().expect("the maps agree").map;
-            node.machine().has_reported_expiry()
+            node.replicated().has_reported_expiry()
                 && node.store().table.sample(0).all(|item| {
                     let is_own = |slot| map.owner(slot) == map.own && item.database() != LEASES;
                     slot_of(item).is_none_or(is_own)

@@ -69,7 +69,7 @@ impl<T: Test> World<T> {
             log.set_budget(Default::default());
         }
         let mut node = Node::new(self.config(place), recovery, log.status().room_bytes);
-        self.bug.into_iter().for_each(|bug| node.machine_mut().seed_bug(bug));
+        self.bug.into_iter().for_each(|bug| node.seed_bug(bug));
         T::on_start(self, place, &mut node);
         let (trigger, sizes) = (self.setup.snapshots.trigger, self.setup.snapshots.sizes);
         let incremental =

@@ -79,7 +79,7 @@ static DELAYS: AtomicU32 = AtomicU32::new(0);
 
 /// Records the reasons for which the writes of a node have waited.
 pub fn note_delays(node: &Node) {
-    for delay in Delay::ALL.into_iter().filter(|it| node.machine().delays().count(*it) > 0) {
+    for delay in Delay::ALL.into_iter().filter(|it| node.replicated().delays().count(*it) > 0) {
         DELAYS.fetch_or(1 << delay as u32, Relaxed);
     }
 }

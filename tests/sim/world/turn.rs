@@ -40,11 +40,11 @@ impl<T: Test> World<T> {
         let Some(process) = machine.process.take() else { return Ok(()) };
         let is_idle = process.inbox.is_empty() && machine.requests.arrived.is_empty();
         let applied = process.replica.node.applied();
-        let mut turn = Turn { world: self, place, process, group: None };
+        let mut turn = SimulatedHost { world: self, place, process, group: None };
         turn.observe_clock(&now)?;
         Replica::turn(&mut turn, now, is_idle)?;
         turn.check_and_schedule(&now, turn.process.replica.node.applied() > applied)?;
-        let Turn { process, group, .. } = turn;
+        let SimulatedHost { process, group, .. } = turn;
         self.machines[place].process = Some(process);
         group.map_or(Ok(()), |group| self.write_log(place, group))?;
         if self.machines[place].is_up() {
@@ -56,7 +56,7 @@ impl<T: Test> World<T> {
     }
 }
 
-struct Turn<'w, T: Test> {
+struct SimulatedHost<'w, T: Test> {
     world: &'w mut World<T>,
     place: Place,
     process: Box<Process>,
@@ -64,7 +64,7 @@ struct Turn<'w, T: Test> {
     group: Option<Group>,
 }
 
-impl<T: Test> Host for Turn<'_, T> {
+impl<T: Test> Host for SimulatedHost<'_, T> {
     type Credentials = ();
     type Error = Violation;
 
@@ -191,21 +191,23 @@ impl<T: Test> Host for Turn<'_, T> {
     }
 }
 
-impl<T: Test> Turn<'_, T> {
+impl<T: Test> SimulatedHost<'_, T> {
     fn observe_clock(&mut self, now: &Now) -> Checked {
         T::observe(self.world, self.place, Observation::Clock(&self.process.replica.node, now))
     }
 
     /// Copies the conditions of the reachable peers. Their transport is not a part of the core.
     fn receive_conditions(&mut self) {
-        let (world, health) = (&mut *self.world, self.process.replica.node.raft_mut().health_mut());
+        let (world, own) = (&mut *self.world, &mut self.process.replica.node);
         for peer in world.peers(self.place) {
             let conditions = match world.network.connection(self.place, peer) {
                 Some(_) if !world.network.can_connect(self.place, peer) => continue,
-                Some(_) => world.node(peer).map(|node| node.machine().report_of(node.config().id)),
+                Some(_) => {
+                    world.node(peer).map(|node| node.replicated().report_of(node.config().id))
+                }
                 None => None,
             };
-            health.set_report(world.machines[peer].id, conditions);
+            own.cluster().set_report(world.machines[peer].id, conditions);
         }
     }
 
@@ -225,7 +227,7 @@ impl<T: Test> Turn<'_, T> {
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
                 world.note_node(place, || format!("is connected to n{id}"));
-                node.raft_mut().set_version_of(id, held.unwrap_or(cluster_version::NEWEST));
+                node.cluster().set_version_of(id, held.unwrap_or(cluster_version::NEWEST));
                 node.member_connected(now, id);
             }
             Input::Lost(member) => {
@@ -233,15 +235,15 @@ impl<T: Test> Turn<'_, T> {
                 node.member_lost(now, member);
             }
             Input::Fetched(member, from, batches) => {
-                node.raft_mut().fetched(now, member, from, batches)
+                node.storage().fetched(now, member, from, batches)
             }
             Input::SnapshotFetched(member, part) => {
-                node.raft_mut().snapshot_fetched(now, member, part)
+                node.storage().snapshot_fetched(now, member, part)
             }
             Input::Snapshot(done) => self.take_snapshot_result(now, done)?,
             Input::StepReply(id, result) => node.step_replied(now, id, result),
             Input::Transfer(to) => {
-                let begun = node.raft_mut().transfer(now, to);
+                let begun = node.cluster().transfer(now, to);
                 world.note_node(place, || format!("transfers leadership to {to:?}: {begun:?}"));
             }
         }
@@ -270,7 +272,7 @@ impl<T: Test> Turn<'_, T> {
         let (machine, status) = (&world.machines[self.place], node.status());
         let what = format_args!("{status:?}");
         replica.check_invariants().or_else(|rule| machine.ensure(false, rule, what))?;
-        let has_progress = has_applied || node.machine().is_midway();
+        let has_progress = has_applied || node.replicated().is_midway();
         let is_maintaining = node.store().needs_maintenance()
             || Indexing::of(node.store()).has_work()
             || Tier::of(node.store()).is_some_and(Tier::has_work);

@@ -8,7 +8,7 @@ use kvorum_client::Client;
 use kvorum_formats::Bytes;
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::{
-    self, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop, Switched,
+    self, Endpoint, FollowEnd, HOLD, Options, Phase, Status, Stop, Switched,
 };
 use kvorum_migrate::target::Target;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -119,15 +119,15 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         (Some(switched), _) => return switched,
     }
     match outcome.map_err(failed)? {
-        Outcome::Stopped(status) => stopped(&status),
-        Outcome::Switched => {
+        FollowEnd::Stopped(status) => stopped(&status),
+        FollowEnd::Switched => {
             warn("the switch is done: kvorum import --switch has ended the import");
             if let Err(error) = redis::drain(&source, &stop, &notify) {
                 warn(format_args!("clients may remain on Redis: {error}"));
             }
             Ok(())
         }
-        Outcome::Forbidden(error) => {
+        FollowEnd::Forbidden(error) => {
             // From here on, a signal ends the process, as in any other copy.
             stop.set();
             warn(error);
@@ -146,7 +146,7 @@ fn follow(
     client: &Client,
     options: Options,
     stop: &Stop,
-) -> (Result<Outcome, redis::Error>, Option<Result<(), Error>>) {
+) -> (Result<FollowEnd, redis::Error>, Option<Result<(), Error>>) {
     let mut printer = Printer { last: None, printed_at: Instant::now() };
     thread::scope(|scope| {
         let mut switcher = None;

@@ -36,7 +36,7 @@ enum Failure {
     Json(Error),
 }
 
-type Outcome<T = ()> = Result<T, Failure>;
+type JsonResult<T = ()> = Result<T, Failure>;
 
 impl From<CommandError<'static>> for Failure {
     fn from(error: CommandError<'static>) -> Failure {
@@ -66,12 +66,12 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    fn parse(text: &'a [u8]) -> Outcome<Query<'a>> {
+    fn parse(text: &'a [u8]) -> JsonResult<Query<'a>> {
         Ok(Query { path: Path::parse(text)?, text })
     }
 
     /// Parses the argument at a position, which defaults to the root.
-    fn at(args: Arguments<'a>, position: usize) -> Outcome<Query<'a>> {
+    fn at(args: Arguments<'a>, position: usize) -> JsonResult<Query<'a>> {
         Query::parse(if position < args.len() { args.get(position) } else { b"." })
     }
 
@@ -97,7 +97,7 @@ fn wrong_type(expected: &str, found: Json<'_>) -> Failure {
     ))
 }
 
-fn integer(word: &[u8]) -> Outcome<i64> {
+fn integer(word: &[u8]) -> JsonResult<i64> {
     Ok(parse_integer(word).ok_or("Couldn't parse as integer")?)
 }
 
@@ -120,7 +120,10 @@ struct Call<'c, 'r> {
 
 impl Call<'_, '_> {
     #[inline]
-    fn run(reply: &mut Reply<'_>, command: impl FnOnce(&mut Call<'_, '_>) -> Outcome) -> Checked {
+    fn run(
+        reply: &mut Reply<'_>,
+        command: impl FnOnce(&mut Call<'_, '_>) -> JsonResult,
+    ) -> Checked {
         let start = reply.out.len();
         let mut call =
             Call { reply, work: Work::default(), charged: 0, patterns: Cache::default() };
@@ -149,13 +152,13 @@ impl Call<'_, '_> {
         charge(self.reply, 0, new.saturating_mul(SCAN_WORK))
     }
 
-    fn parse(&mut self, text: &[u8]) -> Outcome<Document> {
+    fn parse(&mut self, text: &[u8]) -> JsonResult<Document> {
         charge(self.reply, 0, text.len() * SCAN_WORK)?;
         Ok(Document::parse(text).inspect(|parsed| self.work.allow(parsed.text.len()))?)
     }
 
     /// Returns the matches, and counts one pass over each.
-    fn select<'d>(&mut self, path: &Path, document: Json<'d>) -> Outcome<Vec<Match<'d>>> {
+    fn select<'d>(&mut self, path: &Path, document: Json<'d>) -> JsonResult<Vec<Match<'d>>> {
         let rules = Rules::of(self.reply.cluster_version);
         let Call { work, patterns, .. } = self;
         let matches = path
@@ -165,7 +168,7 @@ impl Call<'_, '_> {
     }
 
     /// Fails if the reply has reached its limit.
-    fn check_reply(&self) -> Outcome {
+    fn check_reply(&self) -> JsonResult {
         if self.reply.capacity_left() > 0 {
             Ok(())
         } else {
@@ -174,7 +177,7 @@ impl Call<'_, '_> {
     }
 
     /// Returns the changed text, if any, and the number of changes.
-    fn finish(&mut self, edits: Edits<'_>) -> Outcome<(Option<Vec<u8>>, usize)> {
+    fn finish(&mut self, edits: Edits<'_>) -> JsonResult<(Option<Vec<u8>>, usize)> {
         if edits.is_empty() {
             return Ok((None, 0));
         }

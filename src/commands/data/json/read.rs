@@ -8,7 +8,8 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{
-    Call, Failure, NO_KEY, Outcome, Query, SCAN_WORK, Stored, clamp, integer, missing, wrong_type,
+    Call, Failure, JsonResult, NO_KEY, Query, SCAN_WORK, Stored, clamp, integer, missing,
+    wrong_type,
 };
 use crate::command_error::CommandError::{ReplyTooLarge, WrongArity};
 use crate::data::collection::put_element;
@@ -17,7 +18,7 @@ use crate::score;
 use crate::words::is;
 
 impl Call<'_, '_> {
-    fn null(&mut self) -> Outcome {
+    fn null(&mut self) -> JsonResult {
         self.reply.null();
         Ok(())
     }
@@ -28,7 +29,7 @@ impl Call<'_, '_> {
         query: &Query<'_>,
         document: Stored<'d>,
         lists: bool,
-    ) -> Outcome<Option<Cow<'d, [u8]>>> {
+    ) -> JsonResult<Option<Cow<'d, [u8]>>> {
         if query.path.is_root() {
             let text = document.json().text();
             self.work.spend(text.len() / SCAN_WORK)?;
@@ -55,7 +56,7 @@ impl Call<'_, '_> {
     }
 
     /// Returns an object with the result of each path.
-    fn text_of_all(&mut self, paths: &[&[u8]], document: Stored<'_>) -> Outcome<Vec<u8>> {
+    fn text_of_all(&mut self, paths: &[&[u8]], document: Stored<'_>) -> JsonResult<Vec<u8>> {
         let (mut text, mut seen, mut lists) = (Vec::new(), BTreeSet::new(), false);
         for path in paths {
             lists |= !Query::parse(path)?.path.is_legacy();
@@ -85,8 +86,8 @@ impl Call<'_, '_> {
         (query, document): (&Query<'_>, Stored<'_>),
         need: Need<'_>,
         error: &dyn Fn(Option<Json<'_>>) -> Option<Failure>,
-        put: &dyn Fn(&mut Self, Json<'_>, usize) -> Outcome<bool>,
-    ) -> Outcome {
+        put: &dyn Fn(&mut Self, Json<'_>, usize) -> JsonResult<bool>,
+    ) -> JsonResult {
         let target = self.target(document, &query.path, need)?;
         let (matches, omitted) = (self.matches(&target)?, target.omitted().iter().sum());
         if query.path.is_legacy() {
@@ -108,7 +109,7 @@ impl Call<'_, '_> {
         (query, document): (&Query<'_>, Stored<'_>),
         kind: Type,
         error: &dyn Fn(Option<Json<'_>>) -> Option<Failure>,
-    ) -> Outcome {
+    ) -> JsonResult {
         self.inspect((query, document), Need::COUNT, error, &|call, value, omitted| {
             if value.kind() == kind {
                 call.reply.unsigned((len_of(value) + omitted) as u64);
@@ -118,11 +119,11 @@ impl Call<'_, '_> {
     }
 
     /// Replies to a command on a key that does not exist.
-    fn no_key(&mut self, query: &Query<'_>, error: Failure) -> Outcome {
+    fn no_key(&mut self, query: &Query<'_>, error: Failure) -> JsonResult {
         if query.path.is_legacy() { self.null() } else { Err(error) }
     }
 
-    fn put_resp(&mut self, value: Json<'_>) -> Outcome {
+    fn put_resp(&mut self, value: Json<'_>) -> JsonResult {
         self.work.spend(2 * value.text().len())?;
         match (value.kind(), value.string(), value.number()) {
             (_, Some(string), _) => put_element(self.reply, &string)?,
@@ -159,7 +160,7 @@ pub(super) fn put_number(reply: &mut Reply<'_>, number: Number) {
     }
 }
 
-pub(super) fn get(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn get(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> JsonResult {
     let (mut layout, mut words) = (Layout::default(), args.from(2));
     let (mut last, mut earlier) = (None, Vec::new());
     while let Some(word) = words.next() {
@@ -190,7 +191,11 @@ pub(super) fn get(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keysp
     Ok(put_element(call.reply, &text)?)
 }
 
-pub(super) fn mget(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn mget(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+) -> JsonResult {
     let query = Query::at(args, args.len() - 1)?;
     call.reply.array(args.len() - 2);
     for key in args.from(1).take(args.len() - 2) {
@@ -204,7 +209,11 @@ pub(super) fn mget(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keys
     Ok(())
 }
 
-pub(super) fn kind(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn kind(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+) -> JsonResult {
     let (query, document) = (Query::at(args, 2)?, call.find(keys, args.get(1))?);
     // RESP3 has the reply of RESP2 within another array.
     call.reply.alternatives();
@@ -222,7 +231,11 @@ pub(super) fn kind(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keys
     Ok(())
 }
 
-pub(super) fn strlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn strlen(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+) -> JsonResult {
     let query = &Query::at(args, 2)?;
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, NO_KEY.into());
@@ -232,7 +245,11 @@ pub(super) fn strlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Ke
     })
 }
 
-pub(super) fn arrlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn arrlen(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+) -> JsonResult {
     let query = &Query::at(args, 2)?;
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, NO_KEY.into());
@@ -242,7 +259,11 @@ pub(super) fn arrlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Ke
     })
 }
 
-pub(super) fn objlen(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn objlen(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+) -> JsonResult {
     let query = &Query::at(args, 2)?;
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, query.missing(" or not an object"));
@@ -256,7 +277,7 @@ pub(super) fn objkeys(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &dyn Keyspace,
-) -> Outcome {
+) -> JsonResult {
     let query = &Query::at(args, 2)?;
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, NO_KEY.into());
@@ -271,7 +292,11 @@ pub(super) fn objkeys(
     })
 }
 
-pub(super) fn resp(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn resp(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+) -> JsonResult {
     let query = &Query::at(args, 2)?;
     let Some(document) = call.find(keys, args.get(1))? else { return call.null() };
     call.inspect((query, document), Need::Value, &|_| Some(query.missing("")), &|call, value, _| {
@@ -279,7 +304,11 @@ pub(super) fn resp(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keys
     })
 }
 
-pub(super) fn memory(call: &mut Call<'_, '_>, args: Arguments<'_>, keys: &dyn Keyspace) -> Outcome {
+pub(super) fn memory(
+    call: &mut Call<'_, '_>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+) -> JsonResult {
     let query = &Query::at(args, 3)?;
     let Some(document) = call.find(keys, args.get(2))? else {
         if query.path.is_legacy() {
@@ -299,7 +328,7 @@ pub(super) fn arrindex(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &dyn Keyspace,
-) -> Outcome {
+) -> JsonResult {
     let (query, wanted) = (&Query::at(args, 2)?, call.parse(args.get(3))?);
     let mut bounds = args.from(4).map(integer);
     let (start, stop) = (bounds.next().unwrap_or(Ok(0))?, bounds.next().unwrap_or(Ok(0))?);

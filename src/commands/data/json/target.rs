@@ -5,7 +5,7 @@ use kvorum_collections::{Collection, Kind};
 use kvorum_json::{Excerpt, Json, Match, Need, Path, Splice};
 use kvorum_protocol::cluster_version::Rules;
 
-use super::{Call, OTHER_TYPE, Outcome, SCAN_WORK};
+use super::{Call, JsonResult, OTHER_TYPE, SCAN_WORK};
 use crate::data::collection;
 use crate::keyspace::{Keyspace, KeyspaceMut, LazyValue};
 
@@ -54,7 +54,7 @@ impl Target<'_> {
 
     /// Returns the change of the document, given the changed text, if any.
     #[inline]
-    pub fn change(self, text: Option<Vec<u8>>) -> Outcome<Change> {
+    pub fn change(self, text: Option<Vec<u8>>) -> JsonResult<Change> {
         Ok(match (self, text) {
             (_, None) => Change::None,
             (Target::Whole(..), Some(text)) => Change::Text(text),
@@ -103,7 +103,7 @@ impl Call<'_, '_> {
         &mut self,
         keys: &'k dyn Keyspace,
         key: &[u8],
-    ) -> Outcome<Option<Stored<'k>>> {
+    ) -> JsonResult<Option<Stored<'k>>> {
         let Some(found) = keys.find(key) else { return Ok(None) };
         if found.value.kind() != Some(Kind::Json) {
             return Err(OTHER_TYPE.into());
@@ -119,7 +119,7 @@ impl Call<'_, '_> {
         document: Stored<'a>,
         path: &'a Path,
         need: Need<'_>,
-    ) -> Outcome<Target<'a>> {
+    ) -> JsonResult<Target<'a>> {
         if let Some(large) = document.0.large_document()
             && Rules::of(self.reply.cluster_version).outlines_documents
             && (!path.is_root() || matches!(need, Need::Children(_)))
@@ -132,7 +132,7 @@ impl Call<'_, '_> {
 
     /// Returns the text of a document. That of a large one may have to be assembled.
     #[inline]
-    pub(super) fn whole<'a>(&mut self, document: Stored<'a>) -> Outcome<Json<'a>> {
+    pub(super) fn whole<'a>(&mut self, document: Stored<'a>) -> JsonResult<Json<'a>> {
         if document.0.large_document().is_some()
             && Rules::of(self.reply.cluster_version).outlines_documents
         {
@@ -143,7 +143,7 @@ impl Call<'_, '_> {
 
     /// Returns the matches, and counts one pass over each.
     #[inline]
-    pub(super) fn matches<'t>(&mut self, target: &'t Target<'_>) -> Outcome<Vec<Match<'t>>> {
+    pub(super) fn matches<'t>(&mut self, target: &'t Target<'_>) -> JsonResult<Vec<Match<'t>>> {
         self.select(target.path(), target.json())
     }
 }

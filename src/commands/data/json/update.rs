@@ -7,7 +7,7 @@ use kvorum_json::{Document, Edits, Json, Match, Need, Number, Type};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::read::{len_of, put_number};
-use super::{Call, Failure, NO_KEY, Outcome, Query, clamp, integer, missing, wrong_type};
+use super::{Call, Failure, JsonResult, NO_KEY, Query, clamp, integer, missing, wrong_type};
 use crate::data::collection::put_element;
 use crate::keyspace::KeyspaceMut;
 
@@ -36,7 +36,8 @@ struct Update<'a> {
 
 /// Changes a match. It also gets the numbers of children that are left out before and after its
 /// text.
-type Change<'c> = &'c dyn for<'d> Fn(&mut Edits<'d>, Match<'d>, [usize; 2]) -> Outcome<Changed<'d>>;
+type Change<'c> =
+    &'c dyn for<'d> Fn(&mut Edits<'d>, Match<'d>, [usize; 2]) -> JsonResult<Changed<'d>>;
 
 impl<'a> Update<'a> {
     /// `elements` returns those that the command needs of an array of some length.
@@ -54,7 +55,7 @@ impl<'a> Update<'a> {
         call: &mut Call<'_, '_>,
         (keys, key): (&mut dyn KeyspaceMut, &[u8]),
         change: Change<'_>,
-    ) -> Outcome {
+    ) -> JsonResult {
         let document = call.find(keys, key)?.ok_or(NO_KEY)?;
         let target = call.target(document, &self.query.path, self.need)?;
         let (matches, mut edits) = (call.matches(&target)?, Edits::new(target.json()));
@@ -78,7 +79,7 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    fn put_results(&self, reply: &mut Reply<'_>, results: &[Changed<'_>]) -> Outcome {
+    fn put_results(&self, reply: &mut Reply<'_>, results: &[Changed<'_>]) -> JsonResult {
         let (is_legacy, has_numbers) = (self.query.path.is_legacy(), self.kind == Type::Number);
         // RESP3 has an array of the numbers for any path, and RESP2 their JSON text.
         has_numbers.then(|| reply.alternatives());
@@ -106,7 +107,7 @@ impl<'a> Update<'a> {
 }
 
 impl Changed<'_> {
-    fn put(&self, reply: &mut Reply<'_>) -> Outcome {
+    fn put(&self, reply: &mut Reply<'_>) -> JsonResult {
         match *self {
             Changed::Skipped | Changed::Popped(None) => reply.null(),
             Changed::Length(len) => reply.unsigned(len as u64),
@@ -133,7 +134,7 @@ pub(super) fn toggle(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (query, error) = (&Query::at(args, 2)?, |it: &Query<'_>| it.missing(" or not a bool"));
     let update =
         Update { event: "json.toggle", kind: Type::Boolean, query, need: Need::COUNT, error };
@@ -148,7 +149,7 @@ pub(super) fn calculate<const ADDS: bool>(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (query, operand) = (&Query::at(args, 2)?, call.parse(args.get(3))?.json().number());
     let error = |it: &Query<'_>| it.missing(" or does not contains a number");
     let event = if ADDS { "json.numincrby" } else { "json.nummultby" };
@@ -173,7 +174,7 @@ pub(super) fn strappend(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (path, suffix) =
         if args.len() > 3 { (args.get(2), args.get(3)) } else { (&b"."[..], args.get(2)) };
     let (query, suffix) = (&Query::parse(path)?, call.parse(suffix)?);
@@ -189,7 +190,7 @@ pub(super) fn strappend(
 }
 
 /// Parses the arguments from `first` on, and joins them with commas.
-fn elements(call: &mut Call<'_, '_>, args: Arguments<'_>, first: usize) -> Outcome<Document> {
+fn elements(call: &mut Call<'_, '_>, args: Arguments<'_>, first: usize) -> JsonResult<Document> {
     let mut all = call.parse(args.get(first))?;
     for word in args.from(first + 1) {
         let Document { text, depth } = call.parse(word)?;
@@ -204,7 +205,7 @@ pub(super) fn arrappend(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (query, new) = (&Query::at(args, 2)?, elements(call, args, 3)?);
     let error = |query: &Query<'_>| missing(query.text, NO_ARRAY);
     let update = Update { error, ..Update::of_arrays("json.arrappend", query, &|len| len..len) };
@@ -223,7 +224,7 @@ pub(super) fn arrinsert(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (query, index, new) =
         (&Query::at(args, 2)?, integer(args.get(3))?, elements(call, args, 4)?);
     let place = |len| clamp(index, len, len)..clamp(index, len, len);
@@ -243,7 +244,7 @@ pub(super) fn arrpop(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (query, index) = (&Query::at(args, 2)?, args.from(2).nth(1).map_or(Ok(-1), integer)?);
     let popped = |len: usize| {
         let position = clamp(index, len, len.saturating_sub(1));
@@ -261,7 +262,7 @@ pub(super) fn arrtrim(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (query, start, stop) = (&Query::at(args, 2)?, integer(args.get(3))?, integer(args.get(4))?);
     let kept = |len| {
         let start = clamp(start, len, len);

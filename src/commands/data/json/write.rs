@@ -9,7 +9,7 @@ use kvorum_protocol::limits::RESTORED_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{DecodeError, LogTimeMs};
 
-use super::{Call, Change, NO_KEY, OTHER_TYPE, Outcome, Query, Stored, Target};
+use super::{Call, Change, JsonResult, NO_KEY, OTHER_TYPE, Query, Stored, Target};
 use crate::command_error::CommandError::{OverLimit, Syntax, WrongArity};
 use crate::data::collection::notify;
 use crate::keyspace::KeyspaceMut;
@@ -34,7 +34,7 @@ impl Call<'_, '_> {
         path: &Path,
         new: Document,
         mode: Mode,
-    ) -> Outcome<Change> {
+    ) -> JsonResult<Change> {
         let need = if mode == Mode::Merge { Need::Value } else { Need::Nothing };
         match document {
             Some(document) => {
@@ -47,7 +47,7 @@ impl Call<'_, '_> {
         }
     }
 
-    fn put_into(&mut self, target: Target<'_>, new: Document, mode: Mode) -> Outcome<Change> {
+    fn put_into(&mut self, target: Target<'_>, new: Document, mode: Mode) -> JsonResult<Change> {
         let (document, path) = (target.json(), target.path());
         let (matches, mut edits) = (self.select(path, document)?, Edits::new(document));
         for found in matches.iter().filter(|_| mode != Mode::IfAbsent) {
@@ -84,7 +84,7 @@ impl Call<'_, '_> {
 }
 
 /// Returns the expiry time of a document that exists, without reading a cold one.
-fn deadline_of(keys: &dyn KeyspaceMut, key: &[u8]) -> Outcome<Option<Option<LogTimeMs>>> {
+fn deadline_of(keys: &dyn KeyspaceMut, key: &[u8]) -> JsonResult<Option<Option<LogTimeMs>>> {
     match keys.find(key) {
         Some(found) if found.value.kind() != Some(Kind::Json) => Err(OTHER_TYPE.into()),
         found => Ok(found.map(|found| found.deadline)),
@@ -95,7 +95,7 @@ pub(super) fn set(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (key, mut mode, mut words) = (args.get(1), Mode::Set, args.from(4));
     let mut precision = None;
     while let Some(word) = words.next() {
@@ -133,7 +133,7 @@ pub(super) fn merge(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (document, patch) = (call.find(keys, args.get(1))?, call.parse(args.get(3))?);
     let change = call.put(document, &Path::parse(args.get(2))?, patch, Mode::Merge)?;
     call.put_status(!matches!(change, Change::None));
@@ -145,7 +145,7 @@ pub(super) fn mset(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     if args.len() % 3 != 1 {
         return Err(WrongArity("json.mset").into());
     }
@@ -183,7 +183,7 @@ pub(super) fn del(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (key, Query { path, .. }) = (args.get(1), Query::at(args, 2)?);
     let mut count = 0;
     if path.is_root() && deadline_of(keys, key)?.is_some() {
@@ -209,7 +209,7 @@ pub(super) fn clear(
     call: &mut Call<'_, '_>,
     args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
-) -> Outcome {
+) -> JsonResult {
     let (query, document) = (Query::at(args, 2)?, call.find(keys, args.get(1))?.ok_or(NO_KEY)?);
     let target = call.target(document, &query.path, Need::Value)?;
     let mut edits = Edits::new(target.json());

@@ -71,7 +71,7 @@ pub(super) fn xdel(
 
 /// The reply of `XDELEX` and `XACKDEL` for one id.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum Deletion {
     NotFound = -1,
     Deleted = 1,
     StillNeeded = 2,
@@ -115,7 +115,7 @@ pub(super) fn delete(
     reply.array(ids.len());
     let group = group_name.and_then(|name| Some(stream?.group(name)?.key));
     let Some(stream) = stream.filter(|_| group.is_some() == group_name.is_some()) else {
-        ids.for_each(|_| reply.signed(Outcome::NotFound as i64));
+        ids.for_each(|_| reply.signed(Deletion::NotFound as i64));
         return Ok(());
     };
     let ids = id::all_exact(ids)?;
@@ -130,14 +130,14 @@ pub(super) fn delete(
         let exists = stream.entry(id).is_some();
         let is_first = group.is_none_or(is_pending) && handled.insert(id);
         let outcome = match group {
-            Some(_) if !is_first => Outcome::NotFound,
+            Some(_) if !is_first => Deletion::NotFound,
             _ if references == References::Acked && is_needed(stream, id, group) => {
-                Outcome::StillNeeded
+                Deletion::StillNeeded
             }
-            None if !is_first || !exists => Outcome::NotFound,
-            _ => Outcome::Deleted,
+            None if !is_first || !exists => Deletion::NotFound,
+            _ => Deletion::Deleted,
         };
-        deleted.extend((outcome == Outcome::Deleted && exists).then_some(id));
+        deleted.extend((outcome == Deletion::Deleted && exists).then_some(id));
         reply.signed(outcome as i64);
     }
     let is_pending_anywhere =

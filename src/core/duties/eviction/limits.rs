@@ -13,48 +13,51 @@ use kvorum_protocol::cluster_version::{RELEASE_0_1_4, RELEASE_0_1_5};
 use kvorum_state::database_limits::database_limits_record;
 use kvorum_state::store::Size;
 
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 
 /// A step lowers a limit to this fraction below the size of its database.
 const STEP_PART: u64 = 32;
 
 /// Returns the next record and its cluster version, if the log does not have it yet.
 #[inline]
-pub(super) fn next_record(machine: &Machine) -> Option<(String, u16)> {
-    let own = machine.raft.membership().is_alone().then_some(&machine.config.database_limits);
-    let target = own.or(machine.limits.databases.agreed.as_ref())?;
-    let store = &machine.state.store;
+pub(super) fn next_record(replicated: &ReplicatedState) -> Option<(String, u16)> {
+    let own = replicated.raft.membership().is_alone().then_some(&replicated.config.database_limits);
+    let target = own.or(replicated.limits.databases.agreed.as_ref())?;
+    let store = &replicated.state.store;
     let is_current = *target == store.limits
         && *target == store.target_limits
         && (store.limited_size == Size::Memory
-            || !machine.state.metadata.rules().limits_count_memory
-            || exceeds_in_memory(machine, target));
-    if is_current { None } else { step_towards(machine, target) }
+            || !replicated.state.metadata.rules().limits_count_memory
+            || exceeds_in_memory(replicated, target));
+    if is_current { None } else { step_towards(replicated, target) }
 }
 
 /// Whether a database would be over its limit if that counted memory.
-pub(crate) fn exceeds_in_memory(machine: &Machine, limits: &DatabaseLimits) -> bool {
+pub(crate) fn exceeds_in_memory(replicated: &ReplicatedState, limits: &DatabaseLimits) -> bool {
     limits.iter().any(|(number, limit)| {
-        limit.bytes_max.is_some_and(|max| machine.state.database_size(number, Size::Memory) > max)
+        limit
+            .bytes_max
+            .is_some_and(|max| replicated.state.database_size(number, Size::Memory) > max)
     })
 }
 
 #[cold]
-fn step_towards(machine: &Machine, target: &DatabaseLimits) -> Option<(String, u16)> {
-    let store = &machine.state.store;
-    if !machine.versions().supports(RELEASE_0_1_5) {
+fn step_towards(replicated: &ReplicatedState, target: &DatabaseLimits) -> Option<(String, u16)> {
+    let store = &replicated.state.store;
+    if !replicated.versions().supports(RELEASE_0_1_5) {
         // That record has only the step. A database without a policy has no reserve to keep.
         let former = |(number, it): (u8, DatabaseLimit)| {
-            let it = if it.evicts() { next_limit(machine, number, it, Size::Data) } else { it };
+            let it = if it.evicts() { next_limit(replicated, number, it, Size::Data) } else { it };
             (number, DatabaseLimit { policy: it.policy.of_release_0_1_4(), ..it })
         };
         let for_now = DatabaseLimits::from_iter(target.iter().map(former));
-        let is_due = for_now != store.limits && machine.versions().supports(RELEASE_0_1_4);
+        let is_due = for_now != store.limits && replicated.versions().supports(RELEASE_0_1_4);
         return is_due.then(|| (for_now.to_string(), RELEASE_0_1_4));
     }
-    let is_outdated = store.limited_size != Size::Memory && exceeds_in_memory(machine, target);
+    let is_outdated = store.limited_size != Size::Memory && exceeds_in_memory(replicated, target);
     let size = if is_outdated { Size::Data } else { Size::Memory };
-    let for_now = target.iter().map(|(number, it)| (number, next_limit(machine, number, it, size)));
+    let for_now =
+        target.iter().map(|(number, it)| (number, next_limit(replicated, number, it, size)));
     let for_now = DatabaseLimits::from_iter(for_now);
     let is_logged =
         for_now == store.limits && *target == store.target_limits && size == store.limited_size;
@@ -62,11 +65,16 @@ fn step_towards(machine: &Machine, target: &DatabaseLimits) -> Option<(String, u
 }
 
 /// Returns the limit that a database gets next, on the way to `target`.
-fn next_limit(machine: &Machine, number: u8, target: DatabaseLimit, size: Size) -> DatabaseLimit {
-    let store = &machine.state.store;
+fn next_limit(
+    replicated: &ReplicatedState,
+    number: u8,
+    target: DatabaseLimit,
+    size: Size,
+) -> DatabaseLimit {
+    let store = &replicated.state.store;
     let current = store.limits.get(number).filter(|_| store.limited_size == size);
     let current = current.and_then(|it| it.bytes_max).unwrap_or(u64::MAX);
-    let used = machine.state.database_size(number, size);
+    let used = replicated.state.database_size(number, size);
     let step = used - used / STEP_PART;
     let next = |max: u64| match step {
         _ if step <= max || current <= max => max,

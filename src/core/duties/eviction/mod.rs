@@ -18,8 +18,8 @@ use kvorum_protocol::{Command, LogIndex, Op};
 use kvorum_state::store::Measure;
 
 use crate::config::Evict;
-use crate::machine::Machine;
-use crate::machine::limits::{Gauge, full_log};
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::{Gauge, full_log};
 use crate::time::Instant;
 
 /// The progress of eviction on this node.
@@ -40,89 +40,93 @@ pub struct Evictor {
 
 impl Evictor {
     /// Forgets the entries of an earlier leadership, which may have been truncated.
-    pub(crate) fn begin_leadership(&mut self, machine: &mut Machine) {
+    pub(crate) fn begin_leadership(&mut self, replicated: &mut ReplicatedState) {
         self.last_entry = LogIndex(0);
-        machine.limits.databases = Default::default();
+        replicated.limits.databases = Default::default();
     }
 
     /// Changes the eviction policy.
-    pub(crate) fn set_eviction(&mut self, machine: &mut Machine, policy: Evict) {
-        if std::mem::replace(&mut machine.config.evict, policy) != policy {
-            machine.exhausted_until = None;
-            self.track_usage(machine);
+    pub(crate) fn set_eviction(&mut self, replicated: &mut ReplicatedState, policy: Evict) {
+        if std::mem::replace(&mut replicated.config.evict, policy) != policy {
+            replicated.exhausted_until = None;
+            self.track_usage(replicated);
         }
     }
 
     /// Returns an exceeded limit, if this node may append an eviction now.
     #[inline]
-    fn exceeded_limit(&self, machine: &Machine) -> Option<Gauge> {
-        if !machine.gauges().has_policy() || !machine.may_remove(self.last_entry) {
+    fn exceeded_limit(&self, replicated: &ReplicatedState) -> Option<Gauge> {
+        if !replicated.gauges().has_policy() || !replicated.may_remove(self.last_entry) {
             return None;
         }
-        let (gauges, pending) = (machine.gauges(), machine.gauges().pending_bytes());
+        let (gauges, pending) = (replicated.gauges(), replicated.gauges().pending_bytes());
         gauges.checked().find(|it| it.projected(pending) > it.max && !it.has_no_space())
     }
 
     /// Returns whether the next tick has keys to evict, so that it is due at once.
-    pub(crate) fn is_due(&self, machine: &Machine) -> bool {
-        let has_work = self.exceeded_limit(machine).is_some() && machine.exhausted_until.is_none()
-            || (overfull_databases(machine).next().is_some()
-                || limits::next_record(machine).is_some())
-                && machine.may_remove(self.last_entry);
-        has_work && self.searched_at != machine.raft.log().applied()
+    pub(crate) fn is_due(&self, replicated: &ReplicatedState) -> bool {
+        let has_work = self.exceeded_limit(replicated).is_some()
+            && replicated.exhausted_until.is_none()
+            || (overfull_databases(replicated).next().is_some()
+                || limits::next_record(replicated).is_some())
+                && replicated.may_remove(self.last_entry);
+        has_work && self.searched_at != replicated.raft.log().applied()
     }
 
     /// Whether this node is the leader, and an eviction or the maintenance is about to free memory.
-    pub(crate) fn is_running(&self, machine: &Machine) -> bool {
-        machine.raft.is_leader()
-            && (self.last_entry > machine.raft.log().applied()
+    pub(crate) fn is_running(&self, replicated: &ReplicatedState) -> bool {
+        replicated.raft.is_leader()
+            && (self.last_entry > replicated.raft.log().applied()
                 || self.awaits_key_index
-                || machine.state.store.eviction().is_reclaiming())
+                || replicated.state.store.eviction().is_reclaiming())
     }
 
     /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
-    pub(crate) fn evict(&mut self, machine: &mut Machine) {
-        self.track_usage(machine);
+    pub(crate) fn evict(&mut self, replicated: &mut ReplicatedState) {
+        self.track_usage(replicated);
         self.awaits_key_index = false;
-        if machine.exhausted_until.is_some() && !is_over_limit(machine) {
-            machine.exhausted_until = None;
+        if replicated.exhausted_until.is_some() && !is_over_limit(replicated) {
+            replicated.exhausted_until = None;
         }
-        machine.limits.databases.settle(machine.raft.log().applied());
-        if let Some((text, version)) = limits::next_record(machine) {
-            return self.publish_limits(machine, &text, version);
+        replicated.limits.databases.settle(replicated.raft.log().applied());
+        if let Some((text, version)) = limits::next_record(replicated) {
+            return self.publish_limits(replicated, &text, version);
         }
-        let exceeded = self.exceeded_limit(machine);
-        if !machine.state.store.limits.is_empty() && machine.may_remove(self.last_entry) {
-            for (number, gauge) in Vec::from_iter(overfull_databases(machine)) {
-                self.evict_from_database(machine, number, gauge);
+        let exceeded = self.exceeded_limit(replicated);
+        if !replicated.state.store.limits.is_empty() && replicated.may_remove(self.last_entry) {
+            for (number, gauge) in Vec::from_iter(overfull_databases(replicated)) {
+                self.evict_from_database(replicated, number, gauge);
             }
         }
-        exceeded.into_iter().for_each(|gauge| self.evict_from_store(machine, gauge));
+        exceeded.into_iter().for_each(|gauge| self.evict_from_store(replicated, gauge));
     }
 
     /// Writes new `--database-limits` to the log.
-    fn publish_limits(&mut self, machine: &mut Machine, limits: &str, version: u16) {
-        if machine.may_remove(self.last_entry) {
-            self.searched_at = machine.raft.log().applied();
-            if machine.need_version(|| version).is_ok() {
-                self.push(machine, Op::Call(Record::DatabaseLimits.call(limits, &mut Vec::new())));
+    fn publish_limits(&mut self, replicated: &mut ReplicatedState, limits: &str, version: u16) {
+        if replicated.may_remove(self.last_entry) {
+            self.searched_at = replicated.raft.log().applied();
+            if replicated.need_version(|| version).is_ok() {
+                self.push(
+                    replicated,
+                    Op::Call(Record::DatabaseLimits.call(limits, &mut Vec::new())),
+                );
             }
         }
     }
 
     /// Tries to append an entry. Returns false if the log will have no space for a retry either.
-    fn push(&mut self, machine: &mut Machine, op: Op<'_>) -> bool {
+    fn push(&mut self, replicated: &mut ReplicatedState, op: Op<'_>) -> bool {
         let command = Command::new(op);
-        let index = machine.push_own(&command);
+        let index = replicated.push_own(&command);
         self.last_entry = index.unwrap_or(self.last_entry);
-        index.is_some() || !full_log::is_lasting(machine, &command)
+        index.is_some() || !full_log::is_lasting(replicated, &command)
     }
 
     /// Brings a database below its own limit.
-    fn evict_from_database(&mut self, machine: &mut Machine, number: u8, gauge: Gauge) {
-        self.searched_at = machine.raft.log().applied();
-        let policy = machine.gauges().database(number).limit.policy;
-        let Machine { state, raft, .. } = machine;
+    fn evict_from_database(&mut self, replicated: &mut ReplicatedState, number: u8, gauge: Gauge) {
+        self.searched_at = replicated.raft.log().applied();
+        let policy = replicated.gauges().database(number).limit.policy;
+        let ReplicatedState { state, raft, .. } = replicated;
         let own = 1 << state.metadata.db_index(number);
         let Some(all) = self.cursors.candidates(&state.store, own, policy, || raft.random()) else {
             return;
@@ -132,52 +136,54 @@ impl Evictor {
         let mut list = Vec::new();
         let removal = Removal::encode(Reason::Evicted, chosen.into_iter(), &mut list);
         let is_evicting =
-            removal.iter().next().is_some() && self.push(machine, Op::Remove(removal));
-        machine.limits.databases.exhausted_until[usize::from(number)] =
-            (!is_evicting).then(|| machine.raft.now().after(machine.config.heartbeat));
+            removal.iter().next().is_some() && self.push(replicated, Op::Remove(removal));
+        replicated.limits.databases.exhausted_until[usize::from(number)] =
+            (!is_evicting).then(|| replicated.raft.now().after(replicated.config.heartbeat));
     }
 
     /// Brings the data below a limit that all databases share.
-    fn evict_from_store(&mut self, machine: &mut Machine, gauge: Gauge) {
-        let is_early = machine.exhausted_until.is_some_and(|until| machine.raft.now() < until);
-        if is_early || machine.state.store.eviction().is_reclaiming() {
+    fn evict_from_store(&mut self, replicated: &mut ReplicatedState, gauge: Gauge) {
+        let is_early =
+            replicated.exhausted_until.is_some_and(|until| replicated.raft.now() < until);
+        if is_early || replicated.state.store.eviction().is_reclaiming() {
             return;
         }
-        self.searched_at = machine.raft.log().applied();
+        self.searched_at = replicated.raft.log().applied();
         let mut list = Vec::new();
-        let Some(removal) = self.choose_victims(machine, gauge, &mut list) else {
+        let Some(removal) = self.choose_victims(replicated, gauge, &mut list) else {
             self.awaits_key_index = true;
             return;
         };
         let is_evicting = removal.iter().next().is_some()
-            && machine.need_version(|| COMMANDS).is_ok()
-            && self.push(machine, Op::Remove(removal));
-        let is_exhausted = !is_evicting && is_over_limit(machine);
-        machine.exhausted_until =
-            is_exhausted.then(|| machine.raft.now().after(machine.config.heartbeat));
+            && replicated.need_version(|| COMMANDS).is_ok()
+            && self.push(replicated, Op::Remove(removal));
+        let is_exhausted = !is_evicting && is_over_limit(replicated);
+        replicated.exhausted_until =
+            is_exhausted.then(|| replicated.raft.now().after(replicated.config.heartbeat));
     }
 
     /// Encodes the victims for a shared limit. The databases with a policy of their own go first,
     /// and the largest of them. Returns `None` if the search must be repeated.
     fn choose_victims<'a>(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         gauge: Gauge,
         list: &'a mut Vec<u8>,
     ) -> Option<Removal<'a>> {
-        let (state, pending) = (&machine.state, machine.gauges().pending_bytes());
+        let (state, pending) = (&replicated.state, replicated.gauges().pending_bytes());
         let take = |all| {
             victims::take(all, gauge, pending, |it| gauge.resource.bytes_of(&state.store, it))
         };
         let (store, mut chosen) = (&state.store, Vec::new());
         let mut caches = Vec::from_iter(store.limits.iter());
-        caches.sort_by_key(|it| Reverse(machine.gauges().database(it.0).bytes));
+        caches.sort_by_key(|it| Reverse(replicated.gauges().database(it.0).bytes));
         let caches =
             caches.iter().map(|(number, it)| (1 << state.metadata.db_index(*number), it.policy));
-        let others = (machine.gauges().unlisted_databases(), machine.config.evict);
+        let others = (replicated.gauges().unlisted_databases(), replicated.config.evict);
         for (databases, policy) in caches.chain([others]).filter(|it| it.1 != Evict::None) {
-            chosen =
-                take(self.cursors.candidates(store, databases, policy, || machine.raft.random())?);
+            chosen = take(
+                self.cursors.candidates(store, databases, policy, || replicated.raft.random())?,
+            );
             if !chosen.is_empty() {
                 break;
             }
@@ -187,49 +193,52 @@ impl Evictor {
 
     /// Keeps the store's usage tracking in line with the settings, also after a snapshot has
     /// replaced the store, and sends the collected reads to a leader that understands them.
-    fn track_usage(&mut self, machine: &mut Machine) {
-        let others = machine.gauges().unlisted_databases();
-        let (state, mut databases) = (&mut machine.state, [0; Measure::ALL.len()]);
-        state.store.usage.volatile = if machine.config.evict.is_volatile() { others } else { 0 };
+    fn track_usage(&mut self, replicated: &mut ReplicatedState) {
+        let others = replicated.gauges().unlisted_databases();
+        let (state, mut databases) = (&mut replicated.state, [0; Measure::ALL.len()]);
+        state.store.usage.volatile = if replicated.config.evict.is_volatile() { others } else { 0 };
         for (number, limit) in state.store.limits.iter() {
             let bit = 1 << state.metadata.db_index(number);
             state.store.usage.volatile |= if limit.policy.is_volatile() { bit } else { 0 };
             Measure::of(limit.policy).into_iter().for_each(|it| databases[it as usize] |= bit);
         }
-        Measure::of(machine.config.evict)
+        Measure::of(replicated.config.evict)
             .into_iter()
             .for_each(|it| databases[it as usize] |= others);
         if databases == [0, 0] {
             return state.store.usage.stop();
         }
-        let leader = machine.raft.leader().filter(|leader| {
-            *leader != machine.config.id
-                && machine.raft.version_of(*leader).is_some_and(|it| Rules::of(it).shares_key_usage)
+        let leader = replicated.raft.leader().filter(|leader| {
+            *leader != replicated.config.id
+                && replicated
+                    .raft
+                    .version_of(*leader)
+                    .is_some_and(|it| Rules::of(it).shares_key_usage)
         });
-        match machine.config.memory_share().or_else(|| self.estimate_memory(machine)) {
-            Some(max) => machine.state.store.usage.track(databases, max, leader.is_some()),
-            None => machine.state.store.usage.stop(),
+        match replicated.config.memory_share().or_else(|| self.estimate_memory(replicated)) {
+            Some(max) => replicated.state.store.usage.track(databases, max, leader.is_some()),
+            None => replicated.state.store.usage.stop(),
         }
-        machine.state.store.usage.set_time(machine.state.read_time);
+        replicated.state.store.usage.set_time(replicated.state.read_time);
         let count_min =
-            if machine.raft.now() >= self.report_at { 1 } else { REPORTED_READS_MAX / 2 };
+            if replicated.raft.now() >= self.report_at { 1 } else { REPORTED_READS_MAX / 2 };
         if let Some(leader) = leader
-            && let Some(hashes) = machine.state.store.usage.take_reads(count_min)
+            && let Some(hashes) = replicated.state.store.usage.take_reads(count_min)
         {
-            self.report_at = machine.raft.now().after(machine.config.heartbeat);
-            machine.raft.send(
+            self.report_at = replicated.raft.now().after(replicated.config.heartbeat);
+            replicated.raft.send(
                 leader,
-                Message::KeysRead { term: machine.raft.term(), hashes: hashes.into() },
+                Message::KeysRead { term: replicated.raft.term(), hashes: hashes.into() },
             );
         }
     }
 
     /// Returns the memory that the keys can reach under the other limits. It only grows, and in
     /// large steps, because a change resets the tracked usage.
-    fn estimate_memory(&mut self, machine: &Machine) -> Option<u64> {
-        let of_databases = machine.gauges().of_databases().filter(|it| it.1.evicts());
+    fn estimate_memory(&mut self, replicated: &ReplicatedState) -> Option<u64> {
+        let of_databases = replicated.gauges().of_databases().filter(|it| it.1.evicts());
         let of_databases = of_databases.map(|it| it.2.max).fold(0, u64::saturating_add);
-        let max = machine.gauges().checked().map(|it| it.max).min().unwrap_or(of_databases);
+        let max = replicated.gauges().checked().map(|it| it.max).min().unwrap_or(of_databases);
         if max / 4 > self.tracked_bytes {
             self.tracked_bytes = max;
         }
@@ -239,9 +248,9 @@ impl Evictor {
 
 /// Returns the databases that must be searched for victims now.
 #[inline]
-fn overfull_databases(machine: &Machine) -> impl Iterator<Item = (u8, Gauge)> {
-    let (accounts, now) = (&machine.limits.databases, machine.raft.now());
-    machine.gauges().of_databases().filter_map(move |(number, limit, gauge)| {
+fn overfull_databases(replicated: &ReplicatedState) -> impl Iterator<Item = (u8, Gauge)> {
+    let (accounts, now) = (&replicated.limits.databases, replicated.raft.now());
+    replicated.gauges().of_databases().filter_map(move |(number, limit, gauge)| {
         let is_due = limit.evicts()
             && gauge.used > gauge.max
             && accounts.exhausted_until[usize::from(number)].is_none_or(|until| now >= until);
@@ -249,6 +258,6 @@ fn overfull_databases(machine: &Machine) -> impl Iterator<Item = (u8, Gauge)> {
     })
 }
 
-fn is_over_limit(machine: &Machine) -> bool {
-    machine.gauges().checked().any(|it| it.used > it.max)
+fn is_over_limit(replicated: &ReplicatedState) -> bool {
+    replicated.gauges().checked().any(|it| it.used > it.max)
 }

@@ -6,7 +6,7 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_state::store::{Item, Store};
 
 use crate::config::Evict;
-use crate::machine::limits::Gauge;
+use crate::replicated::limits::Gauge;
 
 /// The most keys that one entry evicts, and the most when writers are about to wait for it.
 const VICTIMS_MAX: usize = 1024;

@@ -24,13 +24,13 @@ use kvorum_commands::{MemoryNeed, cluster_version_of, dry_run_class};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::{Command, LogIndex, Quorum, Read, Request, Response};
-use kvorum_state::outcome::{Applied, Outcome};
+use kvorum_state::outcome::{Applied, ApplyResult};
 
-use crate::machine::Machine;
 use crate::options::{DryRunOutcome, Options, ReadContext, ReadOutcome, WriteOutcome};
 use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Reply, ReplyTo};
 use crate::raft::majority;
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::authorization::Principal;
 use crate::requests::forwarding::empty_read;
@@ -67,53 +67,59 @@ fn decode(bytes: &[u8]) -> (Command<'_>, Option<Principal<'_>>) {
 /// Runs a write on the applied state, unless its entry could be refused or delayed. The reply is
 /// final if it goes `to` a client.
 fn evaluate(
-    machine: &Machine,
+    replicated: &ReplicatedState,
     shards: &Shards,
     (command, principal): Write<'_>,
     to: Option<ReplyTo>,
     reply: &mut Vec<u8>,
-) -> Option<Outcome> {
-    let (gauges, version) = (machine.gauges(), machine.state.metadata.version);
+) -> Option<ApplyResult> {
+    let (gauges, version) = (replicated.gauges(), replicated.state.metadata.version);
     let lacks_memory = || {
         let mut databases = gauges.of_databases();
         (gauges.is_full() || databases.any(|(_, limit, it)| !limit.evicts() && it.used >= it.max))
             && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::None
     };
-    let needs_entry = !machine.is_readable()
-        || principal.is_some_and(|it| it.users != machine.users_print())
-        || shards.checks_slots(machine) && !shards.is_serving(machine)
+    let needs_entry = !replicated.is_readable()
+        || principal.is_some_and(|it| it.users != replicated.users_print())
+        || shards.checks_slots(replicated) && !shards.is_serving(replicated)
         || version != NEWEST && cluster_version_of(&command.op) > version
         || gauges.are_checked() && lacks_memory();
     if needs_entry {
         return None;
     }
-    let began = to.filter(|to| to.is_timed).and_then(|_| machine.applying.stopwatch.now());
-    let outcome = machine.state.dry_run(command, to.map(|to| to.connection), reply)?;
+    let began = to.filter(|to| to.is_timed).and_then(|_| replicated.applying.stopwatch.now());
+    let outcome = replicated.state.dry_run(command, to.map(|to| to.connection), reply)?;
     if let Some((to, began)) = to.zip(began) {
-        machine.applying.end_request(&Request::Write(*command), to, began);
+        replicated.applying.end_request(&Request::Write(*command), to, began);
     }
     Some(outcome)
 }
 
 /// Executes a confirmed request, unless it needs its usual path.
-fn answer(machine: &mut Machine, shards: &Shards, held: &Held, out: &mut Output) -> Option<Answer> {
+fn answer(
+    replicated: &mut ReplicatedState,
+    shards: &Shards,
+    held: &Held,
+    out: &mut Output,
+) -> Option<Answer> {
     let ReadContext { to, after, options, .. } = held.context;
     match &held.body {
         Body::Write(bytes) => {
             let ((command, principal), mut reply) = (decode(bytes), Vec::new());
-            let outcome = evaluate(machine, shards, (&command, principal), Some(to), &mut reply)?;
+            let outcome =
+                evaluate(replicated, shards, (&command, principal), Some(to), &mut reply)?;
             Some(Answer::of(outcome, &reply, &mut out.values.bytes, || Refusal::Busy))
         }
         Body::Read(read) => {
             let (read, quorum) =
-                (read.borrow(), options.quorum.unwrap_or(machine.config.read_quorum));
+                (read.borrow(), options.quorum.unwrap_or(replicated.config.read_quorum));
             // On a follower, the barrier has waited for the expiry of all keys.
             let is_ready = matches!(quorum, Quorum::Majority | Quorum::Count(1))
-                && after <= machine.applied()
-                && machine.is_readable()
-                && (!machine.raft.is_leader()
-                    || time_for(machine, &read, None) == Some(LogIndex(0)));
-            is_ready.then(|| look_up_into(machine, &read, to, None, &mut out.values))
+                && after <= replicated.applied()
+                && replicated.is_readable()
+                && (!replicated.raft.is_leader()
+                    || time_for(replicated, &read, None) == Some(LogIndex(0)));
+            is_ready.then(|| look_up_into(replicated, &read, to, None, &mut out.values))
         }
     }
 }
@@ -123,42 +129,44 @@ impl Requests {
     #[inline]
     pub(crate) fn dry_run<'a>(
         &mut self,
-        (machine, shards): (&mut Machine, &Shards),
+        (replicated, shards): (&mut ReplicatedState, &Shards),
         now: &Now,
         context: &ReadContext,
         write: Write<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> DryRunOutcome<'a> {
         let (command, to) = (write.0, context.to);
-        if context.after > machine.applied() || command.session.is_some() {
+        if context.after > replicated.applied() || command.session.is_some() {
             return DryRunOutcome::NeedsEntry;
         }
         let class = dry_run_class(&command.op).filter(|class| {
             *self.dry_runs.misses(now.monotonic, *class) < MISSES_MAX
                 && command.encoded_len() <= COMMAND_BYTES_MAX
-                && self.may_hold_write(machine, context)
+                && self.may_hold_write(replicated, context)
         });
         let Some(class) = class else { return DryRunOutcome::NeedsEntry };
-        let is_confirmed = machine.raft.election().is_lone_voter() && machine.is_ready();
-        inject_bug!(machine, DryRunWithoutRead, is_confirmed = true);
+        let is_confirmed = replicated.raft.election().is_lone_voter() && replicated.is_ready();
+        inject_bug!(replicated, DryRunWithoutRead, is_confirmed = true);
         let is_final = is_confirmed
             && to.connection < ReplyTo::INTERNAL
-            && !machine.is_between_slices()
+            && !replicated.is_between_slices()
             && !self.dry_runs.has(to.connection);
-        let outcome = evaluate(machine, shards, write, is_final.then_some(to), scratch);
+        let outcome = evaluate(replicated, shards, write, is_final.then_some(to), scratch);
         let misses = self.dry_runs.misses(now.monotonic, class);
         *misses = if outcome.is_some() { 0 } else { *misses + 1 };
         match outcome {
             None => DryRunOutcome::NeedsEntry,
-            Some(Outcome { version, applied }) if is_final => DryRunOutcome::Ready(match applied {
-                Applied::Deleted(count) => Response::Deleted { version, count },
-                _ => Response::Reply { version, reply: scratch },
-            }),
+            Some(ApplyResult { version, applied }) if is_final => {
+                DryRunOutcome::Ready(match applied {
+                    Applied::Deleted(count) => Response::Deleted { version, count },
+                    _ => Response::Reply { version, reply: scratch },
+                })
+            }
             Some(_) => {
                 let mut bytes = Vec::new();
                 write.1.inspect(|it| it.encode_with(|part| bytes.extend_from_slice(part)));
                 command.encode_with(|part| bytes.extend_from_slice(part));
-                match self.hold_undecided(machine, now, context, Body::Write(bytes)) {
+                match self.hold_undecided(replicated, now, context, Body::Write(bytes)) {
                     true => DryRunOutcome::Waiting,
                     false => DryRunOutcome::NeedsEntry,
                 }
@@ -167,29 +175,30 @@ impl Requests {
     }
 
     /// Whether this node would take the write, and its entry would prove no more than a barrier.
-    fn may_hold_write(&self, machine: &Machine, context: &ReadContext) -> bool {
+    fn may_hold_write(&self, replicated: &ReplicatedState, context: &ReadContext) -> bool {
         let (to, quorum) = (context.to, context.options.quorum);
-        let size = machine.quorum_size(quorum.unwrap_or(machine.config.write_quorum));
+        let size = replicated.quorum_size(quorum.unwrap_or(replicated.config.write_quorum));
         let has_forwarded = to.connection < ReplyTo::INTERNAL
             && self.forwarding.awaited_write(to.connection).is_some();
-        (machine.raft.is_leader() || to.forwards && machine.forwards_writes())
-            && size.is_ok_and(|size| size <= majority(machine.raft.voters().len()))
+        (replicated.raft.is_leader() || to.forwards && replicated.forwards_writes())
+            && size.is_ok_and(|size| size <= majority(replicated.raft.voters().len()))
             && !has_forwarded
-            && !self.forwarding.is_forwarding_full(machine)
+            && !self.forwarding.is_forwarding_full(replicated)
     }
 
     /// Queues a read of a connection that has an undecided write.
     #[cold]
     pub(super) fn hold_after_dry_run(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         context: &ReadContext,
         read: &Read<'_>,
     ) -> ReadOutcome<'static> {
         let body = Body::Read(OwnedRead::new(read));
-        match machine.has_order_for(read) && self.hold_undecided(machine, now, context, body) {
-            true => ReadOutcome::Waiting { value_bytes: value_bytes(&machine.state, read) },
+        match replicated.has_order_for(read) && self.hold_undecided(replicated, now, context, body)
+        {
+            true => ReadOutcome::Waiting { value_bytes: value_bytes(&replicated.state, read) },
             false => ReadOutcome::Later,
         }
     }
@@ -197,7 +206,7 @@ impl Requests {
     /// Queues a request, and starts its barrier. Returns false if the node has no capacity.
     fn hold_undecided(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         context: &ReadContext,
         body: Body,
@@ -210,14 +219,14 @@ impl Requests {
         let to = ReplyTo::new(BARRIERS, number as u32);
         let options = Options { quorum: Some(Quorum::Majority), ..context.options };
         let read = ReadContext { to, after: LogIndex(0), hash: None, options };
-        let has_succeeded = match self.defer(machine, now, &read, &empty_read()) {
+        let has_succeeded = match self.defer(replicated, now, &read, &empty_read()) {
             Some(Ok(ReadOutcome::Waiting { .. })) => None,
             Some(Ok(_)) => return false,
             Some(Err(_)) => Some(false),
             None => Some(true),
         };
         let deadline =
-            now.monotonic.after(options.timeout.unwrap_or(machine.config.quorum_timeout));
+            now.monotonic.after(options.timeout.unwrap_or(replicated.config.quorum_timeout));
         self.dry_runs.push(Held { number, context: *context, deadline, body });
         match has_succeeded {
             Some(has_succeeded) => self.dry_runs.end_barrier(now.monotonic, barrier, has_succeeded),
@@ -231,7 +240,7 @@ impl Requests {
     #[inline]
     pub(crate) fn answer_dry_runs(
         &mut self,
-        (machine, shards): (&mut Machine, &Shards),
+        (replicated, shards): (&mut ReplicatedState, &Shards),
         out: &mut Output,
     ) -> bool {
         let dry_runs = &mut self.dry_runs;
@@ -241,20 +250,21 @@ impl Requests {
         for reply in out.replies.extract_if(.., |reply| reply.to.connection == BARRIERS) {
             let barrier = dry_runs.barriers.remove(&reply.to.tag).expect("it has one reply");
             let has_succeeded = !matches!(reply.answer, Answer::Refused(_));
-            dry_runs.end_barrier(machine.raft.now(), barrier, has_succeeded);
+            dry_runs.end_barrier(replicated.raft.now(), barrier, has_succeeded);
         }
-        if machine.is_readable() && machine.reported_users.are_stale(&machine.state.store) {
+        if replicated.is_readable() && replicated.reported_users.are_stale(&replicated.state.store)
+        {
             return true;
         }
-        let steps_end = machine.steps() + machine.config.slice_steps;
+        let steps_end = replicated.steps() + replicated.config.slice_steps;
         for key in std::mem::take(&mut dry_runs.due) {
             let Some(mut queue) = dry_runs.queues.remove(&key) else { continue };
             while let Some(held) = queue.held.front().filter(|it| it.number <= queue.confirmed)
                 && !queue.is_decided
-                && machine.steps() < steps_end
+                && replicated.steps() < steps_end
                 && out.values.total_bytes() < POLL_VALUES_BYTES_SOFT
             {
-                match answer(machine, shards, held, out) {
+                match answer(replicated, shards, held, out) {
                     Some(answer) => {
                         out.replies.push(Reply { to: held.context.to, answer });
                         dry_runs.pop(&mut queue);
@@ -271,7 +281,7 @@ impl Requests {
     #[inline]
     pub(crate) fn submit_decided(
         &mut self,
-        (machine, shards): (&mut Machine, &mut Shards),
+        (replicated, shards): (&mut ReplicatedState, &mut Shards),
         now: &Now,
     ) {
         if self.dry_runs.due.is_empty() {
@@ -282,7 +292,7 @@ impl Requests {
                 self.dry_runs.due.insert(key);
                 continue;
             }
-            let index = self.submit_dry_runs((machine, shards), now, key);
+            let index = self.submit_dry_runs((replicated, shards), now, key);
             let is_news = index > LogIndex(0) && key.1.is_none();
             self.dry_runs.appended.extend(is_news.then_some((key.0, index)));
         }
@@ -301,7 +311,7 @@ impl Requests {
     /// that this call has appended for them, or 0.
     pub(crate) fn submit_dry_runs(
         &mut self,
-        (machine, shards): (&mut Machine, &mut Shards),
+        (replicated, shards): (&mut ReplicatedState, &mut Shards),
         now: &Now,
         key: Key,
     ) -> LogIndex {
@@ -309,7 +319,7 @@ impl Requests {
         let before = queue.last_write;
         queue.is_decided = true;
         while let Some(held) = queue.held.front() {
-            match self.submit_held((machine, shards), now, held, &mut queue.last_write) {
+            match self.submit_held((replicated, shards), now, held, &mut queue.last_write) {
                 Ok(true) => {}
                 Ok(false) => {
                     self.dry_runs.retry_at = now.monotonic.after(RETRY_INTERVAL);
@@ -327,7 +337,7 @@ impl Requests {
     /// Returns false if the request must be submitted again later.
     fn submit_held(
         &mut self,
-        (machine, shards): (&mut Machine, &mut Shards),
+        (replicated, shards): (&mut ReplicatedState, &mut Shards),
         now: &Now,
         Held { context, deadline, body, .. }: &Held,
         last_write: &mut LogIndex,
@@ -336,15 +346,15 @@ impl Requests {
         let (to, options) = (context.to, Options { timeout: Some(timeout), ..context.options });
         match body {
             Body::Write(_) if timeout.is_zero() => {
-                let delay = machine.delays().current(now.monotonic);
+                let delay = replicated.delays().current(now.monotonic);
                 Err(delay.map_or(Refusal::QuorumTimeout, Refusal::Delayed))
             }
             Body::Read(_) if timeout.is_zero() => Err(Refusal::ReadTimeout),
             Body::Write(bytes) => {
                 let (command, principal) = decode(bytes);
-                match self.write_as(machine, shards, now, to, (&command, principal), &options) {
+                match self.write_as(replicated, shards, now, to, (&command, principal), &options) {
                     WriteOutcome::Waiting(index) => {
-                        to.is_timed.then(|| machine.time_entry(index));
+                        to.is_timed.then(|| replicated.time_entry(index));
                         *last_write = index;
                         Ok(true)
                     }
@@ -356,8 +366,9 @@ impl Requests {
             Body::Read(read) => {
                 let (read, after) = (read.borrow(), context.after.max(*last_write));
                 let context = ReadContext { to, after, hash: None, options };
-                let Some(outcome) = self.defer(machine, now, &context, &read) else {
-                    let answer = look_up_into(machine, &read, to, None, &mut self.replies.values);
+                let Some(outcome) = self.defer(replicated, now, &context, &read) else {
+                    let answer =
+                        look_up_into(replicated, &read, to, None, &mut self.replies.values);
                     self.replies.reply(to, answer);
                     return Ok(true);
                 };

@@ -7,10 +7,10 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::{Batch, LogIndex, Quorum, Term};
 
 use super::reads::HeldRead;
-use crate::machine::Machine;
 use crate::output::ReplyTo;
 use crate::raft::{Condition, Needed};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::authorization::Principal;
 use crate::requests::forwarding::leader::Origins;
@@ -48,25 +48,25 @@ impl Requests {
     /// may replace their entries. `open` is the batch of `term` that was not sealed.
     pub(crate) fn hand_over_requests(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         term: Term,
         open: Option<Batch>,
     ) {
         self.origins = Origins::default();
         let rounds = std::mem::take(&mut self.rounds);
         inject_bug!(
-            machine,
+            replicated,
             ReadsSurviveLeadership,
             rounds = std::mem::replace(&mut self.kept_rounds, rounds)
         );
         let first_number = self.forwarding.writes.next_number();
-        let indexes = self.hand_over_writes(machine, term, open);
+        let indexes = self.hand_over_writes(replicated, term, open);
         let number_from = |index| first_number + indexes.partition_point(|it| *it < index) as u64;
-        let mut reads = rounds.end(machine.raft.log().applied(), &mut self.replies);
+        let mut reads = rounds.end(replicated.raft.log().applied(), &mut self.replies);
         self.reads.end_leadership(&mut reads, &mut self.replies);
         reads.sort_by_key(|read| read.arrival);
         for (first, index) in std::mem::take(&mut self.pins) {
-            inject_bug!(machine, PinnedWriteResent, continue);
+            inject_bug!(replicated, PinnedWriteResent, continue);
             // A write whose pinned reads are answered is valid only at its own index.
             let is_first = |to: ReplyTo| (to.connection, to.tag) == (first.connection, first.tag);
             if indexes.binary_search(&index).is_ok() && !reads.iter().any(|it| is_first(it.to)) {
@@ -76,7 +76,7 @@ impl Requests {
         for UnansweredRead { to, read, deadline, arrival, condition } in reads {
             let before = number_from(arrival);
             let held = HeldRead { to, read, deadline, after: before - 1, before };
-            let quorum = quorum_of(condition, machine.config.barrier_quorum());
+            let quorum = quorum_of(condition, replicated.config.barrier_quorum());
             // It may be a `WATCH` that has let its `EXEC` go ahead.
             match self.forwarding.writes.connection_of(before) == Some(to.connection) {
                 true => self.forwarding.reads.push_pinned(held, quorum),
@@ -84,7 +84,7 @@ impl Requests {
             }
             self.forwarding.timeouts.note(deadline);
         }
-        let (committed, replies) = (machine.raft.log().committed(), &mut self.replies);
+        let (committed, replies) = (replicated.raft.log().committed(), &mut self.replies);
         let number_at = |index| indexes.binary_search(&index).ok().map(|_| number_from(index));
         self.waits.end_leadership(committed, number_at, replies);
     }
@@ -92,11 +92,11 @@ impl Requests {
     /// Returns the indexes of the writes that now wait to be applied or sent again.
     fn hand_over_writes(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         term: Term,
         open: Option<Batch>,
     ) -> Vec<LogIndex> {
-        inject_bug!(machine, WaitersSurviveLeadership, return Vec::new());
+        inject_bug!(replicated, WaitersSurviveLeadership, return Vec::new());
         let mut unapplied: Vec<PendingWrite> = Vec::new();
         for write in self.writes.drain().collect::<Vec<_>>() {
             match (write.answer, write.voters) {
@@ -106,7 +106,7 @@ impl Requests {
                     let answer = self.kept_replies.release(answer, &mut reply);
                     let entry = (write.index, voters);
                     self.forwarding.await_replication(
-                        machine,
+                        replicated,
                         write.to,
                         write.deadline,
                         entry,
@@ -119,9 +119,9 @@ impl Requests {
         unapplied.sort_unstable_by_key(|write| write.index);
         // The log has no user names. It has no unapplied user change before a client's write
         // either, so these are the users that have permitted all the writes.
-        let principal = Some(Principal::unknown(machine.users_print()));
+        let principal = Some(Principal::unknown(replicated.users_print()));
         let batches =
-            machine.raft.log().batches_from(machine.raft.log().applied().next()).chain(&open);
+            replicated.raft.log().batches_from(replicated.raft.log().applied().next()).chain(&open);
         let mut entries = batches.flat_map(Batch::entries);
         let forwarding = &mut self.forwarding;
         for write in &unapplied {

@@ -10,10 +10,10 @@ use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
-use crate::machine::Machine;
-use crate::machine::limits::admission::Sender;
 use crate::raft::RaftRole;
 use crate::refusal::{NotAdmitted, Refusal, Verdict};
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::admission::Sender;
 use crate::requests::Requests;
 use crate::requests::admission::Admission;
 use crate::requests::authorization::Principal;
@@ -85,14 +85,14 @@ impl Origins {
     /// Appends the queued writes of all origins, as far as the log has capacity.
     pub(super) fn append_forwarded_writes(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         shards: &mut Shards,
         admission: &mut Admission,
         now: &Now,
     ) {
         // A read that precedes one of these writes is executed right before its entry, and must
         // not see an expired key there.
-        if machine.raft.is_transferring() || time_for_any(machine).is_none() {
+        if replicated.raft.is_transferring() || time_for_any(replicated).is_none() {
             return;
         }
         let mut refused = Vec::new();
@@ -103,18 +103,19 @@ impl Origins {
             let last_change = admission.last_user_change();
             while let Some(bytes) = origin.queue.front() {
                 let name = SessionSequence { session: id, sequence: origin.processed };
-                match append_forwarded(machine, shards, admission, now, name, bytes) {
+                match append_forwarded(replicated, shards, admission, now, name, bytes) {
                     Ok(index) => origin.last_index = index,
                     Err(NotAdmitted::Wait(delay)) => {
-                        machine.delay(delay);
+                        replicated.delay(delay);
                         break;
                     }
                     Err(NotAdmitted::Refuse(refusal)) => {
                         if refusal == Refusal::Denied {
                             // The member must have the new users when it answers its client.
-                            origin.last_index = origin.last_index.max(machine.raft.log().applied());
+                            origin.last_index =
+                                origin.last_index.max(replicated.raft.log().applied());
                         }
-                        let rules = Rules::of(machine.versions().proposed());
+                        let rules = Rules::of(replicated.versions().proposed());
                         let refusal = match refusal {
                             Refusal::ResidentLimit if !rules.reports_resident_limit => {
                                 Refusal::MemoryLimit
@@ -141,17 +142,17 @@ impl Origins {
             if admission.last_user_change() != last_change {
                 self.last_change = Some(id);
             }
-            machine.raft.await_commit(Some(origin.member), origin.last_index);
+            replicated.raft.await_commit(Some(origin.member), origin.last_index);
         }
-        refused.into_iter().for_each(|id| self.report_to(machine, id, None));
+        refused.into_iter().for_each(|id| self.report_to(replicated, id, None));
     }
 
-    fn report_to(&self, machine: &mut Machine, origin: u64, resend_from: Option<u64>) {
+    fn report_to(&self, replicated: &mut ReplicatedState, origin: u64, resend_from: Option<u64>) {
         let &Origin { member, processed, last_index, refusal, .. } = &self.by_id[&origin];
-        let (term, durable) = (machine.raft.term(), durable_at_leader(machine));
+        let (term, durable) = (replicated.raft.term(), durable_at_leader(replicated));
         let report =
             ForwardReport { term, origin, resend_from, processed, last_index, refusal, durable };
-        machine.raft.send(member, Message::ForwardReport(report));
+        replicated.raft.send(member, Message::ForwardReport(report));
     }
 }
 
@@ -172,20 +173,20 @@ impl Requests {
     /// Takes a member's writes, or answers its probe.
     pub(crate) fn on_forward(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         shards: &mut Shards,
         now: &Now,
         from: NodeId,
         forward: Forward,
     ) {
         let Forward { origin: id, first, commands, .. } = forward;
-        let RaftRole::Leader { first_index } = machine.raft.election().role() else { return };
-        let queued_bytes_max = machine.raft.progress().count() * FORWARDING_BYTES_SOFT;
-        if !machine.raft.progress().any(|member| member.id == from) {
+        let RaftRole::Leader { first_index } = replicated.raft.election().role() else { return };
+        let queued_bytes_max = replicated.raft.progress().count() * FORWARDING_BYTES_SOFT;
+        if !replicated.raft.progress().any(|member| member.id == from) {
             return;
         }
         // The member may wait for the first entry of this term, to learn which writes to resend.
-        machine.raft.await_commit(Some(from), first_index);
+        replicated.raft.await_commit(Some(from), first_index);
         let Origins { by_id, queued_bytes, .. } = &mut self.origins;
         let origin = by_id.entry(id).or_insert_with(|| Origin {
             member: from,
@@ -196,32 +197,32 @@ impl Requests {
         });
         let received = origin.received();
         if commands.is_empty() {
-            return self.origins.report_to(machine, id, (first > received).then_some(received));
+            return self.origins.report_to(replicated, id, (first > received).then_some(received));
         }
         // A later probe reveals the dropped writes, and the member transmits them again.
         if first > received || *queued_bytes > queued_bytes_max {
             return;
         }
         let repeated = usize::try_from(received - first).unwrap_or(usize::MAX);
-        inject_bug!(machine, AppendsRepeatedForward, repeated = 0);
+        inject_bug!(replicated, AppendsRepeatedForward, repeated = 0);
         let is_large = commands.iter().any(|command| command.len() > BATCH_BYTES_SOFT);
         for command in commands.into_iter().skip(repeated) {
             *queued_bytes += command.len();
             origin.queue.push_back(command);
         }
-        machine.update_read_time(now);
+        replicated.update_read_time(now);
         if is_large {
             // Checking it takes long, and the server can send keepalives only during a tick.
-            self.forwarding.retry_at = machine.raft.now();
+            self.forwarding.retry_at = replicated.raft.now();
         } else {
-            self.append_queued_writes(machine, shards, now);
+            self.append_queued_writes(replicated, shards, now);
         }
     }
 }
 
 /// Appends one forwarded write, with its origin, like `append_write`.
 fn append_forwarded(
-    machine: &mut Machine,
+    replicated: &mut ReplicatedState,
     shards: &mut Shards,
     admission: &mut Admission,
     now: &Now,
@@ -229,8 +230,8 @@ fn append_forwarded(
     bytes: &[u8],
 ) -> Verdict<LogIndex> {
     let (principal, bytes) = Principal::split(bytes).ok_or(Refusal::Busy)?;
-    inject_bug!(machine, TrustsLaggingMember, principal = None);
+    inject_bug!(replicated, TrustsLaggingMember, principal = None);
     let command = Command::decode(bytes).map(|it| Command { session: Some(name), ..it });
     let command = command.ok().filter(is_valid).ok_or(Refusal::Busy)?;
-    admission.append_write(machine, shards, now, &command, principal, Sender::Queue)
+    admission.append_write(replicated, shards, now, &command, principal, Sender::Queue)
 }

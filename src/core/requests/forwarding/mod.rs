@@ -41,9 +41,9 @@ use std::time::Duration;
 use kvorum_protocol::SessionSequence;
 use kvorum_protocol::peer::ForwardReport;
 
-use crate::machine::Machine;
 use crate::output::{Output, Replies, ReplyTo};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::forwarding::reads::Reads;
 use crate::requests::forwarding::replication::Replication;
@@ -114,12 +114,12 @@ impl Forwarding {
 
     /// Fails the requests whose deadline has passed.
     #[inline]
-    pub(crate) fn time_out(&mut self, machine: &Machine, replies: &mut Replies) {
-        let now = machine.raft.now();
+    pub(crate) fn time_out(&mut self, replicated: &ReplicatedState, replies: &mut Replies) {
+        let now = replicated.raft.now();
         if self.deadline() > now {
             return;
         }
-        let report = machine.raft.leader().map(|leader| machine.report_of(leader).capacity);
+        let report = replicated.raft.leader().map(|leader| replicated.report_of(leader).capacity);
         let delay = report.and_then(|it| it.delay());
         let unknown = delay.map_or(Refusal::QuorumTimeout, Refusal::DelayedAtLeader);
         let earliest = (self.writes.fail_until(now, unknown, replies))
@@ -130,9 +130,9 @@ impl Forwarding {
 
     /// Whether a request that [forwards](crate::ReplyTo::forwards) may have to be retried later.
     #[inline]
-    pub(crate) fn is_forwarding_full(&self, machine: &Machine) -> bool {
+    pub(crate) fn is_forwarding_full(&self, replicated: &ReplicatedState) -> bool {
         let Forwarding { writes, reads, .. } = &self;
-        match machine.raft.is_leader() {
+        match replicated.raft.is_leader() {
             true => !self.is_idle(),
             false => writes.is_full() || reads.is_full(),
         }
@@ -144,16 +144,20 @@ impl Forwarding {
     }
 
     /// Answers the requests that need no further entry. Returns true if `out` fills up first.
-    pub(crate) fn answer_forwarded(&mut self, machine: &mut Machine, out: &mut Output) -> bool {
+    pub(crate) fn answer_forwarded(
+        &mut self,
+        replicated: &mut ReplicatedState,
+        out: &mut Output,
+    ) -> bool {
         self.take_barrier_replies(out);
-        self.answer_reported_refusals(machine, out);
-        self.answer_replicated(machine, out);
-        self.answer_confirmed_reads(machine, out)
+        self.answer_reported_refusals(replicated, out);
+        self.answer_replicated(replicated, out);
+        self.answer_confirmed_reads(replicated, out)
     }
 
     /// Fails all requests, because this node will not apply their entries.
-    pub(crate) fn fail_all(&mut self, machine: &Machine, replies: &mut Replies) {
-        let (refusal, all) = (machine.raft.election().not_leader(), Instant::NEVER);
+    pub(crate) fn fail_all(&mut self, replicated: &ReplicatedState, replies: &mut Replies) {
+        let (refusal, all) = (replicated.raft.election().not_leader(), Instant::NEVER);
         let Forwarding { writes, reads, replication, .. } = self;
         writes.fail_until(all, Refusal::LeaderChanged, replies);
         reads.fail_until(all, refusal, replies);
@@ -165,48 +169,49 @@ impl Requests {
     /// Appends the queued writes of this leader and of the other members.
     pub(crate) fn append_queued_writes(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         shards: &mut Shards,
         now: &Now,
     ) {
-        if self.has_queued_writes(machine) {
+        if self.has_queued_writes(replicated) {
             self.forwarding.append_own_writes(
-                machine,
+                replicated,
                 shards,
                 &mut self.admission,
                 &mut self.replies,
                 now,
             );
-            self.origins.append_forwarded_writes(machine, shards, &mut self.admission, now);
+            self.origins.append_forwarded_writes(replicated, shards, &mut self.admission, now);
             let delay =
-                if self.has_queued_writes(machine) { ADMISSION_RETRY } else { Duration::ZERO };
-            self.forwarding.retry_at = machine.raft.now().after(delay);
+                if self.has_queued_writes(replicated) { ADMISSION_RETRY } else { Duration::ZERO };
+            self.forwarding.retry_at = replicated.raft.now().after(delay);
         }
     }
 
     /// Whether the next tick of this leader has forwarded writes to append.
     #[inline]
-    pub(crate) fn has_queued_writes(&self, machine: &Machine) -> bool {
-        machine.raft.is_leader()
-            && (self.origins.has_queued() || self.forwarding.writes.may_send(machine.raft.term()))
+    pub(crate) fn has_queued_writes(&self, replicated: &ReplicatedState) -> bool {
+        replicated.raft.is_leader()
+            && (self.origins.has_queued()
+                || self.forwarding.writes.may_send(replicated.raft.term()))
     }
 
     /// Returns when the next tick or poll has writes to append or a probe to send.
     #[inline]
-    pub(crate) fn forwarding_deadline(&self, machine: &Machine) -> Instant {
-        match machine.raft.is_leader() {
-            true if self.has_queued_writes(machine) => self.forwarding.retry_at,
+    pub(crate) fn forwarding_deadline(&self, replicated: &ReplicatedState) -> Instant {
+        match replicated.raft.is_leader() {
+            true if self.has_queued_writes(replicated) => self.forwarding.retry_at,
             true => Instant::NEVER,
-            false => self.forwarding.probe_deadline(machine, &self.waits),
+            false => self.forwarding.probe_deadline(replicated, &self.waits),
         }
     }
 
     /// Sends the new writes to the leader, and starts the confirmation of the new reads.
-    pub(crate) fn submit_forwarded(&mut self, machine: &mut Machine) {
-        if !machine.raft.is_leader() {
-            self.forwarding.send_writes(machine, &mut self.replies);
-            self.forwarding.send_probe(machine, &self.waits);
+    pub(crate) fn submit_forwarded(&mut self, replicated: &mut ReplicatedState) {
+        if !replicated.raft.is_leader() {
+            self.forwarding.send_writes(replicated, &mut self.replies);
+            self.forwarding.send_probe(replicated, &self.waits);
         }
-        self.start_barriers(machine);
+        self.start_barriers(replicated);
     }
 }

@@ -20,10 +20,10 @@ use std::ops::Range;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
 
-use crate::machine::Machine;
 use crate::options::{Options, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Replies, Reply, ReplyTo};
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::forwarding::Forwarding;
 use crate::requests::lookup::{look_up_into, value_bytes};
@@ -192,24 +192,24 @@ impl Forwarding {
     /// Queues the read of a forwarding connection. Returns `None` if it takes the ordinary path.
     pub(crate) fn hold_read(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         now: &Now,
         context: &ReadContext,
         read: &Read<'_>,
         quorum: Quorum,
     ) -> Option<ReadOutcome<'static>> {
-        if machine.raft.is_leader() {
-            return self.is_forwarding_full(machine).then_some(ReadOutcome::Later);
+        if replicated.raft.is_leader() {
+            return self.is_forwarding_full(replicated).then_some(ReadOutcome::Later);
         }
         let after = self.writes.last_of(context.to.connection);
-        inject_bug!(machine, ReadMissesForwardedWrite, after = None);
+        inject_bug!(replicated, ReadMissesForwardedWrite, after = None);
         let is_local = quorum == Quorum::Count(1);
         let is_ordinary = match is_local {
             true => {
-                last_entry_up_to(machine, context.after) <= machine.applied()
-                    && !machine.is_midway()
+                last_entry_up_to(replicated, context.after) <= replicated.applied()
+                    && !replicated.is_midway()
             }
-            false => !machine.may_hold_requests() && !waits_while_joining(machine, quorum),
+            false => !replicated.may_hold_requests() && !waits_while_joining(replicated, quorum),
         };
         if is_ordinary && after.is_none() {
             return None;
@@ -218,19 +218,19 @@ impl Forwarding {
         if forwarding.reads.is_full() {
             return Some(ReadOutcome::Later);
         }
-        let timeout = context.options.timeout.unwrap_or(machine.config.quorum_timeout);
+        let timeout = context.options.timeout.unwrap_or(replicated.config.quorum_timeout);
         let (to, deadline) = (context.to, now.monotonic.after(timeout));
         let (after, before) = (after.unwrap_or(0), forwarding.writes.next_number());
         let held = HeldRead { to, read: OwnedRead::new(read), deadline, after, before };
         // A local read gets here without a queued write if its node was the leader, and has
         // answered a write with W below a majority. A barrier follows that write, if it survives.
         let barrier = match is_local {
-            true => (after == 0).then(|| machine.config.barrier_quorum()),
+            true => (after == 0).then(|| replicated.config.barrier_quorum()),
             false => Some(quorum),
         };
         forwarding.reads.push(held, barrier);
         forwarding.timeouts.note(deadline);
-        Some(ReadOutcome::Waiting { value_bytes: value_bytes(&machine.state, read) })
+        Some(ReadOutcome::Waiting { value_bytes: value_bytes(&replicated.state, read) })
     }
 
     /// Pins the reads of a connection from `first` on to its next write. Returns false unless they
@@ -283,11 +283,11 @@ impl Forwarding {
     #[inline]
     pub(super) fn answer_reads_before(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         number: u64,
         out: &mut Output,
     ) -> bool {
-        inject_bug!(machine, ReadSeesLaterWrite, return false);
+        inject_bug!(replicated, ReadSeesLaterWrite, return false);
         if self.reads.is_empty() {
             return false;
         }
@@ -297,7 +297,7 @@ impl Forwarding {
         while let Some((_, read)) = self.reads.pinned.pop_front_if(|it| it.1.before <= number) {
             self.reads.confirmed.entry(read.after).or_default().push_back(read);
         }
-        self.answer_confirmed_reads(machine, out)
+        self.answer_confirmed_reads(replicated, out)
     }
 
     /// Answers the confirmed reads whose connections' writes are applied. Returns true if `out`
@@ -305,23 +305,24 @@ impl Forwarding {
     #[inline]
     pub(crate) fn answer_confirmed_reads(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         out: &mut Output,
     ) -> bool {
-        let may_run = !machine.applying.is_paused() && machine.is_readable();
+        let may_run = !replicated.applying.is_paused() && replicated.is_readable();
         if self.reads.is_empty() || !may_run {
             return false;
         }
-        if machine.reported_users.are_stale(&machine.state.store) {
+        if replicated.reported_users.are_stale(&replicated.state.store) {
             return true;
         }
-        let steps_end = machine.steps() + machine.config.slice_steps;
+        let steps_end = replicated.steps() + replicated.config.slice_steps;
         let number = self.writes.first_number();
         while let Some(held) = self.reads.take_before(number) {
-            let answer = look_up_into(machine, &held.read.borrow(), held.to, None, &mut out.values);
+            let answer =
+                look_up_into(replicated, &held.read.borrow(), held.to, None, &mut out.values);
             out.replies.push(Reply { to: held.to, answer });
-            if machine.steps() >= steps_end {
-                machine.applying.pause();
+            if replicated.steps() >= steps_end {
+                replicated.applying.pause();
                 return true;
             }
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
@@ -334,15 +335,16 @@ impl Forwarding {
 
 impl Requests {
     /// Starts the barriers that reads need. Without a leader, a later poll tries again.
-    pub(super) fn start_barriers(&mut self, machine: &mut Machine) {
+    pub(super) fn start_barriers(&mut self, replicated: &mut ReplicatedState) {
         let Forwarding { reads, writes, .. } = &mut self.forwarding;
         if !reads.pinned.is_empty() {
             reads.unpin_unless(writes.first_number()..writes.next_number());
         }
-        (0..self.forwarding.reads.lanes.len()).for_each(|lane| self.start_barrier(machine, lane));
+        (0..self.forwarding.reads.lanes.len())
+            .for_each(|lane| self.start_barrier(replicated, lane));
     }
 
-    fn start_barrier(&mut self, machine: &mut Machine, at: usize) {
+    fn start_barrier(&mut self, replicated: &mut ReplicatedState, at: usize) {
         let lane = &self.forwarding.reads.lanes[at];
         if !lane.needs_barrier || lane.reads.is_empty() {
             return;
@@ -351,8 +353,8 @@ impl Requests {
         let options = Options { quorum: Some(lane.quorum), timeout: None };
         let to = ReplyTo::new(BARRIERS, barrier_tag(at, number));
         let context = ReadContext { to, after: LogIndex(0), hash: None, options };
-        let now = Now { monotonic: machine.raft.now(), ..Now::default() };
-        let outcome = self.defer(machine, &now, &context, &empty_read());
+        let now = Now { monotonic: replicated.raft.now(), ..Now::default() };
+        let outcome = self.defer(replicated, &now, &context, &empty_read());
         let reads = &mut self.forwarding.reads;
         match outcome {
             None => reads.confirm(at, |_, _| true),
@@ -365,14 +367,14 @@ impl Requests {
 
 /// Whether a read would wait at a node that is not in its own member list. The node may reach its
 /// addition meanwhile, and then forwards writes, which an ordinary read could see.
-fn waits_while_joining(machine: &Machine, quorum: Quorum) -> bool {
-    machine.raft.membership().list().get(machine.config.id).is_none()
-        && !machine.raft.election().is_retired()
-        && (machine.raft.leader().is_some() || quorum != Quorum::Majority)
+fn waits_while_joining(replicated: &ReplicatedState, quorum: Quorum) -> bool {
+    replicated.raft.membership().list().get(replicated.config.id).is_none()
+        && !replicated.raft.election().is_retired()
+        && (replicated.raft.leader().is_some() || quorum != Quorum::Majority)
 }
 
 /// Limits the index of a connection's last write to the log, from which it may be truncated.
 #[inline]
-pub(crate) fn last_entry_up_to(machine: &Machine, index: LogIndex) -> LogIndex {
-    index.min(LogIndex(machine.raft.log().next_index().0 - 1))
+pub(crate) fn last_entry_up_to(replicated: &ReplicatedState, index: LogIndex) -> LogIndex {
+    index.min(LogIndex(replicated.raft.log().next_index().0 - 1))
 }

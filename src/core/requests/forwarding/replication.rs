@@ -6,10 +6,10 @@ use std::time::Duration;
 use kvorum_protocol::peer::{Forward, Message};
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::machine::Machine;
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::raft::reached_by;
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::requests::forwarding::Forwarding;
 use crate::requests::forwarding::writes::forwarding_leader;
 use crate::requests::replica_wait::Waits;
@@ -56,11 +56,14 @@ impl Replication {
 impl Forwarding {
     /// Returns the last synced index of each member, as far as this node knows it. The entries
     /// are those of the current leader's log.
-    pub(crate) fn durable_on_members(&self, machine: &Machine) -> Vec<(NodeId, LogIndex)> {
+    pub(crate) fn durable_on_members(
+        &self,
+        replicated: &ReplicatedState,
+    ) -> Vec<(NodeId, LogIndex)> {
         if let Some(report) = &self.report {
             return report.durable.clone();
         }
-        durable_at_leader(machine)
+        durable_at_leader(replicated)
     }
 
     /// Whether an applied write waits for its W.
@@ -71,7 +74,7 @@ impl Forwarding {
     /// Holds the answer to the write at `index` until `voters` voters have stored it.
     pub(super) fn await_replication(
         &mut self,
-        machine: &Machine,
+        replicated: &ReplicatedState,
         to: ReplyTo,
         deadline: Instant,
         (index, voters): (LogIndex, usize),
@@ -80,15 +83,15 @@ impl Forwarding {
         let write = AppliedWrite { to, deadline, index, voters, answer, reply };
         self.replication.writes.push(write);
         self.timeouts.note(deadline);
-        self.poll_soon(machine);
+        self.poll_soon(replicated);
     }
 
     /// Answers the writes that have reached their W.
-    pub(super) fn answer_replicated(&mut self, machine: &Machine, out: &mut Output) {
+    pub(super) fn answer_replicated(&mut self, replicated: &ReplicatedState, out: &mut Output) {
         if self.replication.writes.is_empty() {
             return;
         }
-        let (voters, mut durable) = (machine.raft.voters(), self.durable_on_members(machine));
+        let (voters, mut durable) = (replicated.raft.voters(), self.durable_on_members(replicated));
         durable.retain(|(id, _)| voters.contains(id));
         let is_replicated = |write: &mut AppliedWrite| {
             let needed = if write.voters == ALL_VOTERS { voters.len() } else { write.voters };
@@ -106,33 +109,33 @@ impl Forwarding {
     }
 
     /// Restarts polling at the shortest interval, for a new request.
-    pub(crate) fn poll_soon(&mut self, machine: &Machine) {
+    pub(crate) fn poll_soon(&mut self, replicated: &ReplicatedState) {
         let replication = &mut self.replication;
-        (replication.poll_at, replication.interval) = (machine.raft.now(), POLL_INTERVAL_MIN);
+        (replication.poll_at, replication.interval) = (replicated.raft.now(), POLL_INTERVAL_MIN);
     }
 
     /// Probes in the next poll, because the leader or the connection to it is new.
-    pub(crate) fn probe_now(&mut self, machine: &Machine) {
-        self.writes.probe_at = machine.raft.now();
-        self.poll_soon(machine);
+    pub(crate) fn probe_now(&mut self, replicated: &ReplicatedState) {
+        self.writes.probe_at = replicated.raft.now();
+        self.poll_soon(replicated);
     }
 
     /// Probes for lost writes unless one is applied within a query timeout.
     #[inline]
-    pub(super) fn postpone_probe(&mut self, machine: &Machine) {
-        self.writes.probe_at = machine.raft.now().after(machine.config.query_timeout());
+    pub(super) fn postpone_probe(&mut self, replicated: &ReplicatedState) {
+        self.writes.probe_at = replicated.raft.now().after(replicated.config.query_timeout());
     }
 
     /// Returns when a node that is not the leader sends its next probe.
     #[inline]
-    pub(super) fn probe_deadline(&self, machine: &Machine, waits: &Waits) -> Instant {
+    pub(super) fn probe_deadline(&self, replicated: &ReplicatedState, waits: &Waits) -> Instant {
         let forwarding = &self;
         let polls = !forwarding.replication.writes.is_empty() || waits.count() > 0;
         let poll_at = if polls { forwarding.replication.poll_at } else { Instant::NEVER };
         let probe_at =
             if forwarding.has_sent() { forwarding.writes.probe_at } else { Instant::NEVER };
         let first = poll_at.min(probe_at);
-        if first < Instant::NEVER && forwarding_leader(machine).is_some() {
+        if first < Instant::NEVER && forwarding_leader(replicated).is_some() {
             first
         } else {
             Instant::NEVER
@@ -140,19 +143,19 @@ impl Forwarding {
     }
 
     /// Sends a probe if one is due.
-    pub(super) fn send_probe(&mut self, machine: &mut Machine, waits: &Waits) {
-        if self.probe_deadline(machine, waits) > machine.raft.now() {
+    pub(super) fn send_probe(&mut self, replicated: &mut ReplicatedState, waits: &Waits) {
+        if self.probe_deadline(replicated, waits) > replicated.raft.now() {
             return;
         }
-        let Some(leader) = forwarding_leader(machine) else { return };
-        self.postpone_probe(machine);
-        self.note_probe(machine);
-        let (term, forwarding) = (machine.raft.term(), self);
+        let Some(leader) = forwarding_leader(replicated) else { return };
+        self.postpone_probe(replicated);
+        self.note_probe(replicated);
+        let (term, forwarding) = (replicated.raft.term(), self);
         let interval = forwarding.replication.interval.max(POLL_INTERVAL_MIN);
-        forwarding.replication.poll_at = machine.raft.now().after(interval);
-        forwarding.replication.interval = (2 * interval).min(machine.config.heartbeat);
+        forwarding.replication.poll_at = replicated.raft.now().after(interval);
+        forwarding.replication.interval = (2 * interval).min(replicated.config.heartbeat);
         let (origin, first) = (forwarding.origin, forwarding.writes.next_sequence(term));
-        machine
+        replicated
             .raft
             .send(leader, Message::Forward(Forward { term, origin, first, commands: Vec::new() }));
     }
@@ -163,17 +166,22 @@ impl Forwarding {
     }
 
     /// Gives an index to the `WAIT` requests whose writes are applied by now.
-    pub(crate) fn locate_awaited_writes(&mut self, machine: &Machine, waits: &mut Waits) {
+    pub(crate) fn locate_awaited_writes(
+        &mut self,
+        replicated: &ReplicatedState,
+        waits: &mut Waits,
+    ) {
         let first_number = self.writes.first_number();
-        if waits.locate(first_number, machine.raft.log().applied()) {
-            self.poll_soon(machine);
+        if waits.locate(first_number, replicated.raft.log().applied()) {
+            self.poll_soon(replicated);
         }
     }
 }
 
 /// Returns the last synced index of each member. Empty unless this node is the leader.
-pub(super) fn durable_at_leader(machine: &Machine) -> Vec<(NodeId, LogIndex)> {
-    let others = machine.raft.progress().map(|member| (member.id, member.synced));
-    let own = machine.raft.is_leader().then(|| (machine.config.id, machine.raft.log().synced()));
+pub(super) fn durable_at_leader(replicated: &ReplicatedState) -> Vec<(NodeId, LogIndex)> {
+    let others = replicated.raft.progress().map(|member| (member.id, member.synced));
+    let own =
+        replicated.raft.is_leader().then(|| (replicated.config.id, replicated.raft.log().synced()));
     others.chain(own).collect()
 }

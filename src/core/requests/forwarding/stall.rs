@@ -3,8 +3,8 @@
 use kvorum_protocol::peer::ForwardReport;
 use kvorum_protocol::{LogIndex, Term};
 
-use crate::machine::Machine;
 use crate::raft::BYTES_PER_TIMEOUT;
+use crate::replicated::ReplicatedState;
 use crate::requests::forwarding::Forwarding;
 use crate::time::Instant;
 
@@ -19,10 +19,10 @@ pub(super) struct OpenProbe {
 }
 
 impl Forwarding {
-    pub(super) fn note_probe(&mut self, machine: &Machine) {
-        let (term, committed) = (machine.raft.term(), machine.raft.log().committed());
+    pub(super) fn note_probe(&mut self, replicated: &ReplicatedState) {
+        let (term, committed) = (replicated.raft.term(), replicated.raft.log().committed());
         self.open_probe.take_if(|probe| probe.term != term);
-        let sent_at = machine.raft.now();
+        let sent_at = replicated.raft.now();
         self.open_probe.get_or_insert(OpenProbe { term, sent_at, committed, is_missing: false });
     }
 
@@ -33,14 +33,14 @@ impl Forwarding {
 
     /// Whether the writes have not arrived in time. A leader that is only busy with a long command
     /// neither reports nor commits, and would serve no other node's clients either.
-    pub(crate) fn is_stalled(&self, machine: &Machine) -> bool {
+    pub(crate) fn is_stalled(&self, replicated: &ReplicatedState) -> bool {
         self.open_probe.as_ref().is_some_and(|probe| {
             let timeouts = 1.0 + self.writes.bytes() as f64 / BYTES_PER_TIMEOUT as f64;
             self.has_sent()
-                && probe.term == machine.raft.term()
-                && (probe.is_missing || machine.raft.log().committed() > probe.committed)
-                && machine.raft.now().since(probe.sent_at)
-                    >= machine.config.quorum_timeout.mul_f64(timeouts)
+                && probe.term == replicated.raft.term()
+                && (probe.is_missing || replicated.raft.log().committed() > probe.committed)
+                && replicated.raft.now().since(probe.sent_at)
+                    >= replicated.config.quorum_timeout.mul_f64(timeouts)
         })
     }
 }

@@ -10,16 +10,16 @@ use kvorum_protocol::limits::{APPEND_BYTES_SOFT, FORWARDING_BYTES_SOFT, FORWARDI
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Quorum, SessionSequence, Term};
 use kvorum_state::apply::Entry;
-use kvorum_state::outcome::Outcome;
+use kvorum_state::outcome::ApplyResult;
 
 use super::leader::refusal_of;
 use crate::delays::Delay;
-use crate::machine::Machine;
-use crate::machine::limits::admission::{Sender, disk_refusal};
-use crate::machine::limits::databases::awaits_eviction;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::refusal::{NotAdmitted, Refusal};
+use crate::replicated::ReplicatedState;
+use crate::replicated::limits::admission::{Sender, disk_refusal};
+use crate::replicated::limits::databases::awaits_eviction;
 use crate::requests::Requests;
 use crate::requests::admission::Admission;
 use crate::requests::authorization::Principal;
@@ -278,15 +278,15 @@ impl Forwarding {
     /// Queues a write on a node that is not the leader.
     pub(crate) fn forward_write(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         now: &Now,
         to: ReplyTo,
         command: &Command<'_>,
         options: &Options,
         principal: Option<Principal<'_>>,
     ) -> WriteOutcome {
-        let quorum = options.quorum.unwrap_or(machine.config.write_quorum);
-        let voters = match machine.quorum_size(quorum) {
+        let quorum = options.quorum.unwrap_or(replicated.config.write_quorum);
+        let voters = match replicated.quorum_size(quorum) {
             Ok(voters) => voters,
             Err(refusal) => return WriteOutcome::Refused(refusal),
         };
@@ -296,22 +296,22 @@ impl Forwarding {
         }
         // An older leader would close the connection at such a frame.
         if matches!(command.op, Op::Transaction(transaction) if transaction.is_large())
-            && !machine.versions().supports(RELEASE_0_1_3)
+            && !replicated.versions().supports(RELEASE_0_1_3)
         {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
         // An older leader would log the command, and every node would find it unknown.
-        if machine.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
+        if replicated.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
         let pipeline_bytes = || self.writes.pipeline_bytes(to.connection);
-        if !machine.state.store.limits.is_empty()
-            && awaits_eviction(machine, &command.op, pipeline_bytes() as u64)
+        if !replicated.state.store.limits.is_empty()
+            && awaits_eviction(replicated, &command.op, pipeline_bytes() as u64)
         {
-            return machine.delay(Delay::DatabaseLimit);
+            return replicated.delay(Delay::DatabaseLimit);
         }
         if self.writes.is_full() {
-            return machine.delay(Delay::Forwarding);
+            return replicated.delay(Delay::Forwarding);
         }
         let voters = match quorum {
             Quorum::All => Some(ALL_VOTERS),
@@ -319,17 +319,17 @@ impl Forwarding {
             Quorum::Majority => None,
         };
         let deadline =
-            now.monotonic.after(options.timeout.unwrap_or(machine.config.quorum_timeout));
+            now.monotonic.after(options.timeout.unwrap_or(replicated.config.quorum_timeout));
         self.writes.push(to, deadline, (command, principal), voters);
         self.timeouts.note(deadline);
         WriteOutcome::Forwarded
     }
 
     /// Sends the unsent writes to the leader, or refuses them if it cannot take them.
-    pub(super) fn send_writes(&mut self, machine: &mut Machine, replies: &mut Replies) {
-        let term = machine.raft.term();
+    pub(super) fn send_writes(&mut self, replicated: &mut ReplicatedState, replies: &mut Replies) {
+        let term = replicated.raft.term();
         let writes = &self.writes;
-        inject_bug!(machine, ResendsBeforeOutcome && writes.has_sent() && writes.term < term, {
+        inject_bug!(replicated, ResendsBeforeOutcome && writes.has_sent() && writes.term < term, {
             self.writes.sent = 0;
             return self.writes.drop_answered();
         });
@@ -337,33 +337,39 @@ impl Forwarding {
             return;
         }
         let (can_forward, refusal) =
-            (machine.forwards_writes(), machine.raft.election().not_leader());
-        let leader = forwarding_leader(machine);
+            (replicated.forwards_writes(), replicated.raft.election().not_leader());
+        let leader = forwarding_leader(replicated);
         let writes = &mut self.writes;
         let first = writes.sent;
         if !can_forward {
             return writes.fail_if(replies, |at, _| (at >= first).then_some(refusal));
         }
         // Until it has caught up, this node may get a snapshot, which would hide the outcomes.
-        let Some(leader) = leader.filter(|_| machine.raft.has_caught_up()) else { return };
+        let Some(leader) = leader.filter(|_| replicated.raft.has_caught_up()) else { return };
         (writes.next_sequence, writes.term) = (writes.next_sequence(term), term);
-        inject_bug!(machine, ForwardsInReverse, writes.queue.make_contiguous()[first..].reverse());
+        inject_bug!(
+            replicated,
+            ForwardsInReverse,
+            writes.queue.make_contiguous()[first..].reverse()
+        );
         for write in writes.queue.range_mut(first..) {
             write.position = writes.next_sequence;
             writes.next_sequence += 1;
         }
         (writes.sent, writes.is_own_term) = (writes.queue.len(), false);
         if first == 0 {
-            self.postpone_probe(machine);
+            self.postpone_probe(replicated);
         }
-        self.transmit(machine, leader, first);
+        self.transmit(replicated, leader, first);
     }
 
     /// Transmits the sent writes from place `from` in the queue on.
-    fn transmit(&self, machine: &mut Machine, leader: NodeId, mut from: usize) {
-        let (term, origin) = (machine.raft.term(), self.origin);
-        let takes_principals =
-            machine.raft.version_of(leader).is_some_and(|it| Rules::of(it).checks_forwarded_users);
+    fn transmit(&self, replicated: &mut ReplicatedState, leader: NodeId, mut from: usize) {
+        let (term, origin) = (replicated.raft.term(), self.origin);
+        let takes_principals = replicated
+            .raft
+            .version_of(leader)
+            .is_some_and(|it| Rules::of(it).checks_forwarded_users);
         let encode = |write: &Write| match takes_principals {
             true => write.command.clone(),
             false => write.command.slice_ref(write.split().1),
@@ -379,26 +385,28 @@ impl Forwarding {
             let commands: Vec<Bytes> = some.map(encode).collect();
             let first = writes.queue[from].position;
             from += commands.len();
-            machine.raft.send(leader, Message::Forward(Forward { term, origin, first, commands }));
+            replicated
+                .raft
+                .send(leader, Message::Forward(Forward { term, origin, first, commands }));
         }
     }
 
     /// Takes the leader's report, and transmits the writes that it is missing.
     pub(crate) fn on_forward_report(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         from: NodeId,
         report: ForwardReport,
     ) {
         let writes = &self.writes;
-        if report.origin != self.origin || machine.raft.leader() != Some(from) {
+        if report.origin != self.origin || replicated.raft.leader() != Some(from) {
             return;
         }
         if let Some((missing, first)) = report.resend_from.zip(writes.first_position())
             && writes.term == report.term
         {
             self.transmit(
-                machine,
+                replicated,
                 from,
                 missing.saturating_sub(first).try_into().unwrap_or(usize::MAX),
             );
@@ -412,14 +420,14 @@ impl Forwarding {
     /// Appends the writes that this leader has queued as a follower.
     pub(super) fn append_own_writes(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         shards: &mut Shards,
         admission: &mut Admission,
         replies: &mut Replies,
         now: &Now,
     ) {
-        let term = machine.raft.term();
-        if !self.writes.may_send(term) || time_for_any(machine).is_none() {
+        let term = replicated.raft.term();
+        if !self.writes.may_send(term) || time_for_any(replicated).is_none() {
             return;
         }
         while self.writes.may_send(term) {
@@ -427,10 +435,17 @@ impl Forwarding {
             let bytes = self.writes.queue[at].command.clone();
             let (principal, command) = Principal::split(&bytes).expect("this node has encoded it");
             let command = Command::decode(command).expect("this node has encoded it");
-            match admission.append_write(machine, shards, now, &command, principal, Sender::Queue) {
+            match admission.append_write(
+                replicated,
+                shards,
+                now,
+                &command,
+                principal,
+                Sender::Queue,
+            ) {
                 Ok(index) => self.writes.mark_appended(term, index),
                 Err(NotAdmitted::Wait(delay)) => {
-                    machine.delay(delay);
+                    replicated.delay(delay);
                     return;
                 }
                 Err(NotAdmitted::Refuse(refusal)) => {
@@ -445,7 +460,7 @@ impl Forwarding {
     /// answers the reads that must not see it.
     pub(crate) fn match_entry(
         &mut self,
-        machine: &mut Machine,
+        replicated: &mut ReplicatedState,
         term: Term,
         entry: &Entry<'_>,
         out: &mut Output,
@@ -466,12 +481,12 @@ impl Forwarding {
             Some(name) if name.session == origin => name.sequence,
             _ => return Match::Other,
         };
-        self.refuse_below(machine, position, out);
+        self.refuse_below(replicated, position, out);
         let writes = &self.writes;
         if writes.first_position() != Some(position) {
             return Match::Other;
         }
-        match self.answer_reads_before(machine, writes.first_number(), out) {
+        match self.answer_reads_before(replicated, writes.first_number(), out) {
             true => Match::OutputFull,
             false => Match::Own,
         }
@@ -480,27 +495,27 @@ impl Forwarding {
     /// Answers the first write, whose entry has just been applied.
     pub(crate) fn answer_own_entry(
         &mut self,
-        machine: &mut Machine,
-        outcome: Outcome,
+        replicated: &mut ReplicatedState,
+        outcome: ApplyResult,
         out: &mut Output,
     ) {
         let write = self.writes.remove(0);
         self.open_probe = None;
-        self.postpone_probe(machine);
+        self.postpone_probe(replicated);
         let Some(to) = write.to else { return };
         out.forwarded.push((to.connection, outcome.version));
         // The commit proves no more: the leader may have fewer voters than this node knows.
         match write.voters.filter(|voters| *voters > 1) {
             None => {
-                let answer = machine.answer(outcome, &mut out.values.bytes);
+                let answer = replicated.answer(outcome, &mut out.values.bytes);
                 out.replies.push(Reply { to, answer });
             }
             Some(voters) => {
                 let mut reply = Vec::new();
-                let answer = machine.answer(outcome, &mut reply);
+                let answer = replicated.answer(outcome, &mut reply);
                 let index = outcome.version;
                 self.await_replication(
-                    machine,
+                    replicated,
                     to,
                     write.deadline,
                     (index, voters),
@@ -511,25 +526,29 @@ impl Forwarding {
     }
 
     /// Fails the writes that the leader has processed without appending them.
-    pub(super) fn answer_reported_refusals(&mut self, machine: &Machine, out: &mut Output) {
+    pub(super) fn answer_reported_refusals(
+        &mut self,
+        replicated: &ReplicatedState,
+        out: &mut Output,
+    ) {
         if let Some(report) = &self.report
             && report.term == self.writes.term
-            && report.last_index <= machine.raft.log().applied()
+            && report.last_index <= replicated.raft.log().applied()
         {
-            self.refuse_below(machine, report.processed, out);
+            self.refuse_below(replicated, report.processed, out);
         }
     }
 
     /// Fails the sent writes before a position, which will never be in the log.
-    fn refuse_below(&mut self, machine: &Machine, position: u64, out: &mut Output) {
+    fn refuse_below(&mut self, replicated: &ReplicatedState, position: u64, out: &mut Output) {
         while self.writes.first_position().is_some_and(|it| it < position) {
             let Some(to) = self.writes.remove(0).to else { continue };
             let refusal = match self.report.as_ref().map(|it| refusal_of(it.refusal)) {
                 // If only forwarding needs a newer version, the leader takes the write itself.
-                Some(Refusal::OldMembers) if !machine.state.metadata.rules().forwards_writes => {
-                    machine.raft.election().not_leader()
+                Some(Refusal::OldMembers) if !replicated.state.metadata.rules().forwards_writes => {
+                    replicated.raft.election().not_leader()
                 }
-                Some(Refusal::DiskFull) => disk_refusal(machine),
+                Some(Refusal::DiskFull) => disk_refusal(replicated),
                 refusal => refusal.unwrap_or(Refusal::Busy),
             };
             out.replies.push(Reply { to, answer: Answer::Refused(refusal) });
@@ -564,9 +583,9 @@ impl Requests {
 }
 
 /// Returns the leader, if it is another node that understands forwarded writes.
-pub(super) fn forwarding_leader(machine: &Machine) -> Option<NodeId> {
-    let leader = machine.raft.leader().filter(|leader| *leader != machine.config.id)?;
-    machine
+pub(super) fn forwarding_leader(replicated: &ReplicatedState) -> Option<NodeId> {
+    let leader = replicated.raft.leader().filter(|leader| *leader != replicated.config.id)?;
+    replicated
         .raft
         .version_of(leader)
         .is_some_and(|it| Rules::of(it).forwards_writes)

@@ -14,7 +14,7 @@ use crate::directory;
 use crate::serve::layout::{Layout, lowered};
 use crate::text::size;
 
-pub(super) enum Admission {
+pub(super) enum JoinDecision {
     /// The machine may register, and follow the placement.
     Follow,
     /// It is new, and may do that unless it is too small.
@@ -32,13 +32,13 @@ pub(super) fn admit(
     root: Option<Identity>,
     is_founding: bool,
     stored: &Stored,
-) -> Admission {
+) -> JoinDecision {
     let (id, data) = (layout.state.id, layout.settings.base.data.display());
     let (saved, placement) = (layout.placement(), stored.placement.as_ref());
     if saved.zip(placement).is_some_and(|(saved, placement)| saved.id != placement.id)
         || root.is_some_and(|it| Some(it.cluster) != stored.members.cluster)
     {
-        return Admission::Wait(format!(
+        return JoinDecision::Wait(format!(
             "the servers belong to another store than {data}; check --data, --member and --join"
         ));
     }
@@ -49,25 +49,25 @@ pub(super) fn admit(
             || root.is_some_and(|it| record.directory == Some(it.incarnation))
     };
     match placement.and_then(|it| it.machine(id)) {
-        None if is_removed && saved.is_some() => Admission::Removed,
+        None if is_removed && saved.is_some() => JoinDecision::Removed,
         None if saved.is_some()
             && root.is_some_and(|it| stored.members.members.get(it.node).is_none()) =>
         {
-            Admission::Wait(format!(
+            JoinDecision::Wait(format!(
                 "the store was rebuilt from data that lacks machine {id}; to use it again, empty \
                  {data} and run `kvorum machine add`"
             ))
         }
-        None if !is_removed && (root.is_some() || is_founding) => Admission::Follow,
-        None => Admission::Wait(format!(
+        None if !is_removed && (root.is_some() || is_founding) => JoinDecision::Follow,
+        None => JoinDecision::Wait(format!(
             "machine {id} is not in the store yet; run `kvorum machine add {id}=CLIENT/PEER`"
         )),
-        Some(record) if is_own(record) => Admission::Follow,
-        Some(_) if has_served => Admission::Exit(format!(
+        Some(record) if is_own(record) => JoinDecision::Follow,
+        Some(_) if has_served => JoinDecision::Exit(format!(
             "machine {id} has been replaced, so {data} is no longer in use; to run the replacement \
              here, empty that directory"
         )),
-        Some(Machine { token: Some(_), .. }) => Admission::Wait(format!(
+        Some(Machine { token: Some(_), .. }) => JoinDecision::Wait(format!(
             "machine {id} is registered with a different data directory than {data}; check --id \
              and --data, or run `kvorum machine replace {id}` if that data is lost"
         )),
@@ -109,18 +109,18 @@ fn admit_new(
     layout: &Layout,
     Machine { id, client, .. }: &Machine,
     placement: Option<&Placement>,
-) -> Admission {
+) -> JoinDecision {
     let policy = placement.and_then(|it| it.policy.as_ref());
     let (groups, needed) = (layout.settings.policy.groups, policy.map_or(1, |it| it.groups));
     match layout.first("advertise").filter(|own| own != client) {
-        Some(own) => Admission::Exit(format!(
+        Some(own) => JoinDecision::Exit(format!(
             "machine {id} was added at {client}, but its settings have {own}; correct --member or \
              --advertise, or run `kvorum machine replace {id} {id}=CLIENT/PEER`"
         )),
-        None if groups < needed => Admission::Exit(lowered(groups, needed)),
+        None if groups < needed => JoinDecision::Exit(lowered(groups, needed)),
         None => placement
             .and_then(|it| layout.memory_refusal(it))
-            .map_or(Admission::Join, Admission::Exit),
+            .map_or(JoinDecision::Join, JoinDecision::Exit),
     }
 }
 

@@ -30,7 +30,7 @@ use super::processes::{Processes, Startup};
 use crate::connection::{Connection, Stored};
 use crate::directory::{self, OwnFiles, State};
 use crate::{Error, Seeds};
-use admission::{Admission, admit, request_of_pod, size_refusal};
+use admission::{JoinDecision, admit, request_of_pod, size_refusal};
 use readiness::Readiness;
 
 pub use registration::VOTERS_DEFAULT;
@@ -150,9 +150,9 @@ impl Agent {
         // `update_members` reports an unreadable identity.
         let Ok(root) = directory::identity(self.data(), ROOT) else { return Ok(true) };
         match admit(&self.layout, root, self.is_founding, &stored) {
-            Admission::Exit(cause) => return Err(Error::Refused(cause)),
-            Admission::Removed => return Err(self.leave(connection, stored.required()?)),
-            Admission::Wait(mut cause) => {
+            JoinDecision::Exit(cause) => return Err(Error::Refused(cause)),
+            JoinDecision::Removed => return Err(self.leave(connection, stored.required()?)),
+            JoinDecision::Wait(mut cause) => {
                 if let Some(request) = request_of_pod(&self.layout, root, &stored) {
                     self.is_founding = false;
                     if root.is_some() {
@@ -169,13 +169,13 @@ impl Agent {
                 self.readiness.wait_for_operator(cause);
                 return Ok(false);
             }
-            Admission::Join => {
+            JoinDecision::Join => {
                 let observed = self.failures.check("measure the store", connection.observe());
                 let Some((placement, survey)) = observed else { return Ok(false) };
                 let refusal = size_refusal(&self.layout, &Limits::new(&placement, &survey));
                 refusal.map_or(Ok(()), |cause| Err(Error::Refused(cause)))?;
             }
-            Admission::Follow => {
+            JoinDecision::Follow => {
                 match self.old_copy().or_else(|| self.forgotten_member(connection)) {
                     Some(problem) => self.readiness.wait_for_operator(problem),
                     None => self.readiness.end_wait(),

@@ -61,7 +61,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The result of [`follow`].
 #[derive(Debug)]
-pub enum Outcome {
+pub enum FollowEnd {
     /// The import was stopped in this state.
     Stopped(Status),
     /// A [switch](super::switch) has ended the import.
@@ -96,7 +96,7 @@ pub fn follow(
     stop: &Stop,
     notify: Notify<'_>,
     report: &mut dyn FnMut(&Status),
-) -> Result<Outcome, Error> {
+) -> Result<FollowEnd, Error> {
     let groups = Groups::of(client)?;
     let client = &only_owner(&groups)?;
     let topology = survey(source, &groups, options)?;
@@ -121,10 +121,10 @@ pub fn follow(
         claims.iter().for_each(|(name, position)| ledger::remove(client, name, position));
         match supervised {
             Ok(Supervised::Resharded(current)) => context.topology = current,
-            Ok(Supervised::Ended(outcome @ Outcome::Forbidden(_))) => {
+            Ok(Supervised::Ended(outcome @ FollowEnd::Forbidden(_))) => {
                 return end_imports(client).map(|_| outcome);
             }
-            _ if ledger::take_switched(client, stop) => return Ok(Outcome::Switched),
+            _ if ledger::take_switched(client, stop) => return Ok(FollowEnd::Switched),
             Ok(Supervised::Ended(outcome)) => return Ok(outcome),
             Err(error) => return Err(error),
         }
@@ -213,7 +213,7 @@ fn not_empty() -> Error {
 }
 
 enum Supervised {
-    Ended(Outcome),
+    Ended(FollowEnd),
     Resharded(Topology),
 }
 
@@ -269,12 +269,12 @@ impl Context<'_> {
             match ends.recv_timeout(MEASURE_INTERVAL) {
                 Ok(End::Failed(error)) => return Err(error),
                 Ok(End::Forbidden(error)) => {
-                    return Ok(Supervised::Ended(Outcome::Forbidden(error)));
+                    return Ok(Supervised::Ended(FollowEnd::Forbidden(error)));
                 }
                 Err(_) => {}
             }
             if ledger::take_switched(self.client, stop) {
-                return Ok(Supervised::Ended(Outcome::Switched));
+                return Ok(Supervised::Ended(FollowEnd::Switched));
             }
             let was_stopped = stopped_at.is_some();
             if stop.is_set() {
@@ -291,7 +291,7 @@ impl Context<'_> {
                 if is_drained && is_current || status.phase < Phase::CatchingUp || has_timed_out {
                     status.phase =
                         if is_current { status.phase } else { status.phase.min(Phase::Stale) };
-                    return Ok(Supervised::Ended(Outcome::Stopped(status)));
+                    return Ok(Supervised::Ended(FollowEnd::Stopped(status)));
                 }
                 if !is_current && !was_stopped {
                     (self.notify)("stopping once the source receives a PING from its primary");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_http::{Framing, ResponseHead};
 
-use super::Machine;
+use super::MachineStatus;
 use crate::admin::query::CACHE_TTL;
 
 /// A member whose reactor is stuck responds after 0.6 s, and a Kubernetes probe waits for 1 s.
@@ -48,7 +48,7 @@ impl Cache {
     /// share its result, so their timeouts do not add up.
     pub fn fetch(
         &mut self,
-        machine: &Machine,
+        machine: &MachineStatus,
         queries: impl IntoIterator<Item = (u32, &'static str)>,
         arrived_at: Instant,
     ) -> Replies {

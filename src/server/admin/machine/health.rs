@@ -3,7 +3,7 @@
 use kvorum_core::conditions::Conditions;
 use kvorum_protocol::shards::ROOT;
 
-use super::Machine;
+use super::MachineStatus;
 use super::fetch::{Replies, Reply};
 use crate::admin::health::{Check, STUCK, findings};
 
@@ -18,13 +18,13 @@ pub fn live(replies: &Replies) -> Vec<Check> {
 
 /// Returns the path of a member's readiness. The placement does not show the promotion of a new
 /// member. A restarted member gets no such exception, because its log may lack its promotion.
-pub fn ready_path(machine: &Machine, group: u32) -> &'static str {
+pub fn ready_path(machine: &MachineStatus, group: u32) -> &'static str {
     let is_new = group != ROOT && machine.process(group).is_new;
     if is_new { "/readyz?verbose&unless-learner" } else { "/readyz?verbose" }
 }
 
 /// Checks that the machine is in service, and that all its established members are ready.
-pub fn ready(machine: &Machine, replies: &Replies) -> Vec<Check> {
+pub fn ready(machine: &MachineStatus, replies: &Replies) -> Vec<Check> {
     let own = if machine.is_stopping {
         Err("the machine is stopping".to_owned())
     } else if let Some(problem) = &machine.waits_for {

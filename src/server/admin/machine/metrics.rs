@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::Machine;
+use super::MachineStatus;
 use super::fetch::Replies;
 use crate::stats::prometheus::Kind::{Counter, Gauge};
 use crate::stats::prometheus::Samples;
 
 /// Formats all metrics.
-pub fn print(machine: &Machine, replies: &Replies) -> String {
+pub fn print(machine: &MachineStatus, replies: &Replies) -> String {
     let mut text = merge(replies);
     let out = &mut text;
 

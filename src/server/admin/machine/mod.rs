@@ -19,10 +19,10 @@ use kvorum_protocol::shards::ROOT;
 
 /// The state that a machine shares with its monitoring endpoint.
 #[derive(Clone, Default)]
-pub struct MachineMonitor(Arc<Mutex<Machine>>);
+pub struct MachineMonitor(Arc<Mutex<MachineStatus>>);
 
 #[derive(Clone, Default)]
-struct Machine {
+struct MachineStatus {
     id: u32,
     /// Whether it has had several groups from its first start.
     began_sharded: bool,
@@ -48,7 +48,7 @@ struct Process {
 }
 
 impl MachineMonitor {
-    fn lock(&self) -> MutexGuard<'_, Machine> {
+    fn lock(&self) -> MutexGuard<'_, MachineStatus> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,7 +96,7 @@ impl MachineMonitor {
     }
 }
 
-impl Machine {
+impl MachineStatus {
     fn assignment(&self, group: u32) -> Option<(&Group, &Member)> {
         let group = self.placement.as_ref()?.group(group)?;
         Some((group, group.on(self.id)?))

@@ -4,7 +4,7 @@ use kvorum_http::Response;
 use kvorum_protocol::shards::ROOT;
 use serde_json::{Value, json};
 
-use super::Machine;
+use super::MachineStatus;
 use super::fetch::Replies;
 
 /// Returns the JSON of a group's member, or 503.
@@ -14,7 +14,7 @@ pub fn of_member(replies: &Replies, group: u32) -> (&'static str, Value) {
 }
 
 /// Returns the status of a group's member. Adds that of the machine, also if the member is down.
-pub fn status(machine: &Machine, replies: &Replies, group: u32) -> Response {
+pub fn status(machine: &MachineStatus, replies: &Replies, group: u32) -> Response {
     let ((code, mut status), (_, root)) = (of_member(replies, group), of_member(replies, ROOT));
     let members = status.pointer_mut("/node/members").and_then(Value::as_array_mut);
     for member in members.into_iter().flatten() {

@@ -154,7 +154,7 @@ impl Exchange {
             }
             (Action::Read(_), Submission::Unsent) => Ok(progress.confirm(scope)),
             (Action::Write(write), Submission::Unsent) => progress.submit(scope, write),
-            _ if !scope.host.node().machine().is_readable() => Ok(scope.poll()),
+            _ if !scope.host.node().replicated().is_readable() => Ok(scope.poll()),
             (Action::Write(write), Submission::Answered(Ok(reply))) => {
                 Ok(Step::Done(write.finish(&scope.context(), reply)))
             }

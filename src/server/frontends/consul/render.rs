@@ -39,8 +39,9 @@ impl Render {
     pub fn new(scope: &Scope<'_, '_, '_>, read: &Read) -> Render {
         let node = scope.host.node();
         // An expired key is hidden before the history shows its removal.
-        let is_followed =
-            |it: &&Subject| matches!(it, Subject::Topic(_)) || node.machine().has_reported_expiry();
+        let is_followed = |it: &&Subject| {
+            matches!(it, Subject::Topic(_)) || node.replicated().has_reported_expiry()
+        };
         let subject = read.blocking.and(read.subject.as_ref()).filter(is_followed);
         let variant = subject.and_then(|_| scope.route.variant(&scope.context()));
         Render { version_min: node.applied(), variant, ..Render::default() }

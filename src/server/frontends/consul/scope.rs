@@ -67,7 +67,7 @@ impl Scope<'_, '_, '_> {
             rules: self.access.rules().filter(|_| self.access.is_restricted),
             settings: &self.shared.settings,
             state: node.state(),
-            is_extended: node.machine().versions().supports(RELEASE_0_1_4),
+            is_extended: node.replicated().versions().supports(RELEASE_0_1_4),
             members: node.members(),
             leader: node.leader(),
             random: rand::random,

@@ -152,10 +152,10 @@ impl Service for Consul {
 
     fn on_applied(&mut self, node: &Node) {
         self.checks.follow(node);
-        if node.machine().is_readable() {
+        if node.replicated().is_readable() {
             self.shared.waits.follow(node.state(), &mut self.woken);
         }
-        self.is_searching = node.machine().is_readable() && self.shared.waits.is_searching();
+        self.is_searching = node.replicated().is_readable() && self.shared.waits.is_searching();
     }
 
     fn has_watchers(&self) -> bool {
@@ -171,7 +171,7 @@ impl Service for Consul {
         let (now, has_leader) = (host.now(), host.node().raft().receives_changes());
         self.shared.is_evacuating = host.node().raft().health().is_evacuating();
         self.checks.advance(host, &mut self.shared);
-        if host.node().machine().is_readable() {
+        if host.node().replicated().is_readable() {
             self.status_log.follow(host.node(), now, self.checks.is_running);
         }
         self.advance_long_responses(host);

@@ -99,7 +99,7 @@ impl Service for Dns {
     }
 
     fn on_applied(&mut self, node: &Node) {
-        if self.progress != Progress::Following || !node.machine().is_readable() {
+        if self.progress != Progress::Following || !node.replicated().is_readable() {
             return;
         }
         while let Some(update) = self.unsent.take().or_else(|| self.feed.poll(node.store())) {
@@ -130,7 +130,7 @@ impl Service for Dns {
         }
         self.on_applied(host.node());
         let is_following =
-            self.progress == Progress::Following && host.node().machine().is_readable();
+            self.progress == Progress::Following && host.node().replicated().is_readable();
         self.retry_at = match is_following && self.unsent.is_none() {
             true if self.feed.is_scanning() => host.now(),
             true => Instant::NEVER,

@@ -13,8 +13,8 @@ use std::rc::Rc;
 
 use kvorum_commands::command_of;
 use kvorum_memcached::{
-    Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, Outcome, Statistics,
-    Style, Verb,
+    Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, RequestResult,
+    Statistics, Style, Verb,
 };
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Command, Op};
@@ -27,7 +27,8 @@ use super::reply_queue::ReplyQueue;
 use super::{KEPT_LIST_BYTES, Protocol};
 use crate::output::Replies;
 use crate::request::{
-    self, ClientState, Lifecycle, Pause, RequestOptions, Served, ServerContext, Submitted, Turn,
+    self, ClientState, Lifecycle, Pause, RequestOptions, Served, ServerContext, Submitted,
+    TurnContext,
 };
 use reads::Barrier;
 
@@ -88,7 +89,7 @@ impl Pending {
         out: &mut Vec<u8>,
     ) -> bool {
         let mut encoder = Encoder { style: self.style, echo, out };
-        let outcome = Outcome::of(response, |item| encoder.item(item, statistics));
+        let outcome = RequestResult::of(response, |item| encoder.item(item, statistics));
         statistics.count(self.kind, self.keys, outcome);
         encoder.finish(outcome);
         !(outcome.is_refused() && self.style.hides_errors())
@@ -98,7 +99,7 @@ impl Pending {
 /// One request with its surroundings.
 struct Exchange<'a, 't> {
     client: &'a mut ClientState,
-    turn: &'a mut Turn<'t>,
+    turn: &'a mut TurnContext<'t>,
     out: &'a mut Vec<u8>,
     style: Style,
     echo: &'a [u8],
@@ -111,7 +112,7 @@ impl Protocol for MemcachedFrontend {
     fn serve(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {
@@ -274,10 +275,10 @@ impl MemcachedFrontend {
     }
 
     /// Answers a request that needs no call.
-    fn reply(&mut self, exchange: &mut Exchange<'_, '_>, outcome: Outcome<'_>) {
+    fn reply(&mut self, exchange: &mut Exchange<'_, '_>, outcome: RequestResult<'_>) {
         exchange.turn.count_without_command();
         let (style, echo) = (exchange.style, exchange.echo);
-        if let Outcome::Failed(failure) = outcome {
+        if let RequestResult::Failed(failure) = outcome {
             exchange.turn.count_refusal(match failure {
                 Failure::Refused(code, _) => code,
                 Failure::UnknownCommand => ErrorCode::UnknownCommand,
@@ -295,7 +296,7 @@ impl MemcachedFrontend {
         code: ErrorCode,
         message: &str,
     ) -> Result<(), Pause> {
-        self.reply(exchange, Outcome::Failed(Failure::Refused(code, message)));
+        self.reply(exchange, RequestResult::Failed(Failure::Refused(code, message)));
         if exchange.style.hides_errors() { Err(Pause::Close) } else { Ok(()) }
     }
 
@@ -333,7 +334,7 @@ impl MemcachedFrontend {
             self.replies
                 .reply(out, |out| stays_open = pending.answer(response, echo, statistics, out));
         });
-        let waits = outcome == request::Outcome::Waiting;
+        let waits = outcome == request::Execution::Waiting;
         if waits {
             client.waiting_bytes += fetched_bytes;
         }

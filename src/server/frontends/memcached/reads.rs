@@ -8,7 +8,7 @@
 use kvorum_commands::keyspace::Keyspace;
 use kvorum_commands::memcached::Stored;
 use kvorum_commands::{CommandNumber, SlowCommand};
-use kvorum_memcached::{Encoder, Failure, Keys, Kind, Operation, Outcome, Verb};
+use kvorum_memcached::{Encoder, Failure, Keys, Kind, Operation, RequestResult, Verb};
 use kvorum_protocol::command::CallBuilder;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::request::Read;
@@ -19,7 +19,7 @@ use kvorum_state::State;
 
 use super::{Exchange, MemcachedFrontend, PROTOCOL};
 use crate::request::{
-    ClientState, Description, Lifecycle, Pause, RequestOptions, Turn, observe_request,
+    ClientState, Description, Lifecycle, Pause, RequestOptions, TurnContext, observe_request,
 };
 
 const MCGET: CommandNumber = CommandNumber::of("mcget");
@@ -45,7 +45,9 @@ impl Barrier {
     }
 
     pub fn complete(&mut self, response: &Response<'_>) {
-        if let Outcome::Failed(Failure::Refused(code, message)) = Outcome::of(response, |_| {}) {
+        if let RequestResult::Failed(Failure::Refused(code, message)) =
+            RequestResult::of(response, |_| {})
+        {
             self.refusal = Some((code, message.into()));
         }
     }
@@ -62,7 +64,7 @@ impl Description for DirectRead<'_> {
         false
     }
 
-    fn observe(&self, turn: &mut Turn<'_>, client: &mut ClientState) {
+    fn observe(&self, turn: &mut TurnContext<'_>, client: &mut ClientState) {
         let mut call = Vec::new();
         let request = Request::Read(Read::Call(self.read.call(self.database, &mut call)));
         observe_request(turn, client, PROTOCOL, &request, false);
@@ -121,10 +123,10 @@ impl MemcachedFrontend {
     ) -> Result<bool, Pause> {
         let read = operation.as_read();
         // The call is refused, or retried until the snapshot is loaded or the request times out.
-        if !self.permits(exchange, &read, scratch) || exchange.turn.node.machine().is_loading() {
+        if !self.permits(exchange, &read, scratch) || exchange.turn.node.replicated().is_loading() {
             return self.call(exchange, &read, scratch).map(|()| true);
         }
-        if exchange.turn.node.machine().is_midway() {
+        if exchange.turn.node.replicated().is_midway() {
             return Err(Pause::Backlog);
         }
         let view = exchange.turn.node.state().view(self.port.database);
@@ -199,8 +201,8 @@ impl MemcachedFrontend {
                 encoder.item(&found.item, statistics);
                 hits += 1;
             }
-            encoder.finish(Outcome::Found(hits));
-            statistics.count(Kind::Get, keys, Outcome::Found(hits));
+            encoder.finish(RequestResult::Found(hits));
+            statistics.count(Kind::Get, keys, RequestResult::Found(hits));
             true
         });
         if is_answered {

@@ -2,7 +2,7 @@
 
 use kvorum_commands::acl::User;
 use kvorum_commands::keyspace::Keyspace;
-use kvorum_memcached::{Encoder, Failure, Keys, Outcome, VERSION};
+use kvorum_memcached::{Encoder, Failure, Keys, RequestResult, VERSION};
 use kvorum_protocol::command::CallBuilder;
 use kvorum_protocol::limits::KEYS_PER_REQUEST_MAX;
 use kvorum_protocol::request::Read;
@@ -10,7 +10,7 @@ use kvorum_protocol::resp::parse_integer;
 use kvorum_protocol::{ErrorCode, Request};
 
 use super::{Exchange, MemcachedFrontend};
-use crate::request::{Pause, Turn, refusal_response};
+use crate::request::{Pause, TurnContext, refusal_response};
 
 /// The size at which `stats cachedump` ends, as in memcached.
 const DUMP_BYTES_SOFT: usize = 2 << 20;
@@ -42,7 +42,7 @@ impl MemcachedFrontend {
             return self.refuse(exchange, ErrorCode::Denied, &message);
         }
         let mut encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
-        let mut outcome = Outcome::Done(0);
+        let mut outcome = RequestResult::Done(0);
         match group {
             b"" => self.describe_node(turn, &mut encoder),
             b"settings" => {
@@ -72,7 +72,7 @@ impl MemcachedFrontend {
             }
             b"reset" => self.port.statistics.reset(),
             b"items" | b"slabs" | b"sizes" | b"conns" | b"extstore" | b"detail" | b"cachedump" => {}
-            _ => outcome = Outcome::Failed(Failure::UnknownCommand),
+            _ => outcome = RequestResult::Failed(Failure::UnknownCommand),
         }
         self.reply(exchange, outcome);
         Ok(())
@@ -80,7 +80,7 @@ impl MemcachedFrontend {
 
     fn list_keys(
         &self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         user: Option<&User>,
         mut count: i64,
         encoder: &mut Encoder<'_>,
@@ -99,7 +99,7 @@ impl MemcachedFrontend {
         });
     }
 
-    fn describe_node(&self, turn: &Turn<'_>, encoder: &mut Encoder<'_>) {
+    fn describe_node(&self, turn: &TurnContext<'_>, encoder: &mut Encoder<'_>) {
         let (status, database) = (turn.node.status(), self.port.database);
         encoder.statistic("pid", std::process::id());
         encoder.statistic("uptime", self.port.statistics.uptime_s.get());
@@ -113,19 +113,19 @@ impl MemcachedFrontend {
         encoder.statistic("bytes_read", turn.server.counters.input_bytes);
         encoder.statistic("bytes_written", turn.server.counters.output_bytes);
         encoder.statistic("limit_maxbytes", self.memory_max(turn));
-        let own = turn.node.machine().gauges().database(database);
+        let own = turn.node.replicated().gauges().database(database);
         let bytes = own.limit.bytes_max.map_or(status.memory_bytes as u64, |_| own.bytes);
         encoder.statistic("bytes", bytes);
         encoder.statistic("curr_items", self.item_count(turn));
         encoder.statistic("evictions", status.evicted);
     }
 
-    fn item_count(&self, turn: &Turn<'_>) -> usize {
+    fn item_count(&self, turn: &TurnContext<'_>) -> usize {
         turn.node.state().reported_count(self.port.database).keys
     }
 
-    fn memory_max(&self, turn: &Turn<'_>) -> u64 {
-        let own = turn.node.machine().gauges().database(self.port.database).limit.bytes_max;
+    fn memory_max(&self, turn: &TurnContext<'_>) -> u64 {
+        let own = turn.node.replicated().gauges().database(self.port.database).limit.bytes_max;
         own.or(turn.node.config().memory_total()).unwrap_or_default()
     }
 }

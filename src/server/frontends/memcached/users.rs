@@ -1,7 +1,7 @@
 //! The requests that depend on the client's user: logins and `flush_all`.
 
 use kvorum_commands::command_of;
-use kvorum_memcached::{Encoder, Failure, Keys, Operation, Outcome};
+use kvorum_memcached::{Encoder, Failure, Keys, Operation, RequestResult};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::request::Password;
 use kvorum_protocol::{ErrorCode, Request, Response};
@@ -29,14 +29,14 @@ impl MemcachedFrontend {
         let emit = |response: &Response<'_>, _: Option<&Item>| {
             is_wrong = matches!(response, Response::Error { code: ErrorCode::Denied, .. });
             encoder.finish(match is_wrong {
-                true => Outcome::Failed(Failure::WrongPassword),
-                false => Outcome::of(response, |_| {}),
+                true => RequestResult::Failed(Failure::WrongPassword),
+                false => RequestResult::of(response, |_| {}),
             });
         };
         let Exchange { client, turn, .. } = exchange;
         let lifecycle = Lifecycle::begin_request(turn, client, command_of(&request), &request);
         let outcome = client.execute(turn, 0, &request, &RequestOptions::default(), emit);
-        if outcome == request::Outcome::Password {
+        if outcome == request::Execution::Password {
             return Err(Pause::Password);
         }
         lifecycle.finish(

@@ -5,7 +5,7 @@ use kvorum_protocol::resp::Args;
 use kvorum_state::store::Wanted;
 
 use super::{Exchange, MemcachedFrontend};
-use crate::request::{ClientState, Turn};
+use crate::request::{ClientState, TurnContext};
 
 /// The requests, and their bytes, whose values are fetched ahead.
 const AHEAD_REQUESTS_MAX: usize = 16;
@@ -30,7 +30,7 @@ impl MemcachedFrontend {
     pub(super) fn fetch_ahead(
         &self,
         client: &ClientState,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         input: &[u8],
         context: Context,
     ) {

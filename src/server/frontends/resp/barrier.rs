@@ -18,7 +18,7 @@ use crate::discovery::request_transfer;
 use crate::frontends::detect::rejection;
 use crate::request::facts::with_facts;
 use crate::request::{
-    ClientState, Login, Outcome, Pause, RequestOptions, Step, Turn, apply_effect,
+    ClientState, Execution, Login, Pause, RequestOptions, Step, TurnContext, apply_effect,
     collect_script_calls, shard_status,
 };
 use crate::shards;
@@ -33,7 +33,7 @@ impl RespFrontend {
     pub(super) fn barrier(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
@@ -92,7 +92,7 @@ impl RespFrontend {
     pub(super) fn execute_local(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         command: &LocalCommand,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
@@ -106,7 +106,7 @@ impl RespFrontend {
     fn execute_here(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         login: Option<bool>,
         out: &mut Vec<u8>,
@@ -179,7 +179,7 @@ impl RespFrontend {
     pub(super) fn await_clients(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
     ) -> Result<(), Pause> {
         if self.state.mode() == Mode::Standalone && client.round.is_none() {
             if !self.has_asked_members {
@@ -195,7 +195,7 @@ impl RespFrontend {
     fn await_catch_up(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         out: &mut Vec<u8>,
     ) -> Result<bool, Pause> {
         let accepts_stale =
@@ -203,7 +203,7 @@ impl RespFrontend {
         match self.catch_up.advance(client, turn, self.replies.next_tag(), accepts_stale) {
             Step::Subscribe => Ok(true),
             Step::AwaitRead => {
-                self.replies.settle(Outcome::Waiting, (None, Shape::Number))?;
+                self.replies.settle(Execution::Waiting, (None, Shape::Number))?;
                 Err(Pause::Replies)
             }
             Step::Retry => Err(Pause::Backlog),
@@ -222,7 +222,7 @@ impl RespFrontend {
     fn await_channels(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<bool, Pause> {
@@ -245,7 +245,7 @@ impl RespFrontend {
     fn replicate_settings(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         settings: Vec<Setting>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
@@ -259,7 +259,7 @@ impl RespFrontend {
             version.inspect(|version| encode(out, *version, Shape::Written, refusal));
         });
         self.replies.settle_command(outcome, (version, Shape::Written), self.state.command())?;
-        if outcome == Outcome::Waiting {
+        if outcome == Execution::Waiting {
             apply_effect(client, self.state.mode(), turn, ServerEffect::Configure(own))
         } else {
             Ok(())
@@ -278,9 +278,11 @@ fn confirms_subscriptions(args: Arguments<'_>) -> bool {
 
 /// Whether a `CONFIG SET` goes through the log. While a member runs an older release,
 /// `notify-keyspace-events` remains a setting of each node.
-fn needs_entry(settings: &[Setting], turn: &Turn<'_>) -> bool {
+fn needs_entry(settings: &[Setting], turn: &TurnContext<'_>) -> bool {
     settings.iter().any(|setting| match setting {
-        Setting::Notices(_) => turn.node.machine().versions().supports(cluster_version::HARDENED),
+        Setting::Notices(_) => {
+            turn.node.replicated().versions().supports(cluster_version::HARDENED)
+        }
         other => other.is_replicated(),
     })
 }

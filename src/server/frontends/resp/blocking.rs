@@ -7,14 +7,14 @@ use kvorum_replica::blocking::may_wait;
 use super::RespFrontend;
 use crate::output::Replies;
 use crate::request::blocking::{REDIS_PY, is_outage};
-use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
+use crate::request::{ClientState, Execution, Pause, RequestOptions, TurnContext};
 
 impl RespFrontend {
     /// Executes a command that can block, depending on its arguments. `input` begins with it.
     pub(super) fn block(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         (request, input): (&Request<'_>, &[u8]),
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
@@ -49,7 +49,7 @@ impl RespFrontend {
         if closes {
             return Err(Pause::Close);
         }
-        if outcome == Outcome::Waiting {
+        if outcome == Execution::Waiting {
             self.is_blocked = true;
             client.pause_until_answered();
             if self.state.remembers_keys() {

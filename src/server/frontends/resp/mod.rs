@@ -37,8 +37,8 @@ use crate::frontends::reply_queue::ReplyQueue;
 use crate::listener;
 use crate::output::{Fanout, Frames, Replies};
 use crate::request::{
-    CatchUp, ClientState, DecodedCommand, Lifecycle, Outcome, Pause, RequestOptions, Served,
-    ServerContext, Turn,
+    CatchUp, ClientState, DecodedCommand, Execution, Lifecycle, Pause, RequestOptions, Served,
+    ServerContext, TurnContext,
 };
 use kvorum_config::FollowerWrites;
 
@@ -106,7 +106,7 @@ impl Protocol for RespFrontend {
     fn end_due_commands(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         out: &mut Vec<u8>,
     ) {
         self.run_reports(client, turn, out);
@@ -116,7 +116,7 @@ impl Protocol for RespFrontend {
     fn serve(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
         out: &mut Replies<'_>,
     ) -> Served {
@@ -409,7 +409,7 @@ impl RespFrontend {
     fn command(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         (args, input): (Arguments<'_>, &[u8]),
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
@@ -502,7 +502,7 @@ impl RespFrontend {
     fn authorize(
         &self,
         client: &ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
     ) -> Option<Refusal> {
         match self.state.mode() {
@@ -521,7 +521,7 @@ impl RespFrontend {
 
     /// Sends the reply to a command that has needed no request.
     #[inline]
-    fn reply_at_once(&mut self, turn: &mut Turn<'_>, reply: &[u8], out: &mut Vec<u8>) {
+    fn reply_at_once(&mut self, turn: &mut TurnContext<'_>, reply: &[u8], out: &mut Vec<u8>) {
         if let Some(code) = code_of_refusal(reply) {
             self.errors.note_reply(self.state.command(), reply);
             turn.count_refusal(code);
@@ -557,7 +557,7 @@ impl RespFrontend {
     fn request(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         request: &Request<'_>,
         (hash, is_timed): (Option<KeyHash>, bool),
         shape: Shape,
@@ -657,7 +657,7 @@ impl RespFrontend {
     fn wait(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         wait: &Wait,
         shape: Shape,
         out: &mut Vec<u8>,
@@ -673,7 +673,7 @@ impl RespFrontend {
             }
         };
         let outcome = client.wait(turn, tag, wait, emit);
-        self.wait_caps.extend(cap.filter(|_| outcome == Outcome::Waiting).map(|cap| (tag, cap)));
+        self.wait_caps.extend(cap.filter(|_| outcome == Execution::Waiting).map(|cap| (tag, cap)));
         self.replies.settle_command(outcome, (version, shape), command)
     }
 }

@@ -7,7 +7,7 @@ use kvorum_replica::slots::{Place, place};
 
 use super::RespFrontend;
 use crate::discovery::cluster_master;
-use crate::request::{ClientState, Turn};
+use crate::request::{ClientState, TurnContext};
 use crate::shards::{Routing, owner_address};
 
 const CLUSTER_DOWN: Response<'_> =
@@ -23,7 +23,7 @@ impl RespFrontend {
     #[inline]
     pub(super) fn served_slot(
         &self,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         command: &PlainCommand,
         args: Arguments<'_>,
     ) -> Option<u16> {
@@ -36,7 +36,7 @@ impl RespFrontend {
     pub(super) fn reject_by_mode(
         &mut self,
         client: &mut ClientState,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         args: Arguments<'_>,
         reply: &mut Vec<u8>,
     ) -> bool {

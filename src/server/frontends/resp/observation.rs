@@ -5,7 +5,7 @@ use kvorum_protocol::Request;
 use kvorum_protocol::resp::Arguments;
 
 use super::RespFrontend;
-use crate::request::{ClientState, Description, Lifecycle, Turn, observe};
+use crate::request::{ClientState, Description, Lifecycle, TurnContext, observe};
 use crate::stats::observers::{ACCEPTED, DONE, Executed};
 
 /// The current command of a connection, as its client has sent it.
@@ -21,7 +21,7 @@ impl Description for CurrentCommand<'_> {
     }
 
     #[inline(always)]
-    fn observe(&self, turn: &mut Turn<'_>, client: &mut ClientState) {
+    fn observe(&self, turn: &mut TurnContext<'_>, client: &mut ClientState) {
         self.frontend.observe(client, turn, self.args, self.encoded);
     }
 
@@ -40,7 +40,7 @@ impl RespFrontend {
     pub(super) fn end_command(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         lifecycle: Lifecycle,
         args: Arguments<'_>,
         encoded: &[u8],
@@ -54,7 +54,7 @@ impl RespFrontend {
     pub(super) fn observe(
         &self,
         client: &ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         encoded: &[u8],
     ) {
@@ -89,7 +89,12 @@ impl RespFrontend {
     /// Tracks the keys of a request before it reads them, so that every later change invalidates
     /// them.
     #[cold]
-    pub(super) fn track(&self, client: &ClientState, turn: &mut Turn<'_>, request: &Request<'_>) {
+    pub(super) fn track(
+        &self,
+        client: &ClientState,
+        turn: &mut TurnContext<'_>,
+        request: &Request<'_>,
+    ) {
         let (trackers, remembers) = (&mut turn.pubsub.trackers, self.state.remembers_keys());
         // An earlier script that has not run yet may still need its keys tracked.
         if remembers || self.replies.is_empty() {
@@ -106,7 +111,7 @@ impl RespFrontend {
     pub(super) fn note_own_write(
         &self,
         client: &ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         lifecycle: &Lifecycle,
     ) {
         if self.state.tracking().is_some_and(|tracking| tracking.skips_own)

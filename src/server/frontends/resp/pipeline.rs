@@ -15,7 +15,7 @@ use kvorum_protocol::{Command, LogIndex, Op, Request, Response};
 use kvorum_replica::slots::{Place, place};
 
 use super::RespFrontend;
-use crate::request::{ClientState, Pause, RequestOptions, Turn};
+use crate::request::{ClientState, Pause, RequestOptions, TurnContext};
 
 /// The limits of one pipeline. If its first command blocks, the rest was logged in vain.
 const COMMANDS_MAX: usize = 1024;
@@ -67,7 +67,7 @@ impl RespFrontend {
     pub(super) fn begin_pipeline(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         input: &[u8],
     ) -> Result<bool, Pause> {
         let node = &turn.node;
@@ -107,7 +107,12 @@ impl RespFrontend {
     }
 
     /// Returns a pipeline of the commands at the front of `input` that may be in one.
-    fn gather(&self, client: &ClientState, turn: &Turn<'_>, input: &[u8]) -> TransactionBuilder {
+    fn gather(
+        &self,
+        client: &ClientState,
+        turn: &TurnContext<'_>,
+        input: &[u8],
+    ) -> TransactionBuilder {
         let (limits, database) = (turn.server.limits(), self.state.database());
         let (mut builder, mut args, mut encoded) = (Pipeline::builder(), Args::new(), Vec::new());
         let mut rest = &input[..input.len().min(BYTES_MAX)];

@@ -10,7 +10,7 @@ use kvorum_state::store::KeyHash;
 
 use super::{RespFrontend, send_bulk};
 use crate::output::Replies;
-use crate::request::{ClientState, Lifecycle, Pause, Turn};
+use crate::request::{ClientState, Lifecycle, Pause, TurnContext};
 
 const GET: CommandNumber = CommandNumber::of("get");
 
@@ -21,7 +21,7 @@ impl RespFrontend {
     pub(super) fn plain(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         (command, args): (&PlainCommand, Arguments<'_>),
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
@@ -77,7 +77,7 @@ impl RespFrontend {
     fn fetch(
         &self,
         client: &ClientState,
-        turn: &Turn<'_>,
+        turn: &TurnContext<'_>,
         (command, args): (&PlainCommand, Arguments<'_>),
         hash: Option<KeyHash>,
     ) -> bool {
@@ -99,7 +99,7 @@ impl RespFrontend {
     #[inline(always)]
     fn answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         (command, args): (&PlainCommand, Arguments<'_>),
         hash: KeyHash,
         out: &mut Replies<'_>,

@@ -8,7 +8,7 @@ use kvorum_protocol::resp::{Reply, Version, elements};
 use kvorum_protocol::{Command, Op, Request, Response};
 
 use super::RespFrontend;
-use crate::request::Turn;
+use crate::request::TurnContext;
 
 /// The position of each `PUBLISH` in a transaction that has receivers, and their number.
 type Counts = Vec<(usize, u32)>;
@@ -40,13 +40,23 @@ impl Receivers {
 
 impl RespFrontend {
     /// Returns the number of receivers in the cluster, or on this node for a cluster port.
-    pub(super) fn count_receivers(&self, turn: &Turn<'_>, channel: &[u8], is_sharded: bool) -> u32 {
+    pub(super) fn count_receivers(
+        &self,
+        turn: &TurnContext<'_>,
+        channel: &[u8],
+        is_sharded: bool,
+    ) -> u32 {
         let everywhere = self.state.mode() == Mode::Standalone;
         turn.pubsub.subscribers.presence.receivers(channel, is_sharded, everywhere)
     }
 
     /// Counts the receivers of the messages in a transaction that waits under `tag`.
-    pub(super) fn note_messages(&mut self, turn: &Turn<'_>, tag: u32, request: &Request<'_>) {
+    pub(super) fn note_messages(
+        &mut self,
+        turn: &TurnContext<'_>,
+        tag: u32,
+        request: &Request<'_>,
+    ) {
         let Request::Write(Command { op: Op::Transaction(transaction), .. }) = request else {
             return;
         };

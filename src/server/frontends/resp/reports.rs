@@ -7,7 +7,7 @@ use kvorum_protocol::resp::{Args, Arguments, Shape};
 
 use super::RespFrontend;
 use super::transaction::OpenExec;
-use crate::request::{ClientState, Outcome, Pause, Turn};
+use crate::request::{ClientState, Execution, Pause, TurnContext};
 
 /// The most reports that wait at once. Their replies may be long, and arise together.
 const REPORTS_MAX: usize = 256;
@@ -40,7 +40,7 @@ impl RespFrontend {
     }
 
     /// Whether the node-local commands of the open transaction, if any, may be deferred.
-    pub(super) fn may_defer_queued(&self, client: &ClientState, turn: &Turn<'_>) -> bool {
+    pub(super) fn may_defer_queued(&self, client: &ClientState, turn: &TurnContext<'_>) -> bool {
         let (commands, mut args) = (self.state.local_commands(), Args::new());
         let awaits_election = turn.server.discovery.awaits_election(turn.now.monotonic, turn.node);
         // `MONITOR` lists them before the `EXEC`, and only if they have run.
@@ -61,7 +61,7 @@ impl RespFrontend {
         let (tag, shape) = (self.replies.next_tag(), (self.reply_version(), Shape::Read));
         let command = LocalCommand::new(0, self.state.database(), args);
         self.reports.push_back((tag, Report::Single(command)));
-        self.replies.settle_command(Outcome::Waiting, shape, self.state.command())
+        self.replies.settle_command(Execution::Waiting, shape, self.state.command())
     }
 
     /// Returns the deferred transaction that waits under `tag`.
@@ -84,7 +84,7 @@ impl RespFrontend {
     pub(super) fn run_reports(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         out: &mut Vec<u8>,
     ) {
         let mut reply = Vec::new();

@@ -11,7 +11,7 @@ use kvorum_protocol::resp::Arguments;
 use super::RespFrontend;
 use crate::clock;
 use crate::output::Replies;
-use crate::request::Turn;
+use crate::request::TurnContext;
 
 /// The capacity that is retained while no command is saved.
 const KEPT_COMMANDS: usize = 256;
@@ -41,7 +41,12 @@ impl RespFrontend {
 
     /// Reports the sizes of the current command and of its immediate reply.
     #[cold]
-    pub(super) fn note_sizes(&self, turn: &mut Turn<'_>, args: Arguments<'_>, sizes: [usize; 2]) {
+    pub(super) fn note_sizes(
+        &self,
+        turn: &mut TurnContext<'_>,
+        args: Arguments<'_>,
+        sizes: [usize; 2],
+    ) {
         // The passwords in an unknown command cannot be redacted.
         let command = || Observed::new(args).name().map(|_| SlowCommand::of(args));
         let (log, unix_time_s) = (&mut turn.server.control.slow_log, turn.now.wall_ms / 1000);

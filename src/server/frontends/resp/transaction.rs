@@ -17,7 +17,9 @@ use super::barrier::lists_clients;
 use super::errors::may_have_errors;
 use super::observation::CurrentCommand;
 use super::reports::Report;
-use crate::request::{ClientState, Lifecycle, Outcome, Pause, RequestOptions, Submitted, Turn};
+use crate::request::{
+    ClientState, Execution, Lifecycle, Pause, RequestOptions, Submitted, TurnContext,
+};
 
 /// A transaction gets one more quorum timeout for each of this many bytes.
 const BYTES_PER_TIMEOUT: usize = 16 << 20;
@@ -78,7 +80,7 @@ impl OpenExec {
 
 impl RespFrontend {
     /// Sets the limits for the next command of an open transaction.
-    pub(super) fn limit_transaction(&mut self, client: &ClientState, turn: &Turn<'_>) {
+    pub(super) fn limit_transaction(&mut self, client: &ClientState, turn: &TurnContext<'_>) {
         // A transaction may be as large as one request, unless a quota excludes large values.
         let limits = turn.server.limits();
         let shared = turn.server.buffers.transaction_bytes_max(self.counted_queue_bytes);
@@ -88,7 +90,7 @@ impl RespFrontend {
             memory_bytes: shared
                 .max(limits.request_bytes_max())
                 .min(own.max(limits.ordinary().request_bytes_max())),
-            has_old_members: !turn.node.machine().versions().supports(RELEASE_0_1_3),
+            has_old_members: !turn.node.replicated().versions().supports(RELEASE_0_1_3),
         });
     }
 
@@ -98,7 +100,7 @@ impl RespFrontend {
     pub(super) fn pin_watches(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
     ) {
         let is_exec = args.get(0).eq_ignore_ascii_case(b"EXEC") && !self.state.is_read_only();
@@ -123,7 +125,7 @@ impl RespFrontend {
     pub(super) fn transaction(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         request: &Request<'_>,
         shape: Shape,
@@ -180,9 +182,9 @@ impl RespFrontend {
         };
         let outcome = client.execute(turn, tag, request, &options, emit);
         match (shape, outcome) {
-            (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
-            (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {
-                if outcome == Outcome::Waiting {
+            (Shape::Watch, Execution::Later) => self.state.unwatch_last(),
+            (Shape::Exec, Execution::Answered | Execution::Waiting) => {
+                if outcome == Execution::Waiting {
                     self.state.end_transaction(tag);
                     self.note_messages(turn, tag, request);
                     if is_large {
@@ -191,13 +193,13 @@ impl RespFrontend {
                     }
                 }
                 // Report its commands, and then the `EXEC` itself, as Redis does.
-                let waits = outcome == Outcome::Waiting;
+                let waits = outcome == Execution::Waiting;
                 turn.report_queued(client, &Submitted { protocol: "resp", request, waits });
             }
             _ => open = None,
         }
         if let Some(exec) = open.take_if(|_| is_deferred) {
-            self.replies.settle_command(Outcome::Waiting, (version, shape), command)?;
+            self.replies.settle_command(Execution::Waiting, (version, shape), command)?;
             self.reports.push_back((tag, Report::Exec(exec)));
             self.run_reports(client, turn, out);
             return Ok(());
@@ -232,7 +234,7 @@ impl RespFrontend {
     pub(super) fn finish_exec(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
@@ -259,7 +261,7 @@ impl RespFrontend {
     fn execute_queued(
         &mut self,
         client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        turn: &mut TurnContext<'_>,
         command: &LocalCommand,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {

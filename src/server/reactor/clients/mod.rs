@@ -39,7 +39,7 @@ use crate::frontends::{Frontend, Port};
 use crate::listener::Listener;
 use crate::output::OutboxPool;
 use crate::pubsub::PubSub;
-use crate::request::{ClientState, ServerContext, Turn};
+use crate::request::{ClientState, ServerContext, TurnContext};
 use crate::service::ServiceHandle;
 use crate::shards::{Links, Verifier, tls_of};
 
@@ -182,7 +182,7 @@ impl Clients {
     }
 
     /// Returns a view of the whole server, for a status report.
-    pub fn turn<'a>(&'a mut self, now: &'a Now, group: &'a mut RaftGroup) -> Turn<'a> {
+    pub fn turn<'a>(&'a mut self, now: &'a Now, group: &'a mut RaftGroup) -> TurnContext<'a> {
         group.turn(now, &mut self.server, &self.connections, &mut self.pubsub)
     }
 

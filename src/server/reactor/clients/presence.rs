@@ -25,7 +25,7 @@ impl Clients {
             pool.exchange_limits(&group.replica.node, presence);
         }
         presence.report_subscribers(&mut group.replica.node);
-        group.replica.node.raft_mut().set_watching_members(|id| presence.has_waiting_clients(id));
+        group.replica.node.cluster().set_watching_members(|id| presence.has_waiting_clients(id));
         presence
             .take_changed_queues(|name, tickets| group.replica.waiters.set_rivals(name, tickets));
         while let Some((id, round)) = presence.end_round(now.monotonic) {
@@ -46,10 +46,10 @@ impl Clients {
     /// Queues this node's conditions for the other members, and passes theirs to the core.
     pub fn exchange_conditions(&mut self, node: &mut Node) {
         let presence = &mut self.pubsub.subscribers.presence;
-        presence.set_health(node.machine().report_of(node.config().id));
+        presence.set_health(node.replicated().report_of(node.config().id));
         for at in 0..node.members().members().len() {
             let id = node.members().members()[at].id;
-            node.raft_mut().health_mut().set_report(id, presence.health_of(id));
+            node.cluster().set_report(id, presence.health_of(id));
         }
     }
 

@@ -98,7 +98,7 @@ impl Defragmenter {
         }
         let starts = self.is_worth_a_pass(data_bytes, overhead_bytes, tolerated);
         if starts {
-            node.machine_mut().defragment();
+            node.host().defragment();
         }
         !starts
     }

@@ -32,7 +32,7 @@ use crate::connection::Connections;
 use crate::disks::Disks;
 use crate::peer::{Peers, PeersConfig};
 use crate::pubsub::PubSub;
-use crate::request::{GroupContext, ServerContext, Turn};
+use crate::request::{GroupContext, ServerContext, TurnContext};
 use crate::workers::archive::{ArchiveSettings, ArchiveStatus};
 use crate::workers::wal::{Fetched, LogReader, LogThread};
 use crate::workers::watchdog::{Activity, Watchdog};
@@ -178,7 +178,7 @@ impl RaftGroup {
         let volumes = self.disks.refresh(&self.replica.node, budget);
         self.context.disk = self.disks.data();
         let limits = self.disks.host_limits(budget, secret_hash);
-        self.replica.node.machine_mut().set_host_limits(limits);
+        self.replica.node.host().set_host_limits(limits);
         volumes
     }
 
@@ -205,10 +205,10 @@ impl RaftGroup {
         for fetched in self.reader.iter_mut().flat_map(LogReader::take_results) {
             match fetched {
                 Fetched::Log { member, from, batches } => {
-                    self.replica.node.raft_mut().fetched(now, member, from, batches);
+                    self.replica.node.storage().fetched(now, member, from, batches);
                 }
                 Fetched::Snapshot { member, part } => {
-                    self.replica.node.raft_mut().snapshot_fetched(now, member, part);
+                    self.replica.node.storage().snapshot_fetched(now, member, part);
                 }
             }
         }
@@ -323,8 +323,8 @@ impl RaftGroup {
         server: &'a mut ServerContext,
         clients: &'a Connections,
         pubsub: &'a mut PubSub,
-    ) -> Turn<'a> {
-        Turn {
+    ) -> TurnContext<'a> {
+        TurnContext {
             now,
             node: &mut self.replica.node,
             group: &mut self.context,

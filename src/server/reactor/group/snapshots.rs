@@ -43,7 +43,7 @@ impl SnapshotDriver {
         for done in self.thread.take_results() {
             replica.on_snapshot_done(now, done);
         }
-        if replica.node.machine().is_loading() {
+        if replica.node.replicated().is_loading() {
             // This thread allocated the old state, which another thread drops.
             release_free_memory();
         }

@@ -15,7 +15,7 @@ use kvorum_protocol::limits::KEY_BYTES_MAX;
 
 use super::{Known, Session};
 use crate::digest;
-use crate::outcome::{Applied, Outcome};
+use crate::outcome::{Applied, ApplyResult};
 
 /// A reply of this size always fits. The number of sessions bounds their sum.
 const SHORT_BYTES_MAX: usize = 4096;
@@ -94,7 +94,7 @@ impl Known<'_> {
 
     /// Records the outcome and the reply of a pop. A refusal is final too, or a delayed duplicate
     /// could pop an element for a client that has moved on.
-    pub fn note_pop(self, outcome: Outcome, reply: &[u8]) {
+    pub fn note_pop(self, outcome: ApplyResult, reply: &[u8]) {
         if outcome.applied == Applied::Replied {
             self.sums.reply_bytes += reply.len();
             self.sums.digest.add(term(LogIndex(self.name.session), reply));

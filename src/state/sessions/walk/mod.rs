@@ -25,7 +25,7 @@ use hashbrown::HashMap;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::sessions::table::{Slot, Table};
-use crate::sessions::{Outcome, Session, Sessions};
+use crate::sessions::{ApplyResult, Session, Sessions};
 
 /// A walk in progress.
 pub(super) struct Walk {
@@ -54,7 +54,7 @@ pub(super) struct Before {
     /// The number of outcomes, including gaps.
     len: usize,
     /// The leading outcomes, which have since slid out of the window.
-    left: VecDeque<Option<Outcome>>,
+    left: VecDeque<Option<ApplyResult>>,
     reply: Option<Arc<[u8]>>,
 }
 
@@ -122,7 +122,7 @@ impl Walk {
     pub fn bytes(&self) -> usize {
         self.used.allocation_size()
             + self.ended.capacity() * size_of::<Ended>()
-            + self.outcome_capacity * size_of::<Option<Outcome>>()
+            + self.outcome_capacity * size_of::<Option<ApplyResult>>()
     }
 
     /// Whether the walk has yet to write this session.
@@ -192,7 +192,7 @@ impl Walk {
 
 impl AtCut<'_> {
     /// Saves the outcomes that slide out of the window.
-    pub fn keep(self, left: impl ExactSizeIterator<Item = Option<Outcome>>) {
+    pub fn keep(self, left: impl ExactSizeIterator<Item = Option<ApplyResult>>) {
         let Before { len, left: kept, .. } = self.before;
         let count = left.len().min(*len - kept.len());
         let (outcome_capacity, wanted) = (kept.capacity(), kept.len() + count);

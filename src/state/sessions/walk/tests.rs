@@ -52,7 +52,7 @@ impl Walked {
         if let Ok(known) = self.sessions.outcome_of(name, self.index, self.time)
             && known.outcome().is_none()
         {
-            known.note(Outcome { version: self.index, applied: Applied::Written });
+            known.note(ApplyResult { version: self.index, applied: Applied::Written });
         }
     }
 
@@ -97,7 +97,7 @@ fn bytes_without_walk(sessions: &Sessions) -> usize {
         sessions.table.iter().map(|(_, one)| one.outcomes.capacity()).sum();
     sessions.table.bytes()
         + sessions.by_use.capacity() * size_of::<crate::sessions::Use>()
-        + outcome_capacity * size_of::<Option<Outcome>>()
+        + outcome_capacity * size_of::<Option<ApplyResult>>()
 }
 
 /// Recounts the memory that a walk keeps.

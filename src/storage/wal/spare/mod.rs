@@ -17,7 +17,7 @@ use super::zeros::{Demand, Pace};
 use crate::disk::{Disk, advice, is_out_of_descriptors};
 pub(super) use prepare::{Released, SPARE_TMP_NAME, Spare, prepare};
 use prepare::{TooLittleSpace, check_space};
-use worker::{Job, Outcome, Worker, execute};
+use worker::{FinishedJob, Job, Worker, execute};
 
 /// The initial retry delay. It doubles after each failure, because an attempt may write a whole
 /// segment before failing. A failed free-space check is cheap and keeps this delay.
@@ -208,7 +208,7 @@ impl Spares {
         }
     }
 
-    fn finish(&mut self, (job, outcome): Outcome) {
+    fn finish(&mut self, (job, outcome): FinishedJob) {
         self.job_in_flight = false;
         match outcome {
             Ok(spare) => {

@@ -23,13 +23,13 @@ pub enum Job {
 }
 
 /// A finished job and its result, which includes the spare for `Prepare`.
-pub type Outcome = (Job, io::Result<Option<Spare>>);
+pub type FinishedJob = (Job, io::Result<Option<Spare>>);
 
 /// A handle to the worker thread.
 pub struct Worker {
     demand: Arc<Demand>,
     thread: OnDemand<Job>,
-    outcomes: Receiver<Outcome>,
+    outcomes: Receiver<FinishedJob>,
 }
 
 impl Worker {
@@ -57,7 +57,7 @@ impl Worker {
     }
 
     /// Returns the outcome of the job in flight, if it has finished.
-    pub fn collect(&self) -> Option<Outcome> {
+    pub fn collect(&self) -> Option<FinishedJob> {
         match self.outcomes.try_recv() {
             Err(TryRecvError::Empty) => None,
             outcome => Some(outcome.expect(RUNS_ON)),
@@ -65,7 +65,7 @@ impl Worker {
     }
 
     /// Waits for the job in flight.
-    pub fn wait(&self) -> Outcome {
+    pub fn wait(&self) -> FinishedJob {
         self.outcomes.recv().expect(RUNS_ON)
     }
 }

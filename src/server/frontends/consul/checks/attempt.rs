@@ -19,9 +19,9 @@ const TIMED_OUT: &str =
     "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
 
 /// An error is a failure of this member, which must not change the status.
-pub type Outcome = io::Result<Verdict>;
+pub type AttemptResult = io::Result<Verdict>;
 
-/// Like an [`Outcome`], with `None` while the attempt continues.
+/// Like an [`AttemptResult`], with `None` while the attempt continues.
 pub type Step = io::Result<Option<Verdict>>;
 
 /// Everything that the attempts share.

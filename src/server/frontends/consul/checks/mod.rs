@@ -132,7 +132,7 @@ impl Checks {
             }
         }
         self.follow(host.node());
-        while host.node().machine().is_readable()
+        while host.node().replicated().is_readable()
             && let Some(finished) = self.prober.as_mut().and_then(Prober::take)
         {
             self.finish(host, &mut shared.queue, finished);
@@ -153,7 +153,7 @@ impl Checks {
     pub fn follow(&mut self, node: &Node) {
         if !self.is_running
             || self.followed == Some(node.applied())
-            || !node.machine().is_readable()
+            || !node.replicated().is_readable()
         {
             return;
         }

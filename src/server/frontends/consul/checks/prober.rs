@@ -10,7 +10,7 @@ use kvorum_consul::target::Networks;
 use kvorum_state::consul::Probe;
 use mio::{Events, Poll, Token, Waker};
 
-use super::attempt::{Attempt, Context, Outcome, Step};
+use super::attempt::{Attempt, AttemptResult, Context, Step};
 use super::resolver::{Resolver, share};
 use crate::service::spawn_thread;
 
@@ -25,7 +25,7 @@ const WAKER: Token = Token(0);
 /// The node and the id of a check.
 pub type Key = (String, String);
 
-pub type Finished = (Job, Outcome);
+pub type Finished = (Job, AttemptResult);
 
 /// The parameters of one attempt.
 #[derive(Clone)]

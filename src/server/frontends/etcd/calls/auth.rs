@@ -84,13 +84,13 @@ pub fn status(context: &mut Context<'_, '_>) -> Advanced {
     context.after_barrier(task(|context| {
         let enabled = context.host.users().etcd_needs_login();
         // Clients store it as a signed number.
-        let auth_revision = context.host.node().machine().users_print() >> 1;
+        let auth_revision = context.host.node().replicated().users_print() >> 1;
         context.respond(AuthStatusResponse { header: None, enabled, auth_revision })
     }))
 }
 
 fn check_version(host: &Host<'_>) -> Result<(), Status> {
-    if host.node().machine().versions().supports(RELEASE_0_1_4) {
+    if host.node().replicated().versions().supports(RELEASE_0_1_4) {
         return Ok(());
     }
     Err(Status::refused(
@@ -375,7 +375,7 @@ struct Changing<P> {
 
 impl<P: Fn(&Host<'_>) -> Result<Words, Status>> Task for Changing<P> {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
-        let users = context.host.node().machine().users_print();
+        let users = context.host.node().replicated().users_print();
         if let Some(planned_for) = self.planned_for {
             match context.take_reply() {
                 Ok(Some(Reply::Applied(reply))) => return respond(context, &reply),

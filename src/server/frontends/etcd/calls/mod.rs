@@ -54,7 +54,7 @@ pub fn begin(
 /// Whether a member is known to run a release without the etcd keyspace.
 fn has_old_members(node: &Node) -> bool {
     !node.state().metadata.rules().has_etcd
-        && node.machine().versions().oldest_members(ETCD).any(|(_, known)| known.is_some())
+        && node.replicated().versions().oldest_members(ETCD).any(|(_, known)| known.is_some())
 }
 
 fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {

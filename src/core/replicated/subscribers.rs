@@ -6,7 +6,7 @@ use kvorum_commands::{Record, may_run_script};
 use kvorum_protocol::{Command, Op};
 use kvorum_state::settings;
 
-use super::Machine;
+use super::ReplicatedState;
 
 /// The subscribers, as [`kvorum_commands::encode_subscribers`] returns them.
 #[derive(Default)]
@@ -24,9 +24,9 @@ impl Subscribers {
     }
 }
 
-impl Machine {
+impl ReplicatedState {
     /// Sets the subscribers of all members.
-    pub fn set_subscribers(&mut self, encoded: Vec<u8>) {
+    pub(crate) fn set_subscribers(&mut self, encoded: Vec<u8>) {
         self.subscribers.is_stale |= self.subscribers.current != encoded;
         self.subscribers.current = encoded;
     }

@@ -10,29 +10,28 @@ mod snapshots;
 mod subscribers;
 mod versions;
 
-use kvorum_commands::{DatabaseLimits, lists_keys, needs_sync};
+use kvorum_commands::{lists_keys, needs_sync};
 use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, NodeId, Op, Quorum, Read};
 use kvorum_state::State;
-use kvorum_state::outcome::{Applied, Outcome};
+use kvorum_state::outcome::{Applied, ApplyResult};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
-use kvorum_state::store::search::{Caller, Progress, Search};
-use kvorum_state::store::tier::{self, Pressure, Tier};
+use kvorum_state::store::tier::{Pressure, Tier};
 
-use crate::config::{MemoryPool, NodeConfig};
+use crate::config::NodeConfig;
 use crate::delays::{Delay, Delays};
-use crate::machine::applying::Applying;
-use crate::machine::limits::admission::batch_limit;
-use crate::machine::limits::{Capacity, Gauges, GroupLimits, HostLimits, IndexBuilds, Refused};
-use crate::machine::versions::VersionState;
 use crate::options::WriteOutcome;
 use crate::output::Answer;
 use crate::raft::{HealthReport, Raft, RaftRole};
 use crate::refusal::Refusal;
+use crate::replicated::applying::Applying;
+use crate::replicated::limits::admission::batch_limit;
+use crate::replicated::limits::{Capacity, Gauges, GroupLimits, IndexBuilds, Refused};
+use crate::replicated::versions::VersionState;
 use crate::time::{Instant, Now};
 
 pub(crate) use reported_users::ReportedUsers;
@@ -44,7 +43,7 @@ const MOVED_REPLY_BYTES_MIN: usize = 64 << 10;
 
 /// Raft and the applied state of one node. Requests and duties borrow it to read the state and to
 /// propose entries.
-pub struct Machine {
+pub struct ReplicatedState {
     pub(crate) config: NodeConfig,
     pub(crate) raft: Raft,
     pub(crate) state: State,
@@ -65,17 +64,17 @@ pub struct Machine {
     pub(crate) bug: Option<kvorum_crash::injected_bugs::Bug>,
 }
 
-impl Machine {
+impl ReplicatedState {
     /// Joins Raft with the recovered state.
     pub(crate) fn new(
         config: NodeConfig,
         raft: Raft,
         mut state: State,
         recovered_version: u16,
-    ) -> Machine {
+    ) -> ReplicatedState {
         state.history.set_bytes_max(config.history_bytes_max());
         state.history.set_ms_max(config.history_ms);
-        let mut machine = Machine {
+        let mut replicated = ReplicatedState {
             limits: GroupLimits::default(),
             reported_users: ReportedUsers::of(&state.store),
             config,
@@ -92,42 +91,8 @@ impl Machine {
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         };
-        limits::update(&mut machine);
-        machine
-    }
-
-    /// Sets the memory limit; see [`NodeConfig::memory_max`].
-    pub fn set_memory_max(&mut self, bytes: Option<u64>) {
-        self.config.memory_max = bytes;
-        self.state.history.set_bytes_max(self.config.history_bytes_max());
-    }
-
-    /// Sets the `--database-limits` of a majority, if there is one. A leader logs them.
-    pub fn set_agreed_limits(&mut self, limits: Option<DatabaseLimits>) {
-        self.limits.databases.agreed = limits;
-    }
-
-    /// Sets this node's own `--database-limits`.
-    pub fn set_database_limits(&mut self, limits: DatabaseLimits) {
-        self.config.database_limits = limits;
-    }
-
-    /// Sets a shared memory limit, and the part of it that this node may use now.
-    pub fn set_memory_pool(&mut self, pool: Option<MemoryPool>, bytes: Option<u64>) {
-        self.config.memory_pool = pool;
-        self.set_memory_max(bytes);
-    }
-
-    /// Sets the size of the data for which this member's disks have space.
-    pub fn set_disk_limit(&mut self, bytes: Option<u64>) {
-        if std::mem::replace(&mut self.limits.own_disk, bytes) != bytes {
-            limits::update(self);
-        }
-    }
-
-    /// Sets the limits that this member reports for its machine.
-    pub fn set_host_limits(&mut self, host: HostLimits) {
-        self.limits.host = host;
+        limits::update(&mut replicated);
+        replicated
     }
 
     /// Returns the limits of the group, and their use.
@@ -149,7 +114,7 @@ impl Machine {
 
     /// Returns the answer to the entry that was applied last. Its reply is appended to `values`.
     #[inline(always)]
-    pub(crate) fn answer(&mut self, outcome: Outcome, values: &mut Vec<u8>) -> Answer {
+    pub(crate) fn answer(&mut self, outcome: ApplyResult, values: &mut Vec<u8>) -> Answer {
         let (version, end) = (outcome.version, self.state.reply.len());
         if end >= MOVED_REPLY_BYTES_MIN && values.is_empty() && outcome.applied == Applied::Replied
         {
@@ -159,21 +124,11 @@ impl Machine {
         Answer::of(outcome, &self.state.reply, values, || self.gauges().refusal())
     }
 
-    /// Changes the limits of tiering; see [`tier::set_limits`].
-    pub fn set_tier_limits(&mut self, resident_max: usize, floor_max: usize) {
-        tier::set_limits(&mut self.state.store, resident_max, floor_max);
-    }
-
     /// Returns the pressure on the value files, as of the last tick.
     #[inline]
     #[must_use]
     pub fn tier_pressure(&self) -> Option<Pressure> {
         Tier::of(&self.state.store)?.pressure()
-    }
-
-    /// Starts to move the items closer together in memory, in the following ticks.
-    pub fn defragment(&mut self) {
-        self.state.store.maintenance.start_defragmentation();
     }
 
     /// Seals the open batch, unless it is empty.
@@ -229,7 +184,7 @@ impl Machine {
     }
 
     /// Counts a write that has to wait, and returns its outcome.
-    pub fn delay(&mut self, delay: Delay) -> WriteOutcome {
+    pub(crate) fn delay(&mut self, delay: Delay) -> WriteOutcome {
         self.delays.note(delay, self.raft.now());
         WriteOutcome::Later(delay)
     }
@@ -310,7 +265,7 @@ impl Machine {
 
     /// Whether the ordered key index that a read needs is ready. If not, starts building it.
     #[inline]
-    pub fn has_order_for(&mut self, read: &Read<'_>) -> bool {
+    pub(crate) fn has_order_for(&mut self, read: &Read<'_>) -> bool {
         match read {
             Read::Get(_) | Read::GetMany(_) | Read::Exists(_) | Read::Length(_) => true,
             Read::Call(call) => has_order_of(self, *call),
@@ -319,21 +274,11 @@ impl Machine {
     }
 
     /// Whether a database has an ordered index. If not, starts building it.
-    pub fn orders_keys(&mut self, database: u8) -> bool {
+    pub(crate) fn orders_keys(&mut self, database: u8) -> bool {
         let State { store, metadata, history, .. } = &mut self.state;
         // The client may watch from the version of its listing.
         history.expect_watches();
         store.order(metadata.db_index(database))
-    }
-
-    /// Takes a step of a search whose read barrier has passed.
-    pub fn search(&mut self, search: &mut Search, caller: Caller<'_>) -> Progress {
-        if self.is_readable() { search.step(&mut self.state, caller) } else { search.wait(caller) }
-    }
-
-    /// Records whether this node has its own password for `default`.
-    pub fn set_local_password(&mut self, is_set: bool) {
-        self.state.has_local_password = is_set;
     }
 
     /// Whether the state corresponds to a log index.
@@ -350,8 +295,8 @@ impl Machine {
     }
 }
 
-fn has_order_of(machine: &mut Machine, call: Call<'_>) -> bool {
-    !lists_keys(call) || machine.orders_keys(call.database())
+fn has_order_of(replicated: &mut ReplicatedState, call: Call<'_>) -> bool {
+    !lists_keys(call) || replicated.orders_keys(call.database())
 }
 
 // Access to the etcd keyspace. Its writes are ordinary writes.
@@ -362,7 +307,7 @@ const ETCD_RETAINED_BYTES_MAX: u64 = 128 << 20;
 /// That memory is also limited to this fraction of `--memory-max`.
 const ETCD_RETAINED_PART: u64 = 8;
 
-impl Machine {
+impl ReplicatedState {
     /// Returns the etcd keyspace as far as it is applied, or `None` while a snapshot is loaded.
     #[inline]
     pub(crate) fn etcd(&self) -> Option<View<'_>> {
@@ -371,7 +316,7 @@ impl Machine {
 
     /// Keeps the history from `revision` on for the readers on this node, even if it is compacted.
     /// Returns whether another call would release more of the older history.
-    pub fn retain_etcd_history(&mut self, revision: i64) -> bool {
+    pub(crate) fn retain_etcd_history(&mut self, revision: i64) -> bool {
         let part = self.config.memory_total().map_or(u64::MAX, |max| max / ETCD_RETAINED_PART);
         let bytes_max = usize::try_from(part.min(ETCD_RETAINED_BYTES_MAX)).expect("it is small");
         self.state.store.etcd.retain(revision, bytes_max)

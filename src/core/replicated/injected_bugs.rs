@@ -5,11 +5,11 @@ use kvorum_protocol::{Command, LogIndex, LogTimeMs};
 use kvorum_state::State;
 use kvorum_state::history::Position;
 
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 
-impl Machine {
+impl ReplicatedState {
     /// Switches a bug on.
-    pub fn seed_bug(&mut self, bug: Bug) {
+    pub(crate) fn seed_bug(&mut self, bug: Bug) {
         self.bug = Some(bug);
         self.raft.seed_bug(bug);
         self.seed_state();
@@ -23,11 +23,6 @@ impl Machine {
         let has_it = |bug: &Bug| !bug.is_of_one_node() || self.config.id == ODD_NODE;
         self.state.bug = self.bug.filter(has_it);
         self.state.store.bug = self.state.bug;
-    }
-
-    /// Corrupts the state by deleting a key without a log entry.
-    pub fn lose_key(&mut self, key: &[u8]) {
-        self.state.store.delete(key);
     }
 
     /// Expires keys by this node's clock.

@@ -4,14 +4,14 @@ use std::cell::RefCell;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use kvorum_commands::{ScriptTrace, SlowCommand, SlowLog, Work, command_of};
+use kvorum_commands::{SlowCommand, SlowLog, Work, command_of};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::{Batch, LogIndex, Request};
 use kvorum_state::apply::{Entry, for_each_entry};
 
-use crate::machine::Machine;
 use crate::output::{ReplyTo, TimedRequest};
+use crate::replicated::ReplicatedState;
 use crate::sampling::Stopwatch;
 use crate::time::Instant;
 
@@ -28,7 +28,7 @@ pub(crate) struct Applying {
     is_paused: bool,
     /// The slice has ended at an entry that waits for the value files, which cause the next tick.
     awaits_values: bool,
-    /// For [`time_writes`](Machine::time_writes).
+    /// For [`time_writes`](ReplicatedState::time_writes).
     pub(crate) stopwatch: Stopwatch,
     /// A timed request that takes this long is reported with its arguments.
     slow_from: Option<Duration>,
@@ -105,7 +105,7 @@ impl Applying {
     }
 }
 
-impl Machine {
+impl ReplicatedState {
     /// Whether committed entries are waiting for the next slice.
     #[inline]
     pub(crate) fn is_between_slices(&self) -> bool {
@@ -137,25 +137,19 @@ impl Machine {
 
     /// Enables sampling of the apply time of writes with `clock`.
     /// [`Output::timed`](crate::Output::timed) receives the results.
-    pub fn time_writes(&mut self, clock: fn() -> Instant) {
+    pub(crate) fn time_writes(&mut self, clock: fn() -> Instant) {
         self.applying.stopwatch = Stopwatch::new(clock);
         self.set_slow_threshold(SlowLog::default().threshold());
     }
 
     /// Times the entry at `index` even if it is not sampled.
-    pub fn time_entry(&mut self, index: LogIndex) {
+    pub(crate) fn time_entry(&mut self, index: LogIndex) {
         self.applying.stopwatch.mark(index.0);
     }
 
     /// Sets the duration from which a timed request is reported with its arguments.
-    pub fn set_slow_threshold(&mut self, slow_from: Option<Duration>) {
+    pub(crate) fn set_slow_threshold(&mut self, slow_from: Option<Duration>) {
         self.applying.slow_from = slow_from;
-    }
-
-    /// Returns the record of the commands that scripts have called.
-    #[inline]
-    pub fn script_trace(&mut self) -> &mut ScriptTrace {
-        self.state.scripts.trace.get_mut()
     }
 
     /// Prefetches the items that a batch will access into the CPU cache.

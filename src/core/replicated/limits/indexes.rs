@@ -13,7 +13,7 @@ use kvorum_state::store::search::{
 };
 
 use super::{Gauge, Gauges, Resource};
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 
 /// A text of rare words takes this multiple of its size in a search index.
 const INDEX_FACTOR: u64 = 16;
@@ -126,7 +126,7 @@ impl<'a> Gauges<'a> {
     }
 }
 
-impl Machine {
+impl ReplicatedState {
     /// Whether the node is still indexing its first current state.
     #[must_use]
     pub fn is_loading_indexes(&self) -> bool {
@@ -148,7 +148,7 @@ impl Machine {
     }
 
     /// Notes the end of a turn's searches; see [`settle_backlog`].
-    pub fn settle_index_backlog(&mut self) {
+    pub(crate) fn settle_index_backlog(&mut self) {
         settle_backlog(&mut self.state.store);
     }
 

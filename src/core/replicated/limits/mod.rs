@@ -20,8 +20,8 @@ use kvorum_state::store::{Item, Size, Store};
 
 use crate::conditions::Condition;
 use crate::config::Evict;
-use crate::machine::Machine;
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 use crate::time::Instant;
 
 pub use crate::capacity::{Capacity, FileUse, HostLimits};
@@ -192,14 +192,14 @@ impl Gauge {
 
 /// A view of a node's gauges.
 #[derive(Clone, Copy)]
-pub struct Gauges<'a>(pub(crate) &'a Machine);
+pub struct Gauges<'a>(pub(crate) &'a ReplicatedState);
 
 impl Gauges<'_> {
     /// Returns the gauge of a resource, if the group has a limit for it.
     #[inline(always)]
     #[must_use]
     pub fn get(self, resource: Resource) -> Option<Gauge> {
-        let Machine { config, limits, state, .. } = self.0;
+        let ReplicatedState { config, limits, state, .. } = self.0;
         let (max, used) = match resource {
             Resource::Memory => (config.memory_max?, state.bytes() as u64),
             Resource::Floor => (self.floor_max()?, self.floor_bytes()),
@@ -217,7 +217,7 @@ impl Gauges<'_> {
 
     /// Returns the gauges for reports, which also show a limit that is lower than the group's.
     pub fn own(self) -> impl Iterator<Item = Gauge> {
-        let Machine { limits, state, .. } = self.0;
+        let ReplicatedState { limits, state, .. } = self.0;
         let (resource, used) = (Resource::Disk, state.store.databases.data_bytes());
         let max = limits.own_disk.into_iter().chain(limits.disk).min();
         let disk = max.map(|max| Gauge { resource, used, max });

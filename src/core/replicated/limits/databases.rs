@@ -16,8 +16,8 @@ use super::admission::Sender;
 use super::{Gauge, Gauges, Resource};
 use crate::config::Evict;
 use crate::delays::Delay;
-use crate::machine::Machine;
 use crate::refusal::{Refusal, Verdict};
+use crate::replicated::ReplicatedState;
 use crate::time::Instant;
 
 /// A forwarded write waits at the leader only beyond this many margins above a limit.
@@ -68,7 +68,7 @@ impl Gauges<'_> {
     /// Returns the databases that `--evict` applies to, as one bit for each store index. It spares
     /// those in this node's own list, even before that takes effect.
     pub(crate) fn unlisted_databases(self) -> u32 {
-        let Machine { state, config, .. } = self.0;
+        let ReplicatedState { state, config, .. } = self.0;
         let listed = state.store.limits.iter().chain(config.database_limits.iter());
         listed.fold((1 << DATABASES) - 1, |all, it| all & !(1 << state.metadata.db_index(it.0)))
     }
@@ -76,7 +76,7 @@ impl Gauges<'_> {
     /// Returns the size and the settings of a database.
     #[must_use]
     pub fn database(self, number: u8) -> DatabaseUse {
-        let Machine { state, config, .. } = self.0;
+        let ReplicatedState { state, config, .. } = self.0;
         let default = DatabaseLimit { bytes_max: None, policy: config.evict };
         let limit = state.store.target_limits.get(number).unwrap_or(default);
         let evicted = state.store.usage.evicted[usize::from(state.metadata.db_index(number))];
@@ -129,10 +129,14 @@ impl Gauges<'_> {
 
 /// Checks a write against the limits of its databases, at the leader.
 #[inline(never)]
-pub(super) fn check(machine: &mut Machine, sender: Sender, command: &Command<'_>) -> Verdict {
-    machine.limits.databases.settle(machine.raft.log().applied());
-    let (accounts, op) = (&machine.limits.databases, &command.op);
-    for (number, limit, mut gauge) in machine.gauges().of_databases() {
+pub(super) fn check(
+    replicated: &mut ReplicatedState,
+    sender: Sender,
+    command: &Command<'_>,
+) -> Verdict {
+    replicated.limits.databases.settle(replicated.raft.log().applied());
+    let (accounts, op) = (&replicated.limits.databases, &command.op);
+    for (number, limit, mut gauge) in replicated.gauges().of_databases() {
         if !has_database(op, number) {
             continue;
         }
@@ -148,7 +152,7 @@ pub(super) fn check(machine: &mut Machine, sender: Sender, command: &Command<'_>
         if gauge.fits(can_evict, pending, || bytes) {
             continue;
         }
-        match need_in(machine, op, number) {
+        match need_in(replicated, op, number) {
             MemoryNeed::Always | MemoryNeed::Script if can_evict => {
                 return Err(Delay::DatabaseLimit.into());
             }
@@ -166,16 +170,20 @@ pub(super) fn check(machine: &mut Machine, sender: Sender, command: &Command<'_>
 /// Whether a follower's write waits for evictions from one of its databases. Its connection has
 /// sent `pending_bytes` since it last had no write in flight.
 #[inline(never)]
-pub(crate) fn awaits_eviction(machine: &Machine, op: &Op<'_>, pending_bytes: u64) -> bool {
-    let gauges = machine.gauges();
+pub(crate) fn awaits_eviction(
+    replicated: &ReplicatedState,
+    op: &Op<'_>,
+    pending_bytes: u64,
+) -> bool {
+    let gauges = replicated.gauges();
     gauges.of_databases().any(|(number, _, gauge)| {
         has_database(op, number)
             && !gauge.fits(true, pending_bytes, || 0)
             && gauges.evictable_percent(number) > 0
-            && need_in(machine, op, number) >= MemoryNeed::Script
+            && need_in(replicated, op, number) >= MemoryNeed::Script
     })
 }
 
-fn need_in(machine: &Machine, op: &Op<'_>, database: u8) -> MemoryNeed {
-    MemoryNeed::in_database(op, database, NEWEST, &machine.state.view(0))
+fn need_in(replicated: &ReplicatedState, op: &Op<'_>, database: u8) -> MemoryNeed {
+    MemoryNeed::in_database(op, database, NEWEST, &replicated.state.view(0))
 }

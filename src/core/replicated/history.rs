@@ -6,9 +6,9 @@ use kvorum_protocol::{Batch, LogIndex, Notices};
 use kvorum_state::history::{Notification, Position, Step};
 use kvorum_state::settings;
 
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 
-impl Machine {
+impl ReplicatedState {
     /// Starts the history's segment for a batch that is about to be applied.
     pub(crate) fn follow(&mut self, batch: &Batch, first: LogIndex, offset: usize) {
         // A watch that started at another member or group may resume here.
@@ -48,12 +48,6 @@ impl Machine {
         self.state.read_whole_history(position, self.applied(), wants, each)
     }
 
-    /// Pins the history after `position` until the next call, regardless of size limits. For a
-    /// consumer that reads after every apply and must not miss events.
-    pub fn hold_history(&mut self, position: Option<&Position>) {
-        self.state.history.hold(position);
-    }
-
     /// Returns the keyspace notifications enabled on this node.
     #[must_use]
     pub fn notices(&self) -> Notices {
@@ -61,7 +55,7 @@ impl Machine {
     }
 
     /// Sets this node's own `notify-keyspace-events`, unless the cluster has the setting.
-    pub fn set_notices(&mut self, default: Notices) {
+    pub(crate) fn set_notices(&mut self, default: Notices) {
         let notices = settings::keyspace_events(&self.state.store).unwrap_or(default);
         self.state.history.set_notices(notices);
     }

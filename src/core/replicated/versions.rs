@@ -8,8 +8,8 @@ use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term, cluster_version};
 use kvorum_state::settings;
 
-use crate::machine::Machine;
 use crate::refusal::Refusal;
+use crate::replicated::ReplicatedState;
 
 /// The cluster versions that the applied state does not show yet.
 pub(super) struct VersionState {
@@ -27,7 +27,7 @@ impl VersionState {
 
 /// A view of the cluster versions that are in effect, proposed, and supported by the members.
 #[derive(Clone, Copy)]
-pub struct Versions<'a>(&'a Machine);
+pub struct Versions<'a>(&'a ReplicatedState);
 
 impl Versions<'_> {
     /// Returns the cluster version under which a command runs that this node admits now; `None` if
@@ -128,7 +128,7 @@ impl Versions<'_> {
     }
 }
 
-impl Machine {
+impl ReplicatedState {
     /// Returns the queries on cluster versions.
     #[inline(always)]
     #[must_use]
@@ -221,23 +221,23 @@ mod tests {
         let config = NodeConfig::new(NodeId(1), members);
         let mut node = Node::new(config, Recovery::new(7), 1 << 30);
         let old = |node: &Node, version| -> Vec<(u16, Option<u16>)> {
-            node.machine()
+            node.replicated()
                 .versions()
                 .oldest_members(version)
                 .map(|(id, known)| (id.0, known))
                 .collect()
         };
         assert_eq!(old(&node, 1), [(2, None), (3, None), (4, None)]);
-        node.raft_mut().set_version_of(NodeId(2), 2);
-        node.raft_mut().set_version_of(NodeId(4), 1);
-        node.raft_mut().set_version_of(NodeId(9), 1);
+        node.cluster().set_version_of(NodeId(2), 2);
+        node.cluster().set_version_of(NodeId(4), 1);
+        node.cluster().set_version_of(NodeId(9), 1);
         assert_eq!(old(&node, 1), [(3, None)]);
         assert_eq!(old(&node, 2), [(3, None), (4, Some(1))]);
-        node.raft_mut().set_version_of(NodeId(3), 3);
-        node.raft_mut().set_version_of(NodeId(4), 2);
+        node.cluster().set_version_of(NodeId(3), 3);
+        node.cluster().set_version_of(NodeId(4), 2);
         assert_eq!(old(&node, 2), []);
         // A member was downgraded.
-        node.raft_mut().set_version_of(NodeId(2), 1);
+        node.cluster().set_version_of(NodeId(2), 1);
         assert_eq!(old(&node, 2), [(2, Some(1))]);
     }
 }

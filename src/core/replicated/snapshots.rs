@@ -12,12 +12,12 @@ use kvorum_state::sessions::{SessionBounds, SessionSlice};
 use kvorum_state::store::tier::{self, Tier};
 use kvorum_state::store::{ColdItems, WalkSlice};
 
-use crate::machine::Machine;
+use crate::replicated::ReplicatedState;
 use crate::snapshot::SnapshotHead;
 
 /// Takes a snapshot in slices, while later entries are applied.
 pub struct SnapshotWalk<'a> {
-    machine: &'a mut Machine,
+    replicated: &'a mut ReplicatedState,
 }
 
 impl SnapshotWalk<'_> {
@@ -27,35 +27,35 @@ impl SnapshotWalk<'_> {
     /// # Panics
     /// When another snapshot is in progress.
     pub fn begin(self) -> Option<SnapshotHead> {
-        let machine = self.machine;
-        if machine.is_loading() {
+        let replicated = self.replicated;
+        if replicated.is_loading() {
             return None;
         }
-        let is_behind = machine.raft.log().applied() != machine.raft.log().committed();
-        machine.raft.log_mut().set_snapshot_waiting(is_behind);
-        if is_behind || !machine.state.store.table.is_settled() {
+        let is_behind = replicated.raft.log().applied() != replicated.raft.log().committed();
+        replicated.raft.log_mut().set_snapshot_waiting(is_behind);
+        if is_behind || !replicated.state.store.table.is_settled() {
             return None;
         }
-        let end = machine.raft.log().committed_end();
-        inject_bug!(machine, SnapshotOfLaterIndex, end = *machine.raft.log().end());
-        machine.state.sessions.begin_walk(end.index);
-        machine.state.store.begin_walk(end.index);
-        let (members_index, members) = machine.raft.membership().committed();
+        let end = replicated.raft.log().committed_end();
+        inject_bug!(replicated, SnapshotOfLaterIndex, end = *replicated.raft.log().end());
+        replicated.state.sessions.begin_walk(end.index);
+        replicated.state.store.begin_walk(end.index);
+        let (members_index, members) = replicated.raft.membership().committed();
         Some(SnapshotHead {
             end,
             members: members.clone(),
             members_index,
-            terms: machine.raft.log().terms().between(LogIndex(1), end.index.next()),
+            terms: replicated.raft.log().terms().between(LogIndex(1), end.index.next()),
             hash_seed: 0,
-            state_hash: machine.state.hash(),
-            keys: machine.state.store.len() as u64,
-            metadata: machine.state.metadata,
+            state_hash: replicated.state.hash(),
+            keys: replicated.state.store.len() as u64,
+            metadata: replicated.state.metadata,
         })
     }
 
     /// Prepares the walk that has just begun for an incremental snapshot.
     pub fn write_back(self) {
-        ColdItems::write_back(&mut self.machine.state.store);
+        ColdItems::write_back(&mut self.replicated.state.store);
     }
 
     /// Appends about `bytes_max` bytes of the snapshot's sessions, visiting at most `slots_max`
@@ -67,44 +67,48 @@ impl SnapshotWalk<'_> {
         out: &mut Vec<u8>,
     ) -> SessionSlice {
         inject_bug!(
-            self.machine,
+            self.replicated,
             SnapshotLosesSessions,
-            return self.machine.state.sessions.skip_walk()
+            return self.replicated.state.sessions.skip_walk()
         );
-        inject_bug!(self.machine, SnapshotOfUsedSessions, self.machine.state.sessions.forget_cut());
-        self.machine.state.sessions.walk(slots_max, bytes_max, out)
+        inject_bug!(
+            self.replicated,
+            SnapshotOfUsedSessions,
+            self.replicated.state.sessions.forget_cut()
+        );
+        self.replicated.state.sessions.walk(slots_max, bytes_max, out)
     }
 
     /// Appends about `bytes_max` bytes of the snapshot's items, visiting at most `buckets_max`
     /// buckets.
     pub fn next_items(self, buckets_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
-        self.machine.state.store.walk(buckets_max, bytes_max, out)
+        self.replicated.state.store.walk(buckets_max, bytes_max, out)
     }
 
     /// Takes some pre-images and returns their count and encoding, or `None` if none are left.
     /// A pre-image is the old version of an item that changed before the walk reached it.
     pub fn take_strays(self) -> Option<(u32, Vec<u8>)> {
-        inject_bug!(self.machine, SnapshotMissesPreImage, return None);
-        self.machine.state.store.take_strays()
+        inject_bug!(self.replicated, SnapshotMissesPreImage, return None);
+        self.replicated.state.store.take_strays()
     }
 
     /// Takes a batch of the snapshot's items whose values are on the disk.
     pub fn take_cold_items(self) -> Option<ColdItems> {
-        ColdItems::take(&mut self.machine.state.store)
+        ColdItems::take(&mut self.replicated.state.store)
     }
 
     /// Ends a completed or aborted snapshot. Returns its buffers, which may be slow to drop.
     pub fn end(self) -> impl Send + use<> {
-        (self.machine.state.sessions.end_walk(), self.machine.state.store.end_walk())
+        (self.replicated.state.sessions.end_walk(), self.replicated.state.store.end_walk())
     }
 }
 
-impl Machine {
+impl ReplicatedState {
     /// Returns the operations that take a snapshot.
     #[inline]
     #[must_use]
-    pub fn snapshot_walk(&mut self) -> SnapshotWalk<'_> {
-        SnapshotWalk { machine: self }
+    pub(crate) fn snapshot_walk(&mut self) -> SnapshotWalk<'_> {
+        SnapshotWalk { replicated: self }
     }
 
     /// Takes the state and leaves an empty one.
@@ -127,7 +131,7 @@ impl Machine {
     ///
     /// # Panics
     /// When no snapshot is being loaded.
-    pub fn loaded(&mut self, mut state: State) {
+    pub(crate) fn loaded(&mut self, mut state: State) {
         self.raft.log_mut().end_loading();
         state.scripts.inherit(&mut self.state.scripts);
         state.has_local_password = self.state.has_local_password;

@@ -13,8 +13,8 @@ use super::databases::Accounts;
 use super::full_log::UNIT_BYTES;
 use super::{Capacity, Gauge, HostLimits, Resource};
 use crate::config::Evict;
-use crate::machine::Machine;
 use crate::raft::{Excessive, majority, reached_by};
+use crate::replicated::ReplicatedState;
 use crate::time::Instant;
 
 /// While the disk limit is further away than this, only applying checks it.
@@ -32,27 +32,27 @@ const REACH_TIMEOUTS: u32 = 4;
 
 impl Capacity {
     /// Returns the limits of any member, including this one.
-    pub(crate) fn of(machine: &Machine, id: NodeId) -> Capacity {
-        if id != machine.config.id {
-            return machine.raft.health().capacity_of(id);
+    pub(crate) fn of(replicated: &ReplicatedState, id: NodeId) -> Capacity {
+        if id != replicated.config.id {
+            return replicated.raft.health().capacity_of(id);
         }
-        let GroupLimits { own_disk: disk, quorum_disk, host, .. } = machine.limits;
-        let delay = machine.delays.current(machine.raft.now());
-        let floor_size = machine.state.store.databases.size(Size::Floor) >> 20 << 20;
+        let GroupLimits { own_disk: disk, quorum_disk, host, .. } = replicated.limits;
+        let delay = replicated.delays.current(replicated.raft.now());
+        let floor_size = replicated.state.store.databases.size(Size::Floor) >> 20 << 20;
         Capacity {
-            floor_size: if machine.raft.is_leader() { floor_size } else { 0 },
+            floor_size: if replicated.raft.is_leader() { floor_size } else { 0 },
             disk,
-            floor: Capacity::own_floor(machine),
+            floor: Capacity::own_floor(replicated),
             quorum_disk,
             host,
-            log: machine.raft.log().capacity().last_bytes().map(|it| it - it % UNIT_BYTES),
-            delay_number: delay.filter(|_| machine.raft.is_leader()).map(|it| it as u32),
+            log: replicated.raft.log().capacity().last_bytes().map(|it| it - it % UNIT_BYTES),
+            delay_number: delay.filter(|_| replicated.raft.is_leader()).map(|it| it as u32),
         }
     }
 
     #[inline]
-    pub(super) fn own_floor(machine: &Machine) -> Option<u64> {
-        Tier::of(&machine.state.store).map(|tier| tier.floor_limit() as u64)
+    pub(super) fn own_floor(replicated: &ReplicatedState) -> Option<u64> {
+        Tier::of(&replicated.state.store).map(|tier| tier.floor_limit() as u64)
     }
 }
 
@@ -74,21 +74,22 @@ pub(crate) struct GroupLimits {
 }
 
 /// Follows the members' reports.
-pub(crate) fn update(machine: &mut Machine) {
-    if machine.raft.is_leader() {
-        machine.limits.quorum_disk = of_quorum(machine, |id| is_working(machine, id), |it| it.disk);
+pub(crate) fn update(replicated: &mut ReplicatedState) {
+    if replicated.raft.is_leader() {
+        replicated.limits.quorum_disk =
+            of_quorum(replicated, |id| is_working(replicated, id), |it| it.disk);
     } else {
-        machine.limits.followed_at = machine.raft.now();
-        if let Some(leader) = machine.raft.leader() {
-            machine.limits.quorum_disk = Capacity::of(machine, leader).quorum_disk;
+        replicated.limits.followed_at = replicated.raft.now();
+        if let Some(leader) = replicated.raft.leader() {
+            replicated.limits.quorum_disk = Capacity::of(replicated, leader).quorum_disk;
         }
     }
-    let floor = of_quorum(machine, |_| true, |it| it.floor);
-    let disk = with_policies(machine, machine.limits.quorum_disk, Size::Data, |it| it.disk);
-    let floor = with_policies(machine, floor, Size::Floor, |it| it.floor);
-    inject_bug!(machine, AdmitsByOwnDisk, disk = machine.limits.own_disk);
-    machine.limits.log = of_quorum(machine, |id| is_working(machine, id), |it| it.log);
-    let (limits, store) = (&mut machine.limits, &machine.state.store);
+    let floor = of_quorum(replicated, |_| true, |it| it.floor);
+    let disk = with_policies(replicated, replicated.limits.quorum_disk, Size::Data, |it| it.disk);
+    let floor = with_policies(replicated, floor, Size::Floor, |it| it.floor);
+    inject_bug!(replicated, AdmitsByOwnDisk, disk = replicated.limits.own_disk);
+    replicated.limits.log = of_quorum(replicated, |id| is_working(replicated, id), |it| it.log);
+    let (limits, store) = (&mut replicated.limits, &replicated.state.store);
     let used = store.databases.data_bytes();
     (limits.disk, limits.floor) = (disk, floor);
     limits.is_near = Tier::is_enabled(store)
@@ -101,33 +102,34 @@ pub(crate) fn update(machine: &mut Machine) {
         alone: start..limits.quorum_disk.unwrap_or(0),
         stand_in_from: start.saturating_add(start / STAND_IN_PART),
     };
-    let pending = machine.gauges().pending_bytes();
-    machine.raft.health_mut().space.set(used, pending, excessive);
+    let pending = replicated.gauges().pending_bytes();
+    replicated.raft.health_mut().space.set(used, pending, excessive);
 }
 
 /// Whether a voter acknowledges this leader's entries, as long as it has space.
-fn is_working(machine: &Machine, id: NodeId) -> bool {
-    let Some(progress) = machine.raft.progress().find(|it| it.id == id) else { return true };
-    if progress.heard_at.is_none() && Capacity::of(machine, id).disk.is_none() {
+fn is_working(replicated: &ReplicatedState, id: NodeId) -> bool {
+    let Some(progress) = replicated.raft.progress().find(|it| it.id == id) else { return true };
+    if progress.heard_at.is_none() && Capacity::of(replicated, id).disk.is_none() {
         return false;
     }
-    let silence = machine.raft.now().since(progress.heard_at.unwrap_or(machine.limits.followed_at));
-    let conditions = machine.raft.health().conditions_of(id);
-    silence < machine.config.election_timeout * REACH_TIMEOUTS
+    let silence =
+        replicated.raft.now().since(progress.heard_at.unwrap_or(replicated.limits.followed_at));
+    let conditions = replicated.raft.health().conditions_of(id);
+    silence < replicated.config.election_timeout * REACH_TIMEOUTS
         && (conditions.is_fit() || conditions.lack_space())
 }
 
 /// Returns the highest limit that a write quorum of the voters has. If enough of them pass
 /// `counts`, the others are ignored.
 fn of_quorum(
-    machine: &Machine,
+    replicated: &ReplicatedState,
     counts: impl Fn(NodeId) -> bool,
     limit: fn(Capacity) -> Option<u64>,
 ) -> Option<u64> {
-    let voters = machine.raft.voters();
-    let quorum = machine.quorum_size(machine.config.write_quorum).unwrap_or(0);
+    let voters = replicated.raft.voters();
+    let quorum = replicated.quorum_size(replicated.config.write_quorum).unwrap_or(0);
     let quorum = quorum.max(majority(voters.len()));
-    let limit_of = |id: &NodeId| limit(Capacity::of(machine, *id)).unwrap_or(u64::MAX);
+    let limit_of = |id: &NodeId| limit(Capacity::of(replicated, *id)).unwrap_or(u64::MAX);
     reached_by(quorum, voters.iter().filter(|id| counts(**id)).map(limit_of))
         .or_else(|| reached_by(quorum, voters.iter().map(limit_of)))
         .filter(|limit| *limit < u64::MAX)
@@ -136,32 +138,33 @@ fn of_quorum(
 /// Returns the limit of the group, given that of a `quorum`. Only a cache shrinks to fit a smaller
 /// voter, so the limit stays above the `size` of the other databases.
 fn with_policies(
-    machine: &Machine,
+    replicated: &ReplicatedState,
     quorum: Option<u64>,
     size: Size,
     limit: fn(Capacity) -> Option<u64>,
 ) -> Option<u64> {
-    let store = &machine.state.store;
-    if machine.config.evict != Evict::None {
-        return of_cache(machine, limit);
+    let store = &replicated.state.store;
+    if replicated.config.evict != Evict::None {
+        return of_cache(replicated, limit);
     }
     let mut caches = store.limits.iter().filter(|it| it.1.policy.evicts_any()).peekable();
     if store.limited_size != Size::Memory || caches.peek().is_none() {
         return quorum;
     }
-    let cached: u64 = caches.map(|it| machine.state.database_size(it.0, size)).sum();
+    let cached: u64 = caches.map(|it| replicated.state.database_size(it.0, size)).sum();
     let all = store.databases.size(size);
     // The gauge of the floor counts real memory.
-    let used = if size == Size::Floor { machine.gauges().floor_bytes() } else { all };
+    let used = if size == Size::Floor { replicated.gauges().floor_bytes() } else { all };
     let others = u128::from(used) * u128::from(all - cached) / u128::from(all.max(1));
-    let (others, shrunk) = (u64::try_from(others).unwrap_or(used), of_cache(machine, limit)?);
+    let (others, shrunk) = (u64::try_from(others).unwrap_or(used), of_cache(replicated, limit)?);
     Some(shrunk.max(others.saturating_add(shrunk / CACHE_PART).min(quorum.unwrap_or(u64::MAX))))
 }
 
 /// Returns the limit of a cache. It shrinks to fit a smaller voter, but at most by half, so that
 /// one full disk does not empty it. Nor does it shrink because a voter is down.
-fn of_cache(machine: &Machine, limit: fn(Capacity) -> Option<u64>) -> Option<u64> {
-    let highest = of_quorum(machine, |_| true, limit)?;
-    let limits = machine.raft.voters().iter().filter_map(|id| limit(Capacity::of(machine, *id)));
+fn of_cache(replicated: &ReplicatedState, limit: fn(Capacity) -> Option<u64>) -> Option<u64> {
+    let highest = of_quorum(replicated, |_| true, limit)?;
+    let limits =
+        replicated.raft.voters().iter().filter_map(|id| limit(Capacity::of(replicated, *id)));
     limits.filter(|limit| *limit >= highest / 2).min()
 }

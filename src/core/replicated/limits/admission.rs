@@ -18,8 +18,8 @@ use super::{Gauge, Refused, Resource, databases, full_log};
 use crate::conditions::Condition;
 use crate::config::Evict;
 use crate::delays::Delay;
-use crate::machine::Machine;
 use crate::refusal::{Refusal, Verdict};
+use crate::replicated::ReplicatedState;
 
 /// The floor is assumed to take at most this multiple of its [`Size`].
 const FLOOR_FACTOR_MAX: u64 = 4;
@@ -38,47 +38,47 @@ pub(crate) enum Sender {
 /// Checks a write against the limits.
 #[inline(never)]
 pub(crate) fn check_limits(
-    machine: &mut Machine,
+    replicated: &mut ReplicatedState,
     sender: Sender,
     command: &Command<'_>,
 ) -> Verdict {
     let may_wait = sender != Sender::Legacy;
-    if !machine.state.store.limits.is_empty() {
-        databases::check(machine, sender, command)?;
+    if !replicated.state.store.limits.is_empty() {
+        databases::check(replicated, sender, command)?;
     }
-    check_gauge(machine, Resource::Memory, may_wait, command)?;
-    if machine.limits.is_near {
-        check_gauge(machine, Resource::Floor, may_wait, command)?;
-        check_gauge(machine, Resource::Disk, may_wait, command)?;
-        check_value_files(machine, may_wait, command)?;
+    check_gauge(replicated, Resource::Memory, may_wait, command)?;
+    if replicated.limits.is_near {
+        check_gauge(replicated, Resource::Floor, may_wait, command)?;
+        check_gauge(replicated, Resource::Disk, may_wait, command)?;
+        check_value_files(replicated, may_wait, command)?;
     }
     Ok(())
 }
 
 #[inline(always)]
 fn check_gauge(
-    machine: &mut Machine,
+    replicated: &mut ReplicatedState,
     resource: Resource,
     may_wait: bool,
     command: &Command<'_>,
 ) -> Verdict {
-    let gauges = machine.gauges();
+    let gauges = replicated.gauges();
     let Some(gauge) = gauges.get(resource) else { return Ok(()) };
     let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
     if may_wait && pending >= gauge.window() {
-        return Err(cause_of_pending(machine).into());
+        return Err(cause_of_pending(replicated).into());
     }
     let bytes = || command.encoded_len() as u64;
     let (with_build, can_evict) = gauges.with_build(gauge);
     let fits = with_build.fits(can_evict, pending, bytes);
-    if fits { Ok(()) } else { check_at_limit(machine, gauge, can_evict, command) }
+    if fits { Ok(()) } else { check_at_limit(replicated, gauge, can_evict, command) }
 }
 
 /// Returns the stage at which most of the pending writes are.
 #[cold]
-fn cause_of_pending(machine: &Machine) -> Delay {
-    let log = machine.raft.log();
+fn cause_of_pending(replicated: &ReplicatedState) -> Delay {
+    let log = replicated.raft.log();
     let unwritten = log.staged_bytes() + log.open_bytes();
     if log.unapplied_bytes() > unwritten.max(log.uncommitted_bytes()) {
         Delay::Applying
@@ -91,42 +91,42 @@ fn cause_of_pending(machine: &Machine) -> Delay {
 
 #[cold]
 fn check_at_limit(
-    machine: &mut Machine,
+    replicated: &mut ReplicatedState,
     gauge: Gauge,
     can_evict: bool,
     command: &Command<'_>,
 ) -> Verdict {
-    let rules = Rules::of(machine.versions().proposed());
+    let rules = Rules::of(replicated.versions().proposed());
     let checks_scripts = match gauge.resource {
         Resource::Floor if rules.checks_floor_on_apply => true,
         _ => rules.checks_memory_on_apply && !gauge.is_exhausted(),
     };
     let need = match can_evict {
         true => MemoryNeed::of(&command.op, NEWEST, None),
-        false => need_of(machine, command),
+        false => need_of(replicated, command),
     };
-    let (pending, bytes) = (machine.gauges().pending_bytes(), || command.encoded_len() as u64);
+    let (pending, bytes) = (replicated.gauges().pending_bytes(), || command.encoded_len() as u64);
     match need {
         MemoryNeed::Always | MemoryNeed::Script if can_evict => Err(Delay::Eviction.into()),
-        _ if full_log::refuses(machine, command) => Err(disk_refusal(machine).into()),
+        _ if full_log::refuses(replicated, command) => Err(disk_refusal(replicated).into()),
         MemoryNeed::None => Ok(()),
         MemoryNeed::Reserve if !gauge.is_exhausted() => Ok(()),
         MemoryNeed::Reserve if can_evict => Err(Delay::Eviction.into()),
         MemoryNeed::Script if checks_scripts => Ok(()),
-        _ if machine.gauges().can_evict(gauge) || gauge.fits(false, pending, bytes) => {
+        _ if replicated.gauges().can_evict(gauge) || gauge.fits(false, pending, bytes) => {
             Err(Refusal::IndexBuild.into())
         }
         _ => {
             let is_too_large = bytes() > gauge.max && !gauge.has_no_space();
             let refusal = match gauge.resource {
                 Resource::Disk if is_too_large && gauge.used < gauge.max => Refusal::LargerThanDisk,
-                Resource::Disk => disk_refusal(machine),
+                Resource::Disk => disk_refusal(replicated),
                 resource => resource.refusal(),
             };
             // A write that exceeds a limit on its own does not show that the store is full.
             if refusal == Refusal::DiskFull || !is_too_large && refusal != Refusal::NoInodes {
-                machine.refused = Some(Refused { at: machine.raft.now(), gauge });
-                machine.raft.health_mut().set_cause(gauge.resource.condition(), true);
+                replicated.refused = Some(Refused { at: replicated.raft.now(), gauge });
+                replicated.raft.health_mut().set_cause(gauge.resource.condition(), true);
             }
             Err(refusal.into())
         }
@@ -135,11 +135,11 @@ fn check_at_limit(
 
 /// Returns the refusal that names the resource of the disks that has run out.
 #[cold]
-pub(crate) fn disk_refusal(machine: &Machine) -> Refusal {
-    let lacks_inodes = |id: &_| machine.report_of(*id).conditions.has(Condition::NoInodes);
-    let has_no_space = machine.gauges().get(Resource::Disk).is_some_and(Gauge::has_no_space);
-    if lacks_inodes(&machine.config.id)
-        || has_no_space && machine.raft.voters().iter().any(lacks_inodes)
+pub(crate) fn disk_refusal(replicated: &ReplicatedState) -> Refusal {
+    let lacks_inodes = |id: &_| replicated.report_of(*id).conditions.has(Condition::NoInodes);
+    let has_no_space = replicated.gauges().get(Resource::Disk).is_some_and(Gauge::has_no_space);
+    if lacks_inodes(&replicated.config.id)
+        || has_no_space && replicated.raft.voters().iter().any(lacks_inodes)
     {
         Refusal::NoInodes
     } else {
@@ -147,53 +147,58 @@ pub(crate) fn disk_refusal(machine: &Machine) -> Refusal {
     }
 }
 
-fn need_of(machine: &Machine, command: &Command<'_>) -> MemoryNeed {
-    MemoryNeed::of(&command.op, NEWEST, Some(&machine.state.view(0)))
+fn need_of(replicated: &ReplicatedState, command: &Command<'_>) -> MemoryNeed {
+    MemoryNeed::of(&command.op, NEWEST, Some(&replicated.state.view(0)))
 }
 
 /// Checks that the value files keep up with another write.
 #[inline]
-fn check_value_files(machine: &Machine, may_wait: bool, command: &Command<'_>) -> Verdict {
-    match machine.tier_pressure() {
+fn check_value_files(
+    replicated: &ReplicatedState,
+    may_wait: bool,
+    command: &Command<'_>,
+) -> Verdict {
+    match replicated.tier_pressure() {
         None => Ok(()),
         Some(Pressure::Lag) => Delay::ValueFiles.wait_if(may_wait),
-        Some(Pressure::DiskFull) if needs_no_memory(machine, command) => Ok(()),
+        Some(Pressure::DiskFull) if needs_no_memory(replicated, command) => Ok(()),
         Some(Pressure::DiskFull) => Err(Refusal::DiskFull.into()),
     }
 }
 
 /// Whether a write does not grow the data, and any cold value that it changes still fits.
 #[cold]
-pub(crate) fn needs_no_memory(machine: &Machine, command: &Command<'_>) -> bool {
-    let (mut has_cold, store) = (false, &machine.state.store);
-    machine.state.needed_items(&Request::Write(*command), &mut |it| has_cold |= it.is_cold());
+pub(crate) fn needs_no_memory(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
+    let (mut has_cold, store) = (false, &replicated.state.store);
+    replicated.state.needed_items(&Request::Write(*command), &mut |it| has_cold |= it.is_cold());
     (!has_cold || Tier::of(store).is_none_or(Tier::has_reserve))
-        && need_of(machine, command) <= MemoryNeed::Reserve
+        && need_of(replicated, command) <= MemoryNeed::Reserve
 }
 
 /// Returns the limits for the batch that is sealed next. They are in terms of the sizes that all
 /// nodes agree on: the present size plus the leader's headroom.
 #[inline]
-pub(crate) fn batch_limit(machine: &Machine) -> MemoryLimit {
-    let rules = Rules::of(machine.versions().proposed());
-    let (limit, resource) = match machine.limits.disk {
+pub(crate) fn batch_limit(replicated: &ReplicatedState) -> MemoryLimit {
+    let rules = Rules::of(replicated.versions().proposed());
+    let (limit, resource) = match replicated.limits.disk {
         _ if !rules.checks_memory_on_apply => return MemoryLimit::default(),
-        _ if machine.gauges().are_checked() => {
-            limit_of_gauges(machine, rules.checks_floor_on_apply)
+        _ if replicated.gauges().are_checked() => {
+            limit_of_gauges(replicated, rules.checks_floor_on_apply)
         }
         // Copies can reach even a distant limit within one batch.
         Some(max) => (MemoryLimit::new(max, WhenFull::Refuse), Resource::Disk),
         None => return MemoryLimit::default(),
     };
     // The batch that raises the cluster version may also have entries of the former one.
-    let may_name = machine.state.metadata.rules().names_reached_limit;
+    let may_name = replicated.state.metadata.rules().names_reached_limit;
     if resource == Resource::Disk && may_name { limit.for_disk() } else { limit }
 }
 
 /// Returns the limits, and the resource that sets the one for all data.
-fn limit_of_gauges(machine: &Machine, has_floor: bool) -> (MemoryLimit, Resource) {
-    let (gauges, databases) = (machine.gauges(), &machine.state.store.databases);
-    let mut data_max = machine.limits.disk.filter(|_| !machine.limits.is_near).unwrap_or(u64::MAX);
+fn limit_of_gauges(replicated: &ReplicatedState, has_floor: bool) -> (MemoryLimit, Resource) {
+    let (gauges, databases) = (replicated.gauges(), &replicated.state.store.databases);
+    let mut data_max =
+        replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
     let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
     for (gauge, evicts) in gauges.checked().map(|it| gauges.with_build(it)) {
         let Gauge { used, max, .. } = gauge;
@@ -219,11 +224,11 @@ fn limit_of_gauges(machine: &Machine, has_floor: bool) -> (MemoryLimit, Resource
             data_max = 0;
         }
     }
-    let is_unlogged = |(number, _)| machine.state.store.limits.get(number).is_none();
-    let when_full = match machine.config.evict {
+    let is_unlogged = |(number, _)| replicated.state.store.limits.get(number).is_none();
+    let when_full = match replicated.config.evict {
         _ if !can_evict => WhenFull::Refuse,
         // The entries would evict from databases that only this node's list protects.
-        _ if machine.config.database_limits.iter().any(is_unlogged) => WhenFull::Refuse,
+        _ if replicated.config.database_limits.iter().any(is_unlogged) => WhenFull::Refuse,
         Evict::None => WhenFull::Refuse,
         policy if policy.is_volatile() => WhenFull::EvictVolatile,
         _ => WhenFull::EvictAny,
