@@ -67,7 +67,8 @@ const IMPURE: [&str; 17] = [
 ];
 
 /// Compiler constants, formatting into a vector, and the sharing of immutable data.
-const PURE_AFTER_ALL: [&str; 3] = ["std::env::consts::", "std::io::Write as _", "std::sync::Arc;"];
+const PURE_AFTER_ALL: [&str; 4] =
+    ["std::env::consts::", "std::io::Write as _", "std::sync::Arc;", "std::sync::Weak<"];
 
 /// Code that writes files under the control of the simulator: the time is an argument, and the
 /// caller chooses the thread.

@@ -276,7 +276,7 @@ rules! {
         widens_script_commands,
         /// A leader reports that a forwarded write alone exceeds the disk limit.
         reports_large_writes,
-        /// A search index can have a `FILTER` and a `LANGUAGE`.
+        /// A search index can have a `FILTER` and a `LANGUAGE`, and entries know its newer queries.
         has_index_filters,
     }
 }

@@ -6,13 +6,13 @@ use std::fmt;
 
 use crate::pipeline::Expression;
 use crate::value::Value;
-use crate::{Result, shown};
+use crate::{Error, Result, shown};
 
 pub struct Filter {
     pub text: Vec<u8>,
     expression: Expression,
     /// The properties that it uses.
-    names: Vec<Vec<u8>>,
+    pub names: Vec<Vec<u8>>,
 }
 
 impl fmt::Debug for Filter {
@@ -30,11 +30,12 @@ impl Filter {
                 return Ok(at);
             }
             if names.len() == PROPERTIES_MAX {
-                fail!("ERR FILTER has over {PROPERTIES_MAX} properties at `{}`", shown(name));
+                fail!("ERR over {PROPERTIES_MAX} properties at `{}`", shown(name));
             }
             names.push(name.into());
             Ok(names.len() - 1)
-        })?;
+        })
+        .map_err(|Error(text)| Error(format!("{} in FILTER", text.trim_end_matches(" near "))))?;
         Ok(Filter { text: text.into(), expression, names })
     }
 

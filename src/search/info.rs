@@ -1,6 +1,7 @@
 //! `FT.INFO`. Libraries require Redis's statistics, so those without a meaning here are 0.
 
 use kvorum_collections::Kind;
+use kvorum_protocol::limits::CURSORS_MAX;
 use kvorum_protocol::resp::Reply;
 
 use crate::Dialect;
@@ -14,6 +15,15 @@ const ZERO_STATISTICS: &str = "offset_vectors_sz_mb sortable_values_size_mb key_
     offset_bits_per_record_avg total_indexing_time";
 const GC_STATISTICS: &str = "bytes_collected total_ms_run total_cycles average_cycle_time_ms \
     last_run_time_ms gc_numeric_trees_missed gc_blocks_denied";
+
+/// What `FT.INFO` shows that the index does not contain.
+#[derive(Clone, Copy)]
+pub struct NodeFacts {
+    /// The part of the documents that are indexed.
+    pub built: f64,
+    /// The cursors of all indexes.
+    pub cursors: usize,
+}
 
 #[derive(Clone)]
 enum Item {
@@ -70,7 +80,13 @@ pub fn put_word(reply: &mut Reply<'_>, word: &[u8]) {
 
 /// Appends the neutral reply. `built` is the fraction of the keys that the index has seen.
 #[cold]
-pub fn put_info(name: &[u8], index: &Index, built: f64, dialect: Dialect, reply: &mut Reply<'_>) {
+pub fn put_info(
+    name: &[u8],
+    index: &Index,
+    facts: NodeFacts,
+    dialect: Dialect,
+    reply: &mut Reply<'_>,
+) {
     let forms = if dialect == Dialect::Valkey { &[false][..] } else { &[true, false] };
     if forms.len() > 1 {
         reply.alternatives();
@@ -94,7 +110,7 @@ pub fn put_info(name: &[u8], index: &Index, built: f64, dialect: Dialect, reply:
                 Item::List(schema.fields.iter().map(|it| attribute(it, is_resp3)).collect()),
             ),
         ];
-        all.extend(statistics(index, built));
+        all.extend(statistics(index, facts));
         if schema.has_own_stopwords {
             all.push((
                 "stopwords_list",
@@ -107,13 +123,19 @@ pub fn put_info(name: &[u8], index: &Index, built: f64, dialect: Dialect, reply:
             .map(|(field, failures)| Item::Map([names(field), vec![errors(failures)]].concat()));
         all.push(("field statistics", Item::List(fields.collect())));
         if dialect == Dialect::Valkey {
-            all.extend(backfill(built));
+            all.extend(backfill(facts.built));
         }
         Item::Map(all).put(reply, dialect);
     }
 }
 
-fn statistics(index: &Index, built: f64) -> Pairs {
+fn statistics(index: &Index, NodeFacts { built, cursors }: NodeFacts) -> Pairs {
+    let cursors = vec![
+        ("global_idle", Item::Count(cursors as u64)),
+        ("global_total", Item::Count(cursors as u64)),
+        ("index_capacity", Item::Count(CURSORS_MAX as u64)),
+        ("index_total", Item::Count(index.cursor_count() as u64)),
+    ];
     let ratio = |count: usize, unit: f64| Item::Double(count as f64 / unit.max(1.0));
     let (mib, inverted) =
         (f64::from(1 << 20), index.bytes() - index.vectors.bytes - index.document_bytes);
@@ -132,13 +154,7 @@ fn statistics(index: &Index, built: f64) -> Pairs {
         ("indexing", Item::Count((built < 1.0).into())),
         ("percent_indexed", Item::Double(built)),
         ("gc_stats", Item::Map(zeros(GC_STATISTICS, &Item::Double(0.0)))),
-        (
-            "cursor_stats",
-            Item::Map(zeros(
-                "global_idle global_total index_capacity index_total",
-                &Item::Count(0),
-            )),
-        ),
+        ("cursor_stats", Item::Map(cursors)),
         (
             "dialect_stats",
             Item::Map(zeros("dialect_1 dialect_2 dialect_3 dialect_4", &Item::Count(0))),

@@ -50,7 +50,7 @@ mod words;
 pub use catalog::{Catalog, Definition};
 pub use deletions::{Deletion, Deletions};
 pub use index::{Index, Put, is_indexable};
-pub use info::{put_info, put_word};
+pub use info::{NodeFacts, put_info, put_word};
 pub use job::{Cursor, CursorCommand, Job, Output, Progress, Source};
 pub use schema::Schema;
 

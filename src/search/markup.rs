@@ -3,13 +3,17 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
+use hashbrown::HashMap;
 use kvorum_protocol::limits::{DOCUMENT_TESTS_MAX, REPLY_BYTES_MAX};
 
 use crate::query::{Mask, Sought};
 use crate::schema::{Field, Flag, Schema};
 use crate::text::{STEMMED_BYTES_MIN, spelled_words};
 use crate::words::{Words, property};
-use crate::{Result, check_limit};
+use crate::{Result, check_limit, shown};
+
+/// The cost of stemming a word and recording it.
+const DISTINCT_WORD_TESTS: usize = 32;
 
 #[derive(Default)]
 pub struct Markup {
@@ -39,8 +43,10 @@ fn fields(words: &mut Words<'_>, schema: &Schema) -> Result<Mask> {
     if !words.takes("FIELDS") {
         return Ok(Mask::MAX);
     }
-    let named = words.list("FIELDS")?.0.iter().filter_map(|name| schema.field(property(name)));
-    Ok(named.fold(0, |all, field| all | field.mask()))
+    words.list("FIELDS")?.0.iter().try_fold(0, |all, name| match schema.field(property(name)) {
+        Some(field) => Ok(all | field.mask()),
+        None => fail!("No such property `{}`", shown(name)),
+    })
 }
 
 impl Markup {
@@ -85,15 +91,17 @@ impl Markup {
         if tags.is_none() && summary.is_none() {
             return Ok(None);
         }
-        let mut words = Vec::new();
+        // Stemming is slow and the text is marked in one step, so each word is tested once.
+        let (mut words, mut is_sought) = (Vec::new(), HashMap::new());
         for (spelling, word) in spelled_words(text) {
-            let has_stem = !field.has(Flag::NoStem) && word.len() >= STEMMED_BYTES_MIN;
-            let stem = || has_stem.then(|| schema.language.stem(&word)).flatten();
+            let is_sought = *is_sought.entry(word).or_insert_with_key(|word| {
+                let has_stem = !field.has(Flag::NoStem) && word.len() >= STEMMED_BYTES_MIN;
+                let stem = || has_stem.then(|| schema.language.stem(word)).flatten();
+                *work += DISTINCT_WORD_TESTS;
+                self.sought.has(word, stem, field.mask(), work)
+            });
             let start = spelling.as_ptr().addr() - text.as_ptr().addr();
-            words.push((
-                start..start + spelling.len(),
-                self.sought.has(&word, stem, field.mask(), work),
-            ));
+            words.push((start..start + spelling.len(), is_sought));
             *work += 2;
             check_limit("tests to highlight or summarize one document", *work, DOCUMENT_TESTS_MAX)?;
         }

@@ -286,10 +286,13 @@ impl Schema {
     }
 
     /// Whether it has all options and fields of a `former` schema, whose arguments start its own.
+    /// A new field that the `FILTER` names changes the meaning of that option.
     pub fn extends(&self, former: &Schema) -> bool {
         let is_same =
             |(one, other): (&Field, &Field)| (one.kind, one.flags) == (other.kind, other.flags);
+        let mut filtered = self.filter.iter().flat_map(|filter| &filter.names);
         self.fields.len() > former.fields.len()
+            && filtered.all(|name| self.field(name).is_some() == former.field(name).is_some())
             && self.fields.iter().zip(&former.fields).all(is_same)
     }
 

@@ -95,9 +95,10 @@ impl Language {
 
     pub fn parse(name: &[u8]) -> Result<Language> {
         use Algorithm::*;
-        const ALL: [Algorithm; 18] = [
-            Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, Italian,
-            Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil, Turkish,
+        // The library's Greek stemmer panics on some words, such as "βαρονταθετε".
+        const ALL: [Algorithm; 17] = [
+            Arabic, Danish, Dutch, English, Finnish, French, German, Hungarian, Italian, Norwegian,
+            Portuguese, Romanian, Russian, Spanish, Swedish, Tamil, Turkish,
         ];
         let mut all = ALL.into_iter().map(Language);
         match all.find(|it| it.name().as_bytes().eq_ignore_ascii_case(name)) {
@@ -283,6 +284,41 @@ mod tests {
                         assert_eq!(verdict == Verdict::Match, is_near(word), "{wanted} {word}")
                     }
                 }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod stemmer_tests {
+    use super::Language;
+
+    /// A panic of the stemmer would end every node that indexes the document.
+    #[test]
+    fn no_stemmer_panics_on_chains_of_endings() {
+        const ENDINGS: [(&str, &str); 4] = [
+            (
+                "danish dutch english finnish french german hungarian italian norwegian portuguese \
+                 romanian spanish swedish turkish",
+                "a e i o u y s n t r l é ä ö ü ı ă ő ß ç ' en er ing heid ment ação ssa ler nak lor",
+            ),
+            ("russian", "а е и ё н с ь й ся ая ость вши ейш нн ами"),
+            ("arabic", "ا و ف ب ل ك ن ت ة ه أ آ ـ ّ ال لل ها ات ون است ﻻ"),
+            ("tamil", "அ எ வ க ம ன ய ் ு ி ை ா கள் ில் ும் க்க ந்த வெ"),
+        ];
+        for (names, endings) in ENDINGS {
+            let endings = Vec::from_iter(endings.split(' '));
+            for name in names.split(' ') {
+                let (language, mut stems) = (Language::parse(name.as_bytes()).unwrap(), 0);
+                for number in 0..5000_u64 {
+                    let choices = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
+                    let chosen = choices.iter().take(2 + usize::from(choices[7] % 6));
+                    let word = String::from_iter(
+                        chosen.map(|it| endings[usize::from(*it) % endings.len()]),
+                    );
+                    stems += usize::from(language.stem(word.as_bytes()).is_some());
+                }
+                assert!(stems > 100, "{name} has stemmed only {stems} words");
             }
         }
     }

@@ -118,6 +118,17 @@ fn the_number_and_the_memory_of_cursors_are_limited() {
     assert!(ask(&mut client, open).starts_with("-Too many cursors"));
     assert_eq!(ask(&mut client, &format!("FT.CURSOR DEL i {}", ids.first().unwrap())), "+OK");
     assert_ne!(read(&mut client, open).1, 0);
+    let info = ask(&mut client, "FT.INFO i");
+    assert!(
+        info.contains("+global_total :4096 +index_capacity :4096 +index_total :4096"),
+        "{info}"
+    );
+
+    ask(&mut client, "FT.DROPINDEX i");
+    ask(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC");
+    until("the cursors of the dropped index are deleted", || {
+        ask(&mut client, open).starts_with('*').then_some(())
+    });
 }
 
 #[test]
@@ -136,6 +147,8 @@ fn glide_gets_dialect_2_and_arrays_in_resp3() {
     let nearest =
         ask(&mut client, "FT.SEARCH i *=>[KNN\t1\t@v\t$v] RETURN 3 __v_score AS x PARAMS 2 v AAAA");
     assert!(nearest.ends_with("__v_score $1 0"), "{nearest}");
+    let hybrid = ask(&mut client, "FT.HYBRID i SEARCH @n:[0,0] VSIM @v AAAA LOAD 1 n");
+    assert_eq!(hybrid, "*2 :1 *2 $1 n $1 0");
     let info = ask(&mut client, "FT.INFO i");
     assert!(!info.contains('%') && info.ends_with("+state +ready"), "{info}");
 }

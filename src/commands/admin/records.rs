@@ -123,7 +123,9 @@ fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     }
     let key = record.to_string();
     within(keys, SETTINGS, |records| records.set(key.as_bytes(), args.get(3), None));
-    is_setting.then(|| keys.reload_settings());
+    if is_setting {
+        keys.reload_settings();
+    }
     reply.simple("OK");
     Ok(())
 }

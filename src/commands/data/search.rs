@@ -39,8 +39,6 @@ const QUERY: About = About {
     ..READ
 };
 
-const NEWER_QUERY: About = About { cluster_version: RELEASE_0_1_5, ..QUERY };
-
 const ADD: About = About {
     flags: &[Write, DenyOom, NoScript],
     categories: &["@write", "@search", "@slow"],
@@ -90,6 +88,20 @@ const NO_START: &str = "ERR this index has SKIPINITIALSCAN and is from before cl
 const DEFINE: Handler = Handler::Write(|args, keys, reply| define(&|_, _| true, args, keys, reply));
 const IN_ENTRY: Handler = Handler::Read(|_, _, _| Err(SEARCH_IN_WRITE));
 
+/// Cluster version 10 has these commands, with any arity, and refuses them. Its entries can name
+/// them in permissions and transactions, so their rows keep that version, arity and reply.
+const FORMERLY_REFUSED: Handler = Handler::Read(|args, keys, reply| {
+    if !Rules::of(keys.cluster_version()).has_index_filters {
+        return refuse(args, reply);
+    }
+    let row = query_row(args.get(0)).expect("only queries have this handler");
+    Err(if is_complete(row, args.len()) {
+        SEARCH_IN_WRITE
+    } else {
+        CommandError::WrongArity(row.name)
+    })
+});
+
 const fn unsupported(name: &'static str) -> CommandSpec {
     row(name, -1, Handler::Answer(refuse), READ).summary("Not supported.").complexity("O(1)")
 }
@@ -102,26 +114,6 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Returns the definition, the size and the progress of an index.")
         .complexity("O(N) where N is the number of fields")
         .arguments(&[INDEX]),
-    row("ft.hybrid", -7, IN_ENTRY, NEWER_QUERY)
-        .summary("Combines the results of a text search and a vector search.")
-        .arguments(&[
-            INDEX,
-            token("SEARCH", "query", Kind::String),
-            token("VSIM", "field", Kind::String),
-            argument("vector", Kind::String),
-            OPTIONS,
-        ]),
-    row("ft.tagvals", 3, IN_ENTRY, NEWER_QUERY)
-        .summary("Returns the distinct values of a tag field.")
-        .arguments(&[INDEX, argument("field", Kind::String)]),
-    row("ft.cursor", -4, IN_ENTRY, NEWER_QUERY)
-        .summary("Reads the next rows of an aggregation, or deletes its cursor.")
-        .arguments(&[
-            argument("read-or-del", Kind::String),
-            INDEX,
-            argument("cursor", Kind::Integer),
-            optional(token("COUNT", "count", Kind::Integer)),
-        ]),
     row("ft._list", 1, Handler::Read(list), READ).summary("Lists the indexes."),
     row("ft._definitions", 1, Handler::Read(definitions), READ)
         .summary("Returns the commands that recreate all indexes and aliases.")
@@ -144,11 +136,28 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     row("ft._dropdocs", -2, Handler::Write(drop_documents), DROP_DOCUMENTS)
         .summary("Deletes documents of a dropped index. Internal."),
     unsupported("ft.config"),
+    row("ft.cursor", -1, FORMERLY_REFUSED, QUERY)
+        .summary("Reads the next rows of an aggregation, or deletes its cursor.")
+        .arguments(&[
+            argument("read-or-del", Kind::String),
+            INDEX,
+            argument("cursor", Kind::Integer),
+            optional(token("COUNT", "count", Kind::Integer)),
+        ]),
     unsupported("ft.dictadd"),
     unsupported("ft.dictdel"),
     unsupported("ft.dictdump"),
     unsupported("ft.explain"),
     unsupported("ft.explaincli"),
+    row("ft.hybrid", -1, FORMERLY_REFUSED, QUERY)
+        .summary("Combines the results of a text search and a vector search.")
+        .arguments(&[
+            INDEX,
+            token("SEARCH", "query", Kind::String),
+            token("VSIM", "field", Kind::String),
+            argument("vector", Kind::String),
+            OPTIONS,
+        ]),
     unsupported("ft.profile"),
     unsupported("ft.spellcheck"),
     unsupported("ft.sugadd"),
@@ -157,6 +166,9 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     unsupported("ft.suglen"),
     unsupported("ft.syndump"),
     unsupported("ft.synupdate"),
+    row("ft.tagvals", -1, FORMERLY_REFUSED, QUERY)
+        .summary("Returns the distinct values of a tag field.")
+        .arguments(&[INDEX, argument("field", Kind::String)]),
 ];
 
 /// Returns whether the user may read all keys of an index, and with `true` also write them.
@@ -167,8 +179,22 @@ pub(crate) type Permits<'a> = &'a dyn Fn(&Schema, bool) -> bool;
 #[must_use]
 pub fn reads_index(call: Call<'_>) -> bool {
     let Some(name @ [_, _, b'.', ..]) = call.iter().next() else { return false };
+    query_row(name).is_some_and(|row| is_complete(row, call.len()))
+}
+
+fn query_row(name: &[u8]) -> Option<&'static CommandSpec> {
     let mut rows = ROWS.iter().filter(|row| row.about.role == Role::ReadsIndex);
-    rows.any(|row| row.name.as_bytes().eq_ignore_ascii_case(name) && row.takes(call.len()))
+    rows.find(|row| row.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Whether a query can have this number of arguments, also if it is [`FORMERLY_REFUSED`].
+fn is_complete(row: &CommandSpec, count: usize) -> bool {
+    match row.name {
+        "ft.cursor" => count >= 4,
+        "ft.hybrid" => count >= 7,
+        "ft.tagvals" => count == 3,
+        _ => row.takes(count),
+    }
 }
 
 /// Whether a write drops an index, and so may have to wait for the deletion of its documents.

@@ -35,8 +35,6 @@ pub struct Shortlist {
     errors: f32,
     /// The documents that may match, less those that it has yielded.
     candidates: RoaringBitmap,
-    /// The documents to yield in any case.
-    minimum: usize,
     size: usize,
     /// The bounds and the documents of this round; after its scan, in descending order.
     best: Vec<(f32, u32)>,
@@ -67,20 +65,19 @@ impl Shortlist {
             && (wanted as u64) < candidates / 4
     }
 
-    /// It yields at least `minimum` documents.
+    /// Its first round is sized for about `wanted` documents.
     pub fn new(
         codes: &Codes,
         vector: &Vector,
         candidates: RoaringBitmap,
-        minimum: usize,
+        wanted: usize,
         has_radius: bool,
     ) -> Shortlist {
         Shortlist {
             point: vector.with_singles(|it| codes.rotation.apply(it.iter().copied())),
             errors: if has_radius { RADIUS_ERRORS } else { NEIGHBOR_ERRORS },
             candidates,
-            minimum,
-            size: FIRST_ROUND + ROUND_FACTOR * minimum,
+            size: FIRST_ROUND + ROUND_FACTOR * wanted,
             best: Vec::new(),
             cutoff: f32::INFINITY,
             next: Some((0, 0)),
@@ -106,10 +103,8 @@ impl Shortlist {
             return Some(self.scan(codes?, work));
         }
         while found.len() < count
-            && let Some((_, id)) =
-                self.best.pop_if(|(bound, _)| self.minimum > 0 || f64::from(*bound) <= distance)
+            && let Some((_, id)) = self.best.pop_if(|(bound, _)| f64::from(*bound) <= distance)
         {
-            self.minimum = self.minimum.saturating_sub(1);
             found.extend(self.candidates.remove(id).then_some(id));
         }
         if !found.is_empty() {

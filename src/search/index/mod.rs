@@ -177,7 +177,7 @@ pub struct Put {
 /// The searchable form of the documents that a [`Schema`] covers.
 pub struct Index {
     schema: Arc<Schema>,
-    /// Unlike the schema, it stays the same after `FT.ALTER`.
+    /// Unlike the schema, it stays the same after `FT.ALTER`. Each cursor has a weak reference.
     pub(crate) identity: Arc<()>,
     seed: u64,
     /// A part of each key's hash, and its document.

@@ -23,7 +23,7 @@ pub struct Cursor {
     /// The `FT.AGGREGATE`, with the name of its index instead of an alias.
     pub(super) words: Vec<Vec<u8>>,
     pub(super) dialect: Dialect,
-    pub(super) index: Arc<()>,
+    pub(super) index: std::sync::Weak<()>,
     /// The rows of a read.
     pub(super) count: usize,
     pub(super) total: Option<usize>,
@@ -40,7 +40,12 @@ impl Cursor {
 
     /// Whether it was made for this index, and not for a former one with that name.
     pub fn is_for(&self, index: &Index) -> bool {
-        Arc::ptr_eq(&self.index, &index.identity)
+        self.index.as_ptr() == Arc::as_ptr(&index.identity)
+    }
+
+    /// Whether its index no longer exists.
+    pub fn is_orphaned(&self) -> bool {
+        self.index.strong_count() == 0
     }
 
     /// Changes the number of rows of this read and the later ones.
@@ -58,6 +63,13 @@ impl Cursor {
 
     pub(super) fn has_ended(&self) -> bool {
         self.ids.is_empty() && self.rows.is_empty()
+    }
+}
+
+impl Index {
+    /// Returns the number of its open cursors.
+    pub fn cursor_count(&self) -> usize {
+        Arc::weak_count(&self.identity)
     }
 }
 

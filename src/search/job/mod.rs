@@ -30,7 +30,7 @@ use crate::content::Content;
 use crate::index::Index;
 use crate::pipeline::{Row, check_memory};
 use crate::query::{Mask, Matcher, Node, Plan, Scoring};
-use crate::request::{Columns, Form, Order, Origin, Request, Selection};
+use crate::request::{Columns, Order, Origin, Request, Selection};
 use crate::schema::{Field, Schema};
 use crate::value::{SortKey, Value};
 use crate::words::{is_in_word, property, unescape};
@@ -171,7 +171,7 @@ impl Job {
             has_former_schema: false,
             inputs: None,
             spare_hits: SPARE_HITS + request.page.end / 16,
-            scoring: Scoring::new(request.scorer, request.layout.form == Form::Hybrid, index),
+            scoring: Scoring::new(request.scorer, request.layout.fusion.is_some(), index),
             request,
             schema: Arc::clone(schema),
             change_count: 0,
@@ -197,7 +197,7 @@ impl Job {
             idle_ms: paging.idle_ms,
             words: words.iter().map(|word| word.to_vec()).collect(),
             dialect,
-            index: Arc::clone(&index.identity),
+            index: Arc::downgrade(&index.identity),
             count: paging.count,
             total: None,
             ids: RoaringBitmap::new(),
@@ -322,12 +322,17 @@ impl Job {
         radius.filter(|it| it.0 == probe).or(Some((probe, f64::INFINITY)))
     }
 
+    /// Returns the number of matches that a `KNN` compares exactly in any case.
+    fn wanted_matches(&self) -> usize {
+        let query = &self.request.query;
+        query.nearest.map_or(0, |(probe, count)| count.max(query.probes[probe].ef_runtime))
+    }
+
     fn take_candidates(&mut self, index: &Index, candidates: RoaringBitmap) {
         let (query, bounding) = (&self.request.query, self.bounding_probe());
         let probe = bounding.map(|(probe, _)| &query.probes[probe]);
         let codes = probe.and_then(|it| index.vectors.codes(it.field));
-        let wanted =
-            query.nearest.zip(probe).map_or(0, |((_, count), it)| count.max(it.ef_runtime));
+        let wanted = self.wanted_matches();
         match probe.zip(codes.filter(|it| Shortlist::suits(it, candidates.len(), wanted))) {
             Some((probe, codes)) => {
                 let has_radius = query.nearest.is_none();
@@ -342,14 +347,16 @@ impl Job {
     /// Takes a step of the shortlist, and returns false if none is needed. That can change when a
     /// neighbor is withdrawn.
     fn advance_shortlist(&mut self, index: &Index) -> bool {
+        let lacks_matches = self.scan.matches.len() < self.wanted_matches() as u64;
         let Some(((probe, radius), shortlist)) =
             self.bounding_probe().zip(self.scan.shortlist.as_mut())
         else {
             return false;
         };
         let query = &self.request.query;
-        let last = query.nearest.and_then(|(_, count)| {
-            if count == 0 { Some(f64::NEG_INFINITY) } else { self.ranking.last_number() }
+        let last = query.nearest.and_then(|(_, count)| match count {
+            0 => Some(f64::NEG_INFINITY),
+            _ => self.ranking.last_number().filter(|_| !lacks_matches),
         });
         let (codes, distance) =
             (index.vectors.codes(query.probes[probe].field), last.unwrap_or(radius));
@@ -361,7 +368,7 @@ impl Job {
     }
 
     fn start(&mut self, index: &Index) {
-        let is_hybrid = self.request.layout.form == Form::Hybrid;
+        let is_hybrid = self.request.layout.fusion.is_some();
         self.scoring = Scoring::new(self.request.scorer, is_hybrid, index);
         self.request.query.bind(index, Some(&self.scoring));
         if self.scan.is_started && matches!(self.request.selection, Selection::Grouped) {
@@ -427,7 +434,9 @@ impl Job {
         scan.batch.extend(scan.candidates.iter_mut().flatten().take(BATCH_DOCUMENTS));
         if !scan.batch.is_empty() {
             // Ids tend to follow the age, and good matches at the start save insertions.
-            (!self.request.order.is_newest_first).then(|| scan.batch.reverse());
+            if !self.request.order.is_newest_first {
+                scan.batch.reverse();
+            }
             return true;
         }
         if self.advance_shortlist(index) {
@@ -518,7 +527,7 @@ impl Job {
             self.scan.matches.insert(id);
             self.work += (value.bytes() + document.key.len()) / 128;
             let Order { is_descending, is_newest_first, .. } = *order;
-            let length = if layout.form == Form::Hybrid { document.key.len() } else { 0 };
+            let length = if layout.fusion.is_some() { document.key.len() } else { 0 };
             let (key, age) = (
                 SortKey { value, is_descending },
                 (document.version, length, document.key[..].into()),
@@ -577,6 +586,7 @@ impl Job {
                 // The field of `SORTBY` keeps its text, because a number has only 12 digits.
                 let takes_text = |at: usize| match columns.0[at].origin {
                     Origin::Number(_) if layout.key.is_some() => true,
+                    _ if layout.fusion.is_some_and(|it| it.is_score(at)) => false,
                     _ => row.values[at] == Value::Missing,
                 };
                 match columns.position(name) {

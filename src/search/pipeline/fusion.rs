@@ -24,6 +24,13 @@ pub struct FusionColumns {
     pub combined: usize,
 }
 
+impl FusionColumns {
+    /// Whether a column has one of the scores, which no field of a document may replace.
+    pub fn is_score(self, column: usize) -> bool {
+        [self.text, self.vector, self.combined].contains(&column)
+    }
+}
+
 pub struct Fusion {
     method: Method,
     metric: Metric,

@@ -9,7 +9,7 @@ use crate::pipeline::{Fusion, FusionColumns, Method, Sorting, Step};
 use crate::query::{Mask, Node, Scorer};
 use crate::schema::Schema;
 use crate::words::{Words, parse as parse_word, property};
-use crate::{Result, check_limit, shown, unsupported};
+use crate::{Dialect, Result, check_limit, shown, unsupported};
 
 /// The defaults of Redis.
 const NEIGHBORS_DEFAULT: usize = 10;
@@ -41,7 +41,12 @@ struct Combination<'a> {
     alias: Option<&'a [u8]>,
 }
 
-pub(super) fn parse<'a>(mut words: Words<'a>, schema: &'a Schema, fields: Mask) -> Result<Request> {
+pub(super) fn parse<'a>(
+    mut words: Words<'a>,
+    schema: &'a Schema,
+    fields: Mask,
+    dialect: Dialect,
+) -> Result<Request> {
     expect(&mut words, "SEARCH")?;
     let (mut text, mut text_alias) = (Common::new(words.value("SEARCH")?, schema, fields), None);
     (text.scorer, text.has_dialect, text.options.is_dialect_1) = (Scorer::Bm25Std, true, false);
@@ -75,7 +80,9 @@ pub(super) fn parse<'a>(mut words: Words<'a>, schema: &'a Schema, fields: Mask) 
         fail!("Vector expressions are not allowed in FT.HYBRID SEARCH");
     }
     request.order = Order { origin: Origin::Score, is_descending: true, is_newest_first: false };
-    (request.page.end, request.layout.form) = (window, Form::Hybrid);
+    request.page.end = window;
+    // GLIDE expects the reply of `FT.AGGREGATE`.
+    request.layout.form = if dialect == Dialect::Valkey { Form::Results } else { Form::Hybrid };
 
     let aliases = [text_alias, similarity.alias, combination.alias];
     let columns = add_columns(&mut request, steps, aliases)?;
@@ -83,7 +90,9 @@ pub(super) fn parse<'a>(mut words: Words<'a>, schema: &'a Schema, fields: Mask) 
     second.columns = request.columns.clone();
     second.columns.0[columns.text].origin = Origin::Step;
     second.columns.0[columns.vector].origin = Origin::Distance(probe);
-    (second.loads_all, second.layout.form) = (request.loads_all, Form::Hybrid);
+    second.loads_all = request.loads_all;
+    second.layout.fusion = Some(columns);
+    request.layout.fusion = Some(columns);
 
     let (metric, mut sorting) = (second.query.probes[probe].space.metric, Sorting::default());
     sorting.keys =

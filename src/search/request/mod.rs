@@ -13,7 +13,7 @@ pub use columns::{Columns, Origin};
 use kvorum_protocol::limits::QUERY_TERMS_MAX;
 
 use crate::markup::Markup;
-use crate::pipeline::Pipeline;
+use crate::pipeline::{FusionColumns, Pipeline};
 use crate::query::{Mask, Options, Proximity, Query, Scorer};
 use crate::schema::Schema;
 use crate::text::Language;
@@ -80,6 +80,8 @@ pub struct Layout {
     pub sort_key: Option<usize>,
     /// `None` for `NOCONTENT`.
     pub fields: Option<Columns>,
+    /// The columns of `FT.HYBRID`.
+    pub fusion: Option<FusionColumns>,
 }
 
 /// The structure of a reply.
@@ -119,7 +121,7 @@ impl Request {
         }
         match &*command.to_ascii_uppercase() {
             b"FT.SEARCH" => search::parse(common, Words(rest), schema),
-            b"FT.HYBRID" => hybrid::parse(Words(&words[2..]), schema, fields),
+            b"FT.HYBRID" => hybrid::parse(Words(&words[2..]), schema, fields, dialect),
             b"FT.TAGVALS" => aggregate::tag_values(Common { text: b"*", ..common }, text, schema),
             _ => aggregate::parse(common, Words(rest), schema),
         }

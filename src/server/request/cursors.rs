@@ -43,20 +43,42 @@ impl Cursors {
     ) -> Option<&'static [u8]> {
         let cursor = search.take_cursor()?;
         let part = node.config().memory_total().map(|max| BYTES_MIN.max(max / MEMORY_PART));
-        let bytes = self.bytes + cursor.bytes();
-        if bytes > CURSOR_BYTES_MAX || part.is_some_and(|part| bytes as u64 > part) {
+        let bytes_max = part.unwrap_or(u64::MAX).min(CURSOR_BYTES_MAX as u64);
+        let refusal = self.refusal(&cursor, bytes_max).and_then(|_| {
+            self.delete_orphans();
+            self.refusal(&cursor, bytes_max)
+        });
+        if refusal.is_some() {
             free(cursor.bytes(), cursor);
-            return Some(TOO_LARGE);
-        }
-        if self.by_id.len() == CURSORS_MAX || self.by_id.contains_key(&cursor.id) {
-            free(cursor.bytes(), cursor);
-            return Some(TOO_MANY);
+            return refusal;
         }
         let expiry = now.after(Duration::from_millis(cursor.idle_ms));
-        self.bytes = bytes;
+        self.bytes += cursor.bytes();
         self.expiries.insert((expiry, cursor.id));
         self.by_id.insert(cursor.id, (cursor, expiry));
         None
+    }
+
+    /// Returns the error for a cursor that exceeds a limit.
+    fn refusal(&self, cursor: &Cursor, bytes_max: u64) -> Option<&'static [u8]> {
+        if (self.bytes + cursor.bytes()) as u64 > bytes_max {
+            return Some(TOO_LARGE);
+        }
+        (self.by_id.len() == CURSORS_MAX || self.by_id.contains_key(&cursor.id)).then_some(TOO_MANY)
+    }
+
+    /// Deletes the cursors of dropped indexes, which otherwise stay until they expire.
+    fn delete_orphans(&mut self) {
+        let orphans = self.by_id.values().filter(|it| it.0.is_orphaned());
+        for id in Vec::from_iter(orphans.map(|it| it.0.id)) {
+            self.delete(id);
+        }
+    }
+
+    fn delete(&mut self, id: u64) {
+        if let Some(cursor) = self.take(id) {
+            free(cursor.bytes(), cursor);
+        }
     }
 
     /// Returns the time at which the next one expires.
@@ -68,7 +90,7 @@ impl Cursors {
     #[inline]
     pub fn expire(&mut self, now: Instant) {
         while let Some(&(_, id)) = self.expiries.first().filter(|it| it.0 <= now) {
-            self.take(id).into_iter().for_each(|it| free(it.bytes(), it));
+            self.delete(id);
         }
     }
 

@@ -66,6 +66,7 @@ fn matches_are_highlighted_and_summarized() {
             -> *3 :1 k *2 text <b>foxes</b>, <b>fox</b>...
         FT.SEARCH i @g:{fox} SUMMARIZE FRAGS 1 LEN 3 RETURN 1 text -> *3 :1 k *2 text The Fox runs
         FT.SEARCH i fox SUMMARIZE FRAGS 0 LEN 0 RETURN 1 text -> *3 :1 k *2 text
+        FT.SEARCH i fox HIGHLIGHT FIELDS 1 absent -> -No such property `absent`
         FT.AGGREGATE i fox HIGHLIGHT -> -ERR HIGHLIGHT outside FT.SEARCH is not supported...",
     );
 }
@@ -87,7 +88,11 @@ fn a_filter_selects_the_documents_as_they_change() {
         FT.CREATE j ON JSON FILTER @n!=1 SCHEMA $.n AS n NUMERIC -> +OK
         JSON.MSET j1 $ {\"n\":1} j2 $ {\"n\":2} j3 $ {}
         FT.SEARCH j * NOCONTENT -> *2 :1 j2
-        FT.CREATE k FILTER (( SCHEMA t TEXT -> -Syntax error...",
+        FT.CREATE k FILTER @a== SCHEMA t TEXT -> -Syntax error at offset 4 in FILTER
+        FT.CREATE later ON JSON FILTER @n==1 SCHEMA $.x AS x TAG -> +OK
+        FT.SEARCH later * NOCONTENT -> *1 :0
+        FT.ALTER later SCHEMA ADD $.n AS n NUMERIC -> +OK
+        FT.SEARCH later `@n:[1 1]` NOCONTENT -> *2 :1 j1",
     );
 }
 
@@ -99,6 +104,7 @@ fn an_index_stems_in_its_language_from_cluster_version_11_on() {
         HSET k t Häuser
         FT.SEARCH i Hauses HIGHLIGHT -> *3 :1 k *2 t <b>Häuser</b>
         FT.SEARCH i Häusern NOCONTENT LANGUAGE english -> *1 :0
+        FT.SEARCH i βαρονταθετε LANGUAGE greek -> -ERR the LANGUAGE greek is not supported...
         FT.CREATE j LANGUAGE chinese SCHEMA t TEXT \
             -> -ERR the LANGUAGE chinese is not supported...",
     );
@@ -107,6 +113,18 @@ fn an_index_stems_in_its_language_from_cluster_version_11_on() {
         "FT.CREATE i LANGUAGE german SCHEMA t TEXT -> -ERR a LANGUAGE other than English is not...
         FT.CREATE i FILTER 1 SCHEMA t TEXT -> -ERR FILTER in FT.CREATE is not supported...",
     );
+}
+
+#[test]
+fn entries_of_cluster_version_10_know_the_queries_that_it_refuses() {
+    let mut old = Node { replica: Replica::at_version(RELEASE_0_1_4), version: Version::Resp2 };
+    let mut new = Node::new();
+    for name in ["FT.CURSOR", "FT.HYBRID", "FT.TAGVALS"] {
+        assert_eq!(old.write(&format!("ACL SETUSER app on +{name}")), "+OK");
+        let refusal = old.write(name);
+        assert!(refusal.starts_with(&format!("-ERR {name} is not supported")), "{refusal}");
+        assert!(new.write(&format!("{name} i")).starts_with("-ERR wrong number of arguments"));
+    }
 }
 
 #[test]
@@ -186,6 +204,9 @@ fn a_hybrid_search_fuses_ranks_or_scores() {
         ! FILTER `@n:[2 2]` GROUPBY 1 @n REDUCE COUNT 0 AS c FILTER @c>1 ? \
             -> = :1 +results *1 *4 n 2 c 2 +warnings...
         ! LOAD * SORTBY 2 @t ASC LIMIT 0 1 ? -> = :3 +results *1 *6 t dress...
+        HSET c sum 50 near 0
+        ! YIELD_SCORE_AS near COMBINE RRF 4 CONSTANT 1 YIELD_SCORE_AS sum LOAD * LIMIT 0 1 ? \
+            -> = :3 +results *1 *10 sum 0.75 near...
         ! -> -No such parameter `v`
         ! RANGE 0 ? -> -RANGE needs a RADIUS...
         ! COMBINE FUNCTION ? -> -ERR COMBINE FUNCTION is not supported...

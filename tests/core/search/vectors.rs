@@ -113,6 +113,7 @@ fn filters_radii_and_wider_searches_keep_the_recall() {
         ("@n:[0 1500]=>[KNN 10 @# $v AS d]", 0.98),
         // No plan knows that few documents pass these.
         ("-@n:[100 inf]=>[KNN 10 @# $v AS d]", 0.98),
+        ("-@n:[300 inf]=>[KNN 100 @# $v EF_RUNTIME 300 AS d]", 1.0),
         ("-@n:[3 inf]=>[KNN 10 @# $v AS d]", 1.0),
         ("@#:[VECTOR_RANGE 26 $v]=>{$yield_distance_as: d}", 0.995),
         ("@n:[0 900]=>[KNN 10 @# $v AS d]", 1.0),

@@ -82,7 +82,9 @@ impl<'a> Update<'a> {
     fn put_results(&self, reply: &mut Reply<'_>, results: &[Changed<'_>]) -> JsonResult {
         let (is_legacy, has_numbers) = (self.query.path.is_legacy(), self.kind == Type::Number);
         // RESP3 has an array of the numbers for any path, and RESP2 their JSON text.
-        has_numbers.then(|| reply.alternatives());
+        if has_numbers {
+            reply.alternatives();
+        }
         if has_numbers || !is_legacy {
             reply.array(results.len());
             results.iter().try_for_each(|result| result.put(reply))?;

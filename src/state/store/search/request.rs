@@ -12,7 +12,8 @@ use kvorum_protocol::detail::SEARCH_TIMEOUT;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
 use kvorum_search::{
-    Cursor, CursorCommand, Dialect, Error, Job, Output, Progress, Result, put_info, shown,
+    Cursor, CursorCommand, Dialect, Error, Job, NodeFacts, Output, Progress, Result, put_info,
+    shown,
 };
 
 use super::upkeep::{Documents, Indexed, Maintained};
@@ -283,7 +284,9 @@ impl Part {
             None if progress == Progress::Ready || !index.is_built() => {
                 self.reply.clear();
                 let reply = &mut Reply::neutral(&mut self.reply, REPLY_BYTES_MAX);
-                put_info(&index.name, &index.index, status.built, dialect, reply);
+                let cursors = indexes.all.iter().map(|it| it.index.cursor_count()).sum();
+                let facts = NodeFacts { built: status.built, cursors };
+                put_info(&index.name, &index.index, facts, dialect, reply);
                 Ok(Progress::Ready)
             }
             _ => Ok(progress),
