@@ -140,6 +140,7 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/kvorum }
+            - { name: downloads, mountPath: /var/tmp }
             - { name: config, mountPath: /etc/kvorum, readOnly: true }
             - { name: secrets, mountPath: /run/secrets/kvorum, readOnly: true }
           env:
@@ -175,6 +176,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
       volumes:
+        - name: downloads
+          emptyDir: {}
         - name: config
           configMap: { name: kvorum }
         - name: secrets

@@ -46,7 +46,9 @@ fn begin_log(flags: &SettingFlags, config: &Config) -> Result<(), Error> {
     let directives = std::env::var("RUST_LOG").ok();
     let started = start_log(log_style(config.log_format), config.log_level, directives.as_deref());
     started.map_err(|source| ServeError::System { action: "write a log", source })?;
+    // The pod of a StatefulSet has no environment that is meant for a client.
     if flags.base.password_file.is_none()
+        && std::env::var_os("KVORUM_STATEFUL_SET").is_none()
         && std::env::var_os(PASSWORD_FILE).is_some_and(|it| !it.is_empty())
     {
         log::warn!(

@@ -34,7 +34,8 @@ tls:
   # Further names of the certificate.
   hosts: []
 
-# 0 closes a port. With several groups, client, peer and cluster each start a range.
+# The pods do not run as root, so a port is at least 1024. 0 closes any but the first three.
+# With several groups, client, peer and cluster each start a range.
 ports:
   client: 6379
   peer: 7379

@@ -67,6 +67,14 @@ impl Archived {
         let Rebuilt { remains, avoided, confirmed, diverged } =
             range.rebuild(point, members, secret, load_threads(), spill.start()?, &mut report)?;
         progress.end();
+        // A download that this host cannot store says nothing about the archive.
+        let is_local = |error: &ArchiveError| {
+            matches!(error, ArchiveError::Io { action: "create" | "write" | "download", .. })
+        };
+        if let Some(error) = avoided.iter().find(|it| is_local(it)) {
+            let remedy = "a restore downloads into --data, and other commands into $TMPDIR";
+            return Err(Error::Command(format!("{error}; {remedy}").into()));
+        }
         warn_of_ignored(&avoided);
         if let Some(version) = diverged {
             warn(format_args!(

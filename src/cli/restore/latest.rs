@@ -82,6 +82,8 @@ pub(super) fn check_choice(
         }
     }
     if has_rival {
+        let is_shared = |range: &&Range| !is_chosen(range) && range.cluster == chosen[0].cluster;
+        let has_twin = catalog.ranges.iter().filter(is_shared).any(|it| it.coverage().is_some());
         let remedy = match is_named {
             true => "have this cluster ID; give the directory of each group, or another group's ID",
             false => "are in the sources; choose one with --cluster, or give its directories",
@@ -93,9 +95,13 @@ pub(super) fn check_choice(
             warn(format_args!("found cluster={cluster:016x} last_write={time}{directory}"));
         }
         let (cluster, time) = (chosen[0].cluster.0, Rfc3339(chosen[0].end().1));
-        return Err(Error::Refused(format!(
-            "several stores {remedy}; the newest write is that of cluster {cluster:016x}, at {time}"
-        )));
+        let hint = match has_twin {
+            true => "stores with one cluster ID differ only in their directories, and --dry-run \
+                     with a directory prints its number of keys"
+                .to_owned(),
+            false => format!("the newest write is that of cluster {cluster:016x}, at {time}"),
+        };
+        return Err(Error::Refused(format!("several stores {remedy}; {hint}")));
     }
     Ok(has_gap)
 }

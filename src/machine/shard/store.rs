@@ -325,7 +325,7 @@ impl Remote {
         }
         let advice = match error.cause() {
             Cause::NoLeader => {
-                "; start the missing voters, or if they are lost, run `kvorum shard rebuild`"
+                "; start the missing voters, or if their data is lost for good, run `kvorum shard rebuild`"
             }
             _ => "",
         };

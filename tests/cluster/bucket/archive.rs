@@ -197,6 +197,21 @@ fn two_stores_in_one_prefix_keep_their_objects_and_must_be_told_apart() {
 }
 
 #[test]
+fn a_dry_run_does_not_blame_the_archive_for_its_temporary_directory() {
+    let bucket = Bucket::in_memory();
+    let cluster = start(&bucket, 1, &[]);
+    run(&cluster, "SET name first");
+    await_archive(&cluster);
+    run(&cluster, "SAVE");
+    until("the archive has a snapshot", || {
+        bucket.keys("").iter().any(|it| it.contains("snapshot")).then_some(())
+    });
+    let mut check = bucket.command(&format!("restore {ARCHIVE} --dry-run"));
+    let error = error_of(check.env("TMPDIR", "/proc/none"));
+    assert!(error.contains("$TMPDIR") && !error.contains("faults"), "{error}");
+}
+
+#[test]
 fn a_restored_store_continues_the_prefix_and_does_not_damage_its_original() {
     let bucket = Bucket::in_memory();
     let original = start(&bucket, 1, &[]);

@@ -145,6 +145,25 @@ fn a_lost_volume_is_replaced_only_while_the_others_have_a_majority() {
 }
 
 #[test]
+fn a_pod_that_has_been_replaced_before_joins_after_a_rebuild() {
+    let mut pods = Pods::start(3, "--groups=1");
+    pods.lose_volume(2);
+    pods.launch(2);
+    pods.machines.process(2).stderr.wait_for("replacing machine 2");
+    pods.await_machines(3);
+
+    pods.lose_volume(2);
+    pods.lose_volume(3);
+    pods.launch(2);
+    pods.machines.process(2).stderr.wait_for("was removed from the cluster");
+    pods.machines.run("shard rebuild --yes");
+    pods.launch(3);
+    pods.machines.process(2).stderr.wait_for("replacing machine 2");
+    pods.await_machines(3);
+    assert_filled(&pods.machines);
+}
+
+#[test]
 fn a_scale_down_outlasts_a_failure_of_the_api_and_can_be_canceled() {
     let mut pods = Pods::start(5, "--groups=1");
     // Without a majority, the removal cannot proceed.

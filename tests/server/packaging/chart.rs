@@ -54,6 +54,7 @@ fn wrong_values_are_refused_by_name() {
     for (values, expected) in [
         ("replicas=2", "replicas"),
         ("replica=5", "replica"),
+        ("ports.dns=53", "dns"),
         ("fsync=sometimes", "fsync"),
         ("databaseLimits.16=1gb", "16"),
         ("bucket.url=backups", "bucket/url"),

@@ -98,6 +98,7 @@ securityContext:
   capabilities: { drop: [ALL] }
 volumeMounts:
   - { name: data, mountPath: /var/lib/kvorum }
+  - { name: downloads, mountPath: /var/tmp }
   - { name: config, mountPath: /etc/kvorum, readOnly: true }
   - { name: secrets, mountPath: /run/secrets/kvorum, readOnly: true }
   {{- if ne .Values.tls.mode "off" }}

@@ -80,8 +80,8 @@ pub(super) fn admit(
 /// Its host name is unique, so the former machine at its address cannot be running. The request is
 /// refused unless each group has a leader without that machine, and so all acknowledged writes.
 ///
-/// An empty pod that finds no leader founds a `root` member, which the others then reject. That
-/// member does not count as data.
+/// An empty pod that finds no leader founds a `root` member, which the other machines reject:
+/// as an old copy, or as removed if the pod has been replaced before. It does not count as data.
 pub(super) fn request_of_pod(
     layout: &Layout,
     root: Option<Identity>,
@@ -89,8 +89,10 @@ pub(super) fn request_of_pod(
 ) -> Option<Request> {
     let (id, settings) = (layout.state.id, &layout.settings);
     let (data, placement) = (&settings.base.data, stored.placement.as_ref()?);
-    let is_rejected =
-        |it: Identity| Some(it.cluster) == stored.members.cluster && directory::is_old_copy(data);
+    let is_rejected = |it: Identity| {
+        Some(it.cluster) == stored.members.cluster
+            && (directory::is_old_copy(data) || stored.members.members.get(it.node).is_none())
+    };
     let is_empty = layout.placement().is_none()
         && !layout.state.is_adopted
         && root.is_none_or(is_rejected)
