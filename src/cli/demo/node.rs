@@ -220,7 +220,9 @@ pub(super) struct TemporaryDirectory(PathBuf);
 
 impl TemporaryDirectory {
     pub(super) fn new() -> io::Result<TemporaryDirectory> {
-        let path = std::env::temp_dir().join(format!("kvorum-demo-{}", std::process::id()));
+        // A killed demo leaves its directory, and in a container the next one has its process id.
+        let name = format!("kvorum-demo-{:08x}", rand::random::<u32>());
+        let path = std::env::temp_dir().join(name);
         DirBuilder::new().mode(0o700).create(&path)?;
         Ok(TemporaryDirectory(path))
     }
@@ -234,5 +236,16 @@ impl Drop for TemporaryDirectory {
     fn drop(&mut self) {
         // Best effort: leftovers stay in the system's temporary directory.
         let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::TemporaryDirectory;
+
+    #[test]
+    fn a_remaining_directory_of_the_same_process_id_does_not_prevent_a_start() {
+        let remaining = TemporaryDirectory::new().unwrap();
+        assert_ne!(TemporaryDirectory::new().unwrap().path(), remaining.path());
     }
 }
