@@ -2,6 +2,7 @@
 //! Keys and values are in base64. The API is private to the page, and may change in any release.
 
 mod bytes;
+mod channels;
 mod clients;
 mod command;
 mod delete;
@@ -156,6 +157,7 @@ impl Session {
             "leases" => self.in_group(group)?.leases(&parse(body)?),
             "hot" => self.in_group(group)?.hot_keys(),
             "slow" => self.in_group(group)?.slow_commands(),
+            "channels" => self.in_group(group)?.channels(&parse(body)?),
             "clients" => self.in_group(group)?.clients(&parse(body)?),
             "disconnect" => self.in_group(group)?.disconnect(&parse(body)?),
             _ => Err(Error::Invalid("unknown request; reload the page".into())),

@@ -94,8 +94,11 @@ impl Session {
             }
             FILTER => self.filter_page(key)?,
             "string" => self.string_page(view, length)?,
-            "hash" => self.scanned_page(b"HSCAN", view, count, 2)?,
-            "set" => self.scanned_page(b"SSCAN", view, count, 1)?,
+            "hash" => self.hash_page(view, count)?,
+            "set" => {
+                let (members, next) = self.scan_elements(b"SSCAN", view, count)?;
+                (rows(members.at(1), 1), next)
+            }
             "array" => self.array_page(view, count)?,
             "stream" => self.stream_page(view, count)?,
             kind => self.ranked_page(kind == "zset", view, count, length)?,
@@ -170,16 +173,37 @@ impl Session {
         Ok((rows.collect(), None))
     }
 
-    fn scanned_page(
+    /// Returns the reply of a scan, and its next cursor.
+    fn scan_elements(
         &mut self,
         scan: &[u8],
         view: &View,
         count: u64,
-        width: usize,
-    ) -> Result<Page, Error> {
+    ) -> Result<(Reply, Option<String>), Error> {
         let (cursor, count) = (view.cursor_or("0"), count.to_string());
         let reply = self.store.call(&[scan, &view.key, cursor, b"COUNT", count.as_bytes()])?;
-        Ok((rows(reply.at(1), width), Some(reply.at(0).text()).filter(|next| next != "0")))
+        let next = Some(reply.at(0).text()).filter(|next| next != "0");
+        Ok((reply, next))
+    }
+
+    /// Each row has a field and its value. A field with a TTL has `ttl_ms`.
+    fn hash_page(&mut self, view: &View, count: u64) -> Result<Page, Error> {
+        let (reply, next) = self.scan_elements(b"HSCAN", view, count)?;
+        let mut rows = rows(reply.at(1), 2);
+        let fields = Vec::from_iter(reply.at(1).elements().iter().step_by(2).map(Reply::bytes));
+        let count = fields.len().to_string();
+        let command = [&[b"HPTTL", &*view.key, b"FIELDS", count.as_bytes()], &fields[..]].concat();
+        let ttls = match self.call_if_permitted(&command) {
+            // The page is empty, the cluster version has no such TTLs, or a field is too long.
+            Err(Error::Reply(_)) => Reply::Null,
+            reply => reply?,
+        };
+        for (row, ttl_ms) in rows.iter_mut().zip(ttls.elements()) {
+            if let Some(ttl_ms) = ttl_ms.number() {
+                row[0]["ttl_ms"] = ttl_ms.into();
+            }
+        }
+        Ok((rows, next))
     }
 
     /// Reads a page of a list, or of a sorted set if `is_scored`.

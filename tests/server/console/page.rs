@@ -29,6 +29,9 @@ fn the_page_browses_and_edits_keys() {
     an_etcd_key_is_shown_as_text(&etcd, &mut browser);
     a_document_is_folded_and_edited(&mut fixture, &mut browser);
     a_query_links_to_its_keys(&mut fixture, &mut browser);
+    collections_are_filtered_and_show_their_times(&mut fixture, &mut browser);
+    a_channel_is_listed_while_it_has_a_subscriber(&fixture, &mut browser);
+    no_figure_stands_alone(&mut browser);
     every_view_fits_a_phone(&mut fixture, &mut browser);
     a_restricted_user_logs_in(&mut fixture, &mut browser);
 }
@@ -340,14 +343,62 @@ fn a_query_links_to_its_keys(fixture: &mut Fixture, browser: &mut Browser) {
     fixture.run("HSET v:1 t hello v \0\x3e\0\x34");
     browser.value("location.hash = 'indexes/0/vectors'");
     focus(browser, "#query input");
-    for (query, text) in [("(", "Syntax error"), ("hello", "[1.5, 0.25]")] {
+    for (query, place, text) in
+        [("(", "#query .alert", "Syntax error"), ("hello", "#query", "[1.5, 0.25]")]
+    {
         browser.fill(query);
         browser.press("Enter");
-        wait_for_text(browser, "#query", text);
+        browser
+            .wait_for(&format!("document.querySelector({place:?})?.innerText.includes({text:?})"));
     }
     focus(browser, "#query a");
     browser.press("Enter");
     wait_for_text(browser, "#key-name", "v:1");
+}
+
+fn collections_are_filtered_and_show_their_times(fixture: &mut Fixture, browser: &mut Browser) {
+    fixture.run("HSET app:session token a name b");
+    fixture.run("HEXPIRE app:session 200000 FIELDS 1 token");
+    browser.value("location.hash = 'keys/0/app:session'");
+    wait_for_text(browser, "#value", "2 d 7 h");
+    fixture.run("XADD app:events 1750000000000-0 event login");
+    browser.value("location.hash = 'keys/0/app:events'");
+    wait_for_text(browser, "#value", "2025");
+
+    let items = String::from_iter((0..350).map(|n| format!(" item{n}")));
+    fixture.run(&format!("RPUSH app:items{items}"));
+    browser.value("location.hash = 'keys/0/app:items'");
+    wait_for_text(browser, "#value", "item99");
+    focus(browser, "#value-tools input");
+    browser.fill("m321");
+    wait_for_text(browser, "#value", "1 match in 350 items");
+    browser.activate("Edit");
+    browser.fill("edited");
+    save(browser, "Save");
+    assert_eq!(fixture.query::<String>("LINDEX app:items 321"), "edited");
+    wait_for_text(browser, "#value", "0 matches");
+    fixture.run("DEL app:session app:events app:items");
+}
+
+fn a_channel_is_listed_while_it_has_a_subscriber(fixture: &Fixture, browser: &mut Browser) {
+    let mut subscriber = connect(fixture.server.address());
+    let mut channels = subscriber.as_pubsub();
+    channels.subscribe(&["<b>news", "orders*"]).unwrap();
+    browser.value("location.hash = 'channels/0'");
+    wait_for_text(browser, "#channels", "<b>news");
+    focus(browser, "#channels input");
+    browser.fill("*");
+    wait_for_text(browser, "#channels", "1 channel,");
+    channels.unsubscribe("orders*").unwrap();
+    wait_for_text(browser, "#channels", "0 channels");
+}
+
+fn no_figure_stands_alone(browser: &mut Browser) {
+    resize(browser, 1280);
+    browser.value("location.hash = 'cluster/0'");
+    wait_for_text(browser, "#figures", "Connections");
+    let tops = "[...document.getElementById('figures').children].map(it => it.offsetTop)";
+    assert_eq!(browser.value(&format!("{tops}.at(-1) == {tops}.at(-3)")), true);
 }
 
 fn every_view_fits_a_phone(fixture: &mut Fixture, browser: &mut Browser) {
@@ -362,6 +413,7 @@ fn every_view_fits_a_phone(fixture: &mut Fixture, browser: &mut Browser) {
         ("etcd", "", "<b>key"),
         ("command", "", "(redacted)"),
         ("clients", "", "this session"),
+        ("channels", "", "0 channels"),
         ("locks", "", "holder"),
         ("largest", "", "app:hash"),
         ("activity", "", "Slow commands"),

@@ -59,6 +59,8 @@ function tieringFigures(tiering, value) {
   ];
 }
 
+const ROW_FIGURES_MAX = 7;
+
 function showNode(status) {
   const { node, now, disk } = status;
   const { limit } = node;
@@ -102,6 +104,10 @@ function showNode(status) {
       : []),
     ...(node.tiering ? tieringFigures(node.tiering, value) : []),
   );
+  // The rows have about the same length, so that no figure stands alone.
+  const figures = $("figures").childElementCount;
+  const rows = Math.ceil(figures / ROW_FIGURES_MAX);
+  $("figures").style.setProperty("--columns", Math.ceil(figures / rows));
 
   const lines = node.members.map(member => {
     const line = make("tr");

@@ -1,11 +1,14 @@
 // One page of a hash, a set, a sorted set, a list, an array or a stream, as a table.
 
+import { encode } from "./bytes.js";
 import { openViewer } from "./dialog.js";
-import { $, make, render } from "./dom.js";
+import { $, make, put, render } from "./dom.js";
 import { addElement, editElement, removeElement } from "./edit.js";
+import { filterInput } from "./editor.js";
+import { Matches } from "./matches.js";
 import { showName, showPreview, showValue } from "./text.js";
 import { DOCUMENT, FILTER, typeName } from "./types.js";
-import { button, empty, number, table } from "./widgets.js";
+import { button, duration, empty, number, plural, sentence, table } from "./widgets.js";
 
 // Each type's words, and the suffix of its actions in the API. `name` and `value` are the titles of
 // the two parts that an element can have, and `start` is the position that a page can start at.
@@ -60,7 +63,13 @@ const COLUMNS = {
   stream: ["ID.first", "Fields"],
 };
 
-let shown;
+// The ids in this range are taken for times, from the year 2001 on.
+const [TIME_MS_MIN, TIME_MS_MAX] = [1e12, 1e13];
+
+// The page that is shown, and the search that replaces it while there is a filter.
+let shown, matches;
+
+const filter = filterInput("Filter", () => shown && showCollection(shown));
 
 // Returns the elements of a page. Their `name` and `value` each have `bytes` and the whole
 // `length`.
@@ -80,7 +89,10 @@ function cells(type, { index, name, value, fields }) {
   const label = name && (isWhole(name) ? showName(name.bytes) : showPreview(name));
   if (type === "stream") {
     const pair = ([name, value]) => make("span.pair", showName(name.bytes, 60), showPreview(value));
-    return [label, pairs(fields).map(pair)];
+    const ms = parseInt(name.bytes);
+    const isTime = TIME_MS_MIN <= ms && ms < TIME_MS_MAX;
+    const time = isTime && make("div.detail", new Date(ms).toLocaleString());
+    return [[label, time], pairs(fields).map(pair)];
   }
   const position = (type === "zset" || type === "list") && number(index);
   return [position, label, value && showPreview(value)].filter(Boolean);
@@ -107,27 +119,72 @@ export function view(kind, { name, value, fields }) {
   ]);
 }
 
-export function showCollection(page) {
-  shown = page;
-  const kind = COLLECTIONS[page.type];
-  render(
-    $("value-tools"),
-    [page.type, page.may],
-    () => page.may.edit && button(`Add ${kind.unit}`, () => addElement(shown), "primary"),
-  );
-  const row = element => {
+// Counts down the TTLs of the fields.
+export function updateTtls() {
+  for (const cell of $("value").querySelectorAll("[data-expires]")) {
+    put(cell, duration(cell.dataset.expires - performance.now()));
+  }
+}
+
+// Each element has its page, on whose version an edit depends.
+function elementTable(all) {
+  const kind = COLLECTIONS[shown.type];
+  const hasTtls = all.some(({ element }) => element.name?.ttl_ms !== undefined);
+  const ttl = (page, ms) =>
+    ms === undefined ? "none" : make("span", { "data-expires": page.time + ms }, duration(ms));
+  const row = ({ page, element }) => {
+    const own = () => (matches ? page : shown);
     const mayRemove = page.may.edit && isWhole(element.name);
     const mayEdit = mayRemove && element.value && isWhole(element.value);
     const actions = [
       button("View", () => view(kind, element), "quiet"),
-      mayEdit && button("Edit", () => editElement(shown, element), "quiet"),
-      mayRemove && button("Remove", () => removeElement(shown, element), "quiet"),
+      mayEdit && button("Edit", () => editElement(own(), element), "quiet"),
+      mayRemove && button("Remove", () => removeElement(own(), element), "quiet"),
     ];
-    return [...cells(page.type, element), actions];
+    const ttls = hasTtls ? [ttl(page, element.name.ttl_ms)] : [];
+    return [...cells(page.type, element), ...ttls, actions];
   };
+  const ttls = hasTtls ? ["TTL.number"] : [];
+  return table([...COLUMNS[shown.type], ...ttls, "Actions.actions"], all.map(row));
+}
+
+function showMatches() {
+  const { found, searched, cursor, error } = matches;
+  const kind = COLLECTIONS[shown.type];
+  const count = plural(found.length, "match", "matches");
+  const summary = `${count} in ${plural(searched, kind.unit, kind.units)}`;
+  const more = () => matches.isRunning || matches.run();
+  render($("value"), [matches.bytes, found, summary, !!error], () => [
+    make("p.summary.filtered", { role: "status" }, summary, cursor !== null && " so far"),
+    error && make("p.alert", { role: "alert" }, sentence(error)),
+    found.length > 0 && elementTable(found),
+    cursor !== null && button("Continue the search", more),
+  ]);
+}
+
+// Stops a search whose results have no place any more.
+export function leaveCollection() {
+  matches?.cancel();
+  shown = matches = null;
+  filter.value = "";
+}
+
+export function showCollection(page) {
+  shown = page;
+  const kind = COLLECTIONS[page.type];
+  render($("value-tools"), [page.type, page.may], () => [
+    filter,
+    page.may.edit && button(`Add ${kind.unit}`, () => addElement(shown), "primary"),
+  ]);
+  const bytes = encode(filter.value.trim());
+  // A collection that changes faster than a search ends would never show a result.
+  if (matches?.isRunning && matches.bytes === bytes) return;
+  matches?.cancel();
+  matches = bytes ? new Matches(page, bytes, elementsOf, showMatches) : null;
+  if (matches) return matches.run();
   render($("value"), [page.type, page.rows, page.cursor, page.may], () =>
     page.rows.length
-      ? table([...COLUMNS[page.type], "Actions.actions"], elementsOf(page).map(row))
+      ? elementTable(elementsOf(page).map(element => ({ page, element })))
       : empty(`This page has no ${kind.title.toLowerCase()}.`),
   );
 }

@@ -1,7 +1,7 @@
 // The selected key: its attributes, its actions, and the pages of its value.
 
 import { call, isTemporary } from "./api.js";
-import { KINDS, showCollection } from "./collection.js";
+import { COLLECTIONS, KINDS, leaveCollection, showCollection, updateTtls } from "./collection.js";
 import { showConsumers, updateConsumers } from "./consumers.js";
 import { noteVersion } from "./dialog.js";
 import { showDocument } from "./document.js";
@@ -24,7 +24,7 @@ async function read(database, key, cursor, known) {
   const rows = page.rows?.map(row => row.map(cell => ({ ...cell, bytes: atob(cell.bytes) })));
   const expiresAt = page.ttl_ms === null ? null : performance.now() + page.ttl_ms;
   const readAt = cursor => read(database, key, cursor);
-  const own = { database, key, cursor, rows, expiresAt, readAt };
+  const own = { database, key, cursor, rows, expiresAt, readAt, time: performance.now() };
   return { ...page, ...own, read: () => read(database, key, cursor), saved: () => load() };
 }
 
@@ -32,6 +32,7 @@ export function openKey(database, key) {
   $("key-none").hidden = key !== null;
   $("key-some").hidden = key === null;
   if (selection?.database === database && selection.key === key) return;
+  leaveCollection();
   selection = key === null ? null : { database, key, cursors: [""], requests: 0 };
   if (!selection) return;
   $("key-back").href = href({ database });
@@ -48,6 +49,7 @@ export function updateKey(changes) {
   selection.isStale ||= changes === null || changes.some(({ key }) => key === selection.key);
   if (selection.isStale && !selection.isLoading) load();
   else if (selection.page) showFacts(selection.page);
+  updateTtls();
   updateConsumers();
 }
 
@@ -82,6 +84,7 @@ function show() {
   const exists = !!page && page.type !== "none";
   for (const id of ["key-actions", "key-facts", "value-card"]) $(id).hidden = !exists;
   showConsumers(page?.type === "stream" ? page : null);
+  if (!COLLECTIONS[page?.type]) leaveCollection();
   if (!exists) return;
   const kind = KINDS[page.type];
   const latest = action => () => action(selection.page);

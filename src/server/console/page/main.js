@@ -5,6 +5,7 @@
 
 import { activityView } from "./activity.js";
 import { call, isTemporary } from "./api.js";
+import { channelsView } from "./channels.js";
 import { clientsView } from "./clients.js";
 import { commandView } from "./command.js";
 import { $, make, put, render } from "./dom.js";
@@ -50,6 +51,7 @@ const views = new Map([
   ["keys", keysView(session)],
   ["command", commandView(session)],
   ["clients", clientsView],
+  ["channels", channelsView],
   ["locks", locksView],
   ["largest", largestView],
   ["activity", activityView],

@@ -70,7 +70,7 @@ export class Panel {
       make(
         "div",
         { role: page.error && "alert" },
-        page.error ? empty(page.error) : this.build(page),
+        page.error ? make("p.alert", page.error) : this.build(page),
       ),
       make(
         "div.buttons.pager",
