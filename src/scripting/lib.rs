@@ -297,7 +297,9 @@ impl Scripts {
             let seed = self.seed(version.0);
             let mut overlay = WriteOverlay::new(state, &mut buffers, version, seed, &effort);
             let is_dry_run = self.dry_run_seed.get().is_some();
-            is_dry_run.then(|| overlay.end_script_at_first_change());
+            if is_dry_run {
+                overlay.end_script_at_first_change();
+            }
             let keys = ScriptKeys::Write(&mut overlay, writes);
             let (reply_start, steps) = (out.len(), self.steps_left());
             let ended = self.run(script, source, Some(keys), version.0, &effort, out);

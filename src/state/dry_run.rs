@@ -112,7 +112,9 @@ impl<'a> DryRun<'a> {
         let (store, db_index) = (&self.state.store, self.state.metadata.db_index(self.database()));
         let is_absent =
             store.tier.is_some() && store.item(db_index, key).is_some_and(Item::is_absent);
-        is_absent.then(|| self.change());
+        if is_absent {
+            self.change();
+        }
         !is_absent
     }
 
@@ -322,13 +324,17 @@ impl KeyspaceMut for DryRun<'_> {
             (consul::Write::Transaction(all), Ok(keys)) => keys.dry_run(all, self.time()),
             _ => None,
         };
-        outcome.is_none().then(|| self.change());
+        if outcome.is_none() {
+            self.change();
+        }
         Ok(outcome.unwrap_or_default().encode_to_vec())
     }
 
     fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
         let is_compiled = self.scripts().dry_run(script, self, reply);
-        is_compiled.is_none().then(|| self.change());
+        if is_compiled.is_none() {
+            self.change();
+        }
         is_compiled == Some(true)
     }
 }

@@ -253,7 +253,9 @@ impl Copier {
             (Rest::Pieces { pieces, is_started }, Some(kind)) => {
                 let has_more = pieces.next(bytes_max, &mut value);
                 let form = if *is_started { Form::Continuation(kind) } else { Form::Large(kind) };
-                has_more.then(|| MovedItem::Whole(with(form, &value)).encode(out));
+                if has_more {
+                    MovedItem::Whole(with(form, &value)).encode(out);
+                }
                 *is_started = true;
                 has_more
             }

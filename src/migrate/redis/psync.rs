@@ -109,7 +109,9 @@ impl Loaded {
             skips,
         )?;
         indexes.warn(!strings.is_empty(), notify);
-        indexes.is_empty().then(|| notify("none of the snapshot's search indexes is copied"));
+        if indexes.is_empty() {
+            notify("none of the snapshot's search indexes is copied");
+        }
         Ok(indexes)
     }
 }

@@ -178,7 +178,9 @@ impl<'a> WriteOverlay<'a> {
         let (Base::Write(state), true) = (&mut self.state, commits) else {
             return used.iter_mut().for_each(|pending| pending.drain(|_, _| {}));
         };
-        self.drops_indexes.then(|| state.drop_indexes());
+        if self.drops_indexes {
+            state.drop_indexes();
+        }
         for (number, pending) in (0..).zip(used) {
             let is_flushed = pending.is_flushed;
             state.select(number);

@@ -68,7 +68,9 @@ impl Outbox {
         self.append(|out| {
             let start = out.len();
             encode(out);
-            adds_head_crc.then(|| frame::add_head_crc(&mut out[start..]));
+            if adds_head_crc {
+                frame::add_head_crc(&mut out[start..]);
+            }
         });
     }
 

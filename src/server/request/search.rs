@@ -310,7 +310,9 @@ impl ClientState {
             Ok(false) => _ = turn.server.searches.waiting.insert((self.id, tag), running),
         }
         self.waiting_bytes += OUTBOX_BYTES_SOFT / CONCURRENT_MAX;
-        (!options.is_concurrent).then(|| self.pause_until_answered());
+        if !options.is_concurrent {
+            self.pause_until_answered();
+        }
         waits(turn)
     }
 }

@@ -354,7 +354,9 @@ impl Requests {
                 let (command, principal) = decode(bytes);
                 match self.write_as(replicated, shards, now, to, (&command, principal), &options) {
                     WriteOutcome::Waiting(index) => {
-                        to.is_timed.then(|| replicated.time_entry(index));
+                        if to.is_timed {
+                            replicated.time_entry(index);
+                        }
                         *last_write = index;
                         Ok(true)
                     }

@@ -158,7 +158,9 @@ impl Indexes {
     pub(super) fn warn(&self, had_all_candidates: bool, notify: Notify<'_>) {
         if !self.is_empty() && !self.is_of_valkey {
             notify(HIDDEN_OPTIONS);
-            (self.may_lack_aliases && !had_all_candidates).then(|| notify(HIDDEN_ALIASES));
+            if self.may_lack_aliases && !had_all_candidates {
+                notify(HIDDEN_ALIASES);
+            }
         }
     }
 
