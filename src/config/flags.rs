@@ -423,8 +423,8 @@ pub struct ServeFlags {
           default_missing_value = "true", help_heading = "Security")]
     pub tls_require_client_cert: Option<String>,
 
-    /// Memory limit for keys and values, such as 512mb or 4GiB, like Redis's `maxmemory` [default:
-    /// none]
+    /// Memory limit for keys, values and search indexes, such as 512mb or 4GiB, like Redis's
+    /// `maxmemory` [default: none]
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub memory_max: Option<String>,
 

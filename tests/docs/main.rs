@@ -4,6 +4,9 @@
 //!
 //! The `sh` blocks of each page run in order, in their own directory and network. A block that
 //! cannot run gives the reason in its fence: `sh shown: reason`.
+//!
+//! An `output` block follows an `sh` block, which must print its lines in that order. In those,
+//! `...` stands for any text, and the width of spaces does not matter.
 
 mod help;
 mod monitoring;
@@ -35,6 +38,11 @@ await_nodes() {
     done
 }
 mkfifo "$above/pause"
+# The manual shows the output for a terminal.
+redis-cli() {
+    if [ /dev/stdout -ef "$above/said" ]; then set -- --no-raw "$@"; fi
+    command redis-cli "$@"
+}
 "#;
 
 /// For the pages that do not begin with a node of their own.
@@ -173,11 +181,51 @@ impl Page {
         }
         Some(script)
     }
+
+    /// Compares the `output` blocks with what its script has printed.
+    fn check_output(&self, printed: &str) -> Result<(), String> {
+        for pair in self.blocks().windows(2).filter(|pair| pair[1].info == "output") {
+            let marker = format!("== {}:{}\n", self.path, pair[0].line);
+            let own = printed.split_once(&marker).unwrap_or_default().1;
+            let own = own.split("\n== ").next().unwrap_or_default();
+            let mut lines = own.lines();
+            if let Some(absent) = pair[1].text.lines().find(|it| !lines.any(|line| shows(it, line)))
+            {
+                return Err(format!(
+                    "{}:{}: no line `{absent}` in\n{own}",
+                    self.path, pair[1].line
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a line of an `output` block stands for a printed line.
+fn shows(shown: &str, printed: &str) -> bool {
+    let [shown, printed] =
+        [shown, printed].map(|it| Vec::from_iter(it.split_whitespace()).join(" "));
+    let mut parts = Vec::from_iter(shown.split("...")).into_iter();
+    let Some(mut rest) = parts.next().and_then(|first| printed.strip_prefix(first)) else {
+        return false;
+    };
+    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    for part in parts {
+        let Some((_, after)) = rest.split_once(part) else { return false };
+        rest = after;
+    }
+    rest.ends_with(last)
+}
+
+#[test]
+fn shown_output_differs_only_in_its_gaps() {
+    assert!(shows("a  ... c ...", "a b c d") && shows("OK", "OK"));
+    assert!(!shows("OK", "OK 2") && !shows("a ... c", "a b d") && !shows("a ... b ...", "a c d"));
 }
 
 /// Runs a script in private namespaces, where all ports are free and no process outlives it.
-/// Returns its output if it fails.
-fn run(script: &str) -> Result<(), String> {
+/// Returns its output.
+fn run(script: &str) -> Result<String, String> {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let work = directory.path().join("work");
     fs::create_dir(&work).expect("a directory can be made");
@@ -187,13 +235,14 @@ fn run(script: &str) -> Result<(), String> {
     let path = format!("{0}:{0}/examples:{path}", binaries.display());
     let mut command = Command::new("unshare");
     command.args(ISOLATED).args(["bash", "-c", script]).env("PATH", path);
+    command.env("TMPDIR", directory.path());
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_ours(name)) {
         command.env_remove(name);
     }
     let output = command.current_dir(&work).stdin(Stdio::null()).run();
     let printed = fs::read_to_string(directory.path().join("said")).unwrap_or_default();
     let complaint = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("{printed}{complaint}")) }
+    if output.status.success() { Ok(printed) } else { Err(format!("{printed}{complaint}")) }
 }
 
 /// The commands keep their default timeouts, which they can exceed if all pages run at once.
@@ -205,18 +254,37 @@ fn is_ours(name: &std::ffi::OsStr) -> bool {
     name.to_string_lossy().starts_with("KVORUM_") || name == "RUST_LOG"
 }
 
+/// Its programs need the libraries of `tests/install --all`.
+const FIRST_PROGRAM: &str = "docs/first-program.md";
+
 #[test]
 fn the_commands_run_as_written() {
+    let pages = Vec::from_iter(pages().into_iter().filter(|it| it.path != FIRST_PROGRAM));
+    let mut scripts = Vec::from_iter(pages.iter().filter_map(|it| Some((it.script()?, Some(it)))));
+    // The manual only links to this example.
+    let nightly = format!("{PRELUDE}{NODE}nightly\nkvorum get result | grep 'under token'\n");
+    scripts.push((nightly, None));
+    run_all(&scripts);
+}
+
+#[test]
+fn the_first_programs_run_as_written() {
+    let page = pages().into_iter().find(|it| it.path == FIRST_PROGRAM).expect("it exists");
+    run_all(&[(page.script().expect("it has programs"), Some(&page))]);
+}
+
+/// Runs scripts, and compares their output with that on their pages.
+fn run_all(scripts: &[(String, Option<&Page>)]) {
     if let Err(reason) = support::try_tool("unshare", &[&ISOLATED[..], &["true"]].concat()) {
         return support::skipped("the commands of the manual", &reason);
     }
-    let mut scripts: Vec<_> = pages().into_iter().filter_map(|page| page.script()).collect();
-    // The manual only links to this example.
-    scripts.push(format!("{PRELUDE}{NODE}nightly\nkvorum get result | grep 'under token'\n"));
     let next = AtomicUsize::new(0);
+    let check = |(script, page): &(String, Option<&Page>)| {
+        run(script).and_then(|printed| page.map_or(Ok(()), |it| it.check_output(&printed)))
+    };
     let work = || {
         let taken = std::iter::from_fn(|| scripts.get(next.fetch_add(1, Ordering::Relaxed)));
-        taken.filter_map(|script| run(script).err()).collect::<Vec<_>>()
+        taken.filter_map(|it| check(it).err()).collect::<Vec<_>>()
     };
     let failures: Vec<_> = std::thread::scope(|scope| {
         let workers = [(); CONCURRENT_PAGES].map(|()| scope.spawn(work));
@@ -229,7 +297,8 @@ fn the_commands_run_as_written() {
 fn each_block_is_run_or_states_why_not() {
     for page in pages() {
         for block in page.blocks() {
-            let is_known = ["sh", "rust", "toml", "text", "yaml", "json"].contains(&block.info);
+            let is_known =
+                ["sh", "output", "rust", "toml", "text", "yaml", "json"].contains(&block.info);
             let reason = block.info.split_once(" shown: ").unwrap_or_default().1;
             assert!(is_known || !reason.is_empty(), "{}:{}", page.path, block.line);
         }
