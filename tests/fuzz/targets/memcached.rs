@@ -5,7 +5,7 @@
 use kvorum_fuzz::cluster::Cluster;
 use kvorum_fuzz::{LIMITS, bounded, choice, decoder_bytes};
 use kvorum_memcached::{
-    Action, Context, Decoded, Decoder, Encoder, Failure, Kind, RequestResult, Request, Statistics,
+    Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Request, RequestResult, Statistics,
 };
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::{MEMCACHED_KEY_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX};
@@ -85,12 +85,14 @@ fn answer(request: &Request<'_>, cluster: &mut Cluster, counts: &Statistics) -> 
             let command = operation.call(0, &mut Vec::new()).iter().map(Vec::from).collect();
             let reply = cluster.ask(0, &command);
             assert!(matches!(reply[..], [b'+' | b'*', ..]), "{}", reply.escape_ascii());
-            let outcome =
-                RequestResult::of(&Response::Reply { version: LogIndex(1), reply: &reply }, |item| {
+            let outcome = RequestResult::of(
+                &Response::Reply { version: LogIndex(1), reply: &reply },
+                |item| {
                     assert!({ operation.keys }.any(|key| key == item.key));
                     encoder.item(item, counts);
                     count_max += 1;
-                });
+                },
+            );
             assert!(!outcome.is_refused(), "{outcome:?}");
             counts.count(Kind::of(&operation), operation.keys.count(), outcome);
             encoder.finish(outcome);
