@@ -29,6 +29,12 @@ pub(crate) fn predates_rebuild(data: &Path, group: u32, member: &Identity, term:
     generation(last_term) < generation(term)
 }
 
+/// Whether a stopped member may have more than the entry with which it has founded its group.
+pub(crate) fn has_replicated(data: &Path, group: u32, member: &Identity) -> bool {
+    let disk = FileDisk::open_read_only(&directory::of_group(data, group));
+    !wal::last_entry(&disk, member).is_ok_and(|entry| entry.index.0 <= 1)
+}
+
 /// Sets a stopped member aside, unless that has happened. Returns the directory.
 pub(crate) fn keep(data: &Path, group: u32, member: &Identity) -> Result<PathBuf, Error> {
     let own = directory::of_group(data, group);

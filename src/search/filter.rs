@@ -35,7 +35,9 @@ impl Filter {
             names.push(name.into());
             Ok(names.len() - 1)
         })
-        .map_err(|Error(text)| Error(format!("{} in FILTER", text.trim_end_matches(" near "))))?;
+        .map_err(|Error(text)| {
+            Error(format!("{}; check the index's FILTER", text.trim_end_matches(" near ")))
+        })?;
         Ok(Filter { text: text.into(), expression, names })
     }
 

@@ -300,7 +300,8 @@ mod stemmer_tests {
             (
                 "danish dutch english finnish french german hungarian italian norwegian portuguese \
                  romanian spanish swedish turkish",
-                "a e i o u y s n t r l é ä ö ü ı ă ő ß ç ' en er ing heid ment ação ssa ler nak lor",
+                "a e i o u y s n t r l é ä ö ü ı ă ő ß ç ' en er ing \
+                 heid ment ação ssa ler nak lor",
             ),
             ("russian", "а е и ё н с ь й ся ая ость вши ейш нн ами"),
             ("arabic", "ا و ف ب ل ك ن ت ة ه أ آ ـ ّ ال لل ها ات ون است ﻻ"),

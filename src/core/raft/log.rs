@@ -156,7 +156,8 @@ pub struct Log {
     is_snapshot_waiting: bool,
     /// The log has used up its share of the disk until the current snapshot advances.
     is_paused: bool,
-    /// The log continues after a snapshot whose keys are not [loaded](crate::StorageEvents::loaded) yet.
+    /// The log continues after a snapshot whose keys are not
+    /// [loaded](crate::StorageEvents::loaded) yet.
     is_loading: bool,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]

@@ -325,7 +325,8 @@ impl Remote {
         }
         let advice = match error.cause() {
             Cause::NoLeader => {
-                "; start the missing voters, or if their data is lost for good, run `kvorum shard rebuild`"
+                "; start the missing voters, or if their data is lost for good, run `kvorum shard \
+                 rebuild`"
             }
             _ => "",
         };

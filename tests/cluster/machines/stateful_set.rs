@@ -161,6 +161,8 @@ fn a_pod_that_has_been_replaced_before_joins_after_a_rebuild() {
     pods.machines.process(2).stderr.wait_for("replacing machine 2");
     pods.await_machines(3);
     assert_filled(&pods.machines);
+    let mut names = fs::read_dir(pods.machines.data(2)).unwrap().map(|it| it.unwrap().file_name());
+    assert!(!names.any(|it| it.to_string_lossy().starts_with("before-rebuild")), "it had no data");
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn a_filter_selects_the_documents_as_they_change() {
         FT.CREATE j ON JSON FILTER @n!=1 SCHEMA $.n AS n NUMERIC -> +OK
         JSON.MSET j1 $ {\"n\":1} j2 $ {\"n\":2} j3 $ {}
         FT.SEARCH j * NOCONTENT -> *2 :1 j2
-        FT.CREATE k FILTER @a== SCHEMA t TEXT -> -Syntax error at offset 4 in FILTER
+        FT.CREATE k FILTER @a== SCHEMA t TEXT -> -Syntax error at offset 4; check the index's FILTER
         FT.CREATE later ON JSON FILTER @n==1 SCHEMA $.x AS x TAG -> +OK
         FT.SEARCH later * NOCONTENT -> *1 :0
         FT.ALTER later SCHEMA ADD $.n AS n NUMERIC -> +OK

@@ -152,7 +152,7 @@ fn an_aof_has_the_indexes_of_its_commands_but_not_those_of_its_snapshot() {
         FT._ALTERIFNX h SCHEMA ADD t TEXT; FT._ALIASADDIFNX alias old; FT.ALIASUPDATE alias h; \
         HSET k t the; FT._DROPINDEXIFX old _FORCEKEEPDOCS";
     import("FT._DROPINDEXIFX old DD", "").expect(1, "does not name the keys");
-    import("FT._CREATEIFNX h FILTER 1 SCHEMA n TAG", "").expect(1, "FILTER");
+    import("FT._CREATEIFNX h LANGUAGE chinese SCHEMA n TAG", "").expect(1, "LANGUAGE");
     run(server.address(), "FT.CREATE h SCHEMA o TAG");
     import(lines, "").expect(1, "without search indexes");
     import(lines, " --replace").expect(0, "are not imported");

@@ -155,8 +155,12 @@ impl Agent {
             JoinDecision::Wait(mut cause) => {
                 if let Some(request) = request_of_pod(&self.layout, root, &stored) {
                     self.is_founding = false;
-                    if root.is_some() {
+                    if let Some(member) = root {
                         if self.stop(ROOT) {
+                            // It may have voted for writes before its first placement was saved.
+                            if crate::set_aside::has_replicated(self.data(), ROOT, &member) {
+                                crate::set_aside::keep(self.data(), ROOT, &member)?;
+                            }
                             directory::delete(self.data(), ROOT)?;
                         }
                         return Ok(true);

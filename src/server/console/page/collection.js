@@ -154,12 +154,15 @@ function showMatches() {
   const count = plural(found.length, "match", "matches");
   const summary = `${count} in ${plural(searched, kind.unit, kind.units)}`;
   const more = () => matches.isRunning || matches.run();
-  render($("value"), [matches.bytes, found, summary, !!error], () => [
+  const versions = found.map(({ page }) => page.stamp);
+  render($("value"), [matches.bytes, versions, summary, !!error], () => [
     make("p.summary.filtered", { role: "status" }, summary, cursor !== null && " so far"),
     error && make("p.alert", { role: "alert" }, sentence(error)),
     found.length > 0 && elementTable(found),
     cursor !== null && button("Continue the search", more),
   ]);
+  // The collection has changed during the search.
+  if (matches.page !== shown) showCollection(shown);
 }
 
 // Stops a search whose results have no place any more.
