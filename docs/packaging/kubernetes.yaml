@@ -140,11 +140,12 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/kvorum }
-            - { name: downloads, mountPath: /var/tmp }
             - { name: config, mountPath: /etc/kvorum, readOnly: true }
             - { name: secrets, mountPath: /run/secrets/kvorum, readOnly: true }
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            # For the downloads of `kvorum restore --dry-run`. An emptyDir would block a node drain.
+            - { name: TMPDIR, value: /var/lib/kvorum }
             # Kubernetes copies this label from the node, by default since release 1.35.
             - name: KVORUM_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
@@ -176,8 +177,6 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
       volumes:
-        - name: downloads
-          emptyDir: {}
         - name: config
           configMap: { name: kvorum }
         - name: secrets

@@ -98,7 +98,6 @@ securityContext:
   capabilities: { drop: [ALL] }
 volumeMounts:
   - { name: data, mountPath: /var/lib/kvorum }
-  - { name: downloads, mountPath: /var/tmp }
   - { name: config, mountPath: /etc/kvorum, readOnly: true }
   - { name: secrets, mountPath: /run/secrets/kvorum, readOnly: true }
   {{- if ne .Values.tls.mode "off" }}
@@ -109,6 +108,8 @@ envFrom: [{ secretRef: { name: {{ quote . }} } }]
 {{- end }}
 env:
   - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+  # For the downloads of `kvorum restore --dry-run`. An emptyDir would block a node drain.
+  - { name: TMPDIR, value: /var/lib/kvorum }
   {{- with .Values.bucket.region }}
   - { name: AWS_REGION, value: {{ quote . }} }
   {{- end }}

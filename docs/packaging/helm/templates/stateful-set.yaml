@@ -110,8 +110,6 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
       volumes:
-        - name: downloads
-          emptyDir: {}
         - name: config
           configMap: { name: {{ $name }} }
         - name: secrets
