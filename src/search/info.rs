@@ -16,7 +16,7 @@ const ZERO_STATISTICS: &str = "offset_vectors_sz_mb sortable_values_size_mb key_
 const GC_STATISTICS: &str = "bytes_collected total_ms_run total_cycles average_cycle_time_ms \
     last_run_time_ms gc_numeric_trees_missed gc_blocks_denied";
 
-/// What `FT.INFO` shows that the index does not contain.
+/// The figures of `FT.INFO` that are kept outside the index.
 #[derive(Clone, Copy)]
 pub struct NodeFacts {
     /// The part of the documents that are indexed.

@@ -60,9 +60,9 @@ impl Order {
         start.is_none_or(|start| self.now_ms.abs_diff(start) >= ms)
     }
 
-    /// Whether the node has written other entries than those of an archive that ends at `end`, with
-    /// the same indexes. A node that runs without fsync, or on a disk that was rolled back, can
-    /// lose committed entries.
+    /// Whether the node's log conflicts with an archive that ends at `end`. A node that runs
+    /// without fsync, or on a disk that was rolled back, can lose committed entries and reuse
+    /// their indexes.
     pub(super) fn has_diverged_from(&self, end: &LogEnd) -> bool {
         self.committed.index <= end.index && self.committed.time > end.time
     }

@@ -1,4 +1,4 @@
-//! What requests need from the state, other than reads and writes.
+//! Access to the state for searches, listings, histories and the timing of requests.
 
 use kvorum_commands::ScriptTrace;
 use kvorum_protocol::{LogIndex, Read};

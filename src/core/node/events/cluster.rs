@@ -1,4 +1,4 @@
-//! What the shell learns about the other members outside Raft's messages.
+//! Reports on the other members that arrive outside Raft's messages.
 
 use kvorum_protocol::NodeId;
 

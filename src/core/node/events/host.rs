@@ -1,4 +1,4 @@
-//! What the shell measures on this node's machine.
+//! Measurements of the machine on which this node runs.
 
 use crate::conditions::Condition;
 use crate::node::Node;

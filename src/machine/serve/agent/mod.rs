@@ -157,7 +157,7 @@ impl Agent {
                     self.is_founding = false;
                     if let Some(member) = root {
                         if self.stop(ROOT) {
-                            // It may have voted for writes before its first placement was saved.
+                            // It may have acknowledged writes before a placement was saved.
                             if crate::set_aside::has_replicated(self.data(), ROOT, &member) {
                                 crate::set_aside::keep(self.data(), ROOT, &member)?;
                             }
