@@ -70,7 +70,7 @@ fn run(input: &[u8]) -> Result {
     put_info(
         b"index",
         &index,
-        1.0,
+        kvorum_search::NodeFacts { built: 1.0, cursors: 0 },
         Dialect::Redis,
         &mut Reply::neutral(&mut info, REPLY_BYTES_MAX),
     );
