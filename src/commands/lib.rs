@@ -72,6 +72,7 @@ pub use classify::values::each_needed_value;
 pub use classify::{counts_as_write, each_read_key};
 pub use classify::{may_need_all_keys, may_run_script, needs_sync, runs_keyless_script};
 pub use command_error::{code_of_refusal, host_and_port};
+pub use connection::libraries::Workaround;
 pub use connection::push::{NEW_REPLICA, Push, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER};
 pub use connection::queue::{LocalCommand, TransactionLimits};
 pub use connection::subscriptions::SubscriptionKind;

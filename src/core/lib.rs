@@ -59,6 +59,7 @@ mod replicated;
 mod requests;
 mod salvage;
 mod sampling;
+pub mod search;
 pub mod shards;
 pub mod snapshot;
 mod time;

@@ -135,5 +135,6 @@ impl<C: Credentials> Replica<C> {
     pub fn seed_bug(&mut self, bug: kvorum_crash::injected_bugs::Bug) {
         self.waiters.bug = Some(bug);
         self.index_pause.bug = Some(bug);
+        self.snapshots.seed_bug(bug);
     }
 }

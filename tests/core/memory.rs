@@ -1,17 +1,15 @@
 //! Enforcement of a batch's memory limit when its entries are applied.
 
-use std::ops::ControlFlow;
-
 use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::Applied;
 use kvorum::core::state::sessions::SessionBounds;
-use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit, WhenFull};
+use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, RELEASE_0_1_4};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
 };
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, SessionSequence, Term};
+use kvorum_test_support::replica::apply_batch;
 
 /// A state that applies each entry as a batch with the same limit.
 struct Replica {
@@ -35,20 +33,7 @@ impl Replica {
         let mut builder = BatchBuilder::new(index);
         builder.push(&Command { session: self.session, op });
         builder.set_memory_limit(self.limit);
-        let batch = builder.seal(Term(1), time, 0).unwrap();
-        let mut applied = Applied::Nothing;
-        let _ = for_each_entry(
-            batch.bytes(),
-            BATCH_HEADER_BYTES,
-            index,
-            &mut self.state,
-            |state| &state.store,
-            |state, entry| {
-                applied = apply(state, time, entry).applied;
-                ControlFlow::Continue(())
-            },
-        );
-        applied
+        apply_batch(&mut self.state, &builder.seal(Term(1), time, 0).unwrap())
     }
 
     fn call(&mut self, line: &str) -> Applied {

@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kvorum::core::state::store::search::{Caller, DocumentWalk, Indexing, Progress, Search};
+use kvorum::core::search::{Caller, Progress, Search};
+use kvorum::core::state::store::search::{DocumentWalk, Indexing};
 use kvorum::core::{
     Evict, Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds, WriteOutcome,
 };

@@ -35,6 +35,7 @@ pub mod ports;
 pub mod process;
 pub mod production;
 pub mod redis;
+pub mod redis_stack;
 pub mod register;
 pub mod relay;
 pub mod replica;

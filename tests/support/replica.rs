@@ -4,11 +4,12 @@ use std::ops::ControlFlow;
 
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
-use kvorum_core::state::apply::{apply, for_each_entry};
+use kvorum_core::state::apply::{Entry, apply, for_each_entry};
+use kvorum_core::state::outcome::Applied;
 use kvorum_core::state::store::Item;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, Term};
+use kvorum_protocol::{Batch, BatchBuilder, Command, LogIndex, LogTimeMs, Op, Term};
 
 /// Returns the value of an item in a form that can be compared between nodes.
 pub fn contents(item: &Item) -> Vec<u8> {
@@ -17,6 +18,27 @@ pub fn contents(item: &Item) -> Vec<u8> {
     let mut pieces = large.pieces();
     while pieces.next(usize::MAX, &mut bytes) {}
     bytes
+}
+
+/// Returns a batch with one entry.
+pub fn batch_of(index: LogIndex, time: LogTimeMs, command: &Command<'_>) -> Batch {
+    let mut builder = BatchBuilder::new(index);
+    builder.push(command);
+    builder.seal(Term(1), time, 0).expect("it has an entry")
+}
+
+/// Takes one step of each entry of a batch, and returns the result of the last.
+pub fn apply_batch(state: &mut State, batch: &Batch) -> Applied {
+    let (first, time) = (batch.header().first_index, batch.header().log_time);
+    let mut applied = Applied::Nothing;
+    let step = |state: &mut State, entry: &Entry<'_>| {
+        applied = apply(state, time, entry).applied;
+        ControlFlow::Continue(())
+    };
+    let flow =
+        for_each_entry(batch.bytes(), BATCH_HEADER_BYTES, first, state, |it| &it.store, step);
+    assert!(flow.is_continue());
+    applied
 }
 
 pub struct Replica {
@@ -36,21 +58,9 @@ impl Replica {
     /// Applies one entry, and records it in the history.
     pub fn apply(&mut self, op: Op<'_>) {
         let (index, time) = (self.state.store.applied().next(), LogTimeMs(self.time_ms));
-        let mut builder = BatchBuilder::new(index);
-        builder.push(&Command::new(op));
-        let batch = builder.seal(Term(1), time, 0).expect("it has an entry");
+        let batch = batch_of(index, time, &Command::new(op));
         self.state.history.follow(&batch, index, BATCH_HEADER_BYTES);
-        let _ = for_each_entry(
-            batch.bytes(),
-            BATCH_HEADER_BYTES,
-            index,
-            &mut self.state,
-            |state| &state.store,
-            |state, entry| {
-                apply(state, time, entry);
-                ControlFlow::Continue(())
-            },
-        );
+        apply_batch(&mut self.state, &batch);
     }
 
     /// Begins a term under a cluster version.

@@ -62,6 +62,13 @@ impl Reply {
         Ok(Reply { header: header.to_owned(), bulk, elements })
     }
 
+    /// Returns the reply with a space for each CRLF.
+    pub fn flattened(&self) -> String {
+        let mut text = String::new();
+        self.flatten_into(&mut text);
+        text
+    }
+
     fn flatten_into(&self, text: &mut String) {
         text.extend([&self.header, " "]);
         if let Some(bulk) = &self.bulk {
@@ -99,14 +106,10 @@ impl Resp {
 
     /// Returns the next reply or push with a space for each CRLF, or `None` after a disconnect.
     pub fn try_next(&mut self) -> Option<String> {
-        let mut text = String::new();
-        Reply::read(&mut self.stream)
-            .inspect_err(|error| {
-                assert_ne!(error.kind(), ErrorKind::WouldBlock, "no reply in time")
-            })
-            .ok()?
-            .flatten_into(&mut text);
-        Some(text)
+        let reply = Reply::read(&mut self.stream).inspect_err(|error| {
+            assert_ne!(error.kind(), ErrorKind::WouldBlock, "no reply in time")
+        });
+        Some(reply.ok()?.flattened())
     }
 
     pub fn next(&mut self) -> String {

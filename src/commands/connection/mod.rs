@@ -1,5 +1,6 @@
 //! The per-connection state of RESP.
 
+pub(crate) mod libraries;
 pub(crate) mod push;
 pub(crate) mod queue;
 pub(crate) mod subscriptions;
@@ -449,22 +450,6 @@ impl ConnectionState {
     #[must_use]
     pub fn name(&self) -> &str {
         self.name_of(Name::Connection)
-    }
-
-    /// Whether the client has identified its library by this name. Releases from before
-    /// `CLIENT SETINFO` put it into the connection's name.
-    #[must_use]
-    pub fn uses_library(&self, library: &str) -> bool {
-        self.name_of(Name::Library).starts_with(library) || self.name().contains(library)
-    }
-
-    /// Returns the server whose search the client expects. Only GLIDE needs Valkey's.
-    #[inline]
-    #[must_use]
-    pub fn search_dialect(&self) -> kvorum_search::Dialect {
-        use kvorum_search::Dialect;
-        let is_glide = self.names.as_deref().is_some_and(|it| it.library.starts_with("Glide"));
-        if is_glide { Dialect::Valkey } else { Dialect::Redis }
     }
 
     pub(crate) fn name_of(&self, which: Name) -> &str {

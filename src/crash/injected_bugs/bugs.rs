@@ -227,8 +227,26 @@ pub enum Bug {
     OutrunsLaggingMember,
     /// The writers of a search index are not paused for its backlog.
     OutrunsIndex,
+    /// A deleted key also remains among the written keys of a search index.
+    DeletedKeyStaysWritten,
+    /// A search index still counts the name of a key that it has read.
+    PendingKeyStaysCounted,
+    /// A document waits for memory although its index has it.
+    DefersIndexedDocument,
     /// The leader admits as much data as its own disk holds.
     AdmitsByOwnDisk,
+    /// The largest disk determines the limit of the group.
+    AdmitsByLargestDisk,
+    /// A cache shrinks to fit the smallest disk, however small that is.
+    CacheFitsSmallestDisk,
+    /// Writes are admitted without a check of the disk limit.
+    NearLimitUnchecked,
+    /// The reserve on the disk does not grow with the data.
+    PeakNotRaised,
+    /// A snapshot that has found no space is not tried again.
+    ShortageNotRetried,
+    /// Segments are kept for recycling beyond the share of the log.
+    RecyclesBeyondShare,
     /// A member that has stopped for lack of space is left to replay the log.
     StoppedMemberGetsNoSnapshot,
     /// The owner of a slot is checked only when a write is admitted.
@@ -396,10 +414,24 @@ impl Bug {
     pub const OF_LINKS: [Bug; 2] = [Bug::StalledLeaderStays, Bug::OutrunsLaggingMember];
 
     /// The bugs that need a search index.
-    pub const OF_SEARCH: [Bug; 1] = [Bug::OutrunsIndex];
+    pub const OF_SEARCH: [Bug; 4] = [
+        Bug::OutrunsIndex,
+        Bug::DeletedKeyStaysWritten,
+        Bug::PendingKeyStaysCounted,
+        Bug::DefersIndexedDocument,
+    ];
 
     /// The bugs that need small, unequal disks.
-    pub const OF_LIMITS: [Bug; 2] = [Bug::AdmitsByOwnDisk, Bug::StoppedMemberGetsNoSnapshot];
+    pub const OF_LIMITS: [Bug; 8] = [
+        Bug::AdmitsByOwnDisk,
+        Bug::AdmitsByLargestDisk,
+        Bug::CacheFitsSmallestDisk,
+        Bug::NearLimitUnchecked,
+        Bug::PeakNotRaised,
+        Bug::ShortageNotRetried,
+        Bug::RecyclesBeyondShare,
+        Bug::StoppedMemberGetsNoSnapshot,
+    ];
 
     /// The bugs that need a store of several groups.
     pub const OF_SHARDS: [Bug; 7] = [

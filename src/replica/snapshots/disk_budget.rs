@@ -33,6 +33,11 @@ impl Snapshots {
         self.space.allowance(self.newest_bytes())
     }
 
+    #[cfg(feature = "seeded-bugs")]
+    pub(crate) fn seed_bug(&mut self, bug: kvorum_crash::injected_bugs::Bug) {
+        self.space.bug = Some(bug);
+    }
+
     pub(super) fn resize_reserve(&mut self, now: Instant) {
         let bytes = self.space.next_reserve(now, self.newest_bytes());
         self.jobs.extend(bytes.map(SnapshotJob::Reserve));

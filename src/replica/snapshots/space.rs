@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use kvorum_core::Instant;
+use kvorum_crash::inject_bug;
 use kvorum_storage::reserve;
 use kvorum_storage::wal::ReserveUse;
 
@@ -102,7 +103,10 @@ pub(super) struct Space {
     is_freeing: bool,
     shortage: Option<Shortage>,
     /// The requested size of the reserve, and when to request it again.
-    reserve: (u64, Instant),
+    reserve_bytes: u64,
+    reserve_due: Instant,
+    #[cfg(feature = "seeded-bugs")]
+    pub bug: Option<kvorum_crash::injected_bugs::Bug>,
 }
 
 impl Space {
@@ -118,6 +122,7 @@ impl Space {
             self.deletes_until = now.after(TRIM_DELAY);
         }
         self.peak_bytes = self.peak_bytes.max(snapshot);
+        inject_bug!(self, PeakNotRaised, self.peak_bytes = 0);
         let has_shrunk = snapshot <= self.peak_bytes / 2
             && self.peak_bytes - snapshot >= SHRUNK_BYTES_MIN.min(share / LARGE_PART);
         self.shrunk_since = has_shrunk.then(|| self.shrunk_since.unwrap_or(now));
@@ -126,6 +131,20 @@ impl Space {
             if figures.may_keep_deleted_data() && can_undo { UNDO_DELAY } else { TRIM_DELAY };
         self.is_wanted |= is_log_full && !was_full
             || self.shrunk_since.is_some_and(|since| now.since(since) >= delay);
+        self.check_invariants(figures);
+    }
+
+    /// Checks the state against the figures of an update.
+    fn check_invariants(&self, Figures { share, snapshot, files, .. }: Figures) {
+        assert!(self.peak_bytes >= snapshot, "the reserve is sized for all of the data");
+        assert!(
+            self.is_wanted || self.shortage.is_none_or(|it| it.available.is_some()),
+            "a snapshot that waits for space is tried again"
+        );
+        assert!(
+            self.recycled_bytes_max() <= share.saturating_sub(files),
+            "recycled segments take only the unused share"
+        );
     }
 
     #[inline]
@@ -165,6 +184,7 @@ impl Space {
     pub fn recycled_bytes_max(&self) -> u64 {
         let figures = self.figures.filter(|_| !self.is_freeing && self.shortage.is_none());
         let unused = figures.map_or(0, |it| it.share.saturating_sub(it.files));
+        inject_bug!(self, RecyclesBeyondShare, return unused.next_power_of_two());
         unused.checked_ilog2().map_or(0, |bits| 1 << bits)
     }
 
@@ -186,11 +206,13 @@ impl Space {
         let bytes = reserve::bytes_for(self.peak_bytes, log_bytes, snapshot_bytes);
         // On a full disk, it shrinks only for the log or for a snapshot.
         let is_full = self.shortage.is_some() || now < self.deletes_until;
-        let bytes = if is_full { bytes.max(self.reserve.0) } else { bytes };
-        (bytes != self.reserve.0 || now >= self.reserve.1).then(|| {
-            self.reserve = (bytes, now.after(RESERVE_INTERVAL));
-            bytes
-        })
+        let bytes = if is_full { bytes.max(self.reserve_bytes) } else { bytes };
+        if bytes == self.reserve_bytes && now < self.reserve_due {
+            return None;
+        }
+        self.reserve_bytes = bytes;
+        self.reserve_due = now.after(RESERVE_INTERVAL);
+        Some(bytes)
     }
 
     #[inline]
@@ -218,13 +240,16 @@ impl Space {
         if self.is_freeing {
             (self.peak_bytes, self.is_wanted) = (bytes, false);
         }
-        (self.shortage, self.reserve) = Default::default();
+        self.shortage = None;
+        self.reserve_bytes = 0;
+        self.reserve_due = Instant::default();
     }
 
     /// Records a snapshot that has found only `available` bytes.
     pub fn on_shortage(&mut self, now: Instant, available: u64) {
         self.is_wanted |= self.figures.is_some();
-        self.reserve.1 = now;
+        inject_bug!(self, ShortageNotRetried, self.is_wanted = false);
+        self.reserve_due = now;
         let since = self.shortage.map_or(now, |it| it.since);
         let lasts = self.figures.is_none() || now.since(since) >= SHORTAGE_DELAY;
         self.shortage = Some(Shortage { since, available: lasts.then_some(available) });

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use kvorum_commands::{Mode, Push, SubscriptionKind, matches};
+use kvorum_commands::{Mode, Push, SubscriptionKind, Workaround, matches};
 use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{Class, Event, Notices, What};
@@ -183,8 +183,7 @@ impl Subscribers {
     }
 
     /// Delivers one of Sentinel's events. On a client port, the pattern `*` does not match it,
-    /// because that subscriber expects the messages of its application. Lettuce is the exception:
-    /// it follows a failover only through that pattern.
+    /// because that subscriber expects the messages of its application.
     pub fn announce(&self, event: &discovery::Event, sender: &mut impl Recipients) {
         let (channel, message) = (event.channel.as_bytes(), event.message.as_bytes());
         let mut send = |recipients: &Audience, push: Push<'_>| {
@@ -192,7 +191,9 @@ impl Subscribers {
             for id in &recipients.ids {
                 let receives = sender.state(*id).is_some_and(|state| match state.mode() {
                     Mode::Sentinel => true,
-                    Mode::Standalone => !matches_all || state.uses_library("Lettuce"),
+                    Mode::Standalone => {
+                        !matches_all || state.needs(Workaround::EventsMatchAnyPattern)
+                    }
                     Mode::Cluster => false,
                 });
                 if receives {

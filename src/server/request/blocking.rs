@@ -11,9 +11,6 @@ use super::execute::{Execution, RequestOptions, waits};
 use super::turn::TurnContext;
 use crate::stats::latencies::Group;
 
-/// The library of RQ and Celery, whose workers exit at `TRYAGAIN` but reconnect after a close.
-pub const REDIS_PY: &str = "redis-py";
-
 const OVER_LIMIT: &str = "the blocked commands on this node have reached their memory limit of \
                           256 MiB; wait on fewer keys, or try again later";
 

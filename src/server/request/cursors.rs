@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvorum_core::search::{Cursor, Search};
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::limits::{CURSOR_BYTES_MAX, CURSORS_MAX};
-use kvorum_state::store::search::{Cursor, Search};
 
 /// Under a memory limit, the cursors may take this fraction of it, and at least the second size.
 const MEMORY_PART: u64 = 16;

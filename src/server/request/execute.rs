@@ -8,6 +8,7 @@ use kvorum_commands::acl::{DEFAULT, uses_leases};
 use kvorum_commands::drops_index;
 use kvorum_commands::{CommandNumber, ExportCommand};
 use kvorum_core::delays::Delay;
+use kvorum_core::search::Search;
 use kvorum_core::{
     DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
@@ -15,7 +16,7 @@ use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
-use kvorum_state::store::search::{Indexing, Search};
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::{Item, KeyHash};
 
 use super::backups::{SnapshotForm, version_of_old_client};
@@ -62,7 +63,7 @@ pub struct RequestOptions {
     /// A search's reply is needed only in this version of RESP.
     pub version: Option<Version>,
     /// The server whose search the client expects.
-    pub dialect: kvorum_state::store::search::Dialect,
+    pub dialect: kvorum_core::search::Dialect,
     /// The hash of a read's key, if it is already known.
     pub hash: Option<KeyHash>,
     /// The request is already authorized.

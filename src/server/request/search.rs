@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kvorum_commands::{SlowCommand, Work, command_of};
+use kvorum_core::search::{Caller, Progress, Search};
 use kvorum_core::{Answer, Instant, Node, ReadOutcome, Refusal, Reply, ReplyTo, TimedRequest};
 use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::limits::SEARCH_BYTES_MAX;
 use kvorum_protocol::{Read, Request, Response};
-use kvorum_state::store::search::{Caller, Progress, Search};
 
 use super::cursors::{Cursors, free};
 use super::execute::waits;

@@ -31,7 +31,8 @@ pub enum Pause {
     Output,
     /// The turn's budget of script steps is spent.
     ScriptBudget,
-    /// The core has no capacity for this request now.
+    /// The request must be decoded again once the node's state has changed. A write waits for its
+    /// `Delay`; other requests wait for a leader, a cold value or the end of a `CLIENT PAUSE`.
     Backlog,
     /// A password is being hashed; the connection is woken afterwards.
     Password,

@@ -1,18 +1,13 @@
 //! A state machine without a log, which runs each command as an entry or a read.
 
-use std::ops::ControlFlow;
-
 use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum_commands::run_read;
-use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::{Args, Shape, Version, encode};
-use kvorum_protocol::{
-    BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term, cluster_version,
-};
+use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op, Response, cluster_version};
+use kvorum_test_support::replica::{apply_batch, batch_of};
 
 pub struct Node {
     pub state: State,
@@ -43,22 +38,8 @@ impl Node {
     }
 
     fn apply(&mut self, op: Op<'_>) {
-        let mut builder = BatchBuilder::new(self.next);
-        builder.push(&Command::new(op));
         let time = LogTimeMs(1_700_000_000_000 + self.next.0);
-        let batch = builder.seal(Term(1), time, 0).expect("it has an entry");
-        let flow = for_each_entry(
-            batch.bytes(),
-            BATCH_HEADER_BYTES,
-            self.next,
-            &mut self.state,
-            |state| &state.store,
-            |state, entry| {
-                apply(state, time, entry);
-                ControlFlow::Continue(())
-            },
-        );
-        assert!(flow.is_continue());
+        apply_batch(&mut self.state, &batch_of(self.next, time, &Command::new(op)));
         self.next = self.next.next();
     }
 

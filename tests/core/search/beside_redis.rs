@@ -1,5 +1,5 @@
-//! Random searches beside the Redis Stack 7.4 at the address in `TEST_REDIS_STACK`. The test
-//! overwrites the index `search:index` and the keys that start with `search:`.
+//! Random searches beside [`RedisStack`]. The test overwrites the index `search:index` and the keys
+//! that start with `search:`.
 
 use kvorum_protocol::resp::Version;
 use rand::SeedableRng as _;
@@ -7,11 +7,14 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 
 use super::{Node, compact, seeds, words};
-use crate::support::is_allowed;
-use crate::support::resp::Resp;
+use crate::support::redis_stack::RedisStack;
+use crate::support::resp::Reply;
 
 const DOCUMENTS: usize = 30;
 const SEARCHES: usize = 400;
+
+/// Hashes and JSON, each in both versions of RESP.
+const RECORDED_SEEDS: std::ops::Range<u64> = 0..4;
 
 /// Replaces each `<name>` with one of its alternatives in the grammar.
 fn expand(pattern: &str, grammar: &str, rng: &mut SmallRng) -> String {
@@ -33,18 +36,13 @@ fn agree(ours: &str, theirs: &str) -> bool {
 
 #[test]
 fn searches_have_the_replies_of_redis() {
-    let Ok(address) = std::env::var("TEST_REDIS_STACK") else {
-        is_allowed(Err("TEST_REDIS_STACK has no address of a Redis with modules".into()));
-        return;
-    };
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/core/search/grammar.txt");
     let grammar = std::fs::read_to_string(path).unwrap().replace("\\0", "\0");
-    let (mut redis, mut differences) = (Resp::connect(&address), Vec::new());
-    let mut ask = |line: &str| {
-        redis.send(&words(line));
-        compact(&redis.next())
-    };
-    for seed in seeds(8) {
+    let (mut redis, mut differences) = (RedisStack::open("search"), Vec::new());
+    let seeds = if redis.is_live() { seeds(8) } else { RECORDED_SEEDS };
+    let mut ask =
+        |line: &str| compact(&Reply::read(&mut &redis.ask(&words(line))[..]).unwrap().flattened());
+    for seed in seeds {
         let (mut node, mut rng) = (Node::new(), SmallRng::seed_from_u64(seed));
         let mut draw = |name: &str| expand(&format!("<{name}>"), &grammar, &mut rng);
         node.version = if seed % 2 == 0 { Version::Resp2 } else { Version::Resp3 };

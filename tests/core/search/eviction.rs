@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kvorum::core::delays::Delay;
-use kvorum::core::state::store::search::{Caller, Indexing, Progress, Search};
+use kvorum::core::search::{Caller, Progress, Search};
+use kvorum::core::state::store::search::Indexing;
 use kvorum::core::{NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Version;

@@ -1,8 +1,7 @@
 //! Bad input, limits, and the bounds of a step.
 
-use kvorum::core::state::store::search::{
-    Caller, ExceededLimit, Indexing, Progress, maintain_indexes,
-};
+use kvorum::core::search::{Caller, Progress};
+use kvorum::core::state::store::search::{ExceededLimit, Indexing, maintain_indexes};
 use std::ops::Range;
 
 use super::{FULL, Node, search};

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 
 use kvorum::core::SessionBounds;
-use kvorum::core::state::store::search::{ExceededLimit, Indexing, Search, maintain_indexes};
+use kvorum::core::search::Search;
+use kvorum::core::state::store::search::{ExceededLimit, Indexing, maintain_indexes};
 use kvorum::core::state::store::tier::{self, Tiering};
 use kvorum::core::state::store::{ColdItems, HashSecret};
 use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};

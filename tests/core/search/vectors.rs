@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kvorum::core::state::store::search::{Indexing, Search};
+use kvorum::core::search::Search;
+use kvorum::core::state::store::search::Indexing;
 use kvorum::core::state::store::tier;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Op, Read};

@@ -4,16 +4,13 @@
 //! The steps come from the logs of a simulated store, because random bytes would not even name the
 //! right attempt. Each log is replayed with its indexes spread out, to make room for the mutants.
 
-use std::ops::ControlFlow;
-
 use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::snapshot::{self, SnapshotWriter};
-use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Envelope, Message as _, Step};
-use kvorum_protocol::{Batch, BatchBuilder, Command, LogIndex, LogTimeMs, Op, Term};
+use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op};
+use kvorum_test_support::replica::{apply_batch, batch_of};
 use kvorum_test_support::snapshot_workload::head_of;
 
 use super::workload::encode_call;
@@ -30,21 +27,7 @@ const SPREAD: u64 = 4;
 type Words = Vec<Vec<u8>>;
 
 fn apply_at(state: &mut State, index: u64, time: LogTimeMs, op: Op<'_>) {
-    let mut builder = BatchBuilder::new(LogIndex(index));
-    builder.push(&Command::new(op));
-    let batch = builder.seal(Term(1), time, 0).expect("it has an entry");
-    let first = LogIndex(index);
-    let _ = for_each_entry(
-        batch.bytes(),
-        BATCH_HEADER_BYTES,
-        first,
-        state,
-        |it| &it.store,
-        |state, entry| {
-            apply(state, time, entry);
-            ControlFlow::Continue(())
-        },
-    );
+    apply_batch(state, &batch_of(LogIndex(index), time, &Command::new(op)));
 }
 
 /// Returns the words of a step, adapted to the new indexes.

@@ -1,9 +1,9 @@
 //! Access to the state for searches, listings, histories and the timing of requests.
 
+use crate::search::{Caller, Progress, Search};
 use kvorum_commands::ScriptTrace;
 use kvorum_protocol::{LogIndex, Read};
 use kvorum_state::history::Position;
-use kvorum_state::store::search::{Caller, Progress, Search};
 
 use crate::delays::Delay;
 use crate::node::Node;

@@ -73,6 +73,29 @@ pub(crate) struct GroupLimits {
     followed_at: Instant,
 }
 
+impl GroupLimits {
+    /// Checks the result of an [`update`]. A later report may outdate it until the next one.
+    fn check_invariants(&self, replicated: &ReplicatedState) {
+        let is_reached = |max| replicated.state.store.databases.data_bytes() >= max;
+        assert!(
+            self.is_near || self.floor.is_none() && !self.disk.is_some_and(is_reached),
+            "admission checks a limit that the data may have reached"
+        );
+        // A follower has the quorum's limit from the leader, which may have seen other reports.
+        let Some(disk) = self.disk.filter(|_| replicated.raft.is_leader()) else { return };
+        let voters = replicated.raft.voters();
+        let holds = |id: &&NodeId| Capacity::of(replicated, **id).disk.is_none_or(|it| it >= disk);
+        assert!(
+            voters.iter().filter(holds).count() >= majority(voters.len()),
+            "a majority has the space for the data that the leader admits"
+        );
+        assert!(
+            disk >= self.quorum_disk.unwrap_or(0) / 2,
+            "a cache keeps half of the limit of a quorum"
+        );
+    }
+}
+
 /// Follows the members' reports.
 pub(crate) fn update(replicated: &mut ReplicatedState) {
     if replicated.raft.is_leader() {
@@ -87,7 +110,6 @@ pub(crate) fn update(replicated: &mut ReplicatedState) {
     let floor = of_quorum(replicated, |_| true, |it| it.floor);
     let disk = with_policies(replicated, replicated.limits.quorum_disk, Size::Data, |it| it.disk);
     let floor = with_policies(replicated, floor, Size::Floor, |it| it.floor);
-    inject_bug!(replicated, AdmitsByOwnDisk, disk = replicated.limits.own_disk);
     replicated.limits.log = of_quorum(replicated, |id| is_working(replicated, id), |it| it.log);
     let (limits, store) = (&mut replicated.limits, &replicated.state.store);
     let used = store.databases.data_bytes();
@@ -95,6 +117,10 @@ pub(crate) fn update(replicated: &mut ReplicatedState) {
     limits.is_near = Tier::is_enabled(store)
         || floor.is_some()
         || disk.is_some_and(|max| max < used + NEAR_BYTES);
+    inject_bug!(replicated, NearLimitUnchecked, limits.is_near = false);
+    replicated.limits.check_invariants(replicated);
+    let limits = &mut replicated.limits;
+    inject_bug!(replicated, AdmitsByOwnDisk, limits.disk = limits.own_disk);
     // From the quorum's limit on, the leader admits only deletions, and may need this member.
     let own = limits.own_disk.map(|max| Gauge { resource: Resource::Disk, used, max });
     let start = own.map_or(u64::MAX, Gauge::reserve_end);
@@ -129,6 +155,7 @@ fn of_quorum(
     let voters = replicated.raft.voters();
     let quorum = replicated.quorum_size(replicated.config.write_quorum).unwrap_or(0);
     let quorum = quorum.max(majority(voters.len()));
+    inject_bug!(replicated, AdmitsByLargestDisk, quorum = 1);
     let limit_of = |id: &NodeId| limit(Capacity::of(replicated, *id)).unwrap_or(u64::MAX);
     reached_by(quorum, voters.iter().filter(|id| counts(**id)).map(limit_of))
         .or_else(|| reached_by(quorum, voters.iter().map(limit_of)))
@@ -166,5 +193,6 @@ fn of_cache(replicated: &ReplicatedState, limit: fn(Capacity) -> Option<u64>) ->
     let highest = of_quorum(replicated, |_| true, limit)?;
     let limits =
         replicated.raft.voters().iter().filter_map(|id| limit(Capacity::of(replicated, *id)));
+    inject_bug!(replicated, CacheFitsSmallestDisk, return limits.min());
     limits.filter(|limit| *limit >= highest / 2).min()
 }

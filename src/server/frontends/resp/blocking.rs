@@ -1,12 +1,13 @@
 //! Executes the commands that can block, such as `BLPOP`.
 
+use kvorum_commands::Workaround;
 use kvorum_protocol::resp::{Shape, encode};
 use kvorum_protocol::{Command, Op, Quorum, Read, Request};
 use kvorum_replica::blocking::may_wait;
 
 use super::RespFrontend;
 use crate::output::Replies;
-use crate::request::blocking::{REDIS_PY, is_outage};
+use crate::request::blocking::is_outage;
 use crate::request::{ClientState, Execution, Pause, RequestOptions, TurnContext};
 
 impl RespFrontend {
@@ -26,7 +27,7 @@ impl RespFrontend {
         if !may_wait(call) {
             return self.request(client, turn, request, (None, true), shape, out);
         }
-        turn.server.has_python_workers |= self.state.uses_library(REDIS_PY);
+        turn.server.has_python_workers |= self.state.uses_library_of(Workaround::CloseDuringOutage);
         if self.begin_pipeline(client, turn, input)? || !self.replies.is_empty() {
             return Err(Pause::Replies);
         }

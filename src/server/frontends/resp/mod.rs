@@ -23,12 +23,12 @@ use kvorum_commands::{
     Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
     code_of_refusal, counts_as_write, dispatch, role_of,
 };
+use kvorum_core::search::Dialect;
 use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
     encode_bulk_head,
 };
 use kvorum_protocol::{Copies, ErrorCode, Limits, LogIndex, Quorum, Request, Response};
-use kvorum_state::store::search::Dialect;
 use kvorum_state::store::{Item, KeyHash};
 use mio::net::TcpStream;
 

@@ -1,10 +1,10 @@
-//! Makes ioredis leave a former leader that refuses its writes. The library asks Sentinel for the
-//! master only when it reconnects.
+//! Decides when [`Workaround::CloseAfterReadOnly`] closes a connection.
 //!
-//! It then repeats its unanswered commands, but not `WATCH`, `MULTI` or the rest of a pipeline. The
-//! connection stays open until those end, or a transaction could commit without its checks.
+//! ioredis then repeats its unanswered commands, but not `WATCH`, `MULTI` or the rest of a
+//! pipeline. The connection stays open until those end, or a transaction could commit without its
+//! checks.
 
-use kvorum_commands::Mode;
+use kvorum_commands::Workaround;
 
 use super::RespFrontend;
 
@@ -35,8 +35,7 @@ impl RespFrontend {
     #[cold]
     fn can_reconnect(&self, input: &[u8]) -> bool {
         self.reconnect.was_at_leader
-            && self.state.mode() == Mode::Standalone
-            && self.state.uses_library("ioredis")
+            && self.state.needs(Workaround::CloseAfterReadOnly)
             && !self.state.has_transaction_state()
             && !self.reconnect.is_in_pipeline
             && !input.is_empty()

@@ -1,6 +1,6 @@
 //! Answers [blocked commands](kvorum_replica::blocking).
 
-use kvorum_commands::{Mode, each_read_key};
+use kvorum_commands::{Workaround, each_read_key};
 use kvorum_core::{Answer, Node, Output, Refusal, Reply};
 use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
 use kvorum_replica::blocking::{Blocked, End, Waiters};
@@ -10,7 +10,7 @@ use crate::auth::Access;
 use crate::connection::Connection;
 use crate::reactor::group::Replica;
 use crate::request::ServerContext;
-use crate::request::blocking::{REDIS_PY, is_outage};
+use crate::request::blocking::is_outage;
 use crate::shards::refusal_response;
 use crate::stats::latencies::reason_of;
 
@@ -39,8 +39,7 @@ pub(super) fn closes_for_outage(
         && connection
             .frontend()
             .resp()
-            .map(|resp| resp.state())
-            .is_some_and(|state| state.mode() == Mode::Standalone && state.uses_library(REDIS_PY))
+            .is_some_and(|resp| resp.state().needs(Workaround::CloseDuringOutage))
 }
 
 impl Clients {

@@ -1,6 +1,6 @@
 //! Passes the changes of the cluster on to Sentinel clients and cluster clients.
 
-use kvorum_commands::Mode;
+use kvorum_commands::Workaround;
 use kvorum_core::Now;
 
 use super::{Clients, RETRIED_BYTES_MIN};
@@ -37,13 +37,10 @@ impl Clients {
         }
     }
 
-    /// StackExchange.Redis sends no write to a server that it knows as a replica. It reads the role
-    /// again when its connection closes, which Sentinel causes on a promoted server.
     fn close_clients_that_cache_roles(&mut self) {
         self.connections.enqueue_if(|connection| {
             let state = connection.frontend().resp().map(|resp| resp.state());
-            let closes = state
-                .is_some_and(|it| it.mode() == Mode::Standalone && it.uses_library("SE.Redis"));
+            let closes = state.is_some_and(|it| it.needs(Workaround::CloseAtPromotion));
             if closes {
                 connection.close();
             }

@@ -2,19 +2,20 @@
 //! log entry reads them.
 //!
 //! An entry only marks keys as written, or the definitions as stale. The background work and each
-//! [`Search`] then bring the indexes up to date. The keys that remain to be read are the *backlog*.
+//! search then bring the indexes up to date. The keys that remain to be read are the *backlog*.
 
 mod deletion;
-mod request;
+mod reader;
 mod upkeep;
 
 use std::collections::BTreeMap;
 
 pub use deletion::{DocumentWalk, WalkState};
+use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_search::Schema;
-pub use kvorum_search::{Catalog, Cursor, Deletions, Dialect, Progress};
-pub use request::{Caller, Search};
+pub use kvorum_search::{Catalog, Deletions};
+pub use reader::IndexReader;
 use upkeep::{Documents, Maintained};
 
 use super::{Item, KeyHash, Store};
@@ -135,7 +136,10 @@ impl Indexes {
                     let Ok(schema) = Schema::parse(&definition.words) else { continue };
                     let seed = store.table.hash(b"search").as_number();
                     let mut new = Maintained::new(&definition, schema, seed);
-                    super::tier::Tier::of(store).inspect(|_| new.index.omit_vectors());
+                    if super::tier::Tier::of(store).is_some() {
+                        new.index.omit_vectors();
+                    }
+                    inject_bug!(new.bug = store.bug);
                     new
                 }
             };

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use kvorum_collections::CollectionRef;
+use kvorum_crash::inject_bug;
 use kvorum_search::{Definition, Index, Progress, Put, Schema, Source};
 
 use super::IndexStatus;
@@ -137,6 +138,8 @@ pub(super) struct Maintained {
     grown_bytes: usize,
     /// How much a build or a large backlog may still add in this turn.
     pub(super) headroom_bytes: usize,
+    #[cfg(feature = "seeded-bugs")]
+    pub(super) bug: Option<kvorum_crash::injected_bugs::Bug>,
 }
 
 impl Maintained {
@@ -155,6 +158,8 @@ impl Maintained {
             is_shrinking: false,
             grown_bytes: 0,
             headroom_bytes: usize::MAX,
+            #[cfg(feature = "seeded-bugs")]
+            bug: None,
         }
     }
 
@@ -192,7 +197,7 @@ impl Maintained {
         (!self.is_built() || self.index.outdated_count() > 0) && !self.is_paused()
     }
 
-    fn is_paused(&self) -> bool {
+    pub(super) fn is_paused(&self) -> bool {
         self.bytes_max.is_some()
             && !self.pending.deferred.is_empty()
             && self.index.bytes() >= self.retry_bytes
@@ -261,6 +266,7 @@ impl Maintained {
     pub(super) fn note_removal(&mut self, key: &[u8]) {
         let Pending { written, found, deleted, .. } = &mut self.pending;
         deleted.extend(written.take(key).or_else(|| found.take(key)));
+        inject_bug!(self, DeletedKeyStaysWritten, written.extend(deleted.get(key).cloned()));
     }
 
     /// Spends `work` on the pending keys, and then `with_outdated` on the documents that lack the
@@ -373,12 +379,14 @@ impl Maintained {
             }
             None => Put { work: self.index.remove(&key), lacks_memory: false },
         };
+        inject_bug!(self, DefersIndexedDocument, lacks_memory = self.index.contains(&key));
         if lacks_memory {
             self.pending.deferred.insert(key);
             self.retry_bytes = self.index.bytes() / 8 * 7;
             return Some(work);
         }
         self.pending.bytes -= PENDING_KEY_BYTES + key.len();
+        inject_bug!(self, PendingKeyStaysCounted, self.pending.bytes += key.len());
         let growth_bytes = self.index.bytes().saturating_sub(before);
         self.grown_bytes += growth_bytes;
         self.headroom_bytes = self.headroom_bytes.saturating_sub(growth_bytes);

@@ -1,28 +1,26 @@
-//! JSON documents and Bloom filters, beside the Redis Stack 7.4 at the address in
-//! `TEST_REDIS_STACK`. The tests overwrite a few keys there, and avoid the differences that
-//! `docs/json.md` lists.
+//! JSON documents and Bloom filters, beside [`RedisStack`]. The tests overwrite a few keys there,
+//! and avoid the differences that `docs/json.md` lists.
 
 mod direct;
 mod draw;
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
 
 use kvorum_collections::bloom::{Header, Layer};
 use kvorum_json::{Json, Path, Type, Work};
-use kvorum_protocol::cluster_version::{RELEASE_0_1_4, Rules};
-use kvorum_test_support::is_allowed;
+use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_4, Rules};
+use kvorum_test_support::redis_stack::RedisStack;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 use crate::draw::Command;
 use crate::node::Node;
 use crate::resp_support::{Value, read_reply};
-use crate::{COMMANDS, DIFFERENCES_MAX, Difference, SEQUENCES, now, number, redis, shown, words};
+use crate::{COMMANDS, DIFFERENCES_MAX, Difference, SEQUENCES, now, number, shown, words};
 
 /// The two sides during one sequence.
 struct Pair<'a> {
-    redis: &'a mut TcpStream,
+    redis: &'a mut RedisStack,
     node: Node,
     /// The commands since the keys were deleted.
     history: Vec<String>,
@@ -31,7 +29,7 @@ struct Pair<'a> {
 impl Pair<'_> {
     fn ask(&mut self, command: Command) -> Difference {
         self.history.push(shown(&command));
-        let (theirs, ours) = (redis::ask(self.redis, &command), self.node.ask(now(), &command));
+        let (theirs, ours) = (self.redis.ask(&command), self.node.ask(now(), &command));
         Difference { command, theirs, ours }
     }
 
@@ -48,7 +46,7 @@ impl Pair<'_> {
             |payload| ["RESTORE".into(), key.into(), "0".into(), payload, "REPLACE".into()];
         if let Some((theirs, ours)) = bulk(&theirs).zip(bulk(&ours)) {
             assert_eq!(self.node.ask(now(), &restore(theirs)), b"+OK\r\n", "{:?}", self.history);
-            assert_eq!(redis::ask(self.redis, &restore(ours)), b"+OK\r\n", "{:?}", self.history);
+            assert_eq!(self.redis.ask(&restore(ours)), b"+OK\r\n", "{:?}", self.history);
         }
     }
 }
@@ -57,25 +55,48 @@ fn bulk(reply: &[u8]) -> Option<Vec<u8>> {
     if let (Value::Bulk(bytes), _) = read_reply(reply)? { Some(bytes) } else { None }
 }
 
-fn compare(factor: u64, sequence: fn(&mut Pair<'_>, &mut SmallRng) -> Result<(), Difference>) {
-    let Ok(address) = std::env::var("TEST_REDIS_STACK") else {
-        is_allowed(Err("TEST_REDIS_STACK has no address of a Redis with modules".into()));
-        return;
-    };
-    let (mut redis, mut differences) = (redis::connect(address), BTreeMap::new());
+/// A recording has this fraction of the sequences.
+const RECORDED_PART: u64 = 5;
+
+fn compare(
+    name: &str,
+    factor: u64,
+    sequence: fn(&mut Pair<'_>, &mut SmallRng) -> Result<(), Difference>,
+) {
+    let (mut redis, mut differences) = (RedisStack::open(name), BTreeMap::new());
     let first = number("BESIDE_REDIS_SEED").unwrap_or(0);
-    for seed in first..first + number("BESIDE_REDIS_SEQUENCES").unwrap_or(factor * SEQUENCES) {
+    let seeds = match redis.is_live() {
+        true => first..first + number("BESIDE_REDIS_SEQUENCES").unwrap_or(factor * SEQUENCES),
+        false => 0..factor * SEQUENCES / RECORDED_PART,
+    };
+    for seed in seeds {
         let mut pair = Pair { redis: &mut redis, node: Node::new(), history: Vec::new() };
         // Later releases of Redis have corrected its filters, as cluster version 11 does.
         pair.node.model.cluster_version = RELEASE_0_1_4;
         pair.ask(words(&format!("HELLO {}", 2 + seed % 2)));
         if let Err(found) = sequence(&mut pair, &mut SmallRng::seed_from_u64(seed)) {
             let text = format!("BESIDE_REDIS_SEED={seed}\n{}\n{found}\n", pair.history.join("\n"));
+            // After a difference, the commands would no longer be those of the recording.
+            assert!(redis.is_live(), "{text}");
             differences.entry(found.kind()).or_insert(text);
         }
     }
     let shown: String = differences.into_values().take(DIFFERENCES_MAX).collect();
     assert!(shown.is_empty(), "{shown}");
+}
+
+/// Whether a command has a filter that Redis 8 evaluates otherwise than Redis Stack. Reads follow
+/// Redis 8 under any cluster version.
+fn reads_otherwise(document: &[u8], command: &Command) -> bool {
+    let select = |path: &Path, version, is_match| {
+        let (document, work) = (Json::new(document), &mut Work::default());
+        let matches = path.select(document, Rules::of(version), work, &mut |_, _, _| Ok(is_match));
+        Vec::from_iter(matches.iter().flatten().map(|it| it.value.text().as_ptr_range()))
+    };
+    command.iter().filter_map(|word| Path::parse(word).ok()).any(|path| {
+        let differs = |it| select(&path, RELEASE_0_1_4, it) != select(&path, NEWEST, it);
+        differs(false) || differs(true)
+    })
 }
 
 /// Whether a path filters the members of an object, or matches a value twice or within another
@@ -110,17 +131,21 @@ fn ignore_order(replies: Difference) -> Result<Vec<u8>, Difference> {
 
 #[test]
 fn documents_change_as_in_redis() {
-    compare(20, |pair, random| {
+    compare("json", 20, |pair, random| {
         pair.ask(words("DEL json:doc json:new json:text"));
         pair.check(words("SET json:text 1"))?;
         pair.check(draw::command("JSON.SET json:doc $ <document>", random))?;
         pair.exchange("json:doc");
         let document = bulk(&pair.check(words("JSON.GET json:doc"))?).unwrap();
-        for _ in 0..4 {
-            pair.check(draw::command(draw::JSON_READS, random))?;
+        let is_comparable = |read: &Command| !reads_otherwise(&document, read);
+        for read in (0..4).map(|_| draw::command(draw::JSON_READS, random)).filter(is_comparable) {
+            pair.check(read)?;
             pair.history.pop();
         }
-        pair.check(draw::command("JSON.GET json:doc $.a <path>", random)).or_else(ignore_order)?;
+        let read = draw::command("JSON.GET json:doc $.a <path>", random);
+        if is_comparable(&read) {
+            pair.check(read).or_else(ignore_order)?;
+        }
         let write = draw::command(draw::JSON_WRITES, random);
         if write.get(2).is_some_and(|path| writes_otherwise(&document, path)) {
             return Ok(());
@@ -136,7 +161,7 @@ fn documents_change_as_in_redis() {
 
 #[test]
 fn filters_have_the_bits_of_redis() {
-    compare(1, |pair, random| {
+    compare("bloom", 1, |pair, random| {
         pair.ask(words("DEL bf:filter bf:copy bf:text"));
         pair.check(words("SET bf:text 1"))?;
         pair.check(draw::command(draw::BLOOM.lines().next().unwrap(), random))?;

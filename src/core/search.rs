@@ -11,16 +11,10 @@ use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::detail::SEARCH_TIMEOUT;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Reply, Version};
-use kvorum_search::{
-    Cursor, CursorCommand, Dialect, Error, Job, NodeFacts, Output, Progress, Result, put_info,
-    shown,
-};
-
-use super::upkeep::{Documents, Indexed, Maintained};
-use super::{ExceededLimit, Indexes};
-use crate::State;
-use crate::store::Store;
-use crate::store::tier::Waiter;
+pub use kvorum_search::{Cursor, Dialect, Progress};
+use kvorum_search::{CursorCommand, Error, Job, NodeFacts, Output, Result, put_info, shown};
+use kvorum_state::State;
+use kvorum_state::store::search::{ExceededLimit, IndexReader};
 
 /// How long a search waits for eviction to resume its index. The leader evicts nothing for a
 /// follower whose limit is lower.
@@ -109,8 +103,8 @@ impl Search {
             }
             _ => unreachable!("the read uses no index"),
         };
-        let (version, dialect, frame, reply) = Default::default();
-        Search { transaction, version, dialect, parts, next: 0, frame, reply }
+        let dialect = Dialect::default();
+        Search { transaction, version: None, dialect, parts, next: 0, frame: None, reply: vec![] }
     }
 
     /// Before the first step, gives it the id for a new cursor, and `take`s one that it names.
@@ -171,8 +165,7 @@ impl Search {
     pub fn step(&mut self, state: &mut State, caller: Caller<'_>) -> Progress {
         if self.frame.is_none() {
             let database = state.metadata.db_index(0);
-            let find = |all: &mut Indexes, store: &Store| self.find(all, store, caller);
-            match Indexes::with(&mut state.store, database, find) {
+            match IndexReader::with(&mut state.store, database, |it| self.find(it, caller)) {
                 Progress::Ready => self.read_state(state, caller),
                 progress => return progress,
             }
@@ -202,11 +195,11 @@ impl Search {
     }
 
     /// Advances the jobs one after another. They are ready when all are at once.
-    fn find(&mut self, indexes: &mut Indexes, store: &Store, caller: Caller<'_>) -> Progress {
+    fn find(&mut self, indexes: &mut IndexReader<'_>, caller: Caller<'_>) -> Progress {
         let is_last = self.next + 1 == self.parts.len();
         let parts = self.parts[if is_last { 0 } else { self.next }..=self.next].iter_mut();
         for part in parts.rev().filter(|part| !part.has_failed) {
-            match part.find(indexes, store, caller, self.dialect) {
+            match part.find(indexes, caller, self.dialect) {
                 Ok(Progress::Ready) => {}
                 Ok(progress) => return progress,
                 Err(error) => part.fail(&error),
@@ -253,8 +246,7 @@ impl Part {
 
     fn find(
         &mut self,
-        indexes: &mut Indexes,
-        store: &Store,
+        indexes: &mut IndexReader<'_>,
         caller: Caller<'_>,
         dialect: Dialect,
     ) -> Result<Progress> {
@@ -262,10 +254,8 @@ impl Part {
         let Some(at) = self.prepare(indexes, caller, dialect)? else { return Ok(Progress::Ready) };
         let is_info = self.job.is_none();
         let needs_fields = self.job.as_ref().is_some_and(Job::needs_new_fields);
-        let progress = indexes
-            .update(at, store, |index, keys| index.advance(keys, &mut { STEP_WORK }, needs_fields));
-        let (index, status) = (&indexes.all[at], indexes.all[at].status());
-        match indexes.exceeded_limit.filter(|_| status.is_paused && !is_info) {
+        let progress = indexes.advance(at, STEP_WORK, needs_fields);
+        match indexes.pausing_limit(at).filter(|_| !is_info) {
             Some(limit) => return self.await_memory(limit, caller),
             None => self.paused_at_ms = None,
         }
@@ -273,20 +263,19 @@ impl Part {
         match &mut self.job {
             // The job continues beside a backlog, but only ends without one.
             Some(job) if self.is_started => {
-                let waiter = Waiter::Search(caller.connection);
-                let documents = Indexed(Documents::new(store, indexes.database, waiter), index);
-                Ok(match (job.step(&index.index, &documents)?, progress) {
+                let documents = indexes.documents(at, caller.connection);
+                Ok(match (job.step(indexes.get(at), &documents)?, progress) {
                     (own @ Progress::Running, _) | (own, Progress::Ready) => own,
                     (_, of_index) => of_index,
                 })
             }
             // `FT.INFO` counts all earlier writes, but reports a build without waiting for it.
-            None if progress == Progress::Ready || !index.is_built() => {
+            None if progress == Progress::Ready || !indexes.is_built(at) => {
                 self.reply.clear();
                 let reply = &mut Reply::neutral(&mut self.reply, REPLY_BYTES_MAX);
-                let cursors = indexes.all.iter().map(|it| it.index.cursor_count()).sum();
-                let facts = NodeFacts { built: status.built, cursors };
-                put_info(&index.name, &index.index, facts, dialect, reply);
+                let status = indexes.status(at);
+                let facts = NodeFacts { built: status.built, cursors: indexes.cursor_count() };
+                put_info(status.name, indexes.get(at), facts, dialect, reply);
                 Ok(Progress::Ready)
             }
             _ => Ok(progress),
@@ -296,7 +285,7 @@ impl Part {
     /// Finds the index, and creates the job for it. Returns `None` if the command is complete.
     fn prepare(
         &mut self,
-        indexes: &Indexes,
+        indexes: &IndexReader<'_>,
         caller: Caller<'_>,
         dialect: Dialect,
     ) -> Result<Option<usize>> {
@@ -308,9 +297,8 @@ impl Part {
             (Some(_), Some(cursor)) => cursor.index_name(),
             (None, _) => call.iter().nth(1).unwrap_or_default(),
         };
-        let at = indexes.names.as_ref().and_then(|names| names.get(name)).copied();
-        let is_own = |at: &usize| self.cursor.iter().all(|it| it.is_for(&indexes.all[*at].index));
-        let at = match (at, command) {
+        let is_own = |at: &usize| self.cursor.iter().all(|it| it.is_for(indexes.get(*at)));
+        let at = match (indexes.position(name), command) {
             (Some(at), _) if command.is_none() || is_own(&at) => at,
             (_, Some(command)) => {
                 return self.cursor.take().map_or(Ok(None), |_| Err(command.not_found()));
@@ -319,7 +307,7 @@ impl Part {
             _ if call.len() == 2 => return Err("Unknown index name: not found".into()),
             _ => return Err(Error(format!("{}: no such index", shown(name)))),
         };
-        let Maintained { name, index, .. } = &indexes.all[at];
+        let index = indexes.get(at);
         if caller.user.is_some_and(|user| !user.permits_search(call, index.schema())) {
             return Err(Error::denied());
         }
@@ -334,13 +322,15 @@ impl Part {
                 return Ok(None);
             }
             Some((command, cursor)) => {
-                command.count.inspect(|count| cursor.set_count(*count));
+                if let Some(count) = command.count {
+                    cursor.set_count(count);
+                }
                 Job::resume(cursor, index)?
             }
             None => {
                 let mut words = Vec::from_iter(call.iter());
                 let job = Job::new(&words, index, dialect)?;
-                words[1] = name;
+                words[1] = indexes.status(at).name;
                 self.cursor = job.new_cursor(self.cursor_id.unwrap_or(0), &words, index, dialect);
                 if self.cursor.take_if(|_| self.cursor_id.is_none()).is_some() {
                     return Err(CURSOR_IN_TRANSACTION.into());
