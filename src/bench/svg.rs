@@ -121,8 +121,8 @@ fn write_picture(
          <rect width=\"{WIDTH}\" height=\"{height}\" fill=\"#ffffff\"/>",
         Escaped(title),
     )?;
-    write_text(svg, (LEFT, 32.0), "start", "title", title)?;
-    write_text(svg, (LEFT, 53.0), "start", "quiet", subtitle)?;
+    write_text(svg, LEFT, 32.0, "start", "title", title)?;
+    write_text(svg, LEFT, 53.0, "start", "quiet", subtitle)?;
     let time = TimeAxis::new(timeline);
     for (kind, panel) in kinds.iter().zip(&panels) {
         write_throughput(svg, timeline, &time, *panel, kind)?;
@@ -133,7 +133,7 @@ fn write_picture(
     for (kind, panel) in kinds.iter().zip(&panels) {
         write_gap_lengths(svg, timeline, &time, *panel, kind)?;
     }
-    write_text(svg, ((LEFT + RIGHT) / 2.0, latency.bottom + 40.0), "middle", "", "time (s)")?;
+    write_text(svg, (LEFT + RIGHT) / 2.0, latency.bottom + 40.0, "middle", "", "time (s)")?;
     writeln!(svg, "</svg>")
 }
 
@@ -174,7 +174,7 @@ impl TimeAxis {
             write_grid(svg, (x, panel.top), (x, panel.bottom))?;
             if has_labels {
                 let label = short(tick);
-                write_text(svg, (x, panel.bottom + 18.0), "middle", "quiet", &label)?;
+                write_text(svg, x, panel.bottom + 18.0, "middle", "quiet", &label)?;
             }
             tick += step;
         }
@@ -200,7 +200,7 @@ fn write_throughput(
         write_level(svg, panel.y(tick / top), &short(tick))?;
         tick += step;
     }
-    write_text(svg, (LEFT, panel.top - 12.0), "start", "heading", kind.heading)?;
+    write_text(svg, LEFT, panel.top - 12.0, "start", "heading", kind.heading)?;
     let mut shares: Vec<_> = counts.iter().map(|count| Some(rate(*count) / top)).collect();
     let gaps = gaps(&counts);
     for gap in &gaps {
@@ -260,7 +260,7 @@ fn write_gap_lengths(
             x => (x, "middle"),
         };
         let words = format!("no reply for {} s", short(gap.len() as f64 * time.interval_s));
-        write_text(svg, (x, panel.y(0.3)), anchor, "lost", &words)?;
+        write_text(svg, x, panel.y(0.3), anchor, "lost", &words)?;
     }
     Ok(())
 }
@@ -279,7 +279,7 @@ fn write_failures(
     let mut failures = points.filter(|(_, point)| point.errors > 0).peekable();
     if failures.peek().is_some() {
         dot(svg, RIGHT - 134.0, panel.top - 16.0)?;
-        write_text(svg, (RIGHT, panel.top - 12.0), "end", "", "some requests failed")?;
+        write_text(svg, RIGHT, panel.top - 12.0, "end", "", "some requests failed")?;
     }
     failures.try_for_each(|(index, _)| dot(svg, time.x_of(index), panel.bottom))
 }
@@ -304,7 +304,7 @@ fn write_latency(
         write_level(svg, panel.y((power - low) / (high - low)), &duration(10_f64.powf(power)))?;
         power += 1.0;
     }
-    write_text(svg, (LEFT, panel.top - 12.0), "start", "heading", "Latency, logarithmic")?;
+    write_text(svg, LEFT, panel.top - 12.0, "start", "heading", "Latency, logarithmic")?;
     let series = |name, colour, get: fn(&Point) -> u64| Series {
         name,
         colour,
@@ -364,7 +364,7 @@ fn write_legend(svg: &mut String, panel: Panel, all: &[Series<'_>]) -> fmt::Resu
             "<path class=\"line\" stroke=\"{colour}\" \
              d=\"M{x:.1} {middle:.1}L{end:.1} {middle:.1}\"/>"
         )?;
-        write_text(svg, (x + 22.0, y), "start", "", name)?;
+        write_text(svg, x + 22.0, y, "start", "", name)?;
         x += 60.0;
     }
     Ok(())
@@ -389,7 +389,7 @@ fn write_marks(
         let (anchor, beside) =
             if x > (LEFT + RIGHT) / 2.0 { ("end", -5.0) } else { ("start", 5.0) };
         let y = TOP + 14.0 + 15.0 * (number % 4) as f64;
-        write_text(svg, (x + beside, y), anchor, "happened", &mark.words)?;
+        write_text(svg, x + beside, y, anchor, "happened", &mark.words)?;
     }
     Ok(())
 }
@@ -402,12 +402,13 @@ fn write_grid(svg: &mut String, from: (f64, f64), to: (f64, f64)) -> fmt::Result
 /// A line across a panel, with its value at the left.
 fn write_level(svg: &mut String, y: f64, label: &str) -> fmt::Result {
     write_grid(svg, (LEFT, y), (RIGHT, y))?;
-    write_text(svg, (LEFT - 8.0, y + 4.0), "end", "quiet", label)
+    write_text(svg, LEFT - 8.0, y + 4.0, "end", "quiet", label)
 }
 
 fn write_text(
     svg: &mut String,
-    (x, y): (f64, f64),
+    x: f64,
+    y: f64,
     anchor: &str,
     class: &str,
     text: &str,

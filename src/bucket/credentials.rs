@@ -142,7 +142,7 @@ fn of_web_identity(http: &Http, profile: &Profile, file: &Path) -> Result<Creden
         .finish();
     let headers = [("content-type", "application/x-www-form-urlencoded".to_owned())];
     let exchange = || {
-        let body = fetch(http, ("POST", &url, &headers, &form), token.trim())?;
+        let body = fetch(http, "POST", &url, &headers, &form, token.trim())?;
         let document = xml::parse(&body, "AssumeRoleWithWebIdentityResponse")?;
         temporary(|name| Some(xml::text(document.root(), name)))
     };
@@ -181,7 +181,7 @@ fn of_container(http: &Http, url: &Url) -> Result<Credentials, Error> {
         None => variable("AWS_CONTAINER_AUTHORIZATION_TOKEN"),
     };
     let headers = Vec::from_iter(token.clone().map(|token| ("authorization", token)));
-    let body = fetch(http, ("GET", url, &headers, ""), &token.unwrap_or_default());
+    let body = fetch(http, "GET", url, &headers, "", &token.unwrap_or_default());
     body.and_then(|body| of_json(&body))
         .map_err(|it| it.during("get", "the container's credentials"))
 }
@@ -193,7 +193,7 @@ fn of_instance(http: &Http, profile: &Profile) -> Result<Credentials, Error> {
     let ask = |method, path: &str, header: (&str, String)| {
         let url =
             parse_url("AWS_EC2_METADATA_SERVICE_ENDPOINT", &format!("{endpoint}/latest/{path}"))?;
-        let body = fetch(http, (method, &url, &[header], ""), "")?;
+        let body = fetch(http, method, &url, &[header], "", "")?;
         Ok(String::from_utf8_lossy(&body).trim().to_owned())
     };
     let get = || {
@@ -209,7 +209,10 @@ fn of_instance(http: &Http, profile: &Profile) -> Result<Credentials, Error> {
 /// Returns the body of a successful response. An error omits `secret`.
 fn fetch(
     http: &Http,
-    (method, url, headers, body): (&str, &Url, &[(&str, String)], &str),
+    method: &str,
+    url: &Url,
+    headers: &[(&str, String)],
+    body: &str,
     secret: &str,
 ) -> Result<Vec<u8>, Error> {
     let mut response = http.send(method, url, headers, body.as_bytes(), SILENCE_MAX)?;

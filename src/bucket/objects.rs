@@ -45,7 +45,7 @@ impl Bucket {
             let name = xml::text(node, "Key").strip_prefix(&own)?.to_owned();
             Some(Object { name, bytes: xml::text(node, "Size").parse().ok()? })
         };
-        self.pages(directory, (&prefix, option), limit, ("Contents", object))
+        self.pages(directory, &prefix, option, limit, "Contents", object)
     }
 
     /// Returns the names of the subdirectories that begin with `start`.
@@ -57,12 +57,7 @@ impl Bucket {
         let name = |node: Node<'_, '_>| {
             Some(xml::text(node, "Prefix").strip_prefix(&own)?.strip_suffix('/')?.to_owned())
         };
-        self.pages(
-            parent,
-            (&prefix, Some(("delimiter", "/"))),
-            usize::MAX,
-            ("CommonPrefixes", name),
-        )
+        self.pages(parent, &prefix, Some(("delimiter", "/")), usize::MAX, "CommonPrefixes", name)
     }
 
     /// Returns the size of an object, if it exists. It uses a listing, so that a writer needs no
@@ -79,7 +74,7 @@ impl Bucket {
                     .filter(|_| xml::text(node, "Key") == address.key),
             )
         };
-        let first = self.pages(address, (&address.key, None), 1, ("Contents", size))?;
+        let first = self.pages(address, &address.key, None, 1, "Contents", size)?;
         Ok(first.into_iter().next().flatten())
     }
 
@@ -87,9 +82,11 @@ impl Bucket {
     fn pages<T>(
         &self,
         address: &Address,
-        (prefix, option): (&str, Option<(&str, &str)>),
+        prefix: &str,
+        option: Option<(&str, &str)>,
         limit: usize,
-        (element, read): (&'static str, impl Fn(Node<'_, '_>) -> Option<T>),
+        element: &'static str,
+        read: impl Fn(Node<'_, '_>) -> Option<T>,
     ) -> Result<Vec<T>, Error> {
         let (mut found, mut token) = (Vec::new(), None::<String>);
         loop {

@@ -151,7 +151,8 @@ impl Progress {
     pub(super) fn at(&mut self, done: u64, of: Option<u64>) {
         self.last = (done, of);
         if self.printed_at.elapsed() >= INTERVAL {
-            (self.printed_at, self.has_printed) = (Instant::now(), true);
+            self.printed_at = Instant::now();
+            self.has_printed = true;
             self.print("");
         }
     }

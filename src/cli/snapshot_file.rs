@@ -57,11 +57,13 @@ pub(crate) fn summaries(snapshots: &[Verified]) -> Vec<(String, serde_json::Valu
         if let Some(map) = map.as_ref().filter(|map| map.groups.len() > 1) {
             let (group, slots) = (map.own, map.slots_of(map.own).len());
             text += &format!(" group={group} slots={slots}");
-            (object["group"], object["slots"]) = (group.into(), slots.into());
+            object["group"] = group.into();
+            object["slots"] = slots.into();
         }
         if let Some(kvorum_etcd::Totals { keys, revision }) = *etcd {
             text += &format!(" etcd_keys={keys} etcd_revision={revision}");
-            (object["etcd_keys"], object["etcd_revision"]) = (keys.into(), revision.into());
+            object["etcd_keys"] = keys.into();
+            object["etcd_revision"] = revision.into();
         }
         if *consul_records > 0 {
             text += &format!(" consul_records={consul_records}");

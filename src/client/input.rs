@@ -72,14 +72,16 @@ impl Input {
     /// Returns free space for the next read.
     pub(super) fn space(&mut self) -> &mut [u8] {
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
             if self.buffer.len() > KEEP_BYTES_MAX {
                 self.buffer = Vec::new();
             }
         }
         if self.buffer.len() - self.end < self.space_bytes_min {
             self.buffer.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
             // Doubling keeps the work for a large answer in proportion to its size.
             let wanted = frame_bytes(self.unread()).min(2 * self.end);
             let space = self.space_bytes_min;

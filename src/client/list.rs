@@ -134,14 +134,17 @@ impl<'a> Pages<'a> {
             // Monotonic reads: no page is older than the previous one.
             let seen = &mut self.calls.options.min_version;
             *seen = (*seen).max(page.version);
-            (self.has_more, self.page) = (page.has_more, Some(page));
+            self.has_more = page.has_more;
+            self.page = Some(page);
         }
     }
 
     fn next_or_end(&mut self) -> Option<Result<(Vec<u8>, Versioned), Error>> {
         let next = self.next();
         if next.is_err() {
-            (self.has_more, self.page, self.merge) = (false, None, None);
+            self.has_more = false;
+            self.page = None;
+            self.merge = None;
         }
         next.transpose()
     }

@@ -94,7 +94,8 @@ impl Iterator for Scan<'_> {
             match self.page.next() {
                 Some(Value::Bytes(key)) => return Some(Ok(key)),
                 Some(_) => {
-                    (self.runs, self.page) = (Vec::new(), Vec::new().into_iter());
+                    self.runs = Vec::new();
+                    self.page = Vec::new().into_iter();
                     return Some(Err(wrong_answer(ErrorKind::NotApplied)));
                 }
                 None => {}

@@ -203,7 +203,8 @@ impl<'a> Bloom<'a> {
 fn checked_len(header: Header, layers: impl Iterator<Item = Layer>) -> Result<usize, Invalid> {
     let (mut len, mut count) = (Header::BYTES, 0);
     for layer in layers {
-        (len, count) = (layer.array_bytes().saturating_add(len + Layer::BYTES), count + 1);
+        len = layer.array_bytes().saturating_add(len + Layer::BYTES);
+        count += 1;
         if len > VALUE_BYTES_MAX || count > BLOOM_LAYERS_MAX || !layer.is_valid() {
             return Err(Invalid::LIMIT);
         }

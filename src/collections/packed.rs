@@ -265,7 +265,8 @@ pub fn check_packed(kind: Kind, bytes: &[u8]) -> Result<(), Invalid> {
             return Err(Invalid::ORDER);
         }
         names.push(element.name());
-        (previous, previous_index) = (order, element.index());
+        previous = order;
+        previous_index = element.index();
     }
     if flag != (kind == Kind::Hash && deadlines(bytes).next().is_some()) {
         return Err(Invalid::FLAG);

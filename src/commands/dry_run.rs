@@ -139,7 +139,7 @@ pub fn run_dry(
     args: &mut Args,
     out: &mut Vec<u8>,
 ) -> bool {
-    run_call(keys, (call, Handler::state_alone), args, out.len() + REPLY_BYTES_MAX, out)
+    run_call(keys, call, Handler::state_alone, args, out.len() + REPLY_BYTES_MAX, out)
 }
 
 /// Like [`run_dry`], for a transaction.
@@ -152,21 +152,22 @@ pub fn run_dry_transaction(
     if let Some(pipeline) = Pipeline::of(transaction, keys.cluster_version()) {
         let mut is_unchanged = true;
         pipeline.run_each(out, |call, end, out| {
-            is_unchanged = run_call(keys, (call, Handler::state), args, end, out);
+            is_unchanged = run_call(keys, call, Handler::state, args, end, out);
             is_unchanged
         });
         return is_unchanged;
     }
     let holds = transaction.checks().all(|check| holds(keys, &check));
     let is_unchanged = begin(transaction, holds, out).is_none_or(|(mut calls, end)| {
-        calls.all(|call| run_call(keys, (call, Handler::state), args, end, out))
+        calls.all(|call| run_call(keys, call, Handler::state, args, end, out))
     });
     is_unchanged && !keys.has_changed()
 }
 
 fn run_call(
     keys: &mut dyn DryKeyspace,
-    (call, state): (Call<'_>, fn(&Handler) -> Option<StateHandler>),
+    call: Call<'_>,
+    state: fn(&Handler) -> Option<StateHandler>,
     args: &mut Args,
     end: usize,
     out: &mut Vec<u8>,
@@ -177,7 +178,7 @@ fn run_call(
     keys.select(call.database());
     let mut is_complete = false;
     let mut run = |keys: &mut dyn KeyspaceMut| {
-        is_complete = run_within((end, WORK_MAX), state, keys, args, out);
+        is_complete = run_within(end, WORK_MAX, state, keys, args, out);
     };
     match target {
         Target::Plain => run(keys),

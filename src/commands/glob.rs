@@ -26,7 +26,8 @@ fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
         }
         if let Some((&byte, rest)) = text.split_first() {
             if let Some(after) = take_one(pattern, byte, fold) {
-                (pattern, text) = (after, rest);
+                pattern = after;
+                text = rest;
                 continue;
             }
         } else if pattern.is_empty() {
@@ -36,7 +37,8 @@ fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
             return false;
         };
         star = Some((after, rest));
-        (pattern, text) = (after, rest);
+        pattern = after;
+        text = rest;
     }
 }
 

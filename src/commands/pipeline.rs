@@ -72,7 +72,7 @@ impl<'a> Pipeline<'a> {
         self.run_each(out, |call, end, out| {
             keys.select(call.database());
             keys.floor_headroom() != Some(0)
-                && run_within((end, usize::MAX), Handler::state, keys, args.load(call), out)
+                && run_within(end, usize::MAX, Handler::state, keys, args.load(call), out)
         })
     }
 

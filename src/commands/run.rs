@@ -82,7 +82,8 @@ impl PlainCommand {
         let (mut long, mut is_neutral) = (None, true);
         answer(out, end, |reply| {
             let mut reply = Reply::neutral(reply.out, end);
-            (reply.long, reply.final_version) = (Some(&mut long), Some(version));
+            reply.long = Some(&mut long);
+            reply.final_version = Some(version);
             counted(keys, &mut reply, |reply| run(args, keys, reply))
                 .map(|()| is_neutral = reply.final_version.is_some())
         });
@@ -145,7 +146,8 @@ pub fn run_slice(
 /// Like [`run`], with limits for the output and for the work. Returns false if the command has
 /// exceeded one, and so has no valid reply.
 pub(crate) fn run_within(
-    (end, work_max): (usize, usize),
+    end: usize,
+    work_max: usize,
     state: fn(&Handler) -> Option<StateHandler>,
     keys: &mut dyn KeyspaceMut,
     arguments: Arguments<'_>,

@@ -83,7 +83,8 @@ impl Store {
 
     /// Starts a request, whose commands go to this node until it enters another group.
     pub fn begin(&mut self, database: u8) -> Result<(), Error> {
-        (self.map, self.current) = (self.network.map.get(), None);
+        self.map = self.network.map.get();
+        self.current = None;
         self.failures.retain(|_, (until, _)| Instant::now() < *until);
         self.remotes.retain(|_, (node, _)| node.is_open());
         self.own.prepare(database, self.map.is_some())

@@ -164,7 +164,8 @@ impl Watches {
         });
         let first = self.next_id;
         self.is_live = self.execute(watches)?.is_none();
-        (self.ids, self.subscription) = (first..self.next_id, wanted);
+        self.ids = first..self.next_id;
+        self.subscription = wanted;
         Ok(())
     }
 

@@ -196,7 +196,8 @@ impl Waits {
                 if search.is_none() || own > Some(index) {
                     return false;
                 }
-                (watched.since, watched.pass) = (index, next_pass);
+                watched.since = index;
+                watched.pass = next_pass;
             }
         }
         watched.waiters.insert(connection);
@@ -275,7 +276,8 @@ impl Waits {
         if self.search.is_none()
             && let Some(start) = self.next_search.take()
         {
-            (self.search, self.pass) = (Some((start, self.followed)), self.pass + 1);
+            self.search = Some((start, self.followed));
+            self.pass += 1;
         }
         let Some((position, last)) = self.search.take() else { return };
         if let Some(next) = self.read(state, position, SEARCHED_MAX, woken) {

@@ -364,7 +364,8 @@ impl Values {
                 Answer::Value { start, end, .. }
                 | Answer::Values { start, end }
                 | Answer::Reply { start, end, .. } => {
-                    (*start, *end) = (*start + offset, *end + offset)
+                    *start += offset;
+                    *end += offset;
                 }
                 Answer::Item { number } => *number += items,
                 Answer::LongReply { number, .. } => *number += long_replies,

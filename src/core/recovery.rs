@@ -154,8 +154,10 @@ impl Recovery {
     pub fn start(&mut self, lsn: Lsn, term: Term, voted_for: Option<NodeId>, end: LogEnd) {
         assert_eq!(self.log.last_lsn, Lsn(0), "the beginning comes first");
         assert!(end.index <= self.base.index, "the log was checked");
-        (self.term, self.voted_for) = (term, voted_for);
-        (self.log.last_lsn, self.log.floor) = (lsn, end.index);
+        self.term = term;
+        self.voted_for = voted_for;
+        self.log.last_lsn = lsn;
+        self.log.floor = end.index;
         self.continue_after(end);
     }
 

@@ -231,7 +231,8 @@ impl Search {
 impl Part {
     /// Keeps the results so far, because freeing them may take long.
     fn fail(&mut self, Error(text): &Error) {
-        (self.has_failed, self.reply) = (true, Vec::new());
+        self.has_failed = true;
+        self.reply = Vec::new();
         // The client has never seen a new cursor.
         self.cursor.take_if(|it| Some(it.id) == self.cursor_id);
         Reply::new(&mut self.reply, Version::Resp3).error(text.as_bytes());
@@ -318,7 +319,8 @@ impl Part {
         self.replaced.extend(self.job.take().filter(|job| job.bytes() > 0));
         let job = match command.zip(self.cursor.as_mut()) {
             Some((CursorCommand { deletes: true, .. }, _)) => {
-                (self.cursor, self.reply) = (None, b"+OK\r\n".to_vec());
+                self.cursor = None;
+                self.reply = b"+OK\r\n".to_vec();
                 return Ok(None);
             }
             Some((command, cursor)) => {
@@ -338,7 +340,9 @@ impl Part {
                 job
             }
         };
-        (self.timeout_ms, self.job, self.is_started) = (job.timeout_ms(), Some(job), false);
+        self.timeout_ms = job.timeout_ms();
+        self.job = Some(job);
+        self.is_started = false;
         Ok(Some(at))
     }
 
@@ -359,8 +363,8 @@ impl Part {
         let Some(output) = &mut self.output else { return true };
         match (output.step(caller.elapsed_ms), self.check_timeout(caller)) {
             (Ok(Some(reply)), _) => {
-                (self.reply, self.cursor) =
-                    (reply, self.output.take().and_then(Output::into_cursor))
+                self.reply = reply;
+                self.cursor = self.output.take().and_then(Output::into_cursor);
             }
             (Ok(None), Ok(())) => return false,
             (Err(error), _) | (_, Err(error)) => self.fail(&error),

@@ -86,7 +86,9 @@ impl<'a> Input<'a> {
             self.update_checksum();
             self.buffer.copy_within(self.start..self.end, 0);
             self.base += self.start as u64;
-            (self.start, self.end, self.summed) = (0, self.end - self.start, 0);
+            self.end -= self.start;
+            self.start = 0;
+            self.summed = 0;
             self.buffer.resize(BUFFER_BYTES_MAX.min(2 * self.buffer.len()), 0);
             assert!(self.end < self.buffer.len(), "no reader looks ahead by a whole buffer");
         }
@@ -127,7 +129,8 @@ impl<'a> Input<'a> {
 
     /// Starts a checksum at the current offset.
     pub(super) fn start_checksum(&mut self) {
-        (self.checksum, self.summed) = (Some(Checksum::default()), self.start);
+        self.checksum = Some(Checksum::default());
+        self.summed = self.start;
     }
 
     /// Ends the checksum at the current offset.

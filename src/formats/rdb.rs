@@ -171,7 +171,8 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         let (&type_byte, value) = content.split_first().ok_or_else(damaged)?;
         let mut input = Input::new(value);
         let mut reader = RdbReader::of_value(&mut input, version, limits);
-        (reader.database, reader.is_payload) = (database.into(), true);
+        reader.database = database.into();
+        reader.is_payload = true;
         if type_byte == opcode::KEY_METADATA_OR_SLOT_IMPORT {
             return Err(reader
                 .of_key(name.to_vec(), Problem::Unsupported(KEY_METADATA.into()))

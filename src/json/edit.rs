@@ -71,7 +71,8 @@ impl<'a> Edits<'a> {
         for (old, new) in self.edits {
             let Some(kept) = self.document.get(copied..old.start) else { continue };
             out.extend_from_slice(kept);
-            (copied, count) = (old.end, count + 1);
+            copied = old.end;
+            count += 1;
             // A removal takes one comma with it.
             if new.is_empty() && !old.is_empty() && out.pop_if(|byte| *byte == b',').is_none() {
                 copied += usize::from(self.document.get(copied) == Some(&b','));

@@ -197,7 +197,8 @@ fn an_outline_follows_the_text_through_splices() {
                 };
                 assert_eq!((found.0, &*found.1.text()), (at, child.text()), "seed {seed}");
                 route.push(at);
-                (plain, node) = (child, found.1);
+                plain = child;
+                node = found.1;
             }
             let (len, has_names) = (node.count(), plain.kind() == Type::Object);
             assert_eq!(len, plain.children().count());

@@ -82,7 +82,8 @@ impl Connection {
         let reply = self.root.command(&[b"SHARD", b"PLACE", &stored.encoded, &encoded])?;
         let is_replaced = reply == Value::Integer(1);
         if is_replaced {
-            (stored.placement, stored.encoded) = (Some(placement), encoded);
+            stored.placement = Some(placement);
+            stored.encoded = encoded;
         }
         Ok(is_replaced)
     }

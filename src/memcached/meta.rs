@@ -120,7 +120,8 @@ pub(crate) fn decode<'a>(
         line.style.form = Form::Word("MN");
         return Ok(Action::Reply(RequestResult::Done(0)));
     }
-    (line.style.form, line.echo) = (Form::Meta(command), rest);
+    line.style.form = Form::Meta(command);
+    line.echo = rest;
     let mut words = Keys::Words(rest);
     if command == b'e' {
         let mut key = checked_key(words.next().ok_or(BAD_FORMAT)?)?;

@@ -127,7 +127,8 @@ impl Report {
                 let Ok(members) = self.members.changed(change) else { return false };
                 self.responsive.retain(|id| members.get(*id).is_some());
                 self.current.retain(|id| members.get(*id).is_some());
-                (self.members, self.index) = (members, self.index.next());
+                self.members = members;
+                self.index = self.index.next();
             }
             _ => return false,
         }

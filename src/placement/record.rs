@@ -440,7 +440,8 @@ impl Group {
     pub(crate) fn set_goal(&mut self, machine: u32, goal: Goal, replaces: Option<u32>) {
         let members = self.members.iter_mut();
         for member in members.filter(|it| it.machine == machine && it.goal() != Goal::Leaving) {
-            (member.goal, member.replaces) = (goal.into(), replaces);
+            member.goal = goal.into();
+            member.replaces = replaces;
         }
     }
 

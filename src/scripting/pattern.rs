@@ -68,7 +68,8 @@ impl<'a> Matcher<'a> {
     /// Matches the pattern, from its byte `first`, at offset `place` of the subject. Returns the
     /// end of the match.
     pub fn match_at(&mut self, place: usize, first: usize) -> Matched {
-        (self.level, self.depth) = (0, 0);
+        self.level = 0;
+        self.depth = 0;
         self.go(place, first)
     }
 
@@ -114,7 +115,10 @@ impl<'a> Matcher<'a> {
                 (b')', _) => return self.close(s, p + 1),
                 (b'$', 0) => return Ok((s == self.subject.len()).then_some(s)),
                 (b'%', b'b') => match self.balanced(s, p + 2)? {
-                    Some(end) => (s, p) = (end, p + 4),
+                    Some(end) => {
+                        s = end;
+                        p += 4;
+                    }
                     None => return Ok(None),
                 },
                 (b'%', b'f') => {
@@ -139,7 +143,8 @@ impl<'a> Matcher<'a> {
                     if !self.subject[s..].starts_with(part) {
                         return Ok(None);
                     }
-                    (s, p) = (s + part.len(), p + 2);
+                    s += part.len();
+                    p += 2;
                 }
                 _ => {
                     let end = self.end_of_class(p)?;
@@ -156,7 +161,10 @@ impl<'a> Matcher<'a> {
                         b'+' if matches => return self.most(s + 1, p, end),
                         b'-' => return self.fewest(s, p, end),
                         _ if !matches => return Ok(None),
-                        _ => (s, p) = (s + 1, end),
+                        _ => {
+                            s += 1;
+                            p = end;
+                        }
                     }
                 }
             }

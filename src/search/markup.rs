@@ -130,7 +130,10 @@ impl Summary {
         let mut runs: Vec<(Range<usize>, usize)> = Vec::new();
         for at in (0..words.len()).filter(|at| words[*at].1) {
             match runs.last_mut().filter(|(run, _)| at - run.start <= self.context) {
-                Some((run, matches)) => (run.end, *matches) = (at + 1, *matches + 1),
+                Some((run, matches)) => {
+                    run.end = at + 1;
+                    *matches += 1;
+                }
                 None => runs.push((at..at + 1, 1)),
             }
         }

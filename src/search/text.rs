@@ -215,7 +215,8 @@ fn compare_fuzzy(wanted: &[char], word: &str, edits: usize) -> Verdict {
                 }
                 _ => FAR,
             };
-            (before, least) = (band[at], least.min(band[at]));
+            before = band[at];
+            least = least.min(band[at]);
         }
         if least > edits {
             // Only a character that the band has compared could have done better.

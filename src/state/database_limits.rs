@@ -43,7 +43,8 @@ pub fn load_database_limits(store: &mut Store) {
     let counts_memory = parts.next() == Some(COUNTS_MEMORY) || target.is_empty();
     let for_now = parts.next().and_then(|it| it.parse().ok()).unwrap_or_else(|| target.clone());
     store.limited_size = if counts_memory { Size::Memory } else { Size::Data };
-    (store.limits, store.target_limits) = (for_now, target);
+    store.limits = for_now;
+    store.target_limits = target;
 }
 
 /// Returns the size at which a database is full for an entry. With a policy, the leader normally

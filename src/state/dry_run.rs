@@ -46,7 +46,7 @@ impl State {
         let is_refused = |args: &mut _| {
             is_read_only(store, version)
                 || store.slots.is_sharded()
-                    && route(store, &Request::Write(*command), (version, args), |_| {})
+                    && route(store, &Request::Write(*command), version, args, |_| {})
                         != Route::Serve
         };
         reply.clear();

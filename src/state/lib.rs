@@ -244,7 +244,7 @@ impl State {
     #[inline(never)]
     pub fn route_read(&self, read: &Read<'_>, note: impl FnMut(Target)) -> Route {
         let (mut args, request) = (self.read_args.take(), Request::Read(*read));
-        let route = route(&self.store, &request, (cluster_version::NEWEST, &mut args), note);
+        let route = route(&self.store, &request, cluster_version::NEWEST, &mut args, note);
         self.read_args.set(args);
         route
     }

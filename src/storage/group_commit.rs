@@ -80,7 +80,8 @@ impl GroupCommit {
 
     /// Records that a batch was sealed with `waiting` writes pending.
     pub fn note_seal(&mut self, waiting: usize) {
-        (self.cohort, self.until) = (waiting, None);
+        self.cohort = waiting;
+        self.until = None;
     }
 
     /// Returns half the cohort's size, if the writers should be halved.

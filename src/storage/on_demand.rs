@@ -134,7 +134,8 @@ impl<J> Shared<J> {
             }
             let mut state = self.lock();
             if is_last && state.jobs.is_empty() {
-                (state.handler, state.is_running) = (Some(handler), false);
+                state.handler = Some(handler);
+                state.is_running = false;
                 return;
             }
         }

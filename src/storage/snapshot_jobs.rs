@@ -261,7 +261,8 @@ impl SnapshotWork {
                     error: SnapshotError::Io { action: "write", path, source },
                 }
             })?;
-            (writer, self.has_links) = (writer.incremental(), true);
+            writer = writer.incremental();
+            self.has_links = true;
         }
         if is_scarce {
             writer.allocate(bytes);

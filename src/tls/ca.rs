@@ -114,6 +114,7 @@ fn params(
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    (params.not_before, params.not_after) = (time(valid.start), time(valid.end));
+    params.not_before = time(valid.start);
+    params.not_after = time(valid.end);
     Ok(params)
 }

@@ -105,7 +105,9 @@ impl Volume for Directory {
         let mut linked = self.file(number, 0);
         let file = with_direct_io(File::open(&linked.link)?);
         let len = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-        (linked.capacity, linked.file, linked.is_adopted) = (len, file.into(), true);
+        linked.capacity = len;
+        linked.file = file.into();
+        linked.is_adopted = true;
         // With that name, the budget of the disk still counts the file when no snapshot has it.
         _ = fs::hard_link(&linked.link, &linked.path);
         Ok((Box::new(linked), len))

@@ -151,7 +151,8 @@ impl MemberList {
     pub fn moved(&self, id: NodeId, client: &str, peer: &str) -> MemberList {
         let mut members = self.members.clone();
         for member in members.iter_mut().filter(|member| member.id == id) {
-            (member.client, member.peer) = (client.to_owned(), peer.to_owned());
+            member.client = client.to_owned();
+            member.peer = peer.to_owned();
         }
         let list = MemberList::new(members).expect("the added addresses are unique");
         MemberList { retired: self.retired.clone(), ..list }
@@ -165,7 +166,8 @@ impl MemberList {
         let mut members = self.members.clone();
         for (id, client, peer) in places {
             let member = members.iter_mut().find(|member| member.id == *id)?;
-            (member.client, member.peer) = ((*client).to_owned(), (*peer).to_owned());
+            member.client = (*client).to_owned();
+            member.peer = (*peer).to_owned();
         }
         let is_taken = |(at, member): (usize, &Member)| {
             let client = &member.client;

@@ -217,12 +217,14 @@ impl Decoder {
                 let Length::Line { start, length } = take_length(input, self.scanned)? else {
                     break;
                 };
-                (self.scanned, self.is_in_argument) = (start + length, true);
+                self.scanned = start + length;
+                self.is_in_argument = true;
             }
             if check_line_end(input, self.scanned)?.is_some() {
                 break;
             }
-            (self.scanned, self.is_in_argument) = (self.scanned + 2, false);
+            self.scanned += 2;
+            self.is_in_argument = false;
             self.args_left -= 1;
         }
         let consumed = self.scanned.min(input.len());

@@ -187,7 +187,8 @@ impl Link {
             self.others.push(Link { interrupt: self.interrupt.clone(), ..link });
         }
         let link = &mut self.others[at];
-        (link.write_quorum, link.read_quorum) = (self.write_quorum, self.read_quorum);
+        link.write_quorum = self.write_quorum;
+        link.read_quorum = self.read_quorum;
         Ok(link)
     }
 
@@ -240,7 +241,8 @@ impl Link {
         let connection = std::mem::take(&mut self.server);
         let answer = self.ask(&Request::Ping);
         if answer.is_err() {
-            (self.home, self.server) = (before, connection);
+            self.home = before;
+            self.server = connection;
         } else {
             self.options.login = Some(login);
             self.others.clear();

@@ -240,7 +240,7 @@ fn from_archive(flags: &RestoreFlags, node: &NewNode, goal: Goal) -> Result<(), 
     writeln!(Stdout, "recovered: version={version} time={time} keys={keys}")?;
     let origin = Origin::of_archived(&archived, flags.version_margin)?;
     let restored = restore_state(node, &target, &origin, &mut archived.remains)?;
-    finish(flags, node, (target, Source::Archive(goal)), &origin, restored)
+    finish(flags, node, target, Source::Archive(goal), &origin, restored)
 }
 
 /// Returns the latest state of a cluster, or of the chosen group of a store.
@@ -280,7 +280,7 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;
     let restored = restore_state(node, &target, &origin, &mut stopped.remains)?;
-    finish(flags, node, (target, Source::Directory), &origin, restored)
+    finish(flags, node, target, Source::Directory, &origin, restored)
 }
 
 fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
@@ -296,7 +296,7 @@ fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<()
     let target = early_target.map_or_else(|| Target::lock(&node.data), Ok)?;
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
     let restored = restore_snapshot(node, &target, &origin, reader)?;
-    finish(flags, node, (target, Source::Backup), &origin, restored)
+    finish(flags, node, target, Source::Backup, &origin, restored)
 }
 
 /// Returns the member list of a state that belongs to no cluster yet.
@@ -321,7 +321,8 @@ enum Source {
 fn finish(
     flags: &RestoreFlags,
     node: &NewNode,
-    (target, source): (Target, Source),
+    target: Target,
+    source: Source,
     origin: &Origin,
     (cluster, map): Restored,
 ) -> Result<(), Error> {

@@ -66,7 +66,8 @@ impl NewNode {
                         base.id
                     )));
                 }
-                (groups, voters) = (groups.or(Some(policy.groups)), voters.or(policy.voters));
+                groups = groups.or(Some(policy.groups));
+                voters = voters.or(policy.voters);
                 base
             }
             None => Config::new(&raw)?,

@@ -181,7 +181,7 @@ fn reassign(
         remote.copy_libraries_from(&remotes[donor])?;
     }
     if let Some(backup) = backup {
-        backup.send((id, target, remote), (epoch + 1, index), &empty)?;
+        backup.send(id, target, remote, epoch + 1, index, &empty)?;
         if let Some(donor) = donor {
             remote.delete_libraries_of(&remotes[donor], (id, *donor))?;
         }

@@ -59,7 +59,7 @@ pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), E
         let (number, map) = match &candidate.status.map {
             None => candidate.join(&flags.client.options()?, &root, &status.group)?,
             Some(own) => {
-                let number = rejoin::run(&root, (&candidate.remote, own), force)?;
+                let number = rejoin::run(&root, &candidate.remote, own, force)?;
                 (number, wait_until_known(&root, number, || Ok(()))?)
             }
         };
@@ -182,7 +182,7 @@ impl Candidate {
         let cause = obstacle(&self.status, root, earlier)
             .or_else(|| match &self.status.map {
                 Some(own) => {
-                    rejoin::obstacle((&self.remote, &self.status, own), root.map.as_ref(), force)
+                    rejoin::obstacle(&self.remote, &self.status, own, root.map.as_ref(), force)
                 }
                 None => taken_address(&self.status.group, root),
             })
@@ -228,7 +228,7 @@ impl Candidate {
         // The invitation lacks the version of the secret.
         secret::share((ROOT, root), store, (number, &self.remote))?;
         // A rotation does not reach a group of which the root has yet to learn.
-        let follow_rotation = || match secret::of((ROOT, root), store)? {
+        let follow_rotation = || match secret::of(ROOT, root, store)? {
             Some(secret) if secret.text != known => {
                 let former = std::mem::replace(&mut known, secret.text);
                 let remote = as_group(options, &addresses(&self.status.group), &former)?;

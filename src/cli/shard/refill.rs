@@ -71,8 +71,11 @@ impl Backup {
     /// assigned the slots with that epoch.
     pub(super) fn send(
         &self,
-        (store, to, remote): (u64, u32, &Remote),
-        (number, index): (u64, u64),
+        store: u64,
+        to: u32,
+        remote: &Remote,
+        number: u64,
+        index: u64,
         slots: &SlotSet,
     ) -> Result<(), Error> {
         let attempt = Attempt { number, term: index, count: 0 };
@@ -115,15 +118,13 @@ impl Backup {
                 for item in items(&chunk).filter(|item| item.fields.lease.is_none_or(can_move)) {
                     let is_key = item.fields.database < DATABASES && item.is_key();
                     keys += u64::from(is_key && wanted.contains(hash_slot(item.key)));
-                    encode_backup_item(
-                        item,
-                        (&wanted, PIECE_BYTES),
-                        number_of,
-                        |bytes| match pieces.last_mut().filter(|piece| piece.len() < PIECE_BYTES) {
-                            Some(piece) => piece.extend_from_slice(bytes),
-                            None => pieces.push(bytes.to_vec()),
-                        },
-                    );
+                    encode_backup_item(item, &wanted, PIECE_BYTES, number_of, |bytes| match pieces
+                        .last_mut()
+                        .filter(|piece| piece.len() < PIECE_BYTES)
+                    {
+                        Some(piece) => piece.extend_from_slice(bytes),
+                        None => pieces.push(bytes.to_vec()),
+                    });
                 }
                 pieces.drain(..pieces.len() - 1).try_for_each(&mut each)?;
             }

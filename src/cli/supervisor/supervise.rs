@@ -134,7 +134,10 @@ impl Supervision {
     fn handle(&mut self, event: Event) {
         match event {
             Event::Signal => {}
-            Event::OwnerExited => (self.is_finishing, self.kill_at) = (true, Some(now())),
+            Event::OwnerExited => {
+                self.is_finishing = true;
+                self.kill_at = Some(now());
+            }
             Event::Received(Received::Run(command, stdin)) => self.start(*command, stdin),
             Event::Received(Received::Order(order)) => match order {
                 Order::Signal(SIGCONT) => self.resume(),
@@ -159,7 +162,8 @@ impl Supervision {
         match command.stdin(stdin).process_group(0).spawn() {
             Ok(child) => {
                 let id = Pid::from_child(&child);
-                (self.command, self.group) = (Some(id), Some(id.as_raw_pid()));
+                self.command = Some(id);
+                self.group = Some(id.as_raw_pid());
                 if self.is_interactive {
                     self.terminal.give_to(id.as_raw_pid());
                 }

@@ -262,7 +262,8 @@ fn to_json(line: &str) -> Value {
             Some((name @ ("cluster" | "crc" | "prev"), value)) => object[name] = value.into(),
             Some((name, value)) => object[name] = number_or_string(value),
             None if word.ends_with(".log") => {
-                (object["type"], object["file"]) = ("segment".into(), word.into());
+                object["type"] = "segment".into();
+                object["file"] = word.into();
             }
             None => object["type"] = word.to_ascii_lowercase().into(),
         }

@@ -179,7 +179,8 @@ impl Routed<'_> {
     fn flush(&self, call: Call<'_>, has_begun: &mut bool) -> Result<Value, Error> {
         let mut reply = Value::Null;
         self.cover(call, |part, _| {
-            (reply, *has_begun) = (part.value, true);
+            reply = part.value;
+            *has_begun = true;
             Ok(())
         })?;
         Ok(reply)

@@ -116,7 +116,8 @@ impl<'a> Routed<'a> {
     fn calls_at<'g>(&self, group: &'g Cluster) -> Calls<'g> {
         let (mut options, reached) = (self.calls().options, group.reached());
         if options.min_version > reached {
-            (options.min_version, options.read_quorum) = (reached, Some(Quorum::Majority));
+            options.min_version = reached;
+            options.read_quorum = Some(Quorum::Majority);
         }
         Calls { cluster: group, options, scope: Scope::Attempt }
     }

@@ -151,8 +151,11 @@ impl Router {
         let seed = self.rng.random();
         let mut fork = Router::new(self.nodes.iter().map(|node| &*node.address), seed);
         for (node, own) in fork.nodes.iter_mut().zip(&self.nodes) {
-            (node.is_member, node.is_voter) = (own.is_member, own.is_voter);
-            (node.listed, node.met, node.is_shared) = (own.listed, own.met, own.is_shared);
+            node.is_member = own.is_member;
+            node.is_voter = own.is_voter;
+            node.listed = own.listed;
+            node.met = own.met;
+            node.is_shared = own.is_shared;
         }
         fork.leader = self.leader;
         fork
@@ -281,7 +284,8 @@ impl Router {
 
     /// Forces a refresh of the member list after a membership change.
     pub fn forget_members(&mut self) {
-        (self.members_at, self.members_asked_at) = (None, None);
+        self.members_at = None;
+        self.members_asked_at = None;
     }
 
     /// Updates the members, their roles and addresses, and the leader. Non-members are used only
@@ -294,7 +298,8 @@ impl Router {
         }
         self.members_of = (line.cluster, line.index);
         for node in &mut self.nodes {
-            (node.is_member, node.listed) = (false, None);
+            node.is_member = false;
+            node.listed = None;
         }
         for member in line.members.members() {
             let listed = self.index_of(&member.client);
@@ -303,7 +308,8 @@ impl Router {
             }
             let Some(index) = self.index_of_member(member.id).or(listed) else { continue };
             let node = &mut self.nodes[index.0];
-            (node.is_voter, node.is_member) = (member.role == Role::Voter, true);
+            node.is_voter = member.role == Role::Voter;
+            node.is_member = true;
             if line.leader == Some(member.id) {
                 self.leader = Some(index);
             }

@@ -52,7 +52,8 @@ impl Watch {
         self.unopened.clear();
         self.arrivals.clear();
         self.ahead.clear();
-        (self.order, self.pages) = (Order::Starting(from), None);
+        self.order = Order::Starting(from);
+        self.pages = None;
     }
 
     pub(super) fn reset_in_store(&mut self) {

@@ -231,7 +231,8 @@ impl Stream {
         {
             return Err(Invalid::FLAG);
         }
-        (self.metadata, self.last_serial) = (metadata, last_serial);
+        self.metadata = metadata;
+        self.last_serial = last_serial;
         Ok(())
     }
 

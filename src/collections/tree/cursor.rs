@@ -56,7 +56,9 @@ impl Tree {
                 Node::Inner(children) => {
                     let (at, rest) = locate(children, subtree.len, rank);
                     path.set(depth, at);
-                    (subtree, rank, depth) = (&children[at], rest, depth.wrapping_add(1));
+                    subtree = &children[at];
+                    rank = rest;
+                    depth = depth.wrapping_add(1);
                 }
             }
         }

@@ -96,7 +96,8 @@ impl Diff {
             Order::Unsorted(Gap::Until(ends)) if *ends != ranks => (0, *ends),
             Order::Unsorted(gap @ Gap::Until(_)) => {
                 let shared = shared_len(old, new);
-                (old.rank, new.rank) = (old.rank + shared, new.rank + shared);
+                old.rank += shared;
+                new.rank += shared;
                 *gap = Gap::Searching { next: [old.rank, new.rank], seen: BTreeMap::new() };
                 return Some(step);
             }

@@ -131,7 +131,8 @@ impl Tree {
                 Node::Page(page) => return Some((Records::one(self.paged_record(page, rank)), 0)),
                 Node::Inner(children) => {
                     let (at, rest) = locate(children, subtree.len, rank);
-                    (subtree, rank) = (&children[at], rest);
+                    subtree = &children[at];
+                    rank = rest;
                 }
             }
         }
@@ -192,7 +193,8 @@ impl Subtree {
                         children[at].drain(start..start + count, visit);
                         at += 1;
                     }
-                    (start, remaining) = (0, remaining - count);
+                    start = 0;
+                    remaining -= count;
                 }
                 (first..at).rev().for_each(|changed| refill(children, changed));
             }
@@ -502,7 +504,8 @@ impl Descent<'_> {
                     }
                     at += 1;
                 }
-                (self.subtree, self.child) = (&children[at], None);
+                self.subtree = &children[at];
+                self.child = None;
                 let node = self.subtree.node.as_ptr();
                 // A write reads the reference counts, which precede the node.
                 prefetch(node.cast::<usize>().wrapping_sub(2).cast());

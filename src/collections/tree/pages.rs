@@ -174,7 +174,8 @@ impl Tree {
                 Node::Page(page) => return Some(Span::Paged(ranks, page)),
                 Node::Inner(children) => {
                     let (at, rest) = locate(children, subtree.len, index);
-                    (subtree, index) = (&children[at], rest);
+                    subtree = &children[at];
+                    index = rest;
                 }
             }
         }

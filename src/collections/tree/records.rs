@@ -135,7 +135,8 @@ impl<'a> Records<'a> {
                 found = Some(record);
                 break;
             }
-            (rest, index) = (after, index + 1);
+            rest = after;
+            index += 1;
         }
         (Position { index, offset: self.inline.len() - rest.len(), spilled: 0 }, found)
     }

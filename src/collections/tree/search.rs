@@ -106,7 +106,8 @@ impl Tree {
                 at = break_tie(&children[..at + 1], key);
             }
             path.set(depth, at);
-            (subtree, depth) = (&children[at], depth.wrapping_add(1));
+            subtree = &children[at];
+            depth = depth.wrapping_add(1);
         }
     }
 }

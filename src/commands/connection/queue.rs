@@ -228,7 +228,8 @@ impl Queue {
 
     /// Discards the queued commands and watched keys. Replies to `WATCH` may still arrive.
     pub(crate) fn forget(&mut self) {
-        (self.commands, self.failed_watch) = (None, None);
+        self.commands = None;
+        self.failed_watch = None;
         self.watched.clear();
         self.asked.iter_mut().for_each(|(_, keys)| *keys = 0..0);
     }

@@ -139,7 +139,8 @@ fn admit(filter: Bloom<'_>, count: usize, new: usize, reply: &mut Reply<'_>) -> 
     let mut next = filter.next_layers(last);
     while left > 0 && filter.header().scales() {
         let layer = next.next().ok_or(TOO_LARGE)?;
-        (probes, left) = (probes + layer.hashes as usize, left.saturating_sub(layer.capacity));
+        probes += layer.hashes as usize;
+        left = left.saturating_sub(layer.capacity);
     }
     Budget::default().spend(reply, 0, count.saturating_mul(probes * PROBE_WORK))
 }
@@ -244,8 +245,10 @@ fn add_one(keys: &mut dyn KeyspaceMut, key: &[u8], item: &[u8], reply: &mut Repl
     let (mut start, mut bytes) = (filter.0.len() - bits.len(), Vec::with_capacity(16));
     if layer.items >= layer.capacity {
         header.scales().then_some(()).ok_or(Words("ERR non scaling filter is full"))?;
-        (layer, bits) = (filter.next_layers(layer).next().ok_or(TOO_LARGE)?, &[]);
-        (header.layers, start) = (header.layers + 1, filter.0.len() + Layer::BYTES);
+        layer = filter.next_layers(layer).next().ok_or(TOO_LARGE)?;
+        bits = &[];
+        header.layers += 1;
+        start = filter.0.len() + Layer::BYTES;
         // This extends the value.
         bytes.push((layer.array_bytes() - 1, [0]));
     }
@@ -253,7 +256,8 @@ fn add_one(keys: &mut dyn KeyspaceMut, key: &[u8], item: &[u8], reply: &mut Repl
     // The highest offset comes first, so that the value grows only once.
     bytes.sort_unstable_by_key(|(at, _)| Reverse(*at));
     bytes.dedup_by(|(at, [byte]), (other, [kept])| (at == other).then(|| *kept |= *byte).is_some());
-    (header.items, layer.items) = (header.items.saturating_add(1), layer.items + 1);
+    header.items = header.items.saturating_add(1);
+    layer.items += 1;
     let (header, layer) = (header.encode(), layer.encode());
     let patches = bytes.iter().map(|(at, byte)| (start + at, &byte[..]));
     let patches = Vec::from_iter(patches.chain([(0, &header[..]), (start - Layer::BYTES, &layer)]));
@@ -266,7 +270,8 @@ fn add_one(keys: &mut dyn KeyspaceMut, key: &[u8], item: &[u8], reply: &mut Repl
 /// reply with an error, and keeps the earlier items.
 fn add_all(
     options: &Options,
-    (args, first): (Arguments<'_>, usize),
+    args: Arguments<'_>,
+    first: usize,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Checked {
@@ -288,7 +293,7 @@ fn add(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -
 }
 
 fn madd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
-    add_all(&Options::DEFAULT, (args, 2), keys, reply)
+    add_all(&Options::DEFAULT, args, 2, keys, reply)
 }
 
 fn insert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
@@ -316,7 +321,7 @@ fn insert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
     if !creates && find(keys, args.get(1))?.is_none() {
         return Err(NOT_FOUND);
     }
-    add_all(&options, (args, args.len() - 1 - words.count()), keys, reply)
+    add_all(&options, args, args.len() - 1 - words.count(), keys, reply)
 }
 
 fn exists(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {

@@ -176,8 +176,8 @@ pub(super) fn write(writer: &mut Writer, kind: Kind, bytes: &[u8]) -> Result {
     let (mut version, mut fields) = (3, vec![Field::String(bytes.into())]);
     if kind == Kind::Bloom {
         let Header { items, layers, options, expansion } = Bloom(bytes).header();
-        (version, fields) =
-            (4, [items, layers.into(), options.into(), expansion.into()].map(Integer).into());
+        version = 4;
+        fields = [items, layers.into(), options.into(), expansion.into()].map(Integer).into();
         for (layer, bits) in Bloom(bytes).layers() {
             fields.extend([
                 Integer(layer.capacity),

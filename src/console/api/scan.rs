@@ -143,7 +143,8 @@ impl Session {
         let (mut count, mut bytes) = (0, 0);
         self.scan(scan, |listed| {
             if kvorum_commands::matches(&scan.pattern, listed.key) {
-                (count, bytes) = (count + 1, bytes + listed.key.len());
+                count += 1;
+                bytes += listed.key.len();
                 visit(listed);
             }
             let is_full = count == MATCHES_MAX || bytes >= PAGE_BYTES_MAX;
@@ -169,7 +170,8 @@ impl Session {
         let keys = largest.into_sorted_vec().into_iter();
         let keys =
             keys.map(|Reverse((size, name, it))| json!({ "name": name, "type": it, "size": size }));
-        (result["keys"], result["size"]) = (keys.collect(), total.into());
+        result["keys"] = keys.collect();
+        result["size"] = total.into();
         Ok(result)
     }
 }

@@ -118,7 +118,9 @@ impl Listing {
     }
 
     pub fn reset_slices(&mut self) {
-        (self.slice_bytes, self.update_bytes, self.backlog) = (SLICE_BYTES, SLICE_BYTES, None);
+        self.slice_bytes = SLICE_BYTES;
+        self.update_bytes = SLICE_BYTES;
+        self.backlog = None;
     }
 
     /// Does one slice. Returns `None` if the elements are complete.
@@ -132,8 +134,10 @@ impl Listing {
         if self.follow_history(context).is_none() {
             // With longer slices, it ends even if the history is always too short.
             self.slice_bytes = self.slice_bytes.saturating_mul(2);
-            (self.update_bytes, self.backlog) = (SLICE_BYTES, None);
-            (self.cursor, self.elements) = (None, Elements::new(context.free));
+            self.update_bytes = SLICE_BYTES;
+            self.backlog = None;
+            self.cursor = None;
+            self.elements = Elements::new(context.free);
         }
         if (0..self.update_bytes / CHANGE_BYTES).all(|_| self.elements.expire_one(store.time())) {
             return Ok(Some(Slice::Partial));
@@ -143,7 +147,8 @@ impl Listing {
         let is_current = lag == 0 && updated == self.elements.changed().len();
         let cursor = if is_current { self.scan(keys, &mut found) } else { self.cursor.clone() };
         if let (Size::Unknown, Some(_)) = (&self.size, &cursor) {
-            (self.size, self.cursor) = (Size::Estimating(Estimate::new(self.version)), cursor);
+            self.size = Size::Estimating(Estimate::new(self.version));
+            self.cursor = cursor;
             return self.estimate(context, &found);
         }
         if !self.only_names
@@ -180,7 +185,8 @@ impl Listing {
         }
         estimate.check(context)?;
         if self.cursor.is_none() || estimate.is_outrun(context) {
-            (self.size, self.cursor) = (Size::Expected(estimate.expected_bytes()), None);
+            self.size = Size::Expected(estimate.expected_bytes());
+            self.cursor = None;
         }
         Ok(Some(Slice::Partial))
     }

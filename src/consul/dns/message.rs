@@ -189,8 +189,11 @@ impl Reply {
         self.bytes.extend_from_slice(query.name);
         put_words(&mut self.bytes, [query.kind, query.class]);
         self.bytes_max = usize::from(bytes_max) - query.edns_bytes.map_or(0, |_| OPT_BYTES);
-        (self.owner, self.is_full) = (HEADER_BYTES, false);
-        (self.answers, self.authorities, self.additionals) = (0, 0, 0);
+        self.owner = HEADER_BYTES;
+        self.is_full = false;
+        self.answers = 0;
+        self.authorities = 0;
+        self.additionals = 0;
     }
 
     /// Adds an answer with its additional record, if both fit. The target of a CNAME owns the

@@ -300,7 +300,8 @@ impl StateHashes {
 
     /// Forgets the requests of the previous term's leader.
     pub(crate) fn begin_term(&mut self) {
-        (self.requested_hash_at, self.sent_hash) = (None, None);
+        self.requested_hash_at = None;
+        self.sent_hash = None;
     }
 
     /// Forgets the checks of this node's leadership.

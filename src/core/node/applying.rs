@@ -62,7 +62,7 @@ impl Node {
                 index,
                 self,
                 |this| &this.replicated.state.store,
-                |this, entry| this.apply_entry(entry, (term, time), steps_end, out),
+                |this, entry| this.apply_entry(entry, term, time, steps_end, out),
             );
             if flow.is_break()
                 && self.replicated.raft.log().applied() < self.replicated.raft.log().committed()
@@ -78,7 +78,8 @@ impl Node {
     fn apply_entry(
         &mut self,
         entry: &Entry<'_>,
-        (term, time): (Term, LogTimeMs),
+        term: Term,
+        time: LogTimeMs,
         steps_end: u64,
         out: &mut Output,
     ) -> ControlFlow<()> {

@@ -166,7 +166,7 @@ impl Node {
         self.documents.delete_documents(&mut self.replicated);
         self.shards.tick(&mut self.replicated);
         self.requests.append_queued_writes(&mut self.replicated, &mut self.shards, now);
-        self.requests.submit_decided((&mut self.replicated, &mut self.shards), now);
+        self.requests.submit_decided(&mut self.replicated, &mut self.shards, now);
         self.replicated.state.store.do_maintenance();
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.replicated.applying.resume();
@@ -224,7 +224,7 @@ impl Node {
         // The output is collected last, because every step above can add replies and messages.
         self.requests.replies.drain_replies(out);
         more |= self.requests.forwarding.answer_forwarded(&mut self.replicated, out);
-        more |= self.requests.answer_dry_runs((&mut self.replicated, &self.shards), out);
+        more |= self.requests.answer_dry_runs(&mut self.replicated, &self.shards, out);
         out.take_peer_output(self.replicated.raft.ready());
         self.replicated.applying.report_reads(&mut out.timed);
         out.steps.append(&mut self.shards.requests);

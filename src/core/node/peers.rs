@@ -19,7 +19,7 @@ impl Node {
     pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
         self.replicated.raft.set_now(now);
         let SnapshotHead { end, terms, members, members_index, .. } = head;
-        if !self.replicated.raft.install(end, terms, (members_index, members)) {
+        if !self.replicated.raft.install(end, terms, members_index, members) {
             inject_bug!(
                 self.replicated,
                 LateSnapshotReplacesState

@@ -31,7 +31,7 @@ impl Shortcuts<'_> {
         scratch: &'s mut Vec<u8>,
     ) -> DryRunOutcome<'s> {
         let Node { requests, replicated, shards, .. } = self.0;
-        requests.dry_run((replicated, shards), now, context, write, scratch)
+        requests.dry_run(replicated, shards, now, context, write, scratch)
     }
 
     /// Submits a connection's undecided writes, and raises `last_write` to their entries. Returns
@@ -40,7 +40,7 @@ impl Shortcuts<'_> {
     pub fn submit_dry_runs(self, now: &Now, connection: u64, last_write: &mut LogIndex) -> bool {
         let Node { requests, replicated, shards, .. } = self.0;
         !requests.dry_runs.has(connection) || {
-            let appended = requests.submit_dry_runs((replicated, shards), now, (connection, None));
+            let appended = requests.submit_dry_runs(replicated, shards, now, (connection, None));
             *last_write = appended.max(*last_write);
             !requests.dry_runs.has(connection)
         }

@@ -74,7 +74,8 @@ impl Node {
             if !has_begun {
                 return;
             }
-            (*offset, ahead.next) = (end, ahead.next.next());
+            *offset = end;
+            ahead.next = ahead.next.next();
             ahead.window_bytes += bytes;
         }
     }

@@ -56,7 +56,8 @@ impl Leading {
                 && member.awaits_announcement(local)
                 && local.log.terms().term_at(last) == Some(term)
             {
-                (member.announced, self.announced) = (last, last);
+                member.announced = last;
+                self.announced = last;
                 let id = ANNOUNCEMENT_ID;
                 local.send(member.id, Message::DurableReply { term, id, last, last_term: term });
             }

@@ -35,7 +35,8 @@ impl LogCapacity {
     /// Sets the capacity to the `bytes` that the log reports, minus the `unseen_bytes` still queued
     /// for it.
     pub fn set(&mut self, bytes: u64, unseen_bytes: u64, next: NextSegment) {
-        (self.bytes, self.next) = (bytes.saturating_sub(unseen_bytes), next);
+        self.bytes = bytes.saturating_sub(unseen_bytes);
+        self.next = next;
     }
 
     /// Whether a batch of `batch_bytes` is guaranteed to fit.

@@ -141,17 +141,18 @@ impl Clocks {
     fn log_time(
         &self,
         own: NodeId,
-        (count, voters): (usize, &[NodeId]),
+        count: usize,
+        voters: &[NodeId],
         last: LogTimeMs,
         now: &Now,
     ) -> LogTimeMs {
-        let reached = self.reached(own, (count, voters), now).unwrap_or_default();
+        let reached = self.reached(own, count, voters, now).unwrap_or_default();
         let extrapolated = self.assigned.map_or(0, |assigned| assigned.slowly_to(now.monotonic));
         last.max(LogTimeMs(reached.max(extrapolated)))
     }
 
     /// Returns the time that `count` voters' clocks have reached, or `None` with too few readings.
-    fn reached(&self, own: NodeId, (count, voters): (usize, &[NodeId]), now: &Now) -> Option<u64> {
+    fn reached(&self, own: NodeId, count: usize, voters: &[NodeId], now: &Now) -> Option<u64> {
         if voters.len() <= OWN_CLOCK_VOTERS_MAX {
             return Some(now.wall_ms);
         }
@@ -168,7 +169,8 @@ impl Clocks {
     /// Resets the extrapolation, so that a new leader starts from its log and not from an earlier
     /// leadership.
     pub fn reset_extrapolation(&mut self) {
-        (self.assigned, self.promised) = (None, LogTimeMs(0));
+        self.assigned = None;
+        self.promised = LogTimeMs(0);
     }
 
     /// Guarantees that the next batch has at least this log time, whatever clock readings arrive.
@@ -273,7 +275,7 @@ impl Local {
         let voters = self.election.voters();
         let count = majority(voters.len());
         inject_bug!(self, FastestClockDecides, count = 1);
-        self.clocks.log_time(self.config.id, (count, voters), last, now)
+        self.clocks.log_time(self.config.id, count, voters, last, now)
     }
 }
 
@@ -293,7 +295,7 @@ mod tests {
             let time = |clocks: &mut Clocks, last, elapsed_ms, wall_ms| {
                 let now = now(elapsed_ms, wall_ms);
                 let count = majority(voters.len());
-                let time = clocks.log_time(NodeId(1), (count, voters), LogTimeMs(last), &now);
+                let time = clocks.log_time(NodeId(1), count, voters, LogTimeMs(last), &now);
                 clocks.assign(time, now.monotonic);
                 time.0
             };
@@ -339,9 +341,9 @@ mod tests {
             clocks.record(NodeId(id), u64::MAX, Instant::default());
         }
         let far = now(u64::MAX / 1_000_000, u64::MAX);
-        let time = clocks.log_time(NodeId(1), (2, &voters), LogTimeMs(1), &far);
+        let time = clocks.log_time(NodeId(1), 2, &voters, LogTimeMs(1), &far);
         clocks.assign(time, far.monotonic);
         assert_eq!(time, LogTimeMs(u64::MAX));
-        assert_eq!(clocks.log_time(NodeId(1), (2, &voters), time, &far), time);
+        assert_eq!(clocks.log_time(NodeId(1), 2, &voters, time, &far), time);
     }
 }

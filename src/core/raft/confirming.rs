@@ -97,7 +97,8 @@ impl Rounds {
 
     /// Notes that all members are sent the last round.
     pub(super) fn note_broadcast(&mut self) {
-        (self.broadcast, self.broadcast_at) = (self.last, Instant::NEVER);
+        self.broadcast = self.last;
+        self.broadcast_at = Instant::NEVER;
     }
 
     pub(super) fn note_acknowledged(&mut self, round: u64, now: Instant) {

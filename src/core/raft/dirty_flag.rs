@@ -88,7 +88,8 @@ impl Local {
         let level = wanted.max(if may_lower { floor } else { flag.stored.level });
         let next = DirtyFlag { level, is_certain: uncertain == Level::Always };
         if next != flag.stored && !flag.is_storing && now >= flag.retry_at {
-            (flag.request, flag.is_storing) = (Some(next), true);
+            flag.request = Some(next);
+            flag.is_storing = true;
             flag.stored = DirtyFlag { level: level.min(flag.stored.level), ..next };
         }
     }

@@ -229,7 +229,9 @@ impl Following {
         if !self.owes_ack && durable == self.acked_durable && confirmed == self.confirmed {
             return;
         }
-        (self.owes_ack, self.acked_durable, self.confirmed) = (false, durable, confirmed);
+        self.owes_ack = false;
+        self.acked_durable = durable;
+        self.confirmed = confirmed;
         let (term, claim) = (local.election.term(), local.log.durable_claim());
         // A repair may have removed entries that only this node has committed. A new round would
         // tell the leader that there are none.

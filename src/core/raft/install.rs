@@ -89,7 +89,8 @@ impl Raft {
         &mut self,
         end: LogEnd,
         terms: Vec<(LogIndex, Term)>,
-        (members_index, members): (LogIndex, MemberList),
+        members_index: LogIndex,
+        members: MemberList,
     ) -> bool {
         self.following.owes_ack = true;
         // A snapshot from a known leader cannot end in a future term.

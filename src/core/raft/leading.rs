@@ -170,7 +170,8 @@ impl Leading {
         let Some(member) = self.member_mut(from) else { return Ok(()) };
         member.last_contact = Some(now);
         if round > member.round {
-            (member.round, member.round_at) = (round, now);
+            member.round = round;
+            member.round_at = now;
         }
         member.acknowledge(matched, durable, now);
         if member.is_voter {

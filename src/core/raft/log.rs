@@ -318,11 +318,18 @@ impl Log {
         self.unsynced.clear();
         self.tail.clear();
         self.unapplied_bytes = 0;
-        (self.staged_bytes, self.uncommitted_bytes, self.kept_bytes) = (0, 0, 0);
-        (self.tail_applied, self.apply_offset) = (0, BATCH_HEADER_BYTES);
-        (self.end, self.committed, self.terms) = (end, end, terms);
+        self.staged_bytes = 0;
+        self.uncommitted_bytes = 0;
+        self.kept_bytes = 0;
+        self.tail_applied = 0;
+        self.apply_offset = BATCH_HEADER_BYTES;
+        self.end = end;
+        self.committed = end;
+        self.terms = terms;
         self.end.reach(&mut self.former_end);
-        (self.durable, self.applied, self.floor) = (end.index, end.index, end.index);
+        self.durable = end.index;
+        self.applied = end.index;
+        self.floor = end.index;
         self.synced = end.index;
         self.discard_open();
         (self.take_lsn(), Record::Install { end })
@@ -357,7 +364,8 @@ impl Log {
         assert!((self.synced_lsn..=upto).contains(&synced), "a sync covers written records");
         assert!(upto < self.next_lsn, "durable {upto}, but only {} was given out", self.next_lsn);
         assert!(upto >= self.durable_lsn, "durable positions never go back");
-        (self.durable_lsn, self.synced_lsn) = (upto, synced);
+        self.durable_lsn = upto;
+        self.synced_lsn = synced;
         while let Some((_, last)) = self.unsynced.pop_front_if(|(lsn, _)| *lsn <= synced) {
             self.synced = last;
         }
@@ -445,7 +453,8 @@ impl Log {
 
     /// Stops applying until the state of an installed snapshot is loaded.
     pub(crate) fn begin_loading(&mut self) {
-        (self.is_loading, self.is_snapshot_waiting) = (true, false);
+        self.is_loading = true;
+        self.is_snapshot_waiting = false;
     }
 
     /// Continues applying on the loaded state.

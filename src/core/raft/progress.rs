@@ -183,7 +183,8 @@ impl Progress {
             // must not qualify it for promotion.
             self.synced = LogIndex(0);
         }
-        (self.durable, self.matched) = (self.synced, self.synced);
+        self.durable = self.synced;
+        self.matched = self.synced;
         self.forget_in_flight();
         self.moved_at = now;
     }
@@ -292,7 +293,8 @@ impl Progress {
         let is_wanted =
             sending.index.is_none_or(|index| index == part.index) && sending.sent == part.offset;
         if is_wanted {
-            (sending.index, sending.file) = (Some(part.index), part.file);
+            sending.index = Some(part.index);
+            sending.file = part.file;
             self.begun = Some(part.index);
             sending.total_bytes = part.total_bytes;
             sending.sent += part.bytes.len() as u64;
@@ -310,7 +312,8 @@ impl Progress {
             return;
         }
         if offset != sending.acked {
-            (self.moved_at, self.backoff) = (now, 1);
+            self.moved_at = now;
+            self.backoff = 1;
         }
         if offset > sending.acked {
             self.acked_at = Some(now);
@@ -351,10 +354,12 @@ impl Progress {
             self.setting = Some(Level::Always);
         }
         if matched > self.matched || durable > self.durable {
-            (self.moved_at, self.backoff) = (now, 1);
+            self.moved_at = now;
+            self.backoff = 1;
         }
         self.matched = self.matched.max(matched);
-        (self.durable, self.synced) = (self.durable.max(durable), self.synced.max(durable));
+        self.durable = self.durable.max(durable);
+        self.synced = self.synced.max(durable);
         // Only this acknowledgement can answer the probe. Earlier ones may predate a crash.
         if matches!(self.mode, Mode::Probe { asked: Some(asked) } if asked <= matched) {
             self.mode = Mode::Stream;
@@ -373,8 +378,10 @@ impl Progress {
     /// Records a confirmation. It counts only as far as the acknowledgement before it has arrived.
     pub(super) fn confirm(&mut self, written: LogIndex, level: Level, now: Instant) {
         if written.min(self.matched) > self.durable {
-            (self.durable, self.level) = (written.min(self.matched), level);
-            (self.moved_at, self.backoff) = (now, 1);
+            self.durable = written.min(self.matched);
+            self.level = level;
+            self.moved_at = now;
+            self.backoff = 1;
             self.open_window(now);
         }
     }
@@ -389,7 +396,9 @@ impl Progress {
 
     /// Resets the progress of a member that has lost acknowledged entries.
     pub fn forget_durable(&mut self) {
-        (self.synced, self.durable, self.matched) = Default::default();
+        self.synced = LogIndex(0);
+        self.durable = LogIndex(0);
+        self.matched = LogIndex(0);
     }
 
     /// Handles a rejection of `prev`. The logs may match up to `hint`.

@@ -233,7 +233,8 @@ impl Election {
     /// On a candidate, whose log must not change.
     pub fn set_voters(&mut self, voters: Vec<NodeId>, was_voter: bool) {
         assert!(self.role != RaftRole::Candidate, "a candidate's log does not change");
-        (self.voters, self.was_voter) = (voters, was_voter);
+        self.voters = voters;
+        self.was_voter = was_voter;
         if !self.is_leader() {
             self.role = self.idle_role();
         }

@@ -27,8 +27,9 @@ pub struct SpaceCheck {
 impl SpaceCheck {
     /// Sets the sizes of the applied data and of the later entries, and the limits.
     pub fn set(&mut self, data_bytes: u64, pending_bytes: u64, excessive: Excessive) {
-        (self.data_bytes, self.pending_bytes, self.excessive) =
-            (data_bytes, pending_bytes, excessive);
+        self.data_bytes = data_bytes;
+        self.pending_bytes = pending_bytes;
+        self.excessive = excessive;
     }
 
     /// Counts a batch, unless the earlier ones may already have reached a limit. A backlog could

@@ -95,9 +95,11 @@ impl Throttle {
             Phase::Pausing if has_ended => (Phase::Admitting, ADMIT_TIME),
             Phase::Draining | Phase::Pausing => return false,
         };
-        (self.phase, self.phase_end) = (phase, now.after(duration));
+        self.phase = phase;
+        self.phase_end = now.after(duration);
         if phase == Phase::Admitting {
-            (self.cycle_start, self.written_bytes) = (now, 0);
+            self.cycle_start = now;
+            self.written_bytes = 0;
         }
         phase == Phase::Admitting
     }

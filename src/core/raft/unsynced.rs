@@ -350,8 +350,8 @@ impl SyncState<&mut Raft> {
             (Notice::Vote { claim }, _) => local.on_vote_granted(from, Ballot { level, claim }),
             (Notice::Progress { .. }, Some(leading)) => leading.on_progress(local, from, frame),
             (Notice::Policy { wanted, start, target }, None) => {
-                (local.policy.level, local.policy.wanted) =
-                    (level, local.policy.wanted.max(wanted));
+                local.policy.level = level;
+                local.policy.wanted = local.policy.wanted.max(wanted);
                 if start != 0 && start == local.uncertainty.start() {
                     self.0.following.target.get_or_insert(target);
                 }
@@ -365,7 +365,8 @@ impl SyncState<&mut Raft> {
     #[inline]
     pub(crate) fn set_rules(&mut self, rules: Rules, demands_sync: bool) {
         let syncs = &mut self.0.local.syncs;
-        (syncs.is_allowed, syncs.is_demanded) = (rules.commits_unsynced, demands_sync);
+        syncs.is_allowed = rules.commits_unsynced;
+        syncs.is_demanded = demands_sync;
     }
 
     /// On a leader, makes the last sealed entry the barrier.
@@ -398,7 +399,8 @@ impl SyncState<&mut Raft> {
             || local.log.end().index.0.saturating_sub(synced.0) > lag_max.into()
             || local.syncs.due_at.is_some_and(|at| at <= local.now);
         is_due.then(|| {
-            (local.syncs.requested, local.syncs.due_at) = (last, None);
+            local.syncs.requested = last;
+            local.syncs.due_at = None;
             last
         })
     }

@@ -50,7 +50,8 @@ impl Applying {
 
     /// Ends the current slice, without making the next one due.
     pub(crate) fn await_values(&mut self) {
-        (self.is_paused, self.awaits_values) = (true, true);
+        self.is_paused = true;
+        self.awaits_values = true;
     }
 
     /// Whether the next slice can start at once.
@@ -101,7 +102,8 @@ impl Applying {
 
     /// Allows the next slice.
     pub(crate) fn resume(&mut self) {
-        (self.is_paused, self.awaits_values) = (false, false);
+        self.is_paused = false;
+        self.awaits_values = false;
     }
 }
 

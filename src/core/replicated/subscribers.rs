@@ -20,7 +20,8 @@ pub(crate) struct Subscribers {
 
 impl Subscribers {
     pub(crate) fn begin_leadership(&mut self) {
-        (self.is_stale, self.has_logged) = (true, false);
+        self.is_stale = true;
+        self.has_logged = false;
     }
 }
 
@@ -51,7 +52,8 @@ impl ReplicatedState {
             let mut scratch = Vec::new();
             let record = Command::new(Op::Call(Record::Subscribers.call(current, &mut scratch)));
             if self.push_own(&record).is_some() {
-                (self.subscribers.is_stale, self.subscribers.has_logged) = (false, true);
+                self.subscribers.is_stale = false;
+                self.subscribers.has_logged = true;
             }
         }
     }

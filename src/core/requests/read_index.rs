@@ -139,7 +139,8 @@ impl ReadQueries {
     /// Marks incomplete queries for resending, because the leader or its connection has changed.
     pub fn repeat(&mut self) {
         for query in self.queries.iter_mut().filter(|query| !query.is_complete()) {
-            (query.id, query.times) = (None, 0);
+            query.id = None;
+            query.times = 0;
         }
     }
 
@@ -207,7 +208,8 @@ impl ReadQueries {
         for query in std::mem::take(&mut self.queries) {
             query.reads.iter().for_each(|read| refuse(read.to));
         }
-        (self.len, self.key_bytes) = (0, 0);
+        self.len = 0;
+        self.key_bytes = 0;
     }
 
     /// Returns the time of the next retry or timeout.

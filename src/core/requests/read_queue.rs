@@ -259,6 +259,7 @@ impl PendingReads {
             });
             !queue.is_empty()
         });
-        (self.len, self.key_bytes) = (len, key_bytes);
+        self.len = len;
+        self.key_bytes = key_bytes;
     }
 }

@@ -98,8 +98,10 @@ impl HeldReads {
     pub fn hold(
         &mut self,
         condition: Condition,
-        (to, read): (ReplyTo, &Read<'_>),
-        (deadline, arrival): (Instant, LogIndex),
+        to: ReplyTo,
+        read: &Read<'_>,
+        deadline: Instant,
+        arrival: LogIndex,
         write: impl FnOnce(&mut Values) -> Answer,
     ) -> Answer {
         let held = self.held(condition);

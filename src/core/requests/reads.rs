@@ -344,8 +344,10 @@ impl Requests {
             |values: &mut _| look_up_into(replicated, read, context.to, context.hash, values);
         let answer = self.rounds.hold(
             condition,
-            (context.to, read),
-            (deadline, replicated.raft.log().next_index()),
+            context.to,
+            read,
+            deadline,
+            replicated.raft.log().next_index(),
             take,
         );
         if let Read::Get(_) = read {
@@ -484,8 +486,10 @@ impl Requests {
                 assert!(replicated.raft.is_leader(), "conditions end with leadership");
                 self.rounds.hold(
                     condition,
-                    (waiting.to, &read),
-                    (waiting.deadline, waiting.arrival),
+                    waiting.to,
+                    &read,
+                    waiting.deadline,
+                    waiting.arrival,
                     |values| look_up_into(replicated, &read, waiting.to, None, values),
                 );
                 continue;

@@ -90,7 +90,8 @@ impl Waits {
         let mut has_located = false;
         for pending in &mut self.pending {
             if pending.write.take_if(|write| *write < number).is_some() {
-                (pending.wait.index, has_located) = (applied, true);
+                pending.wait.index = applied;
+                has_located = true;
             }
         }
         has_located
@@ -106,7 +107,8 @@ impl Waits {
     ) {
         self.pending.retain_mut(|PendingWait { to, wait, write, .. }| {
             if let Some(number) = number_at(wait.index) {
-                (wait.index, *write) = (UNKNOWN, Some(number));
+                wait.index = UNKNOWN;
+                *write = Some(number);
             }
             let is_kept = to.forwards && (write.is_some() || wait.index <= committed);
             if !is_kept {

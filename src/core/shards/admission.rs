@@ -55,8 +55,8 @@ impl Shards {
         let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
         let (mut is_gated, mut is_held, mut has_keys, mut has_users) = (false, false, false, false);
         let state = &mut replicated.state;
-        let scratch = (state.metadata.version, state.read_args.get_mut());
-        let route = route(&state.store, &Request::Write(*command), scratch, |target| {
+        let (version, args) = (state.metadata.version, state.read_args.get_mut());
+        let route = route(&state.store, &Request::Write(*command), version, args, |target| {
             *(if target == Target::Users { &mut has_users } else { &mut has_keys }) = true;
             is_gated |= gate.as_ref().is_some_and(|gate| match target {
                 Target::Slot(slot) => {

@@ -50,7 +50,8 @@ pub(super) struct Description {
 impl Description {
     pub(super) fn set_members(&mut self, cluster: ClusterId, members: Vec<GroupMember>) {
         if (self.cluster, &self.members) != (cluster.0, &members) {
-            (self.cluster, self.members) = (cluster.0, members);
+            self.cluster = cluster.0;
+            self.members = members;
             self.revision += 1;
         }
     }
@@ -140,7 +141,8 @@ impl Announcer {
         let recipient = self.recipients.entry(group).or_default();
         match outcome {
             Ok(()) => {
-                (recipient.acknowledged, recipient.backoff) = (recipient.sent, Backoff::default())
+                recipient.acknowledged = recipient.sent;
+                recipient.backoff = Backoff::default();
             }
             // Retry refusals too: another cluster may have used the group's address temporarily.
             Err(_) => recipient.backoff.fail(now),

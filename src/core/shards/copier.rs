@@ -101,7 +101,8 @@ fn put_whole(
         let (end, terms) = leases::expiry(&state.store, item);
         let lock = terms.lock.map(|it| Lock { db_index: number_of(state, it.db_index), ..it });
         *value = Terms { lock, ..terms }.encode();
-        (encoded.value, encoded.fields.deadline) = (value, Some(end));
+        encoded.value = value;
+        encoded.fields.deadline = Some(end);
     }
     MovedItem::Whole(encoded).encode(out);
     Ok(true)
@@ -123,7 +124,8 @@ impl Copier {
     /// Starts the next round. The last one must have ended.
     pub(super) fn begin_round(&mut self, state: &mut State) {
         self.round = state.store.tracking.take_changed();
-        (self.is_resending, self.heavy_slots) = (true, BTreeSet::new());
+        self.is_resending = true;
+        self.heavy_slots = BTreeSet::new();
         inject_bug!(state.store, ChangeNotResent, self.round.pop_first());
     }
 

@@ -277,7 +277,8 @@ impl Shards {
         let has_new_users = self.description.follow_users(&replicated.state.store);
         let may_work = self.may_work(replicated) && (is_due || has_new_users);
         let Some(mut leader) = self.leader.take_if(|_| may_work) else { return };
-        (leader.seen, leader.wake_at) = (self.shard_versions(replicated), Instant::NEVER);
+        leader.seen = self.shard_versions(replicated);
+        leader.wake_at = Instant::NEVER;
         leader.own_entry.take_if(|index| *index <= replicated.applied());
         // In the order of their urgency, because only one appends to the own log at a time.
         self.drive_move(replicated, &mut leader);
@@ -398,7 +399,8 @@ fn encode_step(
 ) -> Vec<u8> {
     let Outgoing { mut envelope, mut extra } = step.into();
     if let Some(Record { map, .. }) = replicated.state.store.slots.record() {
-        (envelope.store, envelope.to) = (map.store, to);
+        envelope.store = map.store;
+        envelope.to = to;
         extra.cluster = map.group(to).filter(|_| to != map.own).map_or(0, |it| it.cluster);
     }
     envelope.encode_extended_call(&extra, items)

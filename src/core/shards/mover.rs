@@ -132,7 +132,8 @@ impl Mover {
     fn conclude(&mut self, replicated: &mut ReplicatedState, outcome: Step) -> Option<Outgoing> {
         self.end_attempt(&mut replicated.state);
         if !self.is_confirmed && self.pending.is_none() {
-            (self.pending, self.backoff) = (Some(Pending::new(outcome)), Backoff::default());
+            self.pending = Some(Pending::new(outcome));
+            self.backoff = Backoff::default();
         }
         let (store, number) = (&replicated.state.store, self.number);
         if !self.is_confirmed {
@@ -190,7 +191,8 @@ impl Mover {
         if is_stuck && !attempt.gate.hold(&attempt.copier.heavy_slots) {
             attempt.gate.tighten(keys, pieces);
         }
-        (attempt.round_start, attempt.last_round_pieces) = (start, pieces);
+        attempt.round_start = start;
+        attempt.last_round_pieces = pieces;
         attempt.copier.begin_round(&mut replicated.state);
         false
     }
@@ -240,7 +242,8 @@ impl Shards {
         let map = replicated.state.store.slots.record().map(|record| &record.map);
         if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
             // Below cluster version 9 the departure stays. Only `Drop` can be pending, so skip it.
-            (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
+            leader.mover.pending = None;
+            leader.mover.is_confirmed = true;
         }
         let step = match departure.phase() {
             // The entry may be a step of this move, which the state does not show yet.
@@ -323,7 +326,8 @@ impl Shards {
         began: (Instant, u64),
     ) {
         let pending = mover.pending.take().expect("a step was in flight");
-        (mover.backoff, mover.waits_for) = (Backoff::default(), None);
+        mover.backoff = Backoff::default();
+        mover.waits_for = None;
         let Some(attempt) = &mut mover.attempt else {
             mover.is_confirmed = true;
             return;

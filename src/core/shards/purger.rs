@@ -72,7 +72,8 @@ impl Shards {
             return leader.wake(next_at);
         }
         let names = std::mem::take(&mut purger.names);
-        (purger.bytes, purger.began) = (0, Some(self.begin_work(replicated)));
+        purger.bytes = 0;
+        purger.began = Some(self.begin_work(replicated));
         // If the log is full, the next pass over the table finds these names again.
         leader.append_step(replicated, Step::Purge(Purge { names }));
     }

@@ -82,7 +82,11 @@ impl Relay {
             return;
         };
         match outcome.as_ref().map_err(|error| Unread::parse(error.cause())) {
-            Ok(()) => (*next, *state, *backoff) = (sent.end, State::Sending, Backoff::default()),
+            Ok(()) => {
+                *next = sent.end;
+                *state = State::Sending;
+                *backoff = Backoff::default();
+            }
             Err(None) if *state == State::Asking => backoff.fail(now),
             // The group may have applied the step.
             Err(None) => *next = sent.end,

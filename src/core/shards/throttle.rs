@@ -66,7 +66,8 @@ impl Gate {
 
     /// Removes the limit, because the move makes no progress anyway.
     pub(super) fn open(&mut self) {
-        (self.rate, self.held) = (None, BTreeSet::new());
+        self.rate = None;
+        self.held = BTreeSet::new();
     }
 }
 

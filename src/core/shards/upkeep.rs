@@ -210,8 +210,8 @@ impl Shards {
         if !self.is_lane_free(group, Lane::Upkeep) {
             return;
         }
-        (recipient.sent, recipient.silent_since) =
-            (Some(purpose), recipient.silent_since.or(Some(replicated.raft.now())));
+        recipient.sent = Some(purpose);
+        recipient.silent_since = recipient.silent_since.or(Some(replicated.raft.now()));
         let store = &replicated.state.store;
         let step: Outgoing = match purpose {
             Purpose::Probe => ExtraStep::Probe(()).into(),

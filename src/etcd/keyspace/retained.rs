@@ -95,7 +95,8 @@ impl Keyspace {
     /// additional memory. Releases some older copies, and returns whether more of them remain.
     pub fn retain(&mut self, revision: i64, bytes_max: usize) -> bool {
         let retained = &mut self.retained;
-        (retained.wanted, retained.bytes_max) = (revision, bytes_max);
+        retained.wanted = revision;
+        retained.bytes_max = bytes_max;
         for _ in 0..PURGED_MAX {
             if retained.replaced.first_key_value().is_none_or(|(id, _)| id.revision >= revision) {
                 return false;

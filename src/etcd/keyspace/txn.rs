@@ -32,7 +32,8 @@ impl Budget {
 
     pub(super) fn spend(&mut self, keys: usize, bytes: usize) -> Result<(), Error> {
         require(keys <= self.keys && bytes <= self.bytes, Error::ResponseTooLarge)?;
-        (self.keys, self.bytes) = (self.keys - keys, self.bytes - bytes);
+        self.keys -= keys;
+        self.bytes -= bytes;
         Ok(())
     }
 }

@@ -218,7 +218,8 @@ impl Fields {
             (Some(_), Some(_)) => return Err("duplicate value"),
             (None, None) => return Err("missing value"),
             (None, Some(mut part)) => {
-                (part.offset, part.total) = (offset, total);
+                part.offset = offset;
+                part.total = total;
                 if total.is_some_and(|total| total < part.end()) {
                     return Err("more elements than total");
                 }

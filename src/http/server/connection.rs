@@ -126,7 +126,8 @@ impl Connection {
         let Stage::Handling(request) = &self.stage else { return };
         response.print(Some(request), &mut self.outbox);
         self.stage = if request.keeps_alive { Stage::Head } else { Stage::Closing };
-        (self.deadline, self.since) = (now + transfer_time(response.body.len()), now);
+        self.deadline = now + transfer_time(response.body.len());
+        self.since = now;
     }
 
     /// Starts TLS if the first byte asks for it. Returns false if no input is available.
@@ -181,13 +182,15 @@ impl Connection {
         }
         if self.sent > 0 {
             // Free the buffer: an idle connection may never send another request.
-            (self.outbox, self.sent) = (Vec::new(), 0);
+            self.outbox = Vec::new();
+            self.sent = 0;
             let timeout = match self.inbox.is_empty() {
                 _ if is_last => LINGER_MAX,
                 true => IDLE_MAX,
                 false => EXCHANGE_MAX,
             };
-            (self.deadline, self.since) = (now + timeout, now);
+            self.deadline = now + timeout;
+            self.since = now;
         }
         Ok(true)
     }

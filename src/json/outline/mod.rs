@@ -433,7 +433,8 @@ impl Divider<'_> {
             let (nested, end) = self.value(at)?;
             if count > 0 && (nested.is_some() || end - run_start > RUN_BYTES) {
                 runs.push((self.run(run_start..start - 1, None), count));
-                (run_start, count) = (start, 0);
+                run_start = start;
+                count = 0;
             }
             match nested {
                 Some(_) => {

@@ -61,7 +61,8 @@ impl Path {
         while let Some((at, child)) = self.steps.get(route.len()).and_then(|it| it.child(node)) {
             work.spend(STEP_WORK)?;
             route.push(at);
-            (parent, node) = (node, child);
+            parent = node;
+            node = child;
         }
         let rest = &self.steps[route.len()..];
         if uses_root(rest) {

@@ -157,7 +157,8 @@ impl<'a> Upload<'a> {
         let is_first = self.is_new();
         let mut result = self.try_write(part);
         if self.keeps_existing && is_first && matches!(result, Err(UploadError::Lost)) {
-            (self.is_kept, self.has_parts) = (true, false);
+            self.is_kept = true;
+            self.has_parts = false;
             return Ok(None);
         }
         if let Err(UploadError::Call(error)) = &result

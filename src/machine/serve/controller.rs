@@ -157,14 +157,16 @@ impl Controller {
 
     fn note_failure(&mut self, placement: &mut Placement, failure: Option<Error>) {
         let Some(failure) = failure else {
-            (self.failing_since, placement.problem) = (None, None);
+            self.failing_since = None;
+            placement.problem = None;
             return;
         };
         let since = self.failing_since.get_or_insert_with(Instant::now);
         let problem = format!("the placement is blocked: {failure}");
         if since.elapsed() >= PROBLEM_DELAY && placement.problem.as_ref() != Some(&problem) {
             log::warn!("{problem}");
-            (*since, placement.problem) = (Instant::now(), Some(problem));
+            *since = Instant::now();
+            placement.problem = Some(problem);
         }
     }
 
@@ -201,7 +203,8 @@ impl Controller {
                 return Ok(());
             }
         }
-        (self.first_failed, self.repeated_failure) = (None, None);
+        self.first_failed = None;
+        self.repeated_failure = None;
         placement.groups.iter_mut().for_each(|group| group.is_new = false);
         Ok(())
     }

@@ -211,7 +211,8 @@ impl Processes {
                 "HTTP" => self.monitor.on_listen(group, value),
                 "READY" => {
                     self.update(group, |process| {
-                        (process.has_started, process.reload) = (true, None)
+                        process.has_started = true;
+                        process.reload = None;
                     });
                     self.changed.notify_all();
                 }

@@ -56,7 +56,9 @@ pub fn is_in_place(group: &Status, map: &Map) -> bool {
 
 /// Returns the reason why the group with the map `own` cannot join the store of `root`.
 pub fn obstacle(
-    (remote, status, own): (&Remote, &Status, &Map),
+    remote: &Remote,
+    status: &Status,
+    own: &Map,
     root: Option<&Map>,
     force: bool,
 ) -> Option<String> {
@@ -150,14 +152,14 @@ pub fn prepare_root(root: &Remote, own: &Map) -> Result<(), Error> {
 pub(crate) fn reconnect(root: &Remote, remote: &Remote) -> Result<(), Error> {
     let status = remote.status()?;
     let Some(own) = &status.map else { return Ok(()) };
-    match obstacle((remote, &status, own), root.status()?.map.as_ref(), false) {
+    match obstacle(remote, &status, own, root.status()?.map.as_ref(), false) {
         Some(cause) => Err(Error::Refused(format!("cannot add {}: {cause}", remote.name()))),
-        None => run(root, (remote, own), false).map(drop),
+        None => run(root, remote, own, false).map(drop),
     }
 }
 
 /// Joins a group to the root, and returns its number.
-pub fn run(root: &Remote, (remote, own): (&Remote, &Map), force: bool) -> Result<u32, Error> {
+pub fn run(root: &Remote, remote: &Remote, own: &Map, force: bool) -> Result<u32, Error> {
     let number = own.own;
     describe_anew(root)?;
     let map = wait_until_known(root, ROOT, || Ok(()))?;

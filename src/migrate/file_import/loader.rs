@@ -132,7 +132,8 @@ impl<'t> Loader<'t> {
         }
         let guard = [&b"IMPORT"[..], b"ADVANCE", name.as_bytes(), LOADING, LOADING, HOLD_MS];
         self.target.set_guard(Some(&guard))?;
-        (self.state, self.commands) = (State::Aof(name), vec![self.target.batch(); groups]);
+        self.state = State::Aof(name);
+        self.commands = vec![self.target.batch(); groups];
         for words in flushes {
             (0..groups).try_for_each(|group| self.command(group, 0, 0, words))?;
         }

@@ -117,7 +117,7 @@ impl Import<'_> {
             None => Checker::offline(self.limits),
         };
         let mut pass =
-            Pass::new(is_aof, checker, None, groups, self.options, (self.limits, self.rules));
+            Pass::new(is_aof, checker, None, groups, self.options, self.limits, self.rules);
         let mut unsupported = None;
         for at in 0..self.files.members.len() {
             self.read(&mut pass, at, true)?;
@@ -176,14 +176,8 @@ impl Import<'_> {
         };
         let loader = Loader::new(target, self.options);
         let groups = self.groups.clone();
-        let mut pass = Pass::new(
-            is_aof,
-            checker,
-            Some(loader),
-            groups,
-            self.options,
-            (self.limits, self.rules),
-        );
+        let mut pass =
+            Pass::new(is_aof, checker, Some(loader), groups, self.options, self.limits, self.rules);
         let mut members = 0..self.files.members.len();
         let stored = members.try_for_each(|at| self.read(&mut pass, at, checked.is_none()));
         let (summary, mut loader) = (pass.summary, pass.loader.expect("it was passed in"));

@@ -85,7 +85,8 @@ impl<'t> Pass<'t> {
         loader: Option<Loader<'t>>,
         groups: Option<Groups>,
         options: Options,
-        (limits, rules): (Limits, Rules),
+        limits: Limits,
+        rules: Rules,
     ) -> Pass<'t> {
         let summary = Summary { is_aof, ..Summary::default() };
         let needs = vec![Need::default(); groups.as_ref().map_or(1, |it| it.clients().len())];

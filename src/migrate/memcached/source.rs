@@ -142,7 +142,8 @@ impl Source {
                 ));
             }
             Stop::default().wait(Duration::from_secs(1));
-            (line, waited) = (self.ask(DUMP)?, waited + 1);
+            line = self.ask(DUMP)?;
+            waited += 1;
         }
         while let Some(listed) = Listed::parse(&line) {
             take(&line, listed)?;

@@ -117,7 +117,8 @@ impl Planner<'_> {
             let (number, is_forming) = (group.number, group.cluster.is_none());
             let is_taken = is_forming && self.survey.joined.contains(&number);
             if is_taken || self.survey.removed.contains(&number) {
-                (group.members, group.is_new) = (Vec::new(), false);
+                group.members = Vec::new();
+                group.is_new = false;
             } else if let Some(report) = self.survey.reports.get(&number) {
                 self.follow_members(group, report);
             }

@@ -132,7 +132,8 @@ impl<C: Credentials> Waiters<C> {
             read_quorum,
         };
         if self.is_empty() {
-            (self.position, self.leaderless) = (Some(node.replicated().here()), None);
+            self.position = Some(node.replicated().here());
+            self.leaderless = None;
         }
         let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(now, node));
         let slot = self.queues.add(blocked, to.connection, ticket, deadline, bytes);

@@ -406,7 +406,8 @@ impl<C: Credentials> Waiters<C> {
         }
         let (since, timeouts) = self.leaderless.get_or_insert((now.monotonic, 0));
         if now.monotonic.since(*since) >= node.config().quorum_timeout {
-            (*since, *timeouts) = (now.monotonic, (*timeouts + 1) % OUTAGE_TIMEOUTS);
+            *since = now.monotonic;
+            *timeouts = (*timeouts + 1) % OUTAGE_TIMEOUTS;
             let (default, ends_all) = (node.config().read_quorum, *timeouts == 0);
             let ends = |blocked: &Blocked<C>| ends_all || !blocked.forwards;
             self.queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && ends(blocked));

@@ -133,7 +133,8 @@ impl CatchUp {
         let is_recent = |at: Option<Instant>, max| at.is_some_and(|at| now.since(at) < max);
         let free = (figures.allowance - figures.allowance / 8).saturating_sub(figures.log) as f64;
         let (mut before, mut rate_max) = (std::mem::take(&mut self.links), None::<f64>);
-        (self.claimed, self.is_sending) = (None, false);
+        self.claimed = None;
+        self.is_sending = false;
         for member in members
             .filter(|it| is_recent(it.heard_at, SILENCE_MAX) && is_recent(it.acked_at, silence_max))
         {
@@ -146,7 +147,8 @@ impl CatchUp {
             let mut link = link.unwrap_or(new);
             link.allowance = link.allowance.max(figures.allowance);
             if let Some(rate) = link.meter.rate(now, member.acked_bytes).filter(|it| *it > 0.0) {
-                (link.target, link.windows) = (figures.last, link.windows.saturating_add(1));
+                link.target = figures.last;
+                link.windows = link.windows.saturating_add(1);
                 link.rate = Some(rate.max(link.rate.unwrap_or(0.0) * 15.0 / 16.0));
             }
             let fast_rate = link.rate.filter(|it| *it >= self.write_rate * LINK_PART_MIN);
@@ -205,7 +207,8 @@ mod tests {
             } else if acked >= 300 * MB && loaded_ms < 6000 {
                 loaded_ms += 20;
             } else {
-                (acked, acked_at) = (acked + link(ms - 5000) * MB / 50, now);
+                acked += link(ms - 5000) * MB / 50;
+                acked_at = now;
             }
             let Some(log) = (appended - begun_at).checked_sub(acked.saturating_sub(301 * MB))
             else {

@@ -147,7 +147,8 @@ impl Incremental {
     }
 
     pub fn on_success(&mut self) {
-        (self.last, self.is_replaced) = (self.current, false);
+        self.last = self.current;
+        self.is_replaced = false;
     }
 
     pub fn on_arrival(&mut self) {
@@ -171,8 +172,8 @@ impl Incremental {
         if now >= *self.scrub_at.get_or_insert_with(|| now.after(pause(SCRUB_DELAY))) {
             self.scrub_at = Some(now.after(SCRUB_STEP));
             if !tier::scrub(node.store(), &mut self.scrub) {
-                (self.scrub, self.scrub_at) =
-                    (Scrub::default(), Some(now.after(pause(SCRUB_INTERVAL))));
+                self.scrub = Scrub::default();
+                self.scrub_at = Some(now.after(pause(SCRUB_INTERVAL)));
             }
         }
     }

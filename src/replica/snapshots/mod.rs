@@ -230,7 +230,8 @@ impl Snapshots {
 
     /// Records the bytes appended since startup, and the log's length.
     pub fn note_log(&mut self, appended_bytes: u64, log_bytes: u64) {
-        (self.appended_bytes, self.log_bytes) = (appended_bytes, log_bytes);
+        self.appended_bytes = appended_bytes;
+        self.log_bytes = log_bytes;
     }
 
     /// Requests a snapshot of at least the current state. `to` receives its index once it is
@@ -300,7 +301,8 @@ impl Snapshots {
     ) {
         match done {
             SnapshotDone::Took { offset } => {
-                (self.chunks, self.written_bytes) = (self.chunks - 1, offset);
+                self.chunks -= 1;
+                self.written_bytes = offset;
             }
             SnapshotDone::Written(snapshot) => {
                 log::info!(
@@ -316,7 +318,8 @@ impl Snapshots {
                     self.counts.took = now.monotonic.since(self.begun_at);
                     self.counts.bytes = snapshot.file_bytes();
                     self.incremental.on_success();
-                    (self.recovered_bytes, self.covered_bytes) = (0, self.begun_at_bytes);
+                    self.recovered_bytes = 0;
+                    self.covered_bytes = self.begun_at_bytes;
                 }
                 self.succeed(now);
                 self.add(snapshot, node);
@@ -356,7 +359,8 @@ impl Snapshots {
                 // Loading may need the space of the former snapshot.
                 self.add(snapshot, node);
                 self.jobs.extend(self.loading.next_job(now, node));
-                (self.recovered_bytes, self.covered_bytes) = (0, self.appended_bytes);
+                self.recovered_bytes = 0;
+                self.covered_bytes = self.appended_bytes;
                 self.compaction.at = now.monotonic;
             }
             SnapshotDone::Lost { from, error } => {
@@ -367,7 +371,8 @@ impl Snapshots {
 
     /// Records that the current or a recent state is on disk.
     fn succeed(&mut self, now: &Now) {
-        (self.saved_at_s, self.has_failed) = (now.wall_ms / 1000, false);
+        self.saved_at_s = now.wall_ms / 1000;
+        self.has_failed = false;
         self.space.on_success(self.expected_full_bytes);
     }
 
@@ -437,7 +442,8 @@ impl Snapshots {
 
     fn begin(&mut self, now: &Now, node: &mut Node, replies: &mut Vec<Reply>) {
         self.space.on_begin();
-        (self.expected_bytes, self.written_bytes) = (self.next_file_bytes(node), 0);
+        self.expected_bytes = self.next_file_bytes(node);
+        self.written_bytes = 0;
         self.expected_full_bytes = estimated_bytes(node);
         if node.applied() == LogIndex(0)
             || node.applied() == self.newest() && !self.is_outdated(node)
@@ -463,7 +469,8 @@ impl Snapshots {
         self.jobs.push(SnapshotJob::Begin { head: Box::new(head), bytes, secret, is_incremental });
         self.waiting = std::mem::take(&mut self.wanted);
         self.is_wanted = false;
-        (self.begun_at, self.begun_at_bytes) = (now.monotonic, self.appended_bytes);
+        self.begun_at = now.monotonic;
+        self.begun_at_bytes = self.appended_bytes;
         self.phase = Phase::Walking(Walking::new(index, &self.sizes, now.monotonic));
     }
 
@@ -567,7 +574,9 @@ impl Snapshots {
     /// Fails the current snapshot, and sends an error to all waiting clients.
     fn fail(&mut self, retry_at: Instant, node: &mut Node, replies: &mut Vec<Reply>) {
         self.abort(node);
-        (self.has_failed, self.is_wanted, self.retry_at) = (true, false, retry_at);
+        self.has_failed = true;
+        self.is_wanted = false;
+        self.retry_at = retry_at;
         let answer = Answer::Refused(Refusal::SnapshotFailed);
         let waiting = self.waiting.drain(..).chain(self.wanted.drain(..));
         replies.extend(waiting.map(|to| Reply { to, answer }));

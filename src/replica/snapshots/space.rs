@@ -238,7 +238,8 @@ impl Space {
     /// Records that the newest snapshot, of this estimated size, has the state at its start.
     pub fn on_success(&mut self, bytes: u64) {
         if self.is_freeing {
-            (self.peak_bytes, self.is_wanted) = (bytes, false);
+            self.peak_bytes = bytes;
+            self.is_wanted = false;
         }
         self.shortage = None;
         self.reserve_bytes = 0;

@@ -39,7 +39,8 @@ impl<'a> Change<'a> {
     /// Sends the change to the watch `tag`. `is_last` marks the watch's last change of the entry.
     pub(super) fn send(
         &self,
-        (connection, tag): (u64, u32),
+        connection: u64,
+        tag: u32,
         is_last: bool,
         listeners: &mut impl Listeners,
     ) {
@@ -69,7 +70,8 @@ impl Marker<'_> {
     /// the watch has ended.
     pub(super) fn send(
         &self,
-        (connection, tag): (u64, u32),
+        connection: u64,
+        tag: u32,
         target: &Target,
         delivered: LogIndex,
         node: &Node,

@@ -81,7 +81,8 @@ impl Progress {
             self.next += 1;
         }
         if self.next >= end {
-            (self.next, self.confirmed) = (0, self.round_index);
+            self.next = 0;
+            self.confirmed = self.round_index;
             self.at = now.after(INTERVAL);
         }
     }

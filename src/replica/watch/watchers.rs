@@ -407,7 +407,7 @@ impl Watchers {
                     }
                 }
             }
-            change.send((watch.connection, watch.tag), is_last(watch), listeners);
+            change.send(watch.connection, watch.tag, is_last(watch), listeners);
         }
         self.found = found;
     }
@@ -432,7 +432,7 @@ impl Watchers {
         listeners: &mut impl Listeners,
     ) -> bool {
         let Watch { connection, tag, ref target, delivered, .. } = self.watches[id];
-        let has_ended = marker.send((connection, tag), target, delivered, node, listeners);
+        let has_ended = marker.send(connection, tag, target, delivered, node, listeners);
         if has_ended {
             self.remove(id);
         }
@@ -508,7 +508,7 @@ impl Watchers {
                         );
                     }
                     for (number, change) in (1..).zip(&events) {
-                        change.send((connection, tag), number == events.len(), listeners);
+                        change.send(connection, tag, number == events.len(), listeners);
                     }
                 }
                 Step::End => {

@@ -373,7 +373,7 @@ fn push_list(lua: Lua, reader: &mut Reader<'_>, depth: i32) {
 // Settings: each function sets one if given an argument, and returns the current value.
 
 /// Returns an integer argument within `least..=most`, or `before` if the argument is absent.
-fn number_setting(lua: Lua, at: c_int, before: i32, (least, most): (i32, i32)) -> i32 {
+fn number_setting(lua: Lua, at: c_int, before: i32, least: i32, most: i32) -> i32 {
     if matches!(lua.kind(at), Kind::None | Kind::Nil) {
         return before;
     }
@@ -418,8 +418,8 @@ extern "C-unwind" fn encode_sparse_array(mut lua: Lua) -> c_int {
     check_count(lua, 3);
     let mut settings = lua.header().json;
     settings.converts_sparse = switch(lua, 1, settings.converts_sparse);
-    settings.sparse_ratio = number_setting(lua, 2, settings.sparse_ratio, (0, i32::MAX));
-    settings.sparse_safe = number_setting(lua, 3, settings.sparse_safe, (0, i32::MAX));
+    settings.sparse_ratio = number_setting(lua, 2, settings.sparse_ratio, 0, i32::MAX);
+    settings.sparse_safe = number_setting(lua, 3, settings.sparse_safe, 0, i32::MAX);
     lua.header().json = settings;
     lua.push_boolean(settings.converts_sparse);
     lua.push_integer(settings.sparse_ratio.into());
@@ -431,7 +431,7 @@ extern "C-unwind" fn encode_sparse_array(mut lua: Lua) -> c_int {
 fn change_number(mut lua: Lua, most: i32, setting: impl Fn(&mut Settings) -> &mut i32) -> c_int {
     check_count(lua, 1);
     let before = *setting(&mut lua.header().json);
-    let number = number_setting(lua, 1, before, (1, most));
+    let number = number_setting(lua, 1, before, 1, most);
     *setting(&mut lua.header().json) = number;
     lua.push_integer(number.into());
     1

@@ -197,7 +197,8 @@ impl Interpreter {
         {
             run.function_bytes = cost.function_bytes;
             let header = self.arena.header();
-            (header.steps, header.is_over) = (steps, false);
+            header.steps = steps;
+            header.is_over = false;
             header.charge(cost.steps);
             return if self.arena.header().is_over { Ended::Over } else { Ended::Answered };
         }
@@ -234,7 +235,8 @@ fn create(arena: &mut Arena, cluster_version: u16) -> Lua {
     let rules = Rules::of(cluster_version);
     let is_hardened = rules.hardens_scripts;
     let header = arena.header();
-    (header.counts_loops, header.is_hardened) = (rules.counts_loops, is_hardened);
+    header.counts_loops = rules.counts_loops;
+    header.is_hardened = is_hardened;
     header.has_valkey_names = rules.has_valkey_names;
     header.is_sealed = rules.seals_script_images;
     let lua = Lua::begin(arena.as_ptr(), is_hardened);

@@ -177,7 +177,7 @@ extern "C-unwind" fn gsub(lua: Lua) -> c_int {
         let found = match_at(lua, &mut matcher, place, first);
         if let Some(end) = found {
             count += 1;
-            add_replacement(lua, &mut built, &matcher, kind, (place, end), subject);
+            add_replacement(lua, &mut built, &matcher, kind, place, end, subject);
         }
         match found {
             Some(end) if end > place => place = end,
@@ -202,7 +202,8 @@ fn add_replacement(
     built: &mut Built,
     matcher: &Matcher<'_>,
     kind: Kind,
-    (start, end): (usize, usize),
+    start: usize,
+    end: usize,
     subject: &[u8],
 ) {
     let whole = &subject[start..end];

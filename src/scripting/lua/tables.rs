@@ -83,7 +83,7 @@ fn sort_part(lua: Lua, mut low: c_int, mut high: c_int) {
     while low < high {
         lua.get_at(1, low);
         lua.get_at(1, high);
-        order_two(lua, -1, -2, (low, high));
+        order_two(lua, -1, -2, low, high);
         if high - low == 1 {
             return;
         }
@@ -95,7 +95,7 @@ fn sort_part(lua: Lua, mut low: c_int, mut high: c_int) {
         } else {
             lua.pop(1);
             lua.get_at(1, high);
-            order_two(lua, -1, -2, (middle, high));
+            order_two(lua, -1, -2, middle, high);
         }
         if high - low == 2 {
             return;
@@ -124,7 +124,7 @@ fn sort_part(lua: Lua, mut low: c_int, mut high: c_int) {
 }
 
 /// Pops the values of two elements, and swaps the elements if `upper` sorts before `lower`.
-fn order_two(lua: Lua, upper: c_int, lower: c_int, (one, other): (c_int, c_int)) {
+fn order_two(lua: Lua, upper: c_int, lower: c_int, one: c_int, other: c_int) {
     if is_before(lua, upper, lower) {
         put_both(lua, one, other);
     } else {

@@ -31,7 +31,8 @@ impl WriteOverlay<'_> {
         {
             match change.as_ref().map(|it| &it.content) {
                 Some(Content::Draft(draft)) => {
-                    (added, replaced) = (added + draft.len, replaced + draft.committed_len);
+                    added += draft.len;
+                    replaced += draft.committed_len;
                     continue;
                 }
                 Some(Content::Owned(value)) => {

@@ -187,7 +187,9 @@ impl PendingWrites {
             changes.shrink_to(UNINDEXED_KEYS);
             self.slots.clear();
         }
-        (self.is_flushed, self.keys, self.with_deadline) = (false, 0, 0);
+        self.is_flushed = false;
+        self.keys = 0;
+        self.with_deadline = 0;
         self.scans.take();
     }
 }

@@ -120,7 +120,8 @@ impl Codes {
         let cluster = slot.as_mut().expect("the code is in use");
         let (chunk, block, lane) = split(position);
         let block = &mut cluster.chunks[chunk].blocks[block];
-        (block.documents[lane], block.base[lane]) = (FREE, f32::INFINITY);
+        block.documents[lane] = FREE;
+        block.base[lane] = f32::INFINITY;
         cluster.free.push(position);
         slot.take_if(|it| it.free.len() == it.end as usize);
         self.count -= 1;
@@ -140,7 +141,8 @@ impl Codes {
         };
         let (sum, squares, count) = &mut self.window;
         sum.iter_mut().zip(point).for_each(|(sum, number)| *sum += number);
-        (*squares, *count) = (*squares + squared, *count + 1);
+        *squares += squared;
+        *count += 1;
         if *count < WINDOW {
             return at;
         }

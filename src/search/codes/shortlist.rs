@@ -117,7 +117,8 @@ impl Shortlist {
         }
         if self.size < ROUND_MAX {
             self.size = ROUND_MAX.min(self.size * ROUND_FACTOR);
-            (self.cutoff, self.next) = (f32::INFINITY, Some((0, 0)));
+            self.cutoff = f32::INFINITY;
+            self.next = Some((0, 0));
         } else {
             found.extend(self.candidates.iter().take(count));
             self.candidates.remove_smallest(found.len() as u64);
@@ -137,7 +138,8 @@ impl Shortlist {
             };
             let chunk = cluster.as_ref().and_then(|it| it.chunks.get(block / CHUNK_BLOCKS));
             let Some((cluster, chunk)) = cluster.as_ref().zip(chunk) else {
-                (self.next, self.estimator) = (Some((at + 1, 0)), None);
+                self.next = Some((at + 1, 0));
+                self.estimator = None;
                 work += 1;
                 continue;
             };
@@ -160,7 +162,8 @@ impl Shortlist {
                 },
             );
             work += 1 + chunk.rows.len() / 8;
-            (self.next, self.estimator) = (Some((at, block + CHUNK_BLOCKS)), Some(estimator));
+            self.next = Some((at, block + CHUNK_BLOCKS));
+            self.estimator = Some(estimator);
         }
         work
     }

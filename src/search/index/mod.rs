@@ -346,7 +346,8 @@ impl Index {
     pub(crate) fn numbers(
         &self,
         slot: Slot,
-        (number, id): (u64, u32),
+        number: u64,
+        id: u32,
         last: u64,
     ) -> impl Iterator<Item = (u64, u32)> {
         let later = self.numbers.range((slot, number, id)..);
@@ -544,7 +545,7 @@ impl Index {
 
     /// Removes a document that has expired by a time, if there is one.
     pub fn remove_expired(&mut self, time: u64) -> Option<usize> {
-        let (_, id) = self.numbers(Slot::DEADLINE, (0, 0), time).next()?;
+        let (_, id) = self.numbers(Slot::DEADLINE, 0, 0, time).next()?;
         Some(self.remove_id(id))
     }
 

@@ -153,7 +153,8 @@ impl Job {
         let mut job = Job::new(&words, index, cursor.dialect)?;
         let Request { query, page, pipeline, .. } = &mut job.request;
         if cursor.ids.is_empty() {
-            (query.root, pipeline.steps) = (Node::Nothing, Vec::new());
+            query.root = Node::Nothing;
+            pipeline.steps = Vec::new();
         } else {
             query.require(Node::Ids(cursor.ids.iter().take(cursor.count).collect()));
             page.end = cursor.count;
@@ -306,7 +307,8 @@ impl Job {
         let is_lazy = self.request.paging.is_some_and(|it| it.is_lazy);
         if let Some(cursor) = cursor.as_mut().filter(|_| is_lazy) {
             if cursor.total.is_none() {
-                (cursor.ids, cursor.total) = (self.scan.matches.clone(), Some(total));
+                cursor.ids = self.scan.matches.clone();
+                cursor.total = Some(total);
             }
             cursor.ids.remove_smallest(cursor.count as u64);
         }
@@ -396,7 +398,8 @@ impl Job {
                 fail!("ERR the documents change faster than the query can test them; simplify it")
             }
             Some(changed) => {
-                (self.change_count, scan.overruns) = (index.change_count, scan.overruns + 1);
+                self.change_count = index.change_count;
+                scan.overruns += 1;
                 self.request.query.bind(index, None);
                 changed.iter().for_each(|id| self.ranking.withdraw(id));
                 scan.matches -= &changed;
@@ -575,7 +578,8 @@ impl Job {
                 (&column.name, &column.origin, &*value)
                 && let Some(text) = marked(&place.text, text, &mut matcher.work)?
             {
-                (bytes, *value) = (bytes + text.len(), text.into());
+                bytes += text.len();
+                *value = text.into();
                 check_reply(bytes)?;
             }
         }
@@ -591,7 +595,8 @@ impl Job {
                 };
                 match columns.position(name) {
                     Some(at) if takes_text(at) => {
-                        (row.values[at], bytes) = (value.to_vec().into(), bytes + value.len())
+                        row.values[at] = value.to_vec().into();
+                        bytes += value.len();
                     }
                     Some(_) => {}
                     None => {

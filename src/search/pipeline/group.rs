@@ -38,7 +38,8 @@ impl Reducer {
             (Reducer::Count(count), _) => *count += 1.0,
             (Reducer::Sum(sum), Some(number)) => *sum += number,
             (Reducer::Average(sum, count), Some(number)) => {
-                (*sum, *count) = (*sum + number, *count + 1.0)
+                *sum += number;
+                *count += 1.0;
             }
             (Reducer::Min(least), Some(number)) => {
                 *least = Some(number.min(least.unwrap_or(number)))

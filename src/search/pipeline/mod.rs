@@ -131,7 +131,8 @@ impl Pipeline {
                 }
                 Step::Group(grouping, _) => {
                     let (read, gained) = grouping.add(&row.values)?;
-                    (self.work, self.bytes) = (self.work + read, self.bytes + gained);
+                    self.work += read;
+                    self.bytes += gained;
                     return check_memory(self.bytes).map(|()| None);
                 }
                 Step::Fuse(fusion) => {
@@ -139,13 +140,14 @@ impl Pipeline {
                     return check_memory(self.bytes).map(|()| None);
                 }
                 Step::Sort(Sorting { keys, rows_max, rows, count }) => {
-                    (self.bytes, *count) = (self.bytes + sorted_bytes(keys, &row), *count + 1);
+                    self.bytes += sorted_bytes(keys, &row);
+                    *count += 1;
                     rows.insert((sort_keys(keys, &row.values), *count), row);
                     if let Some((_, last)) =
                         (rows.len() > *rows_max).then(|| rows.pop_last()).flatten()
                     {
-                        (self.bytes, self.dropped) =
-                            (self.bytes - sorted_bytes(keys, &last), self.dropped + counts);
+                        self.bytes -= sorted_bytes(keys, &last);
+                        self.dropped += counts;
                     }
                     return check_memory(self.bytes).map(|()| None);
                 }

@@ -64,15 +64,16 @@ impl Expansion {
         &mut self,
         index: &Index,
         slot: Slot,
-        (range, may_match): (&RangeInclusive<u64>, impl Fn(u64) -> bool),
+        range: &RangeInclusive<u64>,
+        may_match: impl Fn(u64) -> bool,
         end: usize,
     ) {
-        let start = if let Next::Number(number, id) = self.next {
+        let (number, id) = if let Next::Number(number, id) = self.next {
             (number, id)
         } else {
             (*range.start(), 0)
         };
-        let mut numbers = index.numbers(slot, start, *range.end());
+        let mut numbers = index.numbers(slot, number, id, *range.end());
         let scanned = numbers.by_ref().take(end - self.work).inspect(|_| self.work += 1);
         let mut ids = Vec::from_iter(scanned.filter(|it| may_match(it.0)).map(|it| it.1));
         self.next = numbers.next().map_or(Next::End, |(number, id)| Next::Number(number, id));

@@ -118,9 +118,9 @@ impl Node {
         let end = end.min(start + work);
         match self {
             Node::Pattern(slot, _, pattern, it) => it.scan_terms(index, *slot, pattern, end),
-            Node::Range(slot, range, it) => it.scan_numbers(index, *slot, (range, |_| true), end),
+            Node::Range(slot, range, it) => it.scan_numbers(index, *slot, range, |_| true, end),
             Node::Circle(slot, circle, it) => {
-                it.scan_numbers(index, *slot, (&circle.codes(), circle.may_contain()), end)
+                it.scan_numbers(index, *slot, &circle.codes(), circle.may_contain(), end)
             }
             _ => {}
         }

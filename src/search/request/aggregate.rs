@@ -74,7 +74,8 @@ pub(super) fn tag_values(common: Common<'_>, name: &[u8], schema: &Schema) -> Re
     let (mut request, mut grouping) = (common.request(schema)?, Grouping::default());
     grouping.keys.push(request.columns.add_hidden(Origin::Tags(Slot::TAG.of(field))));
     request.pipeline.steps.push(Step::Group(grouping, 1));
-    (request.selection, request.layout.form) = (Selection::Grouped, Form::Values);
+    request.selection = Selection::Grouped;
+    request.layout.form = Form::Values;
     Ok(request)
 }
 
@@ -145,7 +146,9 @@ fn narrow_selection(request: &mut Request, ranked_columns: Vec<usize>) {
         }
         None => {
             let Some(paging) = paging else { return };
-            (paging.is_lazy, page.end, order.origin) = (true, paging.count, Origin::Id);
+            paging.is_lazy = true;
+            page.end = paging.count;
+            order.origin = Origin::Id;
             *selection =
                 if has_filter { Selection::Sorted(ranked_columns) } else { Selection::Ranked };
         }

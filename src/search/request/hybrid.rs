@@ -49,7 +49,9 @@ pub(super) fn parse<'a>(
 ) -> Result<Request> {
     expect(&mut words, "SEARCH")?;
     let (mut text, mut text_alias) = (Common::new(words.value("SEARCH")?, schema, fields), None);
-    (text.scorer, text.has_dialect, text.options.is_dialect_1) = (Scorer::Bm25Std, true, false);
+    text.scorer = Scorer::Bm25Std;
+    text.has_dialect = true;
+    text.options.is_dialect_1 = false;
     loop {
         if words.takes("SCORER") {
             text.option("SCORER", &mut words)?;
@@ -204,7 +206,8 @@ impl<'a> Similarity<'a> {
         window: usize,
     ) -> Result<(Request, usize)> {
         let mut common = Common::new(self.filter.unwrap_or(b"*"), schema, text.options.fields);
-        (common.has_dialect, common.options.is_dialect_1) = (true, false);
+        common.has_dialect = true;
+        common.options.is_dialect_1 = false;
         common.options.parameters = text.options.parameters.clone();
         let named = self.vector.strip_prefix(b"$").filter(|it| it.iter().all(u8::is_ascii_graphic));
         let blob = match named.map(|name| (name, text.options.parameters.get(name))) {
@@ -225,7 +228,8 @@ impl<'a> Similarity<'a> {
         let count = self.radius.map_or(self.neighbors.unwrap_or(NEIGHBORS_DEFAULT), |_| window);
         query.nearest = Some((probe, count.min(window)));
         self.radius.inspect(|radius| query.require(Node::Near(probe, *radius)));
-        (request.order.origin, request.page.end) = (Origin::Distance(probe), count.min(window));
+        request.order.origin = Origin::Distance(probe);
+        request.page.end = count.min(window);
         Ok((request, probe))
     }
 }

@@ -117,7 +117,8 @@ impl Request {
         check_limit("arguments", words.len(), QUERY_TERMS_MAX)?;
         let mut common = Common { server: dialect, ..Common::new(text, schema, fields) };
         if dialect == Dialect::Valkey {
-            (common.has_dialect, common.options.is_dialect_1) = (true, false);
+            common.has_dialect = true;
+            common.options.is_dialect_1 = false;
         }
         match &*command.to_ascii_uppercase() {
             b"FT.SEARCH" => search::parse(common, Words(rest), schema),
@@ -171,7 +172,8 @@ impl<'a> Common<'a> {
             "TIMEOUT" => self.timeout_ms = Some(words.count(option)? as u64).filter(|ms| *ms > 0),
             "DIALECT" => match words.count(option)? {
                 dialect @ (1 | 2) => {
-                    (self.has_dialect, self.options.is_dialect_1) = (true, dialect == 1)
+                    self.has_dialect = true;
+                    self.options.is_dialect_1 = dialect == 1;
                 }
                 dialect => return unsupported(&format!("DIALECT {dialect}")),
             },

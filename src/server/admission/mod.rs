@@ -190,7 +190,8 @@ impl ClientTls {
 
     /// Replaces the configuration for new connections. Existing ones are unaffected.
     pub fn set_config(&mut self, config: Arc<ServerConfig>) {
-        (self.http_config, self.config) = (with_http(&config), config);
+        self.http_config = with_http(&config);
+        self.config = config;
     }
 
     /// Starts a TLS session whose first bytes, `received`, are already read.

@@ -118,7 +118,9 @@ impl Throttle {
 
     /// Answers the attempt that closed the throttle, and wakes the connections that wait.
     fn open(&mut self, ticket: Ticket, verdict: Verdict, answers: &mut Vec<(u64, Answer)>) {
-        (self.checks, self.refused, self.suspects) = (None, None, HashSet::new());
+        self.checks = None;
+        self.refused = None;
+        self.suspects = HashSet::new();
         answers.push((ticket.connection, Answer::Checked(ticket.digest, verdict)));
         answers.extend(self.waiting.drain(..).map(|connection| (connection, Answer::Again)));
     }
@@ -178,7 +180,8 @@ impl Logins {
         if throttle.is_closed() {
             throttle.waiting.push(ticket.connection);
         } else {
-            (throttle.checks, throttle.is_outdated) = (Some(ticket), false);
+            throttle.checks = Some(ticket);
+            throttle.is_outdated = false;
             self.jobs.push(job());
         }
         false

@@ -136,7 +136,8 @@ impl Connection {
         };
         turn.server.observers.note_certificate(
             turn.now,
-            (self.client.user(), self.client.peer),
+            self.client.user(),
+            self.client.peer,
             &name,
             outcome,
         );

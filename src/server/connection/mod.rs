@@ -334,7 +334,7 @@ impl Connection {
         let mut skipped = 0;
         if self.frontend.is_undetected() {
             let (socket, out) = (self.stream.socket(), self.outbox.buffer(pool));
-            match self.frontend.detect(&self.client, socket, turn, (input, self.input_ended), out) {
+            match self.frontend.detect(&self.client, socket, turn, input, self.input_ended, out) {
                 Ok(consumed) => skipped = consumed,
                 Err(served) => return served,
             }

@@ -62,7 +62,8 @@ impl Files {
         let began = Instant::now();
         self.needs_search |= !self.former.is_subset(&self.counted);
         if self.needs_search && self.search_at.is_none_or(|at| began >= at) {
-            (self.held, self.needs_search) = (deleted_files(processes, directories), false);
+            self.held = deleted_files(processes, directories);
+            self.needs_search = false;
             let pause = (began.elapsed() * SEARCH_PAUSE_FACTOR).min(SEARCH_PAUSE_MAX);
             self.search_at = Some(began + pause);
         }

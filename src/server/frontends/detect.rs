@@ -43,7 +43,8 @@ impl Frontend {
         client: &ClientState,
         socket: &TcpStream,
         turn: &mut TurnContext<'_>,
-        (input, has_ended): (&[u8], bool),
+        input: &[u8],
+        has_ended: bool,
         out: &mut Vec<u8>,
     ) -> Result<usize, Served> {
         let (mut consumed, now, limits) = (0, turn.now.monotonic, turn.server.limits());
@@ -76,7 +77,7 @@ impl Frontend {
                         false => turn.server.buffers.inbox_bytes_max(client.memory_left(), 0),
                     };
                     let lines = lines.get_or_insert_with(|| Box::new(Lines::new(now)));
-                    *self = match lines.judge(now, rest, (bytes_max, has_ended), &limits) {
+                    *self = match lines.judge(now, rest, bytes_max, has_ended, &limits) {
                         Verdict::Open => return need(rest.len() + 1),
                         Verdict::Text => Frontend::Text(TextFrontend::new(Some(mode))),
                         Verdict::Resp => resp(),

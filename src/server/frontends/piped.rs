@@ -90,7 +90,8 @@ impl Lines {
         &mut self,
         now: Instant,
         input: &[u8],
-        (bytes_max, has_ended): (usize, bool),
+        bytes_max: usize,
+        has_ended: bool,
         limits: &Limits,
     ) -> Verdict {
         // The released refusal of this line stores nothing.
@@ -176,16 +177,16 @@ mod tests {
     use super::Verdict::{Open, Refused, Resp, Text};
     use super::*;
 
-    const UNLIMITED: (usize, bool) = (usize::MAX, false);
+    const UNLIMITED: usize = usize::MAX;
 
     /// Returns the verdicts at once, after a long pause, and if no more input can be held.
     fn verdicts(input: &str) -> [Verdict; 3] {
         let (start, limits, input) = (Instant::default(), Limits::default(), input.as_bytes());
         let later = start.after(LONG_PAUSE);
-        [(start, UNLIMITED), (later, UNLIMITED), (start, (0, false))].map(|(now, ends)| {
+        [(start, UNLIMITED), (later, UNLIMITED), (start, 0)].map(|(now, bytes_max)| {
             let mut lines = Lines::new(start);
-            match lines.judge(start, input, UNLIMITED, &limits) {
-                Open => lines.judge(now, input, ends, &limits),
+            match lines.judge(start, input, UNLIMITED, false, &limits) {
+                Open => lines.judge(now, input, bytes_max, false, &limits),
                 verdict => verdict,
             }
         })
@@ -226,7 +227,7 @@ mod tests {
         let file = [b"SET a v EX 100\r\nHSET h f 1\n\r\n", TRAILER].concat();
         let (now, mut lines) = (Instant::default(), Lines::new(Instant::default()));
         for end in 1..=file.len() {
-            let verdict = lines.judge(now, &file[..end], UNLIMITED, &Limits::default());
+            let verdict = lines.judge(now, &file[..end], UNLIMITED, false, &Limits::default());
             assert_eq!(verdict, if end < file.len() { Open } else { Resp }, "{end}");
         }
     }

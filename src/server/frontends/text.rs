@@ -87,7 +87,9 @@ impl Protocol for TextFrontend {
         }
         let error = Response::Error { code: ErrorCode::Busy, message: super::NO_INPUT_MEMORY };
         self.replies.reply(out, |out| text::encode(out, Shape::Done, &error));
-        (self.scanned, self.discards, self.resp_mode) = (0, true, None);
+        self.scanned = 0;
+        self.discards = true;
+        self.resp_mode = None;
         true
     }
 
@@ -148,7 +150,8 @@ impl TextFrontend {
                         pause: Pause::NeedMore { at_least: 1 },
                     };
                 };
-                (consumed, self.discards) = (consumed + end + 1, false);
+                consumed = consumed + end + 1;
+                self.discards = false;
             }
             let rest = &input[consumed..];
             let (line, length) = match text::parse(rest, self.scanned, &limits) {
@@ -164,7 +167,9 @@ impl TextFrontend {
                     let error =
                         LineError::TooLarge { what: "value", limit: limits.value_bytes_max };
                     self.replies.reply(out, |out| text::encode_line_error(out, &error));
-                    (self.scanned, self.discards, self.resp_mode) = (0, true, None);
+                    self.scanned = 0;
+                    self.discards = true;
+                    self.resp_mode = None;
                     continue;
                 }
                 Err(error) => {

@@ -216,7 +216,10 @@ impl Writer {
             let (lines, must_reopen) = self.queue.take();
             if must_reopen {
                 match open(&self.path) {
-                    Ok(file) => (self.file, self.is_torn) = (file, false),
+                    Ok(file) => {
+                        self.file = file;
+                        self.is_torn = false;
+                    }
                     Err(error) => log::error!(
                         "cannot reopen {}: {error}; the audit log continues in the previous file",
                         self.path.display()

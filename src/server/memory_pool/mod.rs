@@ -148,7 +148,8 @@ impl PoolMember {
             self.deadline = self.deadline.min(self.publish_at.max(self.read_at));
             return;
         }
-        (self.sizes, self.published) = (measure(node), current);
+        self.sizes = measure(node);
+        self.published = current;
         self.publish_at = now.after(INTERVAL);
         self.table.publish(self.group, self.sizes);
         self.publish_residency(node);

@@ -138,7 +138,7 @@ impl Peers {
         now: &Now,
         node: &mut Node,
     ) {
-        self.dial_ended((member, lane), false, &End::Broken(error), now, node);
+        self.dial_ended(member, lane, false, &End::Broken(error), now, node);
     }
 
     fn register(&self, stream: &mut TcpStream, id: u64) -> io::Result<()> {

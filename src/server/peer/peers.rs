@@ -500,7 +500,7 @@ impl Peers {
                     return;
                 }
                 let was_open = matches!(link.stage, Stage::Open);
-                self.dial_ended((member, lane), was_open, &end, now, node);
+                self.dial_ended(member, lane, was_open, &end, now, node);
             }
             Origin::Accepted(Some(caller)) => {
                 let Some(route) = self.routes.get_mut(&caller.member) else { return };
@@ -523,7 +523,8 @@ impl Peers {
 
     pub(super) fn dial_ended(
         &mut self,
-        (member, lane): (NodeId, Lane),
+        member: NodeId,
+        lane: Lane,
         was_open: bool,
         end: &End,
         now: &Now,

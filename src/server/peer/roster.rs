@@ -67,7 +67,8 @@ impl Roster {
         self.list = list;
         let (committed_index, committed) = node.raft().membership().committed();
         if committed_index >= self.join_index {
-            (self.committed_index, self.committed) = (committed_index, committed.clone());
+            self.committed_index = committed_index;
+            self.committed = committed.clone();
         }
         let here: Vec<Member> = self.others().cloned().collect();
         let is_here = |id: &NodeId| here.iter().any(|member| member.id == *id);

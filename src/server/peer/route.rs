@@ -247,7 +247,8 @@ impl Dial {
 
     /// Backs off after a failed connect or handshake.
     pub fn failed(&mut self, now: Instant) {
-        (self.version, self.is_plain) = (VERSION, false);
+        self.version = VERSION;
+        self.is_plain = false;
         let pause = BACKOFF_MS[self.failures.min(BACKOFF_MS.len() - 1)];
         self.failures += 1;
         // Add 25 % jitter, so that nodes do not dial each other in lockstep.
@@ -259,9 +260,11 @@ impl Dial {
     pub fn broke(&mut self, now: Instant) {
         self.failures = 0;
         // The member may have restarted with another release or with TLS.
-        (self.version, self.is_plain) = (VERSION, false);
+        self.version = VERSION;
+        self.is_plain = false;
         let at = now.max(self.redial_at);
-        (self.state, self.redial_at) = (DialState::Waiting(at), at.after(BREAK_INTERVAL_MIN));
+        self.state = DialState::Waiting(at);
+        self.redial_at = at.after(BREAK_INTERVAL_MIN);
     }
 }
 

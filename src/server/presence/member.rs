@@ -116,7 +116,8 @@ impl Member {
     pub(super) fn note_change(&mut self, topic: Topic, name: &Arc<[u8]>, rows: usize) {
         let outgoing = &mut self.outgoing;
         if outgoing.unsent.len() > rows + SURPLUS_CHANGES_MAX {
-            (outgoing.has_begun, outgoing.unsent) = (false, VecDeque::new());
+            outgoing.has_begun = false;
+            outgoing.unsent = VecDeque::new();
         } else if outgoing.has_begun {
             outgoing.unsent.push_back((topic, Arc::clone(name)));
         }
@@ -251,7 +252,8 @@ impl Member {
         outgoing.has_more = !outgoing.unsent.is_empty();
         if !outgoing.has_more && outgoing.sent_round < self.round {
             frame.wants_clients = self.clients_round > outgoing.sent_round.max(self.acknowledged);
-            (frame.round, outgoing.sent_round) = (self.round, self.round);
+            frame.round = self.round;
+            outgoing.sent_round = self.round;
         }
         frame.acknowledged = std::mem::take(&mut incoming.owed_round);
         if std::mem::take(&mut incoming.is_owed_clients) {

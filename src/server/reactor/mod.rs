@@ -334,7 +334,10 @@ impl Reactor {
         for command in self.signals.take() {
             match (command, &mut self.group.peers) {
                 (Control::AnnounceStop, _) => self.admin.is_stopping = true,
-                (Control::Stop, _) => (self.admin.is_stopping, self.is_stopping) = (true, true),
+                (Control::Stop, _) => {
+                    self.admin.is_stopping = true;
+                    self.is_stopping = true;
+                }
                 (Control::UseSecret(secret), Some(peers)) => {
                     log::info!("reloaded the cluster secret; new peer connections use it");
                     peers.set_secret(secret);

@@ -41,7 +41,8 @@ impl ClientState {
         &mut self,
         turn: &'t mut TurnContext<'_>,
         tag: u32,
-        (command, call): (&Command<'_>, Call<'_>),
+        command: &Command<'_>,
+        call: Call<'_>,
         options: &RequestOptions,
     ) -> Result<Execution, Response<'t>> {
         if !self.submit_dry_runs(turn) {

@@ -162,7 +162,8 @@ impl ClientState {
     /// Records that all its requests are answered.
     #[inline]
     pub fn on_all_answered(&mut self) {
-        (self.waiting_bytes, self.is_paused_until_answered) = (0, false);
+        self.waiting_bytes = 0;
+        self.is_paused_until_answered = false;
         self.awaits_deletion = false;
         self.window.clear();
         self.write_window.clear();

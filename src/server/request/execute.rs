@@ -173,7 +173,7 @@ impl ClientState {
                 }
             }
             Read::Call(call) if options.command.blocks() && may_wait(*call) => {
-                match self.block(turn, tag, (&Command::new(Op::Call(*call)), *call), options) {
+                match self.block(turn, tag, &Command::new(Op::Call(*call)), *call, options) {
                     Ok(outcome) => return outcome,
                     Err(response) => response,
                 }
@@ -224,7 +224,7 @@ impl ClientState {
     ) -> Execution {
         let outcome = match command.op {
             Op::Call(call) if options.command.blocks() => {
-                self.block(turn, tag, (command, call), options)
+                self.block(turn, tag, command, call, options)
             }
             _ if ClientState::may_have_passwords(command) => {
                 match self.change_users(turn, tag, command, options) {

@@ -44,7 +44,8 @@ pub struct DecodedCommand {
 impl Lookahead {
     /// Discards the remaining commands.
     pub fn clear(&mut self) {
-        (self.next, self.end) = (0, 0);
+        self.next = 0;
+        self.end = 0;
     }
 
     /// Takes the next command.

@@ -278,7 +278,8 @@ impl ClientState {
             turn.server.users.denials.note_login(GROUP_USER, &self.describe(), turn.now.wall_ms);
             return Login::Denied;
         };
-        (self.access, self.address_quota) = (Access::of_group(secret_version), None);
+        self.access = Access::of_group(secret_version);
+        self.address_quota = None;
         if self.routing == Routing::Binary {
             self.routing = Routing::Aware;
         }

@@ -288,7 +288,8 @@ impl ClientState {
             error: None,
             has_begun: false,
         };
-        (running.search.version, running.search.dialect) = (options.version, options.dialect);
+        running.search.version = options.version;
+        running.search.dialect = options.dialect;
         let end = turn.now.monotonic.after(SEARCH_SLICE);
         match is_recent {
             Err(refusal) => {

@@ -179,7 +179,8 @@ impl<'a> Host<'a> {
     pub fn change_members(
         &mut self,
         tag: u32,
-        (id, change): (u64, &Change),
+        id: u64,
+        change: &Change,
         principal: Option<Principal<'_>>,
     ) -> Result<bool, Refusal> {
         let write = self.writer(tag, principal);
@@ -357,6 +358,6 @@ impl<'a> Client<'a> {
         outcome: &str,
     ) {
         let TurnContext { now, server, .. } = &mut host.turn;
-        server.observers.note_call(now, (user, self.state.peer), call, names, outcome);
+        server.observers.note_call(now, user, self.state.peer, call, names, outcome);
     }
 }

@@ -173,13 +173,15 @@ impl LinkClient {
     /// No member has replied as the leader.
     pub fn deliver(&mut self, request: &LinkRequest) -> Result<Reply, Undelivered> {
         if (self.term, &self.secrets) != (request.group.term, &request.secrets) {
-            (self.term, self.secrets) = (request.group.term, request.secrets.clone());
+            self.term = request.group.term;
+            self.secrets = request.secrets.clone();
             self.link.close();
         }
         let (start, result) = (Instant::now(), self.try_members(request));
         // A refusal also closes the connection.
         if self.link.address().is_some() {
-            (self.connect_max, self.backoff) = (CONNECT_MAX, Duration::ZERO);
+            self.connect_max = CONNECT_MAX;
+            self.backoff = Duration::ZERO;
             return result;
         }
         if start.elapsed() >= self.connect_max {

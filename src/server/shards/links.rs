@@ -157,7 +157,8 @@ impl Links {
                 entry.insert(link.map_err(|error| format!("cannot start a thread: {error}"))?)
             }
         };
-        (link.in_flight, link.used_at) = (link.in_flight + 1, now);
+        link.in_flight += 1;
+        link.used_at = now;
         link.latest_leader.set(&group);
         self.sweep_at = self.sweep_at.min(now.after(SWEEP_INTERVAL));
         let deadline = std::time::Instant::now() + DELIVERY_MAX;

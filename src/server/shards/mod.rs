@@ -106,7 +106,8 @@ impl Shards {
         let (_, generation) = std::mem::replace(&mut self.seen, fingerprint(node));
         let was_split = self.is_split;
         if let Some(record) = node.store().slots.record() {
-            (self.is_sharded, self.is_split) = (true, record.map.is_split());
+            self.is_sharded = true;
+            self.is_split = record.map.is_split();
             self.description.invalidate();
             self.logins.refresh(now, node);
             self.spreading.note_change(now);

@@ -89,7 +89,8 @@ impl Prepared {
         warn_of_old_version(&config, &node);
         configure(&mut node, &settings, &credentials);
         let snapshots = snapshots_config(
-            (&config, settings.incremental_snapshots),
+            &config,
+            settings.incremental_snapshots,
             &*disk,
             data.snapshots,
             data.log_bytes,
@@ -298,7 +299,8 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
 
 /// Builds the snapshot configuration.
 fn snapshots_config(
-    (config, is_enabled): (&Config, Option<bool>),
+    config: &Config,
+    is_enabled: Option<bool>,
     disk: &dyn Disk,
     kept: Vec<SnapshotInfo>,
     log_bytes: u64,

@@ -75,7 +75,8 @@ impl Prefetcher {
     fn burst(&mut self, store: &Store) {
         store.table.prefetch_lines(self.fresh.iter().flatten().copied());
         store.table.prefetch(self.lined.iter().flatten().copied());
-        (self.lined, self.count) = (std::mem::take(&mut self.fresh), 0);
+        self.lined = std::mem::take(&mut self.fresh);
+        self.count = 0;
     }
 
     /// Drains the pipeline.
@@ -142,7 +143,9 @@ pub fn for_each_entry<'a, S>(
             let (command, end) = batch::entry_at(bytes, offset);
             let announced = prefetcher.announce_op(store, &command.op);
             ring[decoded % LOOKAHEAD] = Entry { index, command, end, memory_limit, announced };
-            (offset, index, decoded) = (end, index.next(), decoded + 1);
+            offset = end;
+            index = index.next();
+            decoded += 1;
             if let Op::Raise { .. } = command.op {
                 raised = decoded;
             }

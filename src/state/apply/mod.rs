@@ -441,7 +441,7 @@ fn check_slots(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Option<Applied> {
         return None;
     }
     let request = Request::Write(entry.command);
-    let applied = match route(parts.store, &request, (parts.metadata.version, parts.args), |_| {}) {
+    let applied = match route(parts.store, &request, parts.metadata.version, parts.args, |_| {}) {
         Route::Serve => return None,
         Route::Fenced => Applied::Fenced,
         Route::Awaited(slot) | Route::Moved(slot) => Applied::Moved(slot),

@@ -315,8 +315,8 @@ impl<'s, 'o: 's> Draft<'s, 'o> {
             Facts { flags: *flags, ..found.as_ref().map_or(new, |(_, old)| old.clone()) };
         match verb {
             Verb::Lock if facts.session.is_empty() => {
-                (facts.session, facts.lock_count) =
-                    (session.to_string(), facts.lock_count.saturating_add(1))
+                facts.session = session.to_string();
+                facts.lock_count = facts.lock_count.saturating_add(1);
             }
             Verb::Unlock => facts.session.clear(),
             _ => {}

@@ -37,9 +37,12 @@ impl Registration {
         self.user.clear();
         self.service.iter_mut().for_each(|it| (it.socket_path, it.callers) = Default::default());
         for check in &mut self.checks {
-            (check.output_bytes_max, check.definition) = Default::default();
+            check.output_bytes_max = 0;
+            check.definition = Default::default();
             if let Some(it) = &mut check.probe {
-                (it.is_grpc, it.uses_tls, it.failures_before_warning) = Default::default();
+                it.is_grpc = false;
+                it.uses_tls = false;
+                it.failures_before_warning = 0;
             }
         }
     }

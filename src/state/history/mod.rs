@@ -496,9 +496,11 @@ impl History {
             && let Some((key, following)) = batch::set_key_at(bytes, offset)
             && !is_watched(key)
         {
-            (next, offset) = (next.next(), following);
+            next = next.next();
+            offset = following;
         }
-        (position.next, position.offset) = (next, offset);
+        position.next = next;
+        position.offset = offset;
         position.delivered = position.delivered.max(LogIndex(next.0 - 1));
     }
 
@@ -520,13 +522,16 @@ impl History {
             let at = usize::try_from(at).expect("it was an index");
             let Some(segment) = self.segments.get(at) else { return Step::End };
             if position.offset == 0 {
-                (position.next, position.offset) = (segment.first, segment.offset);
+                position.next = segment.first;
+                position.offset = segment.offset;
             }
             let bytes = segment.batch.bytes();
             if position.offset == bytes.len() {
                 // A gap in the log has no entry that would advance the position.
                 position.delivered = position.delivered.max(segment.batch.header().last_index());
-                (position.segment, position.offset, position.note) = (position.segment + 1, 0, 0);
+                position.segment += 1;
+                position.offset = 0;
+                position.note = 0;
                 continue;
             }
             if position.next > applied {
@@ -534,7 +539,8 @@ impl History {
             }
             let (command, end) = batch::entry_at(bytes, position.offset);
             let version = position.next;
-            (position.next, position.offset) = (version.next(), end);
+            position.next = version.next();
+            position.offset = end;
             let is_new = version > position.delivered;
             let mut did_nothing = false;
             while let Some((note, end)) = Note::at(&segment.notes, position.note)

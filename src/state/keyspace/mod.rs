@@ -252,7 +252,8 @@ impl<'a> KeyspaceWriter<'a> {
     fn set_string(
         &mut self,
         key: &[u8],
-        (value, buffer): (&[u8], Option<&Buffer>),
+        value: &[u8],
+        buffer: Option<&Buffer>,
         deadline: Option<LogTimeMs>,
         attributes: PackedAttributes,
     ) {
@@ -277,7 +278,7 @@ impl<'a> KeyspaceWriter<'a> {
         let (hash, mut has_grown) = (self.hash(key), false);
         self.unshare(hash, key, patches.iter().map(|(at, _)| *at).min().unwrap_or(usize::MAX));
         self.write(key, |store, version, db_index| {
-            has_grown = store.patch(hash, version, (db_index, key), patches, retime);
+            has_grown = store.patch(hash, version, db_index, key, patches, retime);
         });
         has_grown
     }
@@ -448,7 +449,7 @@ impl Keyspace for KeyspaceWriter<'_> {
 
 impl KeyspaceMut for KeyspaceWriter<'_> {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
-        self.set_string(key, (value, None), deadline, PackedAttributes::NONE);
+        self.set_string(key, value, None, deadline, PackedAttributes::NONE);
     }
 
     fn set_with_attributes(
@@ -458,7 +459,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         deadline: Option<LogTimeMs>,
         attributes: Attributes,
     ) {
-        self.set_string(key, (value, None), deadline, attributes.into());
+        self.set_string(key, value, None, deadline, attributes.into());
     }
 
     fn set_metadata(&mut self, key: &[u8], deadline: Option<LogTimeMs>, attributes: Attributes) {
@@ -477,7 +478,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         attributes: Attributes,
     ) {
         let bytes: &dyn Any = &*value.0;
-        self.set_string(key, (value, bytes.downcast_ref()), deadline, attributes.into());
+        self.set_string(key, value, bytes.downcast_ref(), deadline, attributes.into());
     }
 
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
@@ -500,7 +501,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn draft_splice(&mut self, key: &[u8], splice: &Splice) {
         let (hash, db_index) = (self.hash(key), self.db_index());
-        crate::store::draft_splice(self.store, hash, (db_index, key), splice);
+        crate::store::draft_splice(self.store, hash, db_index, key, splice);
     }
 
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
@@ -528,7 +529,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     fn draft(&mut self, key: &[u8], len: usize) -> Option<&mut [u8]> {
         let hash = self.hash(key);
         self.unshare(hash, key, 0);
-        self.store.draft(hash, (self.db_index(), key), len)
+        self.store.draft(hash, self.db_index(), key, len)
     }
 
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {

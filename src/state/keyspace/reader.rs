@@ -207,7 +207,7 @@ impl Keyspace for KeyspaceReader<'_> {
         page: &mut Vec<u8>,
     ) -> Result<Option<RoundEnd>, ChangesRefusal> {
         self.random.ok_or(ChangesRefusal::Lost)?;
-        self.store.journal.read((self.store, self.metadata), request, page)
+        self.store.journal.read(self.store, self.metadata, request, page)
     }
 
     fn catalog(&self) -> Option<Vec<u8>> {

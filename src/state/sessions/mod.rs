@@ -355,7 +355,8 @@ impl Sessions {
             sums.reply_bytes -= acknowledged.len();
             sums.digest.subtract(pops::term(id, &acknowledged));
         }
-        (session.last_used, session.last_time) = (index, time);
+        session.last_used = index;
+        session.last_time = time;
         sums.digest.subtract(before);
         sums.digest.add(session.term(id));
         Ok(Known { name, session, at, sums })

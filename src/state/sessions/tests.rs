@@ -55,7 +55,8 @@ impl Model {
         if name.sequence == 0 || session.highest.saturating_sub(name.sequence) >= window {
             return nothing(Applied::SequenceTooOld);
         }
-        (session.last_used, session.last_time) = (index, time);
+        session.last_used = index;
+        session.last_time = time;
         session.highest = session.highest.max(name.sequence);
         *session.outcomes.entry(name.sequence).or_insert(nothing(Applied::Written))
     }

@@ -115,7 +115,8 @@ impl<'a> MovedItem<'a> {
 /// `part_bytes`. `number_of` maps the store index of a database to the number that clients use.
 pub fn encode_backup_item(
     item: EncodedItem<'_>,
-    (slots, part_bytes): (&SlotSet, usize),
+    slots: &SlotSet,
+    part_bytes: usize,
     number_of: impl Fn(u8) -> u8,
     mut each: impl FnMut(&[u8]),
 ) {

@@ -33,7 +33,8 @@ pub enum Route {
 pub fn route(
     store: &Store,
     request: &Request<'_>,
-    (cluster_version, args): (u16, &mut Args),
+    cluster_version: u16,
+    args: &mut Args,
     mut note: impl FnMut(Target),
 ) -> Route {
     let (mut route, writes) = (Route::Serve, matches!(request, Request::Write(_)));

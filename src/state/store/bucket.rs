@@ -248,7 +248,8 @@ impl Bucket {
         for number in self.probe(hash) {
             let group = &mut self.groups[number];
             if let Some(cell) = group.tagged(EMPTY).next() {
-                (group.tags[cell], group.items[cell]) = (tag_of(hash), Some(item));
+                group.tags[cell] = tag_of(hash);
+                group.items[cell] = Some(item);
                 self.len += 1;
                 return;
             }

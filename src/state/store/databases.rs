@@ -132,8 +132,10 @@ impl Database {
     pub(super) fn replace_fields(
         &mut self,
         key: KeyPrint,
-        (former_version, former): (LogIndex, &Fields),
-        (version, fields): (LogIndex, &Fields),
+        former_version: LogIndex,
+        former: &Fields,
+        version: LogIndex,
+        fields: &Fields,
     ) {
         if former != fields || former.created >= former_version {
             self.digest.subtract(former.term(key, former_version));

@@ -530,7 +530,7 @@ impl Store {
         self.search.iter_mut().for_each(|indexes| indexes.mark(hash, database, key));
         self.tracking.track(&self.leases, hash, database, key);
         let version = || self.table.find(hash, database, key).map(Item::version);
-        self.journal.note_change(&self.clock, (database, key), version, &mut self.discarded);
+        self.journal.note_change(&self.clock, database, key, version, &mut self.discarded);
     }
 }
 

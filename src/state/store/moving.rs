@@ -171,7 +171,7 @@ impl Receiver<'_> {
     }
 
     /// Overwrites a part of a string and keeps its fields. Returns false if it has no such part.
-    pub fn put_part(&mut self, (database, key): (u8, &[u8]), at: usize, bytes: &[u8]) -> bool {
+    pub fn put_part(&mut self, database: u8, key: &[u8], at: usize, bytes: &[u8]) -> bool {
         let hash = self.store.table.hash_in(database, key);
         let Some(mut item) = self.store.take(hash, database, key) else { return false };
         let fields = item.fields();

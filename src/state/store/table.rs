@@ -276,7 +276,8 @@ pub(super) fn bucket_of(hash: KeyHash) -> usize {
 fn descend_together<'a>(first: Descent<'a>, others: impl Iterator<Item = Descent<'a>>) {
     let (mut descents, mut count) = ([first; PREFETCHED_TOGETHER], 1);
     for (slot, descent) in descents[1..].iter_mut().zip(others) {
-        (*slot, count) = (descent, count + 1);
+        *slot = descent;
+        count += 1;
     }
     // A finished descent repeats its last step, which is cheaper than removing it.
     while descents[..count].iter_mut().fold(false, |has_more, it| it.step(prefetch) | has_more) {}

@@ -103,12 +103,12 @@ fn a_draft_leaves_a_pending_reply_and_the_counters_intact() {
     let hash = store.table.hash(b"k");
     store.set(LogIndex(1), b"k", &value);
     let reply = store.item(0, b"k").unwrap().share().unwrap();
-    store.draft(hash, (0, b"k"), 5000).unwrap()[0] = 1;
+    store.draft(hash, 0, b"k", 5000).unwrap()[0] = 1;
     assert_eq!(reply.value(), value);
-    store.draft(hash, (0, b"k"), 7000).unwrap().fill(7);
-    assert!(store.draft(hash, (0, b"k"), 5000).is_some());
+    store.draft(hash, 0, b"k", 7000).unwrap().fill(7);
+    assert!(store.draft(hash, 0, b"k", 5000).is_some());
     assert_eq!(store.item(0, b"k").unwrap().value(), value);
     assert_eq!(store.bytes(), store.bytes_from_scratch());
     // The bytes of a reverted draft do not reappear.
-    assert_eq!(store.draft(hash, (0, b"k"), 5001).unwrap()[5000], 0);
+    assert_eq!(store.draft(hash, 0, b"k", 5001).unwrap()[5000], 0);
 }

@@ -170,7 +170,7 @@ impl Store {
         let (print, former_version) = (digest::key(key), item.version());
         totals.digest.subtract(digest::of_prints(print, former_version, item.value_print()));
         totals.digest.add(digest::item(print, version, value));
-        totals.replace_fields(print, (former_version, &former), (version, &fields));
+        totals.replace_fields(print, former_version, &former, version, &fields);
         if !item.rewrite(version, &fields, value) {
             let count = Count::of(item);
             totals.spillable_bytes -= item.spillable_len();
@@ -236,7 +236,7 @@ impl Store {
         totals.spillable_bytes -= before.spillable_bytes;
         totals.memory_bytes = totals.memory_bytes + after.memory_bytes - before.memory_bytes;
         totals.digest.add(after.term.wrapping_sub(before.term));
-        totals.replace_fields(print, (former_version, &former), (version, &fields));
+        totals.replace_fields(print, former_version, &former, version, &fields);
         totals.resize(before.count, after.count);
         self.item_bytes = self.item_bytes + after.bytes - before.bytes;
         self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, before.count));
@@ -291,7 +291,8 @@ impl Store {
         &mut self,
         hash: KeyHash,
         version: LogIndex,
-        (database, key): (u8, &[u8]),
+        database: u8,
+        key: &[u8],
         patches: &[(usize, &[u8])],
         retime: &dyn Fn(Option<LogTimeMs>) -> Option<LogTimeMs>,
     ) -> bool {
@@ -321,7 +322,8 @@ impl Store {
     pub(crate) fn draft(
         &mut self,
         hash: KeyHash,
-        (database, key): (u8, &[u8]),
+        database: u8,
+        key: &[u8],
         len: usize,
     ) -> Option<&mut [u8]> {
         self.item_hashed(hash, database, key).filter(|item| item.form().is_patchable())?;
@@ -428,7 +430,8 @@ pub(crate) fn splice(
 pub(crate) fn draft_splice(
     store: &mut Store,
     hash: KeyHash,
-    (database, key): (u8, &[u8]),
+    database: u8,
+    key: &[u8],
     splice: &Splice,
 ) {
     if let Some((before, item)) = store.table.remove_from_former(database, key) {

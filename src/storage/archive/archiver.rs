@@ -250,7 +250,8 @@ impl Archiver {
         let keep_from = LogTimeMs(order.now_ms.saturating_sub(retention_ms));
         let located = feed.locate()?;
         if located != Located::Same {
-            (self.is_late, self.is_cut_off) = (located == Located::Other, false);
+            self.is_late = located == Located::Other;
+            self.is_cut_off = false;
             self.progress.restorable = LogEnd::default();
             self.destination.close();
         }

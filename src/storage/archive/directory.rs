@@ -64,7 +64,8 @@ impl Destination for OwnDirectory {
             if let Some(damage) = damage.filter(|_| !self.has_reported_damage) {
                 log::warn!("{damage}; `kvorum wal ranges` shows what can still be restored");
             }
-            (self.has_reported_damage, self.directory) = (damage.is_some(), Some(directory));
+            self.has_reported_damage = damage.is_some();
+            self.directory = Some(directory);
         }
         self.prepared().check_exists()?;
         self.prepared().prune(keep_from)?;
@@ -94,7 +95,8 @@ impl Destination for OwnDirectory {
 
     fn restart(&mut self, start: LogEnd) {
         let directory = self.prepared();
-        (directory.writer, directory.run) = (None, Some((start, start)));
+        directory.writer = None;
+        directory.run = Some((start, start));
     }
 
     fn append(

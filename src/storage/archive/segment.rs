@@ -170,7 +170,8 @@ impl Segment {
             if visit(&batch, checkpoint).is_break() {
                 break;
             }
-            (offset, end) = (offset + bytes.len(), LogEnd::of(header));
+            offset += bytes.len();
+            end = LogEnd::of(header);
         }
         Ok(())
     }

@@ -91,7 +91,8 @@ impl AlignedBuffer {
         let start = storage.as_ptr().align_offset(BLOCK_BYTES);
         storage.resize(start, 0);
         storage.extend_from_slice(self.as_slice());
-        (self.storage, self.start) = (storage, start);
+        self.storage = storage;
+        self.start = start;
     }
 }
 

@@ -129,7 +129,8 @@ fn portions<'a>(
         let bytes = &start[..start.len() - rest.len()];
         if bytes.len() >= PORTION_BYTES || rest.is_empty() {
             write(count, bytes)?;
-            (start, count) = (rest, 0);
+            start = rest;
+            count = 0;
         }
     }
     Ok(())

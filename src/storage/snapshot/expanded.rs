@@ -128,7 +128,8 @@ impl Expanded {
         before.bytes += progress.chunk.1.len() as u64;
         done = body.len() - rest.len();
         if rest.is_empty() {
-            (source, done) = (after.clone(), 0);
+            source = after.clone();
+            done = 0;
         }
         Ok(Checkpoint { before, prev, source, done })
     }

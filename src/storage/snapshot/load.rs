@@ -367,7 +367,8 @@ impl<'a> Source<'a> {
                         None => loader.insert_own(&item),
                     };
                     is_new.then_some(()).ok_or_else(|| corrupt(Fault::Duplicate))?;
-                    (keys, body) = (keys + u32::from(item.is_key()), rest);
+                    keys += u32::from(item.is_key());
+                    body = rest;
                 }
             }
         }

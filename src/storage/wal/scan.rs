@@ -156,7 +156,8 @@ impl<'v> SegmentScan<'v> {
         let found = blocks.find_map(|block| self.state_after_group(block));
         let found = found.filter(|(_, position)| position.lsn >= self.position.lsn);
         let Some((offset, position)) = found else { return false };
-        (self.offset, self.position) = (offset, position);
+        self.offset = offset;
+        self.position = position;
         true
     }
 
@@ -182,7 +183,8 @@ impl<'v> SegmentScan<'v> {
                 let position = Position { lsn, chain: crc, commit, state };
                 return Some((end.next_multiple_of(BLOCK_BYTES), position));
             }
-            (offset, chain) = (end, Some(crc));
+            offset = end;
+            chain = Some(crc);
         }
     }
 

@@ -136,7 +136,8 @@ impl LogState {
         if term < self.term || (term == self.term && changes_vote) {
             return Err(Discontinuity::Vote { term: self.term, found: term });
         }
-        (self.term, self.voted_for) = (term, voted_for);
+        self.term = term;
+        self.voted_for = voted_for;
         Ok(())
     }
 

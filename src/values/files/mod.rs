@@ -301,7 +301,8 @@ impl ValueFiles {
     pub fn next_pages(&self, (number, at): &mut (u32, usize), bytes_soft: usize) -> Vec<Extent> {
         let (mut extents, mut bytes, first) = (Vec::new(), 0, *number);
         for segment in self.segments().iter().filter(|it| it.number >= first) {
-            (*number, *at) = (segment.number, if segment.number == first { *at } else { 0 });
+            *number = segment.number;
+            *at = if segment.number == first { *at } else { 0 };
             let pages = lock(&segment.pages).get(*at..).unwrap_or_default().to_vec();
             for page in pages {
                 *at += 1;

@@ -157,7 +157,9 @@ impl Segment {
         len: usize,
     ) -> Arc<Segment> {
         let mut segment = Segment::new(Arc::clone(shared), identity, file);
-        (segment.written, segment.len, segment.is_linked) = (len.into(), len.into(), true.into());
+        segment.written = len.into();
+        segment.len = len.into();
+        segment.is_linked = true.into();
         shared.counters.file_bytes.fetch_add(len, Relaxed);
         Arc::new(segment)
     }

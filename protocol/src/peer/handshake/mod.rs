@@ -313,7 +313,8 @@ impl Acceptor {
                     Err(refusal) => return Err(self.fail(refusal, out)),
                 };
                 self.transcript.hello = frame.to_vec();
-                (self.own.to, self.own.lane) = (theirs.from, theirs.lane);
+                self.own.to = theirs.from;
+                self.own.lane = theirs.lane;
                 self.own.version = theirs.version;
                 let is_member =
                     theirs.from != self.own.from && self.may_be_member(&theirs, members);

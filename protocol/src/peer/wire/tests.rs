@@ -37,7 +37,8 @@ fn append(prev: u64, batches: usize, count: usize) -> Append {
     let (mut next, mut prev_crc) = (prev + 1, 0);
     for at in 0..batches {
         let batch = batch(next, count, 1 + at as u64, prev_crc);
-        (next, prev_crc) = (batch.header().last_index().0 + 1, batch.header().crc);
+        next = batch.header().last_index().0 + 1;
+        prev_crc = batch.header().crc;
         append.batches.push(batch);
     }
     append

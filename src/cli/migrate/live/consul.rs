@@ -13,10 +13,11 @@ use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::invalid;
 
 /// The scheme of a URL, and its default port.
-const SCHEME: (&str, u16) = ("consul", 8500);
+const SCHEME: &str = "consul";
+const DEFAULT_PORT: u16 = 8500;
 
 pub(crate) fn is_url(url: &str) -> bool {
-    url.to_ascii_lowercase().starts_with(SCHEME.0)
+    url.to_ascii_lowercase().starts_with(SCHEME)
 }
 
 pub(crate) fn import_running(flags: &ImportFlags, url: &str) -> Result<(), Error> {
@@ -26,7 +27,7 @@ pub(crate) fn import_running(flags: &ImportFlags, url: &str) -> Result<(), Error
     let prefix =
         percent_decode_str(path).decode_utf8().map_err(|_| usage("the prefix is not UTF-8"))?;
     let Remote { addresses, login, tls, tls_server_name } =
-        flags.remote.resolve("--from", url, SCHEME)?;
+        flags.remote.resolve("--from", url, SCHEME, DEFAULT_PORT)?;
     let [address] = addresses.try_into().map_err(|_| usage("name only one of Consul's agents"))?;
     let login = login.or_else(|| Some(Login::new("", std::env::var("CONSUL_HTTP_TOKEN").ok()?)));
     import(flags, Origin::Running(&Endpoint { address, login, tls, tls_server_name }, &prefix))

@@ -18,7 +18,8 @@ use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::{ClientError, ClientFlags, invalid};
 
 /// The scheme of a URL, and its default port.
-pub(super) const SCHEME: (&str, u16) = ("etcd", 2379);
+pub(super) const SCHEME: &str = "etcd";
+const DEFAULT_PORT: u16 = 2379;
 
 /// The flags of `kvorum import` for etcd.
 #[derive(Debug, clap::Args)]
@@ -90,7 +91,7 @@ fn import(flags: &ImportFlags, source: &mut dyn Source, target: Endpoints) -> Re
 
 fn source(flags: &ImportFlags, url: &str) -> Result<Endpoints, Error> {
     let Remote { addresses, login, tls, tls_server_name: server_name } =
-        flags.remote.resolve("--from", url, SCHEME)?;
+        flags.remote.resolve("--from", url, SCHEME, DEFAULT_PORT)?;
     let tls = tls.map(|_| flags.remote.tls_files());
     // A page of a large etcd can take seconds, so the timeout is not that of kvorum's requests.
     Ok(endpoints(addresses, Options { tls, server_name, ..Options::default() }, login))

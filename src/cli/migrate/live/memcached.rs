@@ -11,7 +11,8 @@ use crate::output::{Progress, Stdout, warn};
 use crate::servers::invalid;
 
 /// The scheme of a URL, and its default port.
-const SCHEME: (&str, u16) = ("memcached", 11211);
+const SCHEME: &str = "memcached";
+const DEFAULT_PORT: u16 = 11211;
 
 /// Returns whether a URL is meant for memcached, even if its scheme is PHP's `memcache`.
 pub(crate) fn is_url(url: &str) -> bool {
@@ -21,7 +22,7 @@ pub(crate) fn is_url(url: &str) -> bool {
 pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     let options = flags.port_options("memcached", flags.memcached_database)?;
     let Remote { addresses, login, tls, tls_server_name } =
-        flags.remote.resolve("--from", url, SCHEME)?;
+        flags.remote.resolve("--from", url, SCHEME, DEFAULT_PORT)?;
     let [address] = addresses.try_into().map_err(|_| {
         Error::Usage(invalid("--from", "import the servers of a pool one after another"))
     })?;

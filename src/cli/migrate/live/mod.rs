@@ -17,7 +17,7 @@ pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     if memcached::is_url(url) {
         return memcached::import(flags, url);
     }
-    let is_etcd = url.to_ascii_lowercase().starts_with(etcd::SCHEME.0);
+    let is_etcd = url.to_ascii_lowercase().starts_with(etcd::SCHEME);
     if is_etcd { etcd::import_running(flags, url) } else { redis::import(flags, url) }
 }
 

@@ -62,7 +62,7 @@ fn size(word: &str) -> Result<u64, &'static str> {
 
 pub(super) fn endpoint(flags: &RemoteFlags, flag: &str, url: &str) -> Result<Endpoint, Error> {
     let Remote { addresses, login, tls, tls_server_name } =
-        flags.resolve(flag, url, ("redis", 6379))?;
+        flags.resolve(flag, url, "redis", 6379)?;
     let [address] = addresses.try_into().map_err(|_| {
         Error::Usage(invalid(flag, "name one server; the others of a cluster are discovered"))
     })?;
@@ -215,7 +215,8 @@ impl Printer {
         if self.last.is_some_and(|last| last == *status || last.phase == status.phase && !is_due) {
             return;
         }
-        (self.last, self.printed_at) = (Some(*status), Instant::now());
+        self.last = Some(*status);
+        self.printed_at = Instant::now();
         let (numbers, keys) = (numbers(status), status.keys);
         let line = match status.phase {
             Phase::Connecting => "connecting to the source; do not switch".to_owned(),

@@ -50,7 +50,8 @@ impl RemoteFlags {
         &self,
         flag: &str,
         url: &str,
-        (scheme, port_default): (&str, u16),
+        scheme: &str,
+        port_default: u16,
     ) -> Result<Remote, Error> {
         let usage = |reason: &str| Error::Usage(invalid(flag, reason));
         let (given, rest) = url.split_once("://").unwrap_or_default();

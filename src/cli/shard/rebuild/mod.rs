@@ -71,7 +71,8 @@ pub(super) fn run(flags: &RebuildFlags) -> Result<(), Error> {
             return check_complete(&plan);
         }
         confirm_loss(flags.confirmation.yes, "a rebuild can lose writes, and cannot be undone")?;
-        (confirmed, deadline) = (Some(plan), client.deadline());
+        confirmed = Some(plan);
+        deadline = client.deadline();
     };
     let groups = listed("group", &plan.rebuilt);
     if plan.rebuilt.is_empty() {

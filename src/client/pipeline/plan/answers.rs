@@ -352,7 +352,8 @@ impl Plan {
 
     fn send_again(&mut self, slot: SlotIndex, reason: EndReason) {
         let it = self.slots.get_mut(slot);
-        (it.state, it.reason) = (State::Waiting, reason);
+        it.state = State::Waiting;
+        it.reason = reason;
         let streamed = self.is_streamed(slot);
         let waiting = if streamed { &mut self.group.stream.waiting } else { &mut self.group.reads };
         waiting.put_back(slot, |slot| self.slots.get(slot).serial);

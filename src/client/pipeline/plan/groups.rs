@@ -110,7 +110,8 @@ impl Plan {
 
     /// Sets the owner of each hash slot.
     pub(crate) fn set_owners(&mut self, owners: Vec<GroupIndex>) {
-        (self.routing.owners, self.routing.is_unsettled) = (owners, true);
+        self.routing.owners = owners;
+        self.routing.is_unsettled = true;
     }
 
     /// Returns a group that has replied `MOVED` since the last call, and has a newer map.
@@ -135,7 +136,8 @@ impl Plan {
             (&mut self.routing, self.terms.read_from == ReadFrom::Leader);
         for slot in self.fresh.drain(..) {
             let it = self.slots.get_mut(slot);
-            (it.deadline, it.state) = (deadline, State::Waiting);
+            it.deadline = deadline;
+            it.state = State::Waiting;
             let is_streamed = reads_at_leader || it.is_write();
             if routing.is_unsettled {
                 it.state = State::Unrouted;
@@ -155,7 +157,9 @@ impl Plan {
     pub(super) fn redirect(&mut self, slot: SlotIndex, now: Instant) {
         self.unroute(slot);
         let it = self.slots.get_mut(slot);
-        (it.open, it.reason, it.is_redirected) = (None, EndReason::Late, true);
+        it.open = None;
+        it.reason = EndReason::Late;
+        it.is_redirected = true;
         let routing = &mut self.routing;
         routing.is_unsettled = true;
         if routing.owner(hash_slot(it.key())) == routing.selected {
@@ -195,7 +199,8 @@ impl Plan {
                 blocked.insert(hash);
                 continue;
             }
-            (it.state, it.group) = (State::Waiting, owner);
+            it.state = State::Waiting;
+            it.group = owner;
             let waiting = self.routing.group(owner, &mut self.group).waiting(is_streamed);
             waiting.put_back(slot, |slot| self.slots.get(slot).serial);
         }

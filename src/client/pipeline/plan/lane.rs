@@ -150,8 +150,11 @@ impl Lane {
             CONNECTION_ID => 0,
             id => id,
         };
-        (self.measured, self.received_at, self.pinged_at) = (None, None, None);
-        (self.on_the_way, self.has_forgotten) = (0, false);
+        self.measured = None;
+        self.received_at = None;
+        self.pinged_at = None;
+        self.on_the_way = 0;
+        self.has_forgotten = false;
         std::mem::take(&mut self.entries)
     }
 

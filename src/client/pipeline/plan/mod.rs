@@ -340,7 +340,10 @@ impl Plan {
         if node.is_none() && *in_flight == 0 {
             *trust = Trust::None;
             match search.next(&mut self.group.router, Target::Leader, now) {
-                Found::Node(found) => (*node, *waits_until) = (Some(found), None),
+                Found::Node(found) => {
+                    *node = Some(found);
+                    *waits_until = None;
+                }
                 Found::Wait(until) => *waits_until = Some(until),
             }
         }
@@ -373,7 +376,8 @@ impl Plan {
         let left = it.deadline.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
         let mut head = RequestHead { level, timeout_ms: server_timeout_ms(left), ..it.head(id) };
         if head.min_version > self.group.reached {
-            (head.min_version, head.level) = (self.group.reached, Some(Quorum::Majority));
+            head.min_version = self.group.reached;
+            head.level = Some(Quorum::Majority);
         }
         (node, head, it.request())
     }

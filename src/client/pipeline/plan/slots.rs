@@ -221,7 +221,8 @@ impl Slots {
         slot.serial = self.next_serial;
         slot.state = State::Fresh;
         slot.asked = asked;
-        (slot.is_redirected, slot.is_read_only) = (false, false);
+        slot.is_redirected = false;
+        slot.is_read_only = false;
         slot.key_bytes = key.len();
         slot.bytes.clear();
         slot.bytes.extend_from_slice(key);

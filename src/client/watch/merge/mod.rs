@@ -105,7 +105,8 @@ impl Merge {
         };
         if self.given.remove(&order.number) {
             let stream = self.stream(group);
-            (stream.held, stream.is_dormant) = (None, false);
+            stream.held = None;
+            stream.is_dormant = false;
             return Gate::Open;
         }
         match self.streams.get(&order.source) {

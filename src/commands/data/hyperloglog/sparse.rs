@@ -87,7 +87,9 @@ impl Place {
             if before < run.len {
                 return Some(Place { run, before, bytes: at..at + size, previous });
             }
-            (previous, at, before) = (at, at + size, before - run.len);
+            previous = at;
+            at += size;
+            before -= run.len;
         }
     }
 

@@ -83,7 +83,8 @@ impl Call<'_, '_> {
     /// first match if that is unsuitable, or none, and returns `None` for null.
     fn inspect(
         &mut self,
-        (query, document): (&Query<'_>, Stored<'_>),
+        query: &Query<'_>,
+        document: Stored<'_>,
         need: Need<'_>,
         error: &dyn Fn(Option<Json<'_>>) -> Option<Failure>,
         put: &dyn Fn(&mut Self, Json<'_>, usize) -> JsonResult<bool>,
@@ -106,11 +107,12 @@ impl Call<'_, '_> {
     /// Replies with the lengths of the matches of one type.
     fn put_lengths(
         &mut self,
-        (query, document): (&Query<'_>, Stored<'_>),
+        query: &Query<'_>,
+        document: Stored<'_>,
         kind: Type,
         error: &dyn Fn(Option<Json<'_>>) -> Option<Failure>,
     ) -> JsonResult {
-        self.inspect((query, document), Need::COUNT, error, &|call, value, omitted| {
+        self.inspect(query, document, Need::COUNT, error, &|call, value, omitted| {
             if value.kind() == kind {
                 call.reply.unsigned((len_of(value) + omitted) as u64);
             }
@@ -221,7 +223,7 @@ pub(super) fn kind(
     let start = call.reply.out.len();
     match document {
         Some(document) => {
-            call.inspect((&query, document), Need::COUNT, &|_| None, &|call, value, _| {
+            call.inspect(&query, document, Need::COUNT, &|_| None, &|call, value, _| {
                 Ok(put_element(call.reply, value.type_name().as_bytes()).map(|()| true)?)
             })?
         }
@@ -240,7 +242,7 @@ pub(super) fn strlen(
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, NO_KEY.into());
     };
-    call.put_lengths((query, document), Type::String, &|first| {
+    call.put_lengths(query, document, Type::String, &|first| {
         Some(first.map_or_else(|| query.missing(""), |it| wrong_type("string", it)))
     })
 }
@@ -254,7 +256,7 @@ pub(super) fn arrlen(
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, NO_KEY.into());
     };
-    call.put_lengths((query, document), Type::Array, &|first| {
+    call.put_lengths(query, document, Type::Array, &|first| {
         Some(missing(query.text, first.map_or("", |_| " or not an array")))
     })
 }
@@ -268,7 +270,7 @@ pub(super) fn objlen(
     let Some(document) = call.find(keys, args.get(1))? else {
         return call.no_key(query, query.missing(" or not an object"));
     };
-    call.put_lengths((query, document), Type::Object, &|first| {
+    call.put_lengths(query, document, Type::Object, &|first| {
         first.map(|it| wrong_type("object", it))
     })
 }
@@ -283,7 +285,7 @@ pub(super) fn objkeys(
         return call.no_key(query, NO_KEY.into());
     };
     let error = |first: Option<Json<'_>>| first.map(|_| query.missing(" or not an object"));
-    call.inspect((query, document), Need::Value, &error, &|call, value, _| {
+    call.inspect(query, document, Need::Value, &error, &|call, value, _| {
         if value.kind() == Type::Object {
             call.reply.array(len_of(value));
             value.members().try_for_each(|(name, _)| call.put_resp(name))?;
@@ -299,7 +301,7 @@ pub(super) fn resp(
 ) -> JsonResult {
     let query = &Query::at(args, 2)?;
     let Some(document) = call.find(keys, args.get(1))? else { return call.null() };
-    call.inspect((query, document), Need::Value, &|_| Some(query.missing("")), &|call, value, _| {
+    call.inspect(query, document, Need::Value, &|_| Some(query.missing("")), &|call, value, _| {
         call.put_resp(value).map(|()| true)
     })
 }
@@ -318,7 +320,7 @@ pub(super) fn memory(
         }
         return Ok(());
     };
-    call.inspect((query, document), Need::Value, &|_| Some(query.missing("")), &|call, value, _| {
+    call.inspect(query, document, Need::Value, &|_| Some(query.missing("")), &|call, value, _| {
         call.reply.unsigned(value.text().len() as u64);
         Ok(true)
     })
@@ -337,7 +339,7 @@ pub(super) fn arrindex(
     let error = |first: Option<Json<'_>>| {
         Some(first.map_or_else(|| query.missing(""), |it| wrong_type("array", it)))
     };
-    call.inspect((query, document), Need::Value, &error, &|call, array, _| {
+    call.inspect(query, document, Need::Value, &error, &|call, array, _| {
         if array.kind() != Type::Array {
             return Ok(false);
         }

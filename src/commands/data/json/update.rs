@@ -53,7 +53,8 @@ impl<'a> Update<'a> {
     fn run(
         self,
         call: &mut Call<'_, '_>,
-        (keys, key): (&mut dyn KeyspaceMut, &[u8]),
+        keys: &mut dyn KeyspaceMut,
+        key: &[u8],
         change: Change<'_>,
     ) -> JsonResult {
         let document = call.find(keys, key)?.ok_or(NO_KEY)?;
@@ -140,7 +141,7 @@ pub(super) fn toggle(
     let (query, error) = (&Query::at(args, 2)?, |it: &Query<'_>| it.missing(" or not a bool"));
     let update =
         Update { event: "json.toggle", kind: Type::Boolean, query, need: Need::COUNT, error };
-    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }, _| {
+    update.run(call, keys, args.get(1), &|edits, Match { value, .. }, _| {
         let new = Changed::Boolean(value.text() != b"true");
         Ok(edits.replace(value.text(), &[&new.text()]).map(|()| new)?)
     })
@@ -156,7 +157,7 @@ pub(super) fn calculate<const ADDS: bool>(
     let error = |it: &Query<'_>| it.missing(" or does not contains a number");
     let event = if ADDS { "json.numincrby" } else { "json.nummultby" };
     let update = Update { event, kind: Type::Number, query, need: Need::COUNT, error };
-    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }, _| {
+    update.run(call, keys, args.get(1), &|edits, Match { value, .. }, _| {
         let new = Changed::Number(match value.number().zip(operand).ok_or("bad input number")? {
             (Number::Integer(old), Number::Integer(by)) => {
                 let exact = if ADDS { old.checked_add(by) } else { old.checked_mul(by) };
@@ -184,7 +185,7 @@ pub(super) fn strappend(
     let error = |it: &Query<'_>| it.missing(" or not a string");
     let update =
         Update { event: "json.strappend", kind: Type::String, query, need: Need::COUNT, error };
-    update.run(call, (keys, args.get(1)), &|edits, Match { value, .. }, _| {
+    update.run(call, keys, args.get(1), &|edits, Match { value, .. }, _| {
         let added = added.ok_or_else(|| wrong_type("string", suffix.json()))?;
         edits.append(value, suffix.json().inner())?;
         Ok(Changed::Length(len_of(value) + added))
@@ -211,7 +212,7 @@ pub(super) fn arrappend(
     let (query, new) = (&Query::at(args, 2)?, elements(call, args, 3)?);
     let error = |query: &Query<'_>| missing(query.text, NO_ARRAY);
     let update = Update { error, ..Update::of_arrays("json.arrappend", query, &|len| len..len) };
-    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
+    update.run(call, keys, args.get(1), &|edits, array, omitted| {
         array.admit(&new, 1)?;
         edits.append(array.value, &new.text)?;
         Ok(Changed::Length(whole_len(array, omitted) + args.len() - 3))
@@ -231,7 +232,7 @@ pub(super) fn arrinsert(
         (&Query::at(args, 2)?, integer(args.get(3))?, elements(call, args, 4)?);
     let place = |len| clamp(index, len, len)..clamp(index, len, len);
     let update = Update::of_arrays("json.arrinsert", query, &place);
-    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
+    update.run(call, keys, args.get(1), &|edits, array, omitted| {
         let len = array.admit(&new, 1).map(|()| whole_len(array, omitted))?;
         match array.value.children().nth(place(len).start - omitted[0]) {
             _ if index.unsigned_abs() > len as u64 => return Err("ERR index out of bounds".into()),
@@ -253,7 +254,7 @@ pub(super) fn arrpop(
         position..len.min(position + 1)
     };
     let update = Update::of_arrays("json.arrpop", query, &popped);
-    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
+    update.run(call, keys, args.get(1), &|edits, array, omitted| {
         let position = popped(whole_len(array, omitted)).start - omitted[0];
         let element = array.value.children().nth(position);
         Ok(Changed::Popped(element.inspect(|it| edits.remove(*it, *it))))
@@ -275,7 +276,7 @@ pub(super) fn arrtrim(
         Range { start, end } => 0..if end == len { start } else { len },
     };
     let update = Update::of_arrays("json.arrtrim", query, &around_removed);
-    update.run(call, (keys, args.get(1)), &|edits, array, omitted| {
+    update.run(call, keys, args.get(1), &|edits, array, omitted| {
         let (len, elements) =
             (whole_len(array, omitted), (omitted[0]..).zip(array.value.children()));
         let kept = kept(len);

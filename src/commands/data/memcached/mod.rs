@@ -264,7 +264,8 @@ fn admit(keys: &dyn Keyspace, new: &mut Stored<'_>, options: &Options) -> Result
         (_, Some(token)) => match Stored::find_with(keys, key, false).ok_or(NOT_FOUND)? {
             old if old.item.token == token => Ok(()),
             old if options.invalidates && (1..old.item.token).contains(&token) => {
-                (new.item.is_stale, new.item.winner) = (true, old.item.winner);
+                new.item.is_stale = true;
+                new.item.winner = old.item.winner;
                 new.deadline = old.deadline;
                 Ok(())
             }

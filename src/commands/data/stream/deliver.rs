@@ -137,7 +137,9 @@ struct Limits {
 /// Returns up to `count` pending entries of `groups` that were last delivered by a time, the oldest
 /// first. Adds to `dangling` the IDs that it passes, whose entries were removed from `stream`.
 fn idle_entries<'k>(
-    (stream, groups, group): (&'k Stream, &Stream, GroupKey),
+    stream: &'k Stream,
+    groups: &Stream,
+    group: GroupKey,
     (latest_ms, count): (u64, usize),
     Limits { allowance, budget }: &mut Limits,
     dangling: &mut Vec<StreamId>,
@@ -175,7 +177,7 @@ fn plan<'a>(
     // map has the position of each key's latest delivery, and the copy as it was before that.
     let mut earlier = BTreeMap::<_, (usize, Option<Box<Stream>>)>::new();
     for (key, id) in read.sources() {
-        let (stream, group, history) = read.open(keys, (key, id))?;
+        let (stream, group, history) = read.open(keys, key, id)?;
         if limits.allowance.is_spent() {
             continue;
         }
@@ -199,7 +201,7 @@ fn plan<'a>(
         // A released entry has the delivery time 0, so it is always idle.
         let claimed = idle_min_ms.map(|idle_min_ms| {
             let wanted = (now_ms.saturating_sub(idle_min_ms), read.count);
-            idle_entries((stream, groups, group.key), wanted, &mut limits, &mut removed, reply)
+            idle_entries(stream, groups, group.key, wanted, &mut limits, &mut removed, reply)
         });
         let claimed = claimed.transpose()?;
         if removed.len() <= DANGLING_IDS_MAX {

@@ -94,7 +94,8 @@ fn hash(fields: Arguments<'_>) -> u128 {
         [name, &(name.len() as u64).to_le_bytes(), value].iter().for_each(|it| hasher.update(it));
         let digest = hasher.digest128().to_le_bytes();
         for (at, half) in digest.as_chunks().0.iter().copied().map(u64::from_le_bytes).enumerate() {
-            (sums[at], xors[at]) = (sums[at].wrapping_add(half), xors[at] ^ half);
+            sums[at] = sums[at].wrapping_add(half);
+            xors[at] ^= half;
         }
     }
     let half = |at: usize| u128::from(sums[at] ^ xors[1 - at].rotate_left(1));

@@ -190,7 +190,8 @@ impl<'a> Read<'a> {
     pub(crate) fn open<'k>(
         &self,
         keys: &'k dyn Keyspace,
-        (key, id): (&'a [u8], &[u8]),
+        key: &'a [u8],
+        id: &[u8],
     ) -> Result<(&'k Stream, Group<'k>, Option<StreamId>), CommandError<'a>> {
         let (group, consumer) = self.group.unwrap_or_default();
         let context = " in XREADGROUP with GROUP option";

@@ -185,7 +185,8 @@ fn whole(mantissa: u64, mut shift: i32) -> String {
         let mut carry = 0;
         for piece in &mut pieces {
             let product = (*piece << step) + carry;
-            (*piece, carry) = (product % NINE_DIGITS, product / NINE_DIGITS);
+            *piece = product % NINE_DIGITS;
+            carry = product / NINE_DIGITS;
         }
         while carry > 0 {
             pieces.push(carry % NINE_DIGITS);

@@ -139,7 +139,8 @@ impl Table {
         std::iter::from_fn(move || {
             while row > 0 && column > 0 {
                 if one[row - 1] == other[column - 1] {
-                    (row, column) = (row - 1, column - 1);
+                    row -= 1;
+                    column -= 1;
                     return Some((row, column));
                 }
                 if self.at(row - 1, column) > self.at(row, column - 1) {

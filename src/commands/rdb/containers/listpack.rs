@@ -58,7 +58,8 @@ impl<'a> Listpack<'a> {
     /// Parses the next entry as a number. Most are below 128, and need no conversion to digits.
     pub(in crate::rdb) fn number<T: FromStr + From<u8>>(&mut self) -> Result<T> {
         let [number @ ..0x80, 1, rest @ ..] = self.rest.0 else { return parse(&self.entry()?) };
-        (self.rest.0, self.count) = (rest, self.count + 1);
+        self.rest.0 = rest;
+        self.count += 1;
         Ok(T::from(*number))
     }
 

@@ -222,7 +222,10 @@ impl EtcdGrants {
             return Err(ModifierError::EtcdPattern);
         }
         match self.grants.iter_mut().find(|it| *it.start == *start && it.is_prefix == is_prefix) {
-            Some(it) => (it.reads, it.writes) = (it.reads | reads, it.writes | writes),
+            Some(it) => {
+                it.reads |= reads;
+                it.writes |= writes;
+            }
             None => self.grants.push(Grant { start: start.into(), is_prefix, reads, writes }),
         }
         Ok(())

@@ -69,17 +69,23 @@ impl Selector {
         let is =
             |names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
         if is(&["allkeys", "~*"]) {
-            (self.all_keys, self.keys) = (true, Vec::new());
+            self.all_keys = true;
+            self.keys = Vec::new();
         } else if is(&["resetkeys"]) {
-            (self.all_keys, self.keys) = (false, Vec::new());
+            self.all_keys = false;
+            self.keys = Vec::new();
         } else if is(&["allchannels", "&*"]) {
-            (self.all_channels, self.channels) = (true, Vec::new());
+            self.all_channels = true;
+            self.channels = Vec::new();
         } else if is(&["resetchannels"]) {
-            (self.all_channels, self.channels) = (false, Vec::new());
+            self.all_channels = false;
+            self.channels = Vec::new();
         } else if is(&["allcommands", "+@all"]) {
-            (self.all_commands, self.rules) = (true, Vec::new());
+            self.all_commands = true;
+            self.rules = Vec::new();
         } else if is(&["nocommands", "-@all"]) {
-            (self.all_commands, self.rules) = (false, Vec::new());
+            self.all_commands = false;
+            self.rules = Vec::new();
         } else if is(&["alldbs"]) && Rules::of(cluster_version).has_redis_acl {
             self.databases = Databases::default();
         } else if Rules::of(cluster_version).isolates_applications
@@ -105,7 +111,8 @@ impl Selector {
         }
         let (mut reads, mut writes, mut pattern) = (true, true, &word[1..]);
         if word[0] == b'%' {
-            (reads, writes) = (false, false);
+            reads = false;
+            writes = false;
             while let Some((letter, rest)) = pattern.split_first() {
                 pattern = rest;
                 match letter {
@@ -119,7 +126,8 @@ impl Selector {
         check_pattern(pattern)?;
         match self.keys.iter_mut().find(|known| *known.pattern == *pattern) {
             Some(known) => {
-                (known.reads, known.writes) = (known.reads | reads, known.writes | writes)
+                known.reads |= reads;
+                known.writes |= writes;
             }
             None => self.keys.push(KeyPattern { reads, writes, pattern: pattern.into() }),
         }

@@ -177,8 +177,14 @@ impl User {
                 self.services.retain(|known| *known != rule);
                 self.services.push(rule);
             }
-            _ if is("nopass") => (self.needs_no_password, self.passwords) = (true, Vec::new()),
-            _ if is("resetpass") => (self.needs_no_password, self.passwords) = (false, Vec::new()),
+            _ if is("nopass") => {
+                self.needs_no_password = true;
+                self.passwords = Vec::new();
+            }
+            _ if is("resetpass") => {
+                self.needs_no_password = false;
+                self.passwords = Vec::new();
+            }
             _ if is("clearselectors") => self.others.clear(),
             _ if is("reset") => *self = User::default(),
             _ if Rules::of(cluster_version).has_etcd && is("resetetcd") => {

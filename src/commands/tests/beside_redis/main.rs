@@ -417,7 +417,11 @@ fn shorten(
         let mut shorter = sequence.clone();
         shorter.remove(at);
         match difference(redis, version, &shorter, hooks) {
-            Some(difference) => (sequence, last, at) = (shorter, difference, 0),
+            Some(difference) => {
+                sequence = shorter;
+                last = difference;
+                at = 0;
+            }
             None => at += 1,
         }
     }

@@ -210,7 +210,8 @@ fn limit_of_gauges(replicated: &ReplicatedState, has_floor: bool) -> (MemoryLimi
             let limit = databases.data_bytes().saturating_add(bound).saturating_add(margin);
             let limit = limit.saturating_sub(used);
             if limit < data_max {
-                (data_max, resource) = (limit, gauge.resource);
+                data_max = limit;
+                resource = gauge.resource;
             }
         } else if has_floor {
             // New data is assumed to need as much memory for its size as the present data.

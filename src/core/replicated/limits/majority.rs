@@ -113,7 +113,8 @@ pub(crate) fn update(replicated: &mut ReplicatedState) {
     replicated.limits.log = of_quorum(replicated, |id| is_working(replicated, id), |it| it.log);
     let (limits, store) = (&mut replicated.limits, &replicated.state.store);
     let used = store.databases.data_bytes();
-    (limits.disk, limits.floor) = (disk, floor);
+    limits.disk = disk;
+    limits.floor = floor;
     limits.is_near = Tier::is_enabled(store)
         || floor.is_some()
         || disk.is_some_and(|max| max < used + NEAR_BYTES);

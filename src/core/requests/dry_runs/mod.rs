@@ -129,7 +129,8 @@ impl Requests {
     #[inline]
     pub(crate) fn dry_run<'a>(
         &mut self,
-        (replicated, shards): (&mut ReplicatedState, &Shards),
+        replicated: &mut ReplicatedState,
+        shards: &Shards,
         now: &Now,
         context: &ReadContext,
         write: Write<'_>,
@@ -240,7 +241,8 @@ impl Requests {
     #[inline]
     pub(crate) fn answer_dry_runs(
         &mut self,
-        (replicated, shards): (&mut ReplicatedState, &Shards),
+        replicated: &mut ReplicatedState,
+        shards: &Shards,
         out: &mut Output,
     ) -> bool {
         let dry_runs = &mut self.dry_runs;
@@ -281,7 +283,8 @@ impl Requests {
     #[inline]
     pub(crate) fn submit_decided(
         &mut self,
-        (replicated, shards): (&mut ReplicatedState, &mut Shards),
+        replicated: &mut ReplicatedState,
+        shards: &mut Shards,
         now: &Now,
     ) {
         if self.dry_runs.due.is_empty() {
@@ -292,7 +295,7 @@ impl Requests {
                 self.dry_runs.due.insert(key);
                 continue;
             }
-            let index = self.submit_dry_runs((replicated, shards), now, key);
+            let index = self.submit_dry_runs(replicated, shards, now, key);
             let is_news = index > LogIndex(0) && key.1.is_none();
             self.dry_runs.appended.extend(is_news.then_some((key.0, index)));
         }
@@ -311,7 +314,8 @@ impl Requests {
     /// that this call has appended for them, or 0.
     pub(crate) fn submit_dry_runs(
         &mut self,
-        (replicated, shards): (&mut ReplicatedState, &mut Shards),
+        replicated: &mut ReplicatedState,
+        shards: &mut Shards,
         now: &Now,
         key: Key,
     ) -> LogIndex {
@@ -319,7 +323,7 @@ impl Requests {
         let before = queue.last_write;
         queue.is_decided = true;
         while let Some(held) = queue.held.front() {
-            match self.submit_held((replicated, shards), now, held, &mut queue.last_write) {
+            match self.submit_held(replicated, shards, now, held, &mut queue.last_write) {
                 Ok(true) => {}
                 Ok(false) => {
                     self.dry_runs.retry_at = now.monotonic.after(RETRY_INTERVAL);
@@ -337,7 +341,8 @@ impl Requests {
     /// Returns false if the request must be submitted again later.
     fn submit_held(
         &mut self,
-        (replicated, shards): (&mut ReplicatedState, &mut Shards),
+        replicated: &mut ReplicatedState,
+        shards: &mut Shards,
         now: &Now,
         Held { context, deadline, body, .. }: &Held,
         last_write: &mut LogIndex,

@@ -109,7 +109,8 @@ impl DryRuns {
     }
 
     pub(super) fn push(&mut self, held: Held) {
-        (self.last_number, self.bytes) = (held.number, self.bytes + held.bytes());
+        self.last_number = held.number;
+        self.bytes += held.bytes();
         self.queues.entry(key_of(held.context.to)).or_default().held.push_back(held);
     }
 

@@ -110,7 +110,8 @@ impl Requests {
                         write.to,
                         write.deadline,
                         entry,
-                        (answer, reply),
+                        answer,
+                        reply,
                     );
                 }
                 _ => unapplied.push(write),
@@ -126,7 +127,7 @@ impl Requests {
         let forwarding = &mut self.forwarding;
         for write in &unapplied {
             let (_, command) = entries.find(|it| it.0 == write.index).expect("it is not applied");
-            forwarding.writes.push(write.to, write.deadline, (&command, principal), write.voters);
+            forwarding.writes.push(write.to, write.deadline, &command, principal, write.voters);
             forwarding.writes.mark_appended(term, write.index);
             forwarding.timeouts.note(write.deadline);
         }

@@ -85,7 +85,8 @@ impl Reads {
 
     /// Queues a read, with the quorum of its barrier if it needs one.
     pub(super) fn push(&mut self, read: HeldRead, barrier: Option<Quorum>) {
-        (self.len, self.bytes) = (self.len + 1, self.bytes + read.read.key_bytes());
+        self.len += 1;
+        self.bytes += read.read.key_bytes();
         let Some(quorum) = barrier else {
             return self.confirmed.entry(read.after).or_default().push_back(read);
         };
@@ -105,7 +106,8 @@ impl Reads {
 
     /// Queues a read that is executed right before the write `read.before`.
     pub(super) fn push_pinned(&mut self, read: HeldRead, quorum: Quorum) {
-        (self.len, self.bytes) = (self.len + 1, self.bytes + read.read.key_bytes());
+        self.len += 1;
+        self.bytes += read.read.key_bytes();
         self.pinned.push_back((quorum, read));
     }
 
@@ -115,7 +117,8 @@ impl Reads {
         let end = self.pinned.partition_point(|(_, read)| read.before < numbers.end);
         let last = self.pinned.split_off(end);
         for (quorum, read) in Vec::from_iter(self.pinned.drain(..start).chain(last)) {
-            (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
+            self.len -= 1;
+            self.bytes -= read.read.key_bytes();
             self.push(read, Some(quorum));
         }
     }
@@ -137,7 +140,8 @@ impl Reads {
         if first.get().is_empty() {
             first.remove();
         }
-        (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
+        self.len -= 1;
+        self.bytes -= read.read.key_bytes();
         Some(read)
     }
 
@@ -165,7 +169,8 @@ impl Reads {
             if keep(read) {
                 return true;
             }
-            (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
+            self.len -= 1;
+            self.bytes -= read.read.key_bytes();
             false
         };
         self.lanes.iter_mut().for_each(|lane| lane.reads.retain(|(_, read)| is_kept(read)));
@@ -254,7 +259,8 @@ impl Forwarding {
         let Reads { lanes, len, bytes, .. } = &mut self.reads;
         let lanes = lanes.iter_mut().filter(|it| ![default, Quorum::Majority].contains(&it.quorum));
         for (_, read) in lanes.flat_map(|lane| lane.reads.drain(..)) {
-            (*len, *bytes) = (*len - 1, *bytes - read.read.key_bytes());
+            *len -= 1;
+            *bytes -= read.read.key_bytes();
             replies.refuse(read.to, Refusal::NoLeader);
         }
     }
@@ -361,7 +367,8 @@ impl Requests {
             Some(Ok(ReadOutcome::Waiting { .. })) => reads.in_flight += 1,
             Some(_) => return,
         }
-        (reads.lanes[at].barriers, reads.lanes[at].needs_barrier) = (number, false);
+        reads.lanes[at].barriers = number;
+        reads.lanes[at].needs_barrier = false;
     }
 }
 

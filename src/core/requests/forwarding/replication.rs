@@ -78,7 +78,8 @@ impl Forwarding {
         to: ReplyTo,
         deadline: Instant,
         (index, voters): (LogIndex, usize),
-        (answer, reply): (Answer, Vec<u8>),
+        answer: Answer,
+        reply: Vec<u8>,
     ) {
         let write = AppliedWrite { to, deadline, index, voters, answer, reply };
         self.replication.writes.push(write);
@@ -111,7 +112,8 @@ impl Forwarding {
     /// Restarts polling at the shortest interval, for a new request.
     pub(crate) fn poll_soon(&mut self, replicated: &ReplicatedState) {
         let replication = &mut self.replication;
-        (replication.poll_at, replication.interval) = (replicated.raft.now(), POLL_INTERVAL_MIN);
+        replication.poll_at = replicated.raft.now();
+        replication.interval = POLL_INTERVAL_MIN;
     }
 
     /// Probes in the next poll, because the leader or the connection to it is new.

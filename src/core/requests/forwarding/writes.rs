@@ -158,7 +158,8 @@ impl Writes {
         &mut self,
         to: ReplyTo,
         deadline: Instant,
-        (command, principal): (&Command<'_>, Option<Principal<'_>>),
+        command: &Command<'_>,
+        principal: Option<Principal<'_>>,
         voters: Option<usize>,
     ) {
         let length = principal.map_or(0, |it| it.encoded_len()) + command.encoded_len();
@@ -181,13 +182,15 @@ impl Writes {
         });
         let pipeline = self.pipelines.entry(to.connection).or_default();
         *pipeline = Pipeline { last_number: number, bytes: pipeline.bytes.saturating_add(length) };
-        (self.last_number, self.bytes) = (number, self.bytes + length);
+        self.last_number = number;
+        self.bytes += length;
     }
 
     /// Marks the first unsent write as appended at `index` by this node, the leader of `term`.
     pub(super) fn mark_appended(&mut self, term: Term, index: LogIndex) {
         assert!(self.may_send(term), "writes are in flight in one term at a time");
-        (self.term, self.is_own_term) = (term, true);
+        self.term = term;
+        self.is_own_term = true;
         self.queue[self.sent].position = index.0;
         self.sent += 1;
     }
@@ -320,7 +323,7 @@ impl Forwarding {
         };
         let deadline =
             now.monotonic.after(options.timeout.unwrap_or(replicated.config.quorum_timeout));
-        self.writes.push(to, deadline, (command, principal), voters);
+        self.writes.push(to, deadline, command, principal, voters);
         self.timeouts.note(deadline);
         WriteOutcome::Forwarded
     }
@@ -346,7 +349,8 @@ impl Forwarding {
         }
         // Until it has caught up, this node may get a snapshot, which would hide the outcomes.
         let Some(leader) = leader.filter(|_| replicated.raft.has_caught_up()) else { return };
-        (writes.next_sequence, writes.term) = (writes.next_sequence(term), term);
+        writes.next_sequence = writes.next_sequence(term);
+        writes.term = term;
         inject_bug!(
             replicated,
             ForwardsInReverse,
@@ -356,7 +360,8 @@ impl Forwarding {
             write.position = writes.next_sequence;
             writes.next_sequence += 1;
         }
-        (writes.sent, writes.is_own_term) = (writes.queue.len(), false);
+        writes.sent = writes.queue.len();
+        writes.is_own_term = false;
         if first == 0 {
             self.postpone_probe(replicated);
         }
@@ -519,7 +524,8 @@ impl Forwarding {
                     to,
                     write.deadline,
                     (index, voters),
-                    (answer, reply),
+                    answer,
+                    reply,
                 );
             }
         }

@@ -246,7 +246,8 @@ impl Index {
             }
         }
         if before != after {
-            (self.live, self.changed) = (self.live + after - before, self.changed.max(revision));
+            self.live = self.live + after - before;
+            self.changed = self.changed.max(revision);
         }
         result
     }
@@ -283,7 +284,8 @@ impl Index {
 
     /// Appends the children of the next node.
     fn merge(&mut self, next: Index) {
-        (self.live, self.changed) = (self.live + next.live, self.changed.max(next.changed));
+        self.live += next.live;
+        self.changed = self.changed.max(next.changed);
         match (&mut self.children, next.children) {
             (Children::Leaf(keys), Children::Leaf(more)) => keys.extend(more),
             (Children::Branch(subtrees), Children::Branch(more)) => subtrees.extend(more),

@@ -238,7 +238,8 @@ impl Agent {
         if state != self.layout.state {
             self.files.save(&state)?;
             let had_port = self.layout.first("cluster_listen").is_some();
-            (self.layout.state, self.changed_at) = (state, Instant::now());
+            self.layout.state = state;
+            self.changed_at = Instant::now();
             self.layout.publish(&self.processes.monitor);
             // A restored machine that is not in its --member learns its address only now.
             if !had_port && self.layout.first("cluster_listen").is_some() {

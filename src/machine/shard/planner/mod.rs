@@ -100,7 +100,8 @@ impl Layout {
     pub(super) fn leave_out(&mut self, group: u32) {
         self.groups.retain(|it| *it != group);
         for slot in self.slots.iter_mut().filter(|slot| slot.target == group) {
-            (slot.is_pinned, slot.is_left_out) = (true, true);
+            slot.is_pinned = true;
+            slot.is_left_out = true;
         }
     }
 
@@ -248,7 +249,8 @@ impl Layout {
                     let weight = self.slots[at].weight().cast_signed();
                     if excess > 0 && weight < 2 * need && weight < excess + need {
                         self.slots[at].target = *receiver;
-                        (excess, need) = (excess - weight, need - weight);
+                        excess -= weight;
+                        need -= weight;
                     } else if excess.min(need) <= tolerance / 2 {
                         // A smaller slot may fit, but is not worth a further range.
                         break;

@@ -128,7 +128,8 @@ pub fn follow(
             Ok(Supervised::Ended(outcome)) => return Ok(outcome),
             Err(error) => return Err(error),
         }
-        (context.options.replaces, context.halt) = (false, Arc::default());
+        context.options.replaces = false;
+        context.halt = Arc::default();
         notify("the source was resharded; copying the shards whose slots have changed");
     }
 }

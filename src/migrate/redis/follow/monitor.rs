@@ -98,7 +98,8 @@ impl<'a> Monitor<'a> {
         let (keys, commands, writes) =
             (sum(|it| &it.keys), sum(|it| &it.commands), sum(|it| &it.writes));
         if writes != self.writes || phase < Phase::InSync {
-            (self.writes, self.written_at) = (writes, Instant::now());
+            self.writes = writes;
+            self.written_at = Instant::now();
         }
         if !self.was_in_sync || !self.is_current_at(self.written_at + IDLE_MIN) {
             phase = phase.min(Phase::InSync);

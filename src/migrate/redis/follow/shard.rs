@@ -150,7 +150,8 @@ impl<'a> Replica<'a> {
             Err(error) => return End::Failed(error),
         };
         self.announce(&offset, resync.as_ref(), resume.as_ref());
-        (self.may_replace, self.has_attached) = (true, true);
+        self.may_replace = true;
+        self.has_attached = true;
         let (spool, progress) = (Spool::new(options.spool_bytes_max), self.progress);
         progress.set_committed((!is_full).then_some(offset.bytes));
         progress.link().address = Some(self.shard.address.clone());
@@ -261,7 +262,8 @@ fn receive(mut connection: Connection, spool: &Spool, progress: &Progress) -> Er
             link.committed.unwrap_or(0).saturating_sub((!link.is_shutting_down).into())
         };
         if committed != acknowledged || acknowledged_at.elapsed() >= ACK_INTERVAL {
-            (acknowledged, acknowledged_at) = (committed, Instant::now());
+            acknowledged = committed;
+            acknowledged_at = Instant::now();
             connection.queue(&["REPLCONF", "ACK", &committed.to_string()]);
             if let Err(error) = connection.flush() {
                 return error;

@@ -110,7 +110,9 @@ impl Read for &Spool {
                 file.read_exact_at(&mut into[..length], at)?;
                 state.start += length as u64;
                 if state.start == state.end {
-                    (state.file, state.start, state.end) = (None, 0, 0);
+                    state.file = None;
+                    state.start = 0;
+                    state.end = 0;
                 }
                 length
             }

@@ -83,7 +83,8 @@ impl History {
                 3..13 => {
                     let (current_at, host) =
                         (world.now + random.random_range(0..4), world.host(id));
-                    (host.is_up, host.settings.policy) = (true, policy.clone());
+                    host.is_up = true;
+                    host.settings.policy = policy.clone();
                     host.data.values_mut().for_each(|it| it.current_at = current_at);
                 }
                 13..20 => _ = world.request(&request),
@@ -122,7 +123,8 @@ impl History {
         });
         if survives && store.placement.policy.is_some() {
             let host = self.world.host(id);
-            (host.saved, host.data) = Default::default();
+            host.saved = Default::default();
+            host.data = Default::default();
         }
     }
 
@@ -130,7 +132,8 @@ impl History {
     fn recover(&mut self) {
         let world = &mut self.world;
         for host in world.store.hosts.values_mut() {
-            (host.is_up, host.settings.policy) = (true, self.policy.clone());
+            host.is_up = true;
+            host.settings.policy = self.policy.clone();
         }
         world.settle();
         let placement = world.store.placement.clone();

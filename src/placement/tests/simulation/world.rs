@@ -384,7 +384,8 @@ impl World {
                 let members = raft.members.changed(change).ok();
                 let members = members.filter(|it| checks::has_majority(it, &report.responsive));
                 let Some(members) = members else { return };
-                (raft.members, raft.index) = (members, base.next());
+                raft.members = members;
+                raft.index = base.next();
             }
             _ => return,
         }

@@ -244,7 +244,8 @@ impl<T> Queues<T> {
                 names.push(name);
             }
         }
-        (waiter.names, waiter.state) = (names.into(), State::Waiting);
+        waiter.names = names.into();
+        waiter.state = State::Waiting;
         self.catching_up -= 1;
         self.deadlines.insert((waiter.deadline, slot));
         true
@@ -352,7 +353,8 @@ impl<T> Queues<T> {
                 }
                 rivals.missed = rivals.older_than(ticket).min().unwrap_or_default();
             }
-            (queue.expected, queue.deferred_until) = (queue.expected.saturating_sub(1), None);
+            queue.expected = queue.expected.saturating_sub(1);
+            queue.deferred_until = None;
             // The queue stays ready for its next waiter, or for a retry of this one.
             self.ready.insert((arrival, name));
             return Some((slot, State::Running { is_speculative }));

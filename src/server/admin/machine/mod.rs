@@ -55,7 +55,8 @@ impl MachineMonitor {
     /// Records the machine's saved state.
     pub fn set_state(&self, id: u32, began_sharded: bool, placement: Option<Placement>) {
         let mut machine = self.lock();
-        (machine.id, machine.began_sharded) = (id, began_sharded);
+        machine.id = id;
+        machine.began_sharded = began_sharded;
         machine.placement = placement.map(Arc::new);
     }
 
@@ -92,7 +93,8 @@ impl MachineMonitor {
     pub fn on_exit(&self, group: u32, is_removed: bool) {
         let mut machine = self.lock();
         let process = machine.processes.entry(group).or_default();
-        (process.address, process.is_removed) = (None, process.is_removed || is_removed);
+        process.address = None;
+        process.is_removed = process.is_removed || is_removed;
     }
 }
 

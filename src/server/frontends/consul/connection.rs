@@ -138,7 +138,8 @@ impl Connection {
         let mut response = match self.advance(&mut current, host, client, shared, input, out) {
             Ok(Step::Done(response)) | Err(response) => response,
             Ok(Step::Wait(pause, timer)) => {
-                (self.current, self.timer) = (Some(current), timer);
+                self.current = Some(current);
+                self.timer = timer;
                 return Err(pause);
             }
         };

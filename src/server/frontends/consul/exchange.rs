@@ -201,7 +201,8 @@ impl Progress {
 
     fn confirm(&mut self, scope: &mut Scope<'_, '_, '_>) -> Step {
         scope.shared.queue.barrier(scope.client.id());
-        (self.submission, self.is_confirmed) = (Submission::Sent, true);
+        self.submission = Submission::Sent;
+        self.is_confirmed = true;
         Step::Wait(Pause::Replies, Instant::NEVER)
     }
 

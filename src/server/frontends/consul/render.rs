@@ -111,7 +111,8 @@ impl Render {
         if !self.rendering.has_version() {
             let (node, waits) = (scope.host.node(), &mut scope.shared.waits);
             let index = read.subject.as_ref().map(|it| waits.index(node.state(), it, None));
-            (self.version, self.index) = (node.applied(), index.unwrap_or(node.applied().0.max(1)));
+            self.version = node.applied();
+            self.index = index.unwrap_or(node.applied().0.max(1));
         }
         let waiter = Waiter::Connection(scope.client.id());
 

@@ -86,7 +86,7 @@ impl Consul {
         if *is_draining {
             memory.drain(now, &mut self.woken);
         }
-        memory.advance(now, (used, limit), &|variant| cache.body_len(variant), &mut self.woken);
+        memory.advance(now, used, limit, &|variant| cache.body_len(variant), &mut self.woken);
         if memory.len() == 0 {
             cache.trim();
         }

@@ -32,7 +32,8 @@ impl StatusLog {
             return;
         };
         if now >= self.interval_end {
-            (self.interval_end, self.count) = (now.after(INTERVAL), 0);
+            self.interval_end = now.after(INTERVAL);
+            self.count = 0;
         }
         for (_, change) in Vec::from_iter(changes).into_iter().rev() {
             let Change::Status(node, id, status) = change else { continue };

@@ -197,7 +197,8 @@ impl Service for Etcd {
         self.on_applied(host.node());
         self.retain_history(host);
         if now >= self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)) {
-            (self.timer, self.scanned_at) = (Instant::NEVER, now);
+            self.timer = Instant::NEVER;
+            self.scanned_at = now;
             for (connection, session) in &mut self.sessions {
                 if session.timer <= now {
                     session.wake_expired(now);

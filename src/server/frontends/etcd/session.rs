@@ -160,7 +160,8 @@ impl Session {
         let streams = method.is_some_and(Method::streams);
         let mut channel = Channel::new(
             stream,
-            (head.encoding, shared.limits),
+            head.encoding,
+            shared.limits,
             streams,
             self.last_number,
             &self.buffers,
@@ -287,12 +288,12 @@ impl Session {
             }
             shared.counts.add_traffic(call.channel.take_traffic());
             match advanced {
-                Ok(Step::Done) => self.finish((number, call), &Ok(()), now, host, shared),
+                Ok(Step::Done) => self.finish(number, call, &Ok(()), now, host, shared),
                 Ok(Step::Responded) => {}
                 Ok(step) => self.suspend(number, call, &step),
                 Err(status) => {
                     let status = status.with_cause(host.node().raft().health().conditions());
-                    self.finish((number, call), &Err(status), now, host, shared);
+                    self.finish(number, call, &Err(status), now, host, shared);
                 }
             }
             if self.is_full() || now > end {
@@ -378,7 +379,8 @@ impl Session {
         self.timer = self.timer.min(call.timer).min(call.deadline);
         match step {
             Step::Yield => {
-                (call.is_ready, call.is_long) = (true, true);
+                call.is_ready = true;
+                call.is_long = true;
                 self.ready.push_back(number);
             }
             Step::Backlog => self.backlog.push(number),
@@ -390,7 +392,8 @@ impl Session {
 
     fn finish(
         &mut self,
-        (number, mut call): (u64, Box<Call>),
+        number: u64,
+        mut call: Box<Call>,
         result: &Result<(), Status>,
         now: Instant,
         host: &mut Host<'_>,

@@ -325,7 +325,8 @@ impl Submission {
         if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
             return Ok(Err(step));
         }
-        (self.admitted_for, self.admission_deadline) = (Some(access), None);
+        self.admitted_for = Some(access);
+        self.admission_deadline = None;
         Ok(Err(Step::Wait))
     }
 }

@@ -124,7 +124,8 @@ impl Protocol for MemcachedFrontend {
         let (mut consumed, mut key) = (0, Vec::new());
         let pause = loop {
             let length = self.unconsumed.min(input.len() - consumed);
-            (self.unconsumed, consumed) = (self.unconsumed - length, consumed + length);
+            self.unconsumed -= length;
+            consumed += length;
             let held_bytes = self.replies.ready_bytes() + self.echo_bytes;
             if let Some(pause) = client.must_pause(turn, out, self.replies.len(), held_bytes) {
                 break pause;

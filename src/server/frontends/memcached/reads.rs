@@ -41,7 +41,8 @@ impl Barrier {
     /// Moves on to the next request.
     #[inline]
     pub fn advance(&mut self, bytes: usize) {
-        (self.covered_bytes, self.is_own) = (self.covered_bytes.saturating_sub(bytes), false);
+        self.covered_bytes = self.covered_bytes.saturating_sub(bytes);
+        self.is_own = false;
     }
 
     pub fn complete(&mut self, response: &Response<'_>) {
@@ -175,7 +176,8 @@ impl MemcachedFrontend {
                 client.execute(turn, tag, &request, &options, |it, _| self.barrier.complete(it));
             self.replies.settle(outcome, None)?;
         }
-        (self.barrier.covered_bytes, self.barrier.is_own) = (*input_bytes, true);
+        self.barrier.covered_bytes = *input_bytes;
+        self.barrier.is_own = true;
         if self.replies.is_empty() { Ok(()) } else { Err(Pause::Replies) }
     }
 

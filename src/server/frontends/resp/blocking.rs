@@ -16,7 +16,8 @@ impl RespFrontend {
         &mut self,
         client: &mut ClientState,
         turn: &mut TurnContext<'_>,
-        (request, input): (&Request<'_>, &[u8]),
+        request: &Request<'_>,
+        input: &[u8],
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
         let (call, shape) = match *request {

@@ -158,9 +158,9 @@ impl Protocol for RespFrontend {
                     out.is_last = rest.len() == length;
                     self.input_bytes = rest.len();
                     let (args, start) = (args.of(rest), out.position() + ready_bytes);
-                    let done = plain.and_then(|it| self.plain(client, turn, (it, args), hash, out));
+                    let done = plain.and_then(|it| self.plain(client, turn, it, args, hash, out));
                     let done = done.unwrap_or_else(|| {
-                        let done = self.command(client, turn, (args, rest), hash, out);
+                        let done = self.command(client, turn, args, rest, hash, out);
                         client.round.inspect(|_| out.hold());
                         done
                     });
@@ -212,7 +212,8 @@ impl Protocol for RespFrontend {
         };
         args.trim();
         ahead.clear();
-        (turn.server.scratch.args, turn.server.scratch.lookahead) = (args, ahead);
+        turn.server.scratch.args = args;
+        turn.server.scratch.lookahead = ahead;
         turn.server.scratch.lists.clear();
         turn.server.scratch.lists.shrink_to(KEPT_LIST_BYTES);
         self.reconnect.is_in_pipeline = consumed < input.len();
@@ -410,7 +411,8 @@ impl RespFrontend {
         &mut self,
         client: &mut ClientState,
         turn: &mut TurnContext<'_>,
-        (args, input): (Arguments<'_>, &[u8]),
+        args: Arguments<'_>,
+        input: &[u8],
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
@@ -471,7 +473,7 @@ impl RespFrontend {
             Action::Request { request, shape: Shape::Written | Shape::Read }
                 if self.state.command().blocks() =>
             {
-                self.block(client, turn, (&request, input), out)
+                self.block(client, turn, &request, input, out)
             }
             Action::Request { request, shape } => {
                 self.request(client, turn, &request, (hash, is_timed), shape, out)

@@ -22,7 +22,8 @@ impl RespFrontend {
         &mut self,
         client: &mut ClientState,
         turn: &mut TurnContext<'_>,
-        (command, args): (&PlainCommand, Arguments<'_>),
+        command: &PlainCommand,
+        args: Arguments<'_>,
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Option<Result<(), Pause>> {
@@ -38,8 +39,7 @@ impl RespFrontend {
             Mode::Cluster => Some(self.served_slot(turn, command, args)?),
             _ => None,
         };
-        if turn.has_tiering() && command.reads() && !self.fetch(client, turn, (command, args), hash)
-        {
+        if turn.has_tiering() && command.reads() && !self.fetch(client, turn, command, args, hash) {
             return Some(Err(Pause::Backlog));
         }
         let (number, start) = (command.begin(&mut self.state), out.len());
@@ -51,7 +51,7 @@ impl RespFrontend {
                     && client.read_now(
                         turn,
                         #[inline(always)]
-                        |turn| self.answer(turn, (command, args), hash, out),
+                        |turn| self.answer(turn, command, args, hash, out),
                     )
             }
             _ => false,
@@ -78,7 +78,8 @@ impl RespFrontend {
         &self,
         client: &ClientState,
         turn: &TurnContext<'_>,
-        (command, args): (&PlainCommand, Arguments<'_>),
+        command: &PlainCommand,
+        args: Arguments<'_>,
         hash: Option<KeyHash>,
     ) -> bool {
         let (state, database) = (turn.node.state(), self.state.database());
@@ -100,7 +101,8 @@ impl RespFrontend {
     fn answer(
         &mut self,
         turn: &mut TurnContext<'_>,
-        (command, args): (&PlainCommand, Arguments<'_>),
+        command: &PlainCommand,
+        args: Arguments<'_>,
         hash: KeyHash,
         out: &mut Replies<'_>,
     ) -> bool {

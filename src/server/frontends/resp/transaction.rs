@@ -159,7 +159,7 @@ impl RespFrontend {
             if may_have_errors(response) {
                 errors.note_response(state.version(), command, shape, response);
             }
-            let response = note_response(state, (tag, shape), response);
+            let response = note_response(state, tag, shape, response);
             match (&mut open, version) {
                 (Some(exec), _) => exec.complete(response),
                 (None, Some(version)) => {
@@ -218,7 +218,7 @@ impl RespFrontend {
         response: &Response<'_>,
         out: &mut Vec<u8>,
     ) {
-        let response = note_response(&mut self.state, (tag, shape), response);
+        let response = note_response(&mut self.state, tag, shape, response);
         if let Some(exec) = self.deferred_exec(tag) {
             return exec.complete(response);
         }
@@ -289,7 +289,8 @@ fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
 /// for the client.
 fn note_response<'r, 'a>(
     state: &mut ConnectionState,
-    (tag, shape): (u32, Shape),
+    tag: u32,
+    shape: Shape,
     response: &'r Response<'a>,
 ) -> &'r Response<'a> {
     if shape == Shape::Exec {

@@ -256,8 +256,10 @@ impl OutputMemory {
     pub fn wait(&mut self, ticket: u64, bytes: usize, slice_bytes: usize) {
         let entry = self.entries.get_mut(&ticket).expect("the ticket is in use");
         self.bytes = self.bytes - entry.bytes + bytes;
-        (entry.bytes, entry.slice_bytes) = (bytes, slice_bytes);
-        (entry.grant, entry.was_delayed) = (Grant::Waiting, false);
+        entry.bytes = bytes;
+        entry.slice_bytes = slice_bytes;
+        entry.grant = Grant::Waiting;
+        entry.was_delayed = false;
         self.next_turn = Instant::default();
     }
 
@@ -276,7 +278,8 @@ impl OutputMemory {
     pub fn advance(
         &mut self,
         now: Instant,
-        (used, limit): (usize, usize),
+        used: usize,
+        limit: usize,
         cached_bytes: CachedBytes<'_>,
         woken: &mut Vec<u64>,
     ) {
@@ -290,7 +293,7 @@ impl OutputMemory {
         let woken_before = woken.len();
         if let Some((ticket, mut first)) = self.take_first(now, limit) {
             self.update_sizes(&mut first, limit);
-            self.grant(&mut first, now, (used, limit), cached_bytes, woken);
+            self.grant(&mut first, now, used, limit, cached_bytes, woken);
             self.entries.insert(ticket, first);
         }
         self.next_turn = if woken.len() > woken_before { now } else { now.after(RETRY_INTERVAL) };
@@ -333,7 +336,8 @@ impl OutputMemory {
         &mut self,
         first: &mut Entry,
         now: Instant,
-        (used, limit): (usize, usize),
+        used: usize,
+        limit: usize,
         cached_bytes: CachedBytes<'_>,
         woken: &mut Vec<u64>,
     ) {
@@ -367,7 +371,8 @@ impl OutputMemory {
                 entry.wake(Grant::Preempted, woken);
                 later_bytes -= entry.bytes;
             } else {
-                (entry.was_delayed, entry.slice_bytes) = (true, entry.normal_slice_bytes);
+                entry.was_delayed = true;
+                entry.slice_bytes = entry.normal_slice_bytes;
                 self.awaits_memory |= is_first;
             }
             if spent >= TURN_BYTES {

@@ -63,12 +63,7 @@ impl Model {
             assert!(used <= LIMIT + memory.element_bytes_max, "{used} for {:?}", self.sizes);
             self.turn += 1;
             let now = Instant::default().after(Duration::from_millis(self.turn));
-            memory.advance(
-                now,
-                (used, LIMIT),
-                &|variant| variant.and(self.cached_bytes),
-                &mut woken,
-            );
+            memory.advance(now, used, LIMIT, &|variant| variant.and(self.cached_bytes), &mut woken);
             self.unread = self.unread.saturating_sub(self.rate);
             woken.extend((self.turn == self.stall.end).then_some(0));
             for id in woken {

@@ -70,7 +70,8 @@ impl Acceptor {
 
     /// Ends the delay of all ports.
     pub fn open(&mut self) {
-        (self.opens_at, self.deadline) = (Instant::default(), Instant::default());
+        self.opens_at = Instant::default();
+        self.deadline = Instant::default();
     }
 
     /// Closes the ports, so that a connection attempt fails at once.

@@ -92,7 +92,8 @@ impl Board {
                         [Trust::Member, Trust::Down].into_iter().find(|it| *it as u64 == trust);
                     (key, Row { trust: known.unwrap_or(Trust::Foreign), stamp })
                 });
-            (self.rows, self.checksum) = (rows.collect(), checksum);
+            self.rows = rows.collect();
+            self.checksum = checksum;
         }
         true
     }

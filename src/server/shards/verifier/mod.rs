@@ -289,7 +289,8 @@ impl Check {
         let is_own = node.store().slots.record().is_some_and(|it| it.map.own == *group);
         let is_answer = matches!(finding, Finding::Answer(_));
         let denial = matches!(finding, Finding::Denial(..)).then(|| finding.is_final());
-        (self.has_answered, self.is_done) = (true, self.mode == Mode::Once && finding.is_final());
+        self.has_answered = true;
+        self.is_done = self.mode == Mode::Once && finding.is_final();
         let mut cause = "another group responds there; check its --data".to_owned();
         let trust = match finding {
             // Raft, and not a member's map, decides whether this node is current in its own group.

@@ -54,7 +54,7 @@ pub fn open(
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
     let flag = dirty_flag::take(&**disk).map_err(ServeError::system("read the dirty flag"))?;
-    let read = || read(config, disk, (cluster, flag), tiering, manager);
+    let read = || read(config, disk, cluster, flag, tiering, manager);
     let error = match read() {
         Err(error @ ServeError::Snapshot(SnapshotError::Values { .. }))
             if is_suspect(&**disk)
@@ -105,7 +105,8 @@ fn is_damage(error: &ServeError) -> bool {
 fn read(
     config: &Config,
     disk: &Arc<dyn Disk>,
-    (cluster, flag): (Option<ClusterId>, DirtyFlag),
+    cluster: Option<ClusterId>,
+    flag: DirtyFlag,
     tiering: Option<&Tiering>,
     manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
@@ -343,7 +344,8 @@ impl RecoverySink for Replay {
         if self.logged_at.elapsed() < PROGRESS_INTERVAL {
             return;
         }
-        (self.logged_at, self.has_logged) = (Instant::now(), true);
+        self.logged_at = Instant::now();
+        self.has_logged = true;
         let (done, total, keys) = (done_bytes >> 20, total_bytes >> 20, self.recovery.keys());
         let status = format!("replaying the log: {done} of {total} MiB, {keys} keys");
         log::info!("{status}");

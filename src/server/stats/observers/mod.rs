@@ -150,7 +150,8 @@ impl Observers {
     pub fn note_certificate(
         &mut self,
         now: &Now,
-        (user, address): (&str, SocketAddr),
+        user: &str,
+        address: SocketAddr,
         name: &str,
         outcome: &str,
     ) {
@@ -177,7 +178,8 @@ impl Observers {
     pub fn note_call(
         &mut self,
         now: &Now,
-        (user, address): (&str, SocketAddr),
+        user: &str,
+        address: SocketAddr,
         (protocol, method, class): (&'static str, &'static str, AuditClass),
         names: &[&[u8]],
         outcome: &str,

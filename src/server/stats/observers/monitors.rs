@@ -103,7 +103,8 @@ impl Monitors {
                 monitor.lost += self.shown + self.lost;
             }
         }
-        (self.shown, self.lost) = (0, 0);
+        self.shown = 0;
+        self.lost = 0;
         self.lines.clear();
         self.lines.shrink_to(TURN_BYTES_MAX / 16);
     }

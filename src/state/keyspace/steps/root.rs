@@ -88,7 +88,8 @@ impl Steps<'_, '_> {
                 return refused(fault);
             }
             schedule.last_move += 1;
-            (order.number, order.failure) = (schedule.last_move, String::new());
+            order.number = schedule.last_move;
+            order.failure = String::new();
             order.set_state(MoveState::Waiting);
             map.assign(&order.slots, order.target, order.number);
         }

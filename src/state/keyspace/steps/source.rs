@@ -17,7 +17,8 @@ const OTHER_PHASE: &str = "the move is in another phase";
 impl Steps<'_, '_> {
     fn enter(&self, departure: &mut Departure, phase: Phase) {
         departure.set_phase(phase);
-        (departure.index, departure.time_ms) = (self.keys.version.0, self.keys.store.time().0);
+        departure.index = self.keys.version.0;
+        departure.time_ms = self.keys.store.time().0;
     }
 
     /// Starts, or cancels, the move that the root has ordered.

@@ -121,7 +121,8 @@ impl Steps<'_, '_> {
             true => Ok(()),
             false => restart("its counts of keys differ from those of the source"),
         });
-        (arrival.pieces, arrival.is_ready) = (arrival.pieces + 1, piece.totals.is_some());
+        arrival.pieces += 1;
+        arrival.is_ready = piece.totals.is_some();
         record.arrival.take_if(|_| checked.is_err());
         self.save(record)?;
         checked.map(|()| Vec::new())
@@ -213,7 +214,7 @@ impl Steps<'_, '_> {
                 if at == 0 {
                     receiver.put(&fields, key, &vec![0; total]);
                 }
-                receiver.put_part((database, key), at, item.value).then_some(())
+                receiver.put_part(database, key, at, item.value).then_some(())
             }
             (&MovedItem::Changes(kind, _), Form::String) if kind.is_opaque() => {
                 let bytes = receiver.store.stored_items().get(database, key)?.value().to_vec();
@@ -280,7 +281,8 @@ impl Steps<'_, '_> {
         let number = copy.number;
         record.map.assign(&copy.slots, record.map.own, number);
         if record.last_attempt.number == number {
-            (record.last_attempt, record.arrival) = (Attempt::last_of(number), None);
+            record.last_attempt = Attempt::last_of(number);
+            record.arrival = None;
         }
         let is_it = |it: &&mut Move| (it.number, it.state()) == (number, MoveState::Cancelling);
         if let Some(order) =
@@ -297,7 +299,8 @@ impl Steps<'_, '_> {
         // An earlier move may still wait for its outcome here.
         self.make_way(&mut record, number);
         if record.last_attempt.number <= number {
-            (record.last_attempt, record.arrival) = (Attempt::last_of(number), None);
+            record.last_attempt = Attempt::last_of(number);
+            record.arrival = None;
         }
         self.release(number);
         self.save(record)

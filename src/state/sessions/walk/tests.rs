@@ -60,7 +60,8 @@ impl Walked {
         let all = self.sessions.in_order().into_iter();
         self.cut = all.map(|(id, session)| (id, session.clone())).collect();
         self.sessions.begin_walk(self.index);
-        (self.found, self.is_through) = (Contents::new(), false);
+        self.found = Contents::new();
+        self.is_through = false;
     }
 
     fn slice(&mut self, slots_max: usize, bytes_max: usize) {

@@ -195,7 +195,7 @@ impl Item {
         // SAFETY: the layout is not empty, and is that of the shape.
         unsafe {
             let Some(header) = NonNull::new(alloc(layout)) else { handle_alloc_error(layout) };
-            write_header(header, shape, (version, fields), key.len());
+            write_header(header, shape, version, fields, key.len());
             let start = header.as_ptr();
             start.add(shape.offset(INDIRECT)).copy_from_nonoverlapping(key.as_ptr(), key.len());
             (Item { header }, start.add(value_at(shape, key.len())))
@@ -414,7 +414,7 @@ impl Item {
         let fits = shape.has_layout_of(self.shape()) && trailer_of(fields) == self.trailer();
         if fits {
             // SAFETY: the layout stays the same.
-            unsafe { write_header(self.header, shape, (version, fields), key_len) }
+            unsafe { write_header(self.header, shape, version, fields, key_len) }
         }
         fits
     }
@@ -651,7 +651,8 @@ impl Drop for Item {
 unsafe fn write_header(
     header: NonNull<u8>,
     shape: Shape,
-    (version, fields): (LogIndex, &Fields),
+    version: LogIndex,
+    fields: &Fields,
     key_len: usize,
 ) {
     // SAFETY: the shape has the flag of each field that is written.

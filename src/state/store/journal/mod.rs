@@ -86,7 +86,8 @@ impl Journal {
             let (changes, session) = Default::default();
             Box::new(ActiveJournal { after, deadline, changes, bytes: 0, session })
         });
-        (journal.after, journal.deadline) = (journal.after.max(index), deadline);
+        journal.after = journal.after.max(index);
+        journal.deadline = deadline;
         while let Some(first) = journal.changes.first().filter(|first| first.0 <= index) {
             journal.bytes -= bytes_of(first);
             journal.changes.pop_first();
@@ -97,7 +98,8 @@ impl Journal {
     pub(super) fn note_change(
         &mut self,
         clock: &Clock,
-        (database, key): (u8, &[u8]),
+        database: u8,
+        key: &[u8],
         version: impl FnOnce() -> Option<LogIndex>,
         discarded: &mut Discarded,
     ) {
@@ -130,7 +132,8 @@ impl Journal {
     /// Appends the next page of the changes of `store`.
     pub(crate) fn read(
         &self,
-        (store, metadata): (&Store, &StateMetadata),
+        store: &Store,
+        metadata: &StateMetadata,
         request: &ChangesRequest,
         page: &mut Vec<u8>,
     ) -> Result<Option<RoundEnd>, ChangesRefusal> {
@@ -142,7 +145,7 @@ impl Journal {
         }
         let session = session.as_mut().filter(|session| session.expects(request));
         let session = session.ok_or(ChangesRefusal::Reset)?;
-        Ok(session.read(store, metadata, (&journal.changes, request), page))
+        Ok(session.read(store, metadata, &journal.changes, request, page))
     }
 }
 

@@ -109,10 +109,12 @@ impl Session {
         &mut self,
         store: &Store,
         metadata: &StateMetadata,
-        (changes, request): (&BTreeSet<Noted>, &ChangesRequest),
+        changes: &BTreeSet<Noted>,
+        request: &ChangesRequest,
         page: &mut Vec<u8>,
     ) -> Option<RoundEnd> {
-        (self.sequence, self.read_at) = (self.sequence + 1, store.time());
+        self.sequence += 1;
+        self.read_at = store.time();
         if self.round.is_none() {
             self.forget_unused_bases(page);
             self.round = Some(self.begin_round(store, metadata, changes, request));
@@ -161,7 +163,8 @@ impl Session {
         let mut last = request.after;
         for (index, db_index, key) in changes.range((LogIndex(request.after.0 + 1), 0, None)..) {
             if *index > last && self.tasks.len() >= ROUND_KEYS {
-                (end.through, end.is_current) = (last, false);
+                end.through = last;
+                end.is_current = false;
                 break;
             }
             last = *index;

@@ -108,7 +108,8 @@ impl DocumentWalk {
             let bucket = &store.table.buckets[self.next_bucket];
             bucket.iter().for_each(Item::prefetch_key);
             self.candidates.extend(bucket.iter().filter(is_candidate).map(|it| it.key().into()));
-            (self.next_bucket, work) = (self.next_bucket + 1, work + 1 + bucket.len() / 16);
+            self.next_bucket += 1;
+            work = work + 1 + bucket.len() / 16;
         }
         let document = |key: &[u8]| store.item(self.key_set, key).filter(is_candidate);
         let mut named_bytes: usize = self.found.iter().map(|it| it.0.len() + VERSION_BYTES).sum();

@@ -122,7 +122,8 @@ impl Indexes {
     /// Discards the contents of all indexes.
     pub(super) fn rebuild(&mut self) {
         self.dropped.append(&mut self.all);
-        (self.names, self.bytes) = (None, 0);
+        self.names = None;
+        self.bytes = 0;
     }
 
     /// Follows the catalog, and keeps the indexes whose definitions are unchanged or extended.
@@ -150,8 +151,9 @@ impl Indexes {
             self.all.push(index);
         }
         self.dropped.append(&mut former);
-        (self.database, self.names, self.bytes) =
-            (database, Some(names), self.bytes_from_scratch());
+        self.bytes = self.bytes_from_scratch();
+        self.database = database;
+        self.names = Some(names);
         self.limit_growth();
     }
 

@@ -98,7 +98,8 @@ impl Tiering {
         *rank = kept.max(*rank);
         while *rank < end && work < SLICE_BYTES && self.files.has_capacity() {
             let run = self.backlog_of(item).expect("it was one").run(*rank, end, self.page_bytes());
-            (*rank, work) = (run.ranks.end, work + SLICE_BYTES / SLICE_ITEMS + run.resident_bytes);
+            *rank = run.ranks.end;
+            work = work + SLICE_BYTES / SLICE_ITEMS + run.resident_bytes;
             if run.resident_bytes >= bytes_min {
                 self.page_out(item, run);
             }

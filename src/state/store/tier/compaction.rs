@@ -56,7 +56,8 @@ impl Compaction {
         }
         if !self.is_running() && files.mark_sparse(3 * STEP_BYTES + settings.resident_max / 16) {
             self.is_in_memory = has_failed;
-            (self.bucket, self.at_start) = (Some(0), files.statistics());
+            self.bucket = Some(0);
+            self.at_start = files.statistics();
         }
         let mut visited = 0;
         while visited < SLICE_ITEMS
@@ -88,7 +89,8 @@ impl Compaction {
 
     fn submit(&mut self, files: &ValueFiles) {
         files.relocate(std::mem::take(&mut self.batch));
-        (self.batch_bytes, self.has_job) = (0, true);
+        self.batch_bytes = 0;
+        self.has_job = true;
     }
 
     pub fn complete(&mut self, table: &mut Table, records: Vec<(u64, Location, Record)>) {

@@ -54,7 +54,8 @@ impl Evacuation {
             None => {
                 self.unchecked_bytes += allocated + TURN_BYTES;
                 if self.unchecked_bytes >= CHECK_BYTES {
-                    (self.unchecked_bytes, self.bytes_before) = (0, host.process_bytes(false));
+                    self.unchecked_bytes = 0;
+                    self.bytes_before = host.process_bytes(false);
                     self.futile_bytes = self.futile_bytes.min(self.bytes_before);
                     let allowed = self.futile_bytes.max(target.saturating_add(BASE_BYTES));
                     self.bucket = (self.bytes_before > allowed.saturating_add(margin)).then_some(0);
@@ -64,7 +65,9 @@ impl Evacuation {
                 self.vacated = Vacated::default();
                 let bytes = host.process_bytes(true);
                 self.futile_bytes = if bytes + margin / 4 > self.bytes_before { bytes } else { 0 };
-                (self.bucket, self.due, self.part) = (None, 0, (self.part + 1) % PARTS);
+                self.bucket = None;
+                self.due = 0;
+                self.part = (self.part + 1) % PARTS;
             }
             Some(mut number) => {
                 self.due = self.due.max(number) + allocated * BUCKETS / margin;

@@ -214,7 +214,8 @@ pub fn inherit(store: &mut Store, former: &Store) {
 /// Sets the limits of a member that shares the memory of its machine.
 pub fn set_limits(store: &mut Store, resident_max: usize, floor_max: usize) {
     if let Some(tier) = &mut store.tier {
-        (tier.settings.resident_max, tier.floor_max) = (resident_max, Some(floor_max));
+        tier.settings.resident_max = resident_max;
+        tier.floor_max = Some(floor_max);
     }
 }
 

@@ -30,10 +30,12 @@ impl Scrub {
             let mut items = table.buckets[self.bucket].iter().skip(self.passed);
             while bytes < STEP_BYTES && visited < STEP_ITEMS {
                 let Some(extent) = items.next().map(Item::extent) else {
-                    (self.bucket, self.passed) = (self.bucket + 1, 0);
+                    self.bucket += 1;
+                    self.passed = 0;
                     break;
                 };
-                (self.passed, visited) = (self.passed + 1, visited + 1);
+                self.passed += 1;
+                visited += 1;
                 bytes += extent.as_ref().map_or(0, |it| it.value_len().max(READ_BYTES_MIN));
                 extents.extend(extent);
             }

@@ -160,7 +160,9 @@ impl TierState {
                     count.update(|count| count.saturating_sub(sweep.is_cooling.into()));
                     sweep.hot_bytes += after;
                 }
-                (sweep.passed, sweep.rank, visited) = (sweep.passed + 1, 0, visited + 1);
+                sweep.passed += 1;
+                sweep.rank = 0;
+                visited += 1;
                 if item.is_absent() || !settings.may_spill(item) {
                     continue;
                 }
@@ -177,7 +179,8 @@ impl TierState {
                     sweep.freed_bytes += bytes;
                 }
             }
-            (sweep.bucket, sweep.passed) = (sweep.bucket + 1, 0);
+            sweep.bucket += 1;
+            sweep.passed = 0;
         }
         if sweep.bucket == BUCKETS && self.unload_pages(freed_end) {
             let sweep = &mut self.sweep;

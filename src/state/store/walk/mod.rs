@@ -118,8 +118,9 @@ impl Store {
             if !walk.large.is_empty() {
                 let (keys, queued_bytes) =
                     walk.write_piece(bytes_max.min(PIECE_BYTES), &mut self.discarded, out);
-                (items, left, out_end) =
-                    (items + keys, left - 1, out_end.saturating_sub(queued_bytes));
+                items += keys;
+                left -= 1;
+                out_end = out_end.saturating_sub(queued_bytes);
                 continue;
             }
             let bucket = &mut self.table.buckets[walk.bucket];
@@ -298,7 +299,8 @@ impl Walk {
     }
 
     fn next_bucket(&mut self) {
-        (self.bucket, self.cell) = (self.bucket + 1, 0);
+        self.bucket += 1;
+        self.cell = 0;
     }
 
     /// Saves the pre-image of a key that is about to be written, if the walk has not visited it

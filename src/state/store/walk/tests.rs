@@ -130,7 +130,8 @@ impl Walked {
         let items: usize = self.model.keys().map(item).sum();
         let tables: usize = self.store.table.buckets.iter().map(Bucket::bytes).sum();
         assert_eq!(self.store.bytes(), items + tables);
-        (self.found, self.is_through) = (Model::new(), false);
+        self.found = Model::new();
+        self.is_through = false;
     }
 }
 

@@ -62,7 +62,8 @@ impl Maintenance {
     }
 
     pub fn add_base(&mut self, base: &Base) {
-        (self.log_bytes, self.base_bytes) = (0, self.base_bytes + base.info.bytes);
+        self.log_bytes = 0;
+        self.base_bytes += base.info.bytes;
         self.prune_at_ms = self.prune_at_ms.min(self.expiry_ms(base));
     }
 
@@ -114,7 +115,8 @@ impl Maintenance {
         } else if !expired.is_empty() {
             self.deleted = first;
             let bytes = segments.iter().take(count).map(|it| it.bytes).sum();
-            (self.segment_bytes, self.prune_at_ms) = (self.segment_bytes.saturating_sub(bytes), 0);
+            self.segment_bytes = self.segment_bytes.saturating_sub(bytes);
+            self.prune_at_ms = 0;
         }
         Ok(())
     }

@@ -187,7 +187,8 @@ impl SharedBucket {
                 }
                 let rank = |relation, tip: &Tip| (relation, tip.end().map(|end| end.index));
                 if its >= Relation::Ahead && rank(its, &other) > rank(relation, &tip) {
-                    (relation, tip) = (its, other);
+                    relation = its;
+                    tip = other;
                 }
             }
         }
@@ -207,7 +208,8 @@ impl SharedBucket {
             && order.role == Role::Leader
             && order.has_passed(AHEAD_MS_MAX, self.ahead_since)
         {
-            (relation, self.ahead_since) = (Relation::Foreign, None);
+            relation = Relation::Foreign;
+            self.ahead_since = None;
         }
         match relation {
             Relation::Foreign => {
@@ -306,7 +308,8 @@ impl Destination for SharedBucket {
     }
 
     fn restart(&mut self, start: LogEnd) {
-        (self.tip.run, self.unbroken_from) = (Some((start.index, start)), start.index);
+        self.tip.run = Some((start.index, start));
+        self.unbroken_from = start.index;
     }
 
     fn append(

@@ -471,7 +471,8 @@ impl Writer {
         self.buffer.extend_from_slice(&rest);
         self.staged.drain(..count);
         for record in &mut self.staged {
-            (record.start, record.end) = (record.start - end, record.end - end);
+            record.start -= end;
+            record.end -= end;
         }
         Ok(())
     }

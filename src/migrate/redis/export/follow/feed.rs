@@ -172,9 +172,13 @@ impl Feed {
                 return Err(Error::transient("kvorum has another leader"));
             }
             Err(error) if is_refusal(&error, ChangesRefusal::Lost.text()) => {
-                (self.position.index, self.position.stale) = (0, EVERYTHING);
+                self.position.index = 0;
+                self.position.stale = EVERYTHING;
                 self.position.index = self.record()?;
-                (self.sequence, self.writer, self.copy, self.round) = Default::default();
+                self.sequence = 0;
+                self.writer = Writer::default();
+                self.copy = None;
+                self.round = None;
                 return Ok(Page { changes: Vec::new(), end: None, is_copying: true });
             }
             reply => reply?,
@@ -244,7 +248,7 @@ impl Feed {
                 Some(Step::Scan { cursor: 0 })
             }
             Step::Prune { shard, mut cursor } => {
-                self.prune(database, (shard, &mut cursor), groups, redis)?;
+                self.prune(database, shard, &mut cursor, groups, redis)?;
                 Some(if cursor.is_some() {
                     Step::Prune { shard, cursor }
                 } else {
@@ -264,7 +268,8 @@ impl Feed {
     fn prune(
         &self,
         database: u8,
-        (shard, cursor): (usize, &mut Option<String>),
+        shard: usize,
+        cursor: &mut Option<String>,
         groups: &Groups,
         redis: &mut Destination,
     ) -> Result<(), Error> {
@@ -323,7 +328,9 @@ impl Feed {
     fn record(&mut self) -> Result<u64, Error> {
         let new = self.position.to_string();
         let index = keep(&self.client, &self.recorded, &new, self.position.index)?;
-        (self.recorded, self.recorded_at, self.has_unrecorded_work) = (new, Instant::now(), false);
+        self.recorded = new;
+        self.recorded_at = Instant::now();
+        self.has_unrecorded_work = false;
         Ok(index)
     }
 }

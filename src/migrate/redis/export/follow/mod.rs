@@ -138,7 +138,8 @@ pub fn export_changes(
         if export.status.phase > Phase::Connecting || last_error.as_ref() != Some(&error) {
             notify(&format!("{error}; reconnecting"));
         }
-        (export.status.phase, last_error) = (Phase::Connecting, Some(error));
+        export.status.phase = Phase::Connecting;
+        last_error = Some(error);
         report(&export.status);
         // Applications may return to Redis while kvorum is down, and a restart of Redis would hide
         // their writes.

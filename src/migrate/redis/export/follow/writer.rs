@@ -64,7 +64,8 @@ impl Writer {
                 }
                 Content::Absent => applied.keys += 1,
                 Content::String | Content::FlaggedString | Content::Packed(_) | Content::End => {
-                    (applied.keys, applied.has_writes) = (applied.keys + 1, true);
+                    applied.keys += 1;
+                    applied.has_writes = true;
                 }
                 Content::Begin(_) | Content::Chunk | Content::Forget => {}
             }

@@ -77,7 +77,8 @@ impl Attempt {
 
     /// Starts with the first target, or with that of a redirect.
     pub fn start(&mut self, context: &mut Context) -> Step {
-        (self.phase, self.dial_failure) = (Phase::Resolving, None);
+        self.phase = Phase::Resolving;
+        self.dial_failure = None;
         let target = &self.dialogue.target;
         if let Some(loopback) = target.loopback().filter(|_| self.is_local) {
             self.addresses = loopback.into_iter();

@@ -91,7 +91,8 @@ impl Task {
         };
         let output = stored.shorten(&verdict.output);
         if std::mem::replace(&mut self.output, output.to_owned()) == output {
-            (self.output_at, self.output_delay) = Default::default();
+            self.output_at = Instant::default();
+            self.output_delay = Duration::ZERO;
         }
         if status == stored.status() && (output == stored.output || now < self.output_at) {
             return None;
@@ -125,10 +126,13 @@ impl Checks {
     pub fn advance(&mut self, host: &mut Host<'_>, shared: &mut Shared) {
         let (now, leader) = (host.now(), host.node().leader());
         if leader != self.leader || now >= self.review_at {
-            (self.leader, self.review_at) = (leader, now.after(REVIEW_INTERVAL));
+            self.leader = leader;
+            self.review_at = now.after(REVIEW_INTERVAL);
             self.is_running = host.runs_consul_checks();
             if !self.is_running {
-                (self.followed, self.tasks, self.waiting) = Default::default();
+                self.followed = None;
+                self.tasks = BTreeMap::new();
+                self.waiting = Default::default();
             }
         }
         self.follow(host.node());
@@ -250,7 +254,8 @@ impl Checks {
                 }
             }
         }
-        (task.start_at, task.is_slow) = (host.now().after(delay), job.is_slow);
+        task.start_at = host.now().after(delay);
+        task.is_slow = job.is_slow;
         self.waiting[usize::from(task.is_slow)].insert((task.start_at, job.key));
     }
 

@@ -95,7 +95,7 @@ impl Changing {
         let access = context.caller.share()?;
         let submit = |queue: &mut Queue, host: &mut Host<'_>, call| {
             queue.command(host, call, |host, tag| {
-                host.change_members(tag, (self.id, &self.change), with_same_users(&access))
+                host.change_members(tag, self.id, &self.change, with_same_users(&access))
             })
         };
         context.admit(&mut self.admission_deadline, submit)

@@ -142,7 +142,8 @@ impl Task for Backup {
         self.is_idle |= reply.is_some();
         if let Some(Reply::Snapshot(index)) = reply {
             let bytes_max = SNAPSHOT_CHUNK_BYTES_MAX.try_into().expect("a part is small");
-            (self.next, reply) = (Some(SnapshotRead { index, offset: 0, bytes_max }), None);
+            self.next = Some(SnapshotRead { index, offset: 0, bytes_max });
+            reply = None;
         }
         if let (Some(Reply::Part(blob, total_bytes)), Some(next)) = (reply, &mut self.next) {
             let part = |blob, remaining_bytes| SnapshotResponse {

@@ -75,7 +75,8 @@ impl Watch {
     pub(super) fn read(
         &self,
         view: View<'_>,
-        (start, last): (Position, i64),
+        start: Position,
+        last: i64,
         encoding: Encoding,
         cache: &mut EventCache,
     ) -> Result<Slice, Error> {
@@ -87,7 +88,8 @@ impl Watch {
                 if slice.visited >= SLICE_CHANGES_MAX || slice.bytes >= SLICE_BYTES_SOFT {
                     if revision > start.0 {
                         slice.events.truncate(before.0);
-                        (slice.bytes, slice.end) = (before.1, (revision, 0));
+                        slice.bytes = before.1;
+                        slice.end = (revision, 0);
                     }
                     return Ok(slice);
                 }

@@ -179,7 +179,8 @@ impl WatchIndex {
         if self.len == 0 {
             self.cursor = (view.revision() + 1, 0);
         }
-        (self.len, self.bytes) = (self.len + 1, self.bytes + watcher.bytes());
+        self.len += 1;
+        self.bytes += watcher.bytes();
         watcher.next.set(start);
         watcher.last.set(start - 1);
         watcher.extend(start, view.revision());
@@ -198,7 +199,8 @@ impl WatchIndex {
         let group = self.groups.get_mut(prefix).expect("the watcher is in the index");
         assert!(Rc::ptr_eq(&group.swap_remove(position), watcher), "it is removed once");
         group.get(position).inspect(|moved| moved.position.set(position));
-        (self.len, self.bytes) = (self.len - 1, self.bytes - watcher.bytes());
+        self.len -= 1;
+        self.bytes -= watcher.bytes();
         if group.is_empty() {
             self.groups.remove(prefix);
             let groups = self.lengths.get_mut(&prefix.len()).expect("the group was counted");

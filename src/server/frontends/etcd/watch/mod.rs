@@ -163,7 +163,8 @@ impl WatchStream {
         match self.add(context, request, start) {
             Ok(id) => response.watch_id = id,
             Err(status) => {
-                (response.watch_id, response.canceled) = (NO_WATCH, true);
+                response.watch_id = NO_WATCH;
+                response.canceled = true;
                 response.cancel_reason = reason(&status);
             }
         }
@@ -265,8 +266,7 @@ impl WatchStream {
         };
         let (first, last) = (watch.watcher.next(), watch.watcher.last());
         let (view, encoding) = (view(context.host), context.channel.encoding);
-        let slice = match watch.read(view, ((first, 0), last), encoding, &mut context.shared.events)
-        {
+        let slice = match watch.read(view, (first, 0), last, encoding, &mut context.shared.events) {
             Ok(slice) => slice,
             Err(error) => {
                 self.cancel(context, id, Some(&error.into()));
@@ -310,7 +310,7 @@ impl WatchStream {
     ) -> Result<(), Status> {
         let (watch, revision) = (&self.watches[&long.id], long.next.0);
         let (view, encoding) = (view(context.host), context.channel.encoding);
-        let read = watch.read(view, (long.next, revision), encoding, &mut context.shared.events);
+        let read = watch.read(view, long.next, revision, encoding, &mut context.shared.events);
         let Slice { events, bytes, end, .. } = match read {
             Ok(slice) => slice,
             Err(error) if long.is_measured => {
@@ -335,7 +335,8 @@ impl WatchStream {
                 self.long = Some(long);
                 return Ok(());
             }
-            (long.next, long.is_measured) = ((revision, 0), true);
+            long.next = (revision, 0);
+            long.is_measured = true;
             if !watch.fragment && long.bytes > RESPONSE_BYTES_MAX {
                 let message =
                     "kvorum: the events of one revision exceed 2 GiB; watch with fragment";

@@ -93,7 +93,8 @@ impl Channel {
     /// Wraps the stream of the call with this number.
     pub fn new(
         stream: Stream,
-        (encoding, limits): (Encoding, Limits),
+        encoding: Encoding,
+        limits: Limits,
         streams: bool,
         call: u64,
         buffers: &Rc<Buffers>,

@@ -79,7 +79,8 @@ impl Head {
     /// `may_be_grpc` is decoded as gRPC.
     pub(super) fn new<'a>(
         verb: &str,
-        (path, query): (&str, &str),
+        path: &str,
+        query: &str,
         headers: impl Iterator<Item = (&'a str, &'a [u8])>,
         may_be_grpc: bool,
     ) -> Head {

@@ -110,7 +110,7 @@ fn parse_head(
         ..Exchange::default()
     };
     let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-    Ok(Some((Head::new(method, (path, query), headers, false), exchange, Body::of(&request))))
+    Ok(Some((Head::new(method, path, query, headers, false), exchange, Body::of(&request))))
 }
 
 impl Exchange {

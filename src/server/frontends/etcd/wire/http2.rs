@@ -160,8 +160,8 @@ impl Http2 {
 
 fn open(request: Request<RecvStream>, responder: SendResponse<Chunk>) -> (Head, super::Stream) {
     let headers = request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-    let target = (request.uri().path(), request.uri().query().unwrap_or_default());
-    let head = Head::new(request.method().as_str(), target, headers, true);
+    let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
+    let head = Head::new(request.method().as_str(), path, query, headers, true);
     let stream = Stream { body: request.into_body(), responder, sender: None };
     (head, super::Stream(Version::Http2(stream)))
 }
@@ -247,6 +247,7 @@ impl Stream {
 fn head(status: StatusCode, content_type: &'static str, mut headers: HeaderMap) -> Response<()> {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     let mut response = Response::new(());
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
     response
 }
